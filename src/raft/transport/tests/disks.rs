@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::harness::{Node, config, soon, try_unite};
+use super::harness::{Node, config, soon, unite};
 use crate::base::limits::PROPOSE_TIMEOUT;
 use crate::base::polling;
 use crate::raft::settings::Settings;
@@ -45,22 +45,17 @@ impl Disk {
 
 /// Three voters, the first of which leads, and their disks.
 async fn three(config: &Arc<openraft::Config>) -> (Vec<Node>, Vec<Arc<Disk>>) {
-    let begun = async {
-        loop {
-            let (mut nodes, mut disks) = (Vec::new(), Vec::new());
-            for name in ["one", "two", "three"] {
-                let disk = Arc::new(Disk::default());
-                let hooks: Arc<dyn DiskHooks> = Arc::<Disk>::clone(&disk);
-                let config = Arc::clone(config);
-                nodes.push(Node::start_with(name, hooks, config, |network| network).await);
-                disks.push(disk);
-            }
-            if try_unite(&nodes).await {
-                return (nodes, disks);
-            }
-        }
-    };
-    soon(begun).await
+    let (mut nodes, mut disks) = (Vec::new(), Vec::new());
+    for name in ["one", "two", "three"] {
+        let disk = Arc::new(Disk::default());
+        let hooks: Arc<dyn DiskHooks> = Arc::<Disk>::clone(&disk);
+        let config = Arc::clone(config);
+        nodes.push(Node::start_with(name, hooks, config, |network| network).await);
+        disks.push(disk);
+    }
+    unite(&nodes).await;
+    nodes.iter().for_each(Node::start_election_timer);
+    (nodes, disks)
 }
 
 /// It hears the leader, takes nothing, keeps nobody from going on, and catches up afterwards.

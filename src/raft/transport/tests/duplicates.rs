@@ -188,6 +188,9 @@ async fn cluster(bag: &Bag) -> Vec<Arc<Node>> {
         },
     };
     assert_eq!(propose(&nodes[0], 1, found).await, Some(Outcome::Founded));
+    for node in &nodes {
+        node.start_election_timer();
+    }
     nodes
 }
 

@@ -57,6 +57,7 @@ async fn nobody_votes_against_a_leader_that_it_hears() {
 
     // Without heartbeats another one leads soon.
     let before = term(one);
+    nodes.iter().for_each(Node::start_election_timer);
     one.raft.runtime_config().heartbeat(false);
     until(|| leader(two).is_some_and(|id| id != one.id)).await;
     assert!(term(two) > before);
@@ -70,9 +71,9 @@ async fn a_leader_without_a_majority_stops_leading_and_begins_no_terms() {
         panic!("three nodes")
     };
     for node in [two, three] {
-        node.stand_no_more();
         node.serving.abort();
     }
+    one.start_election_timer();
     until(|| leader(one) != Some(one.id)).await;
     let (before, dialed) = (term(one), one.map.dialed());
     // It asks the others again and again.
@@ -98,7 +99,6 @@ async fn who_forgets_its_leader_votes_at_once_and_loses_nothing() {
     );
     one.raft.runtime_config().heartbeat(false);
     for node in &nodes {
-        node.stand_no_more();
         node.elections.forget(one.id).await.expect("forgotten");
         until(|| leader(node).is_none()).await;
         assert!(node.raft.metrics().borrow().last_log_index >= Some(last));
@@ -117,9 +117,6 @@ async fn nobody_votes_for_a_shorter_log() {
     let [one, two, three] = &nodes[..] else {
         panic!("three nodes")
     };
-    for node in &nodes {
-        node.stand_no_more();
-    }
     one.raft.runtime_config().heartbeat(false);
     let is_free = async {
         while !would_vote(two, three).await {
@@ -139,6 +136,7 @@ async fn a_retired_node_that_is_elected_steps_down() {
         panic!("three nodes")
     };
     two.elections.retire().await;
+    nodes.iter().for_each(Node::start_election_timer);
     let before = term(one);
     one.raft.runtime_config().heartbeat(false);
     for node in &nodes {

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use openraft::network::{RPCOption, RaftNetworkFactory};
@@ -162,16 +162,17 @@ impl ControlRpc for Control {
     }
 }
 
-/// Has its node stand for election until it is dropped.
-struct Standing(JoinHandle<()>);
+/// Task that runs [`Elections::run`] until it is dropped.
+struct ElectionTimer(JoinHandle<()>);
 
-impl Drop for Standing {
+impl Drop for ElectionTimer {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-/// A running node.
+/// A running node. It neither campaigns nor steps down by itself before [`Self::start_election_timer`], so the leader
+/// stays the same however slow the machine is.
 pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) member: Member,
@@ -182,7 +183,7 @@ pub(super) struct Node {
     pub(super) storage: StorageHandle,
     pub(super) contact: Arc<Contact>,
     pub(super) elections: Elections,
-    standing: Standing,
+    election_timer: OnceLock<ElectionTimer>,
     /// Told of each proposal that arrives.
     pub(super) proposed: Arc<Notify>,
     pub(super) stop: Option<oneshot::Sender<()>>,
@@ -236,7 +237,6 @@ impl Node {
         };
         let elections = Elections::new(raft.clone(), peers, timing);
         elections.pause_after_slow_votes(&after_vote);
-        let standing = Standing(tokio::spawn(elections.clone().run()));
         let proposed = Arc::new(Notify::new());
         let server = NodeServer {
             raft: raft.clone(),
@@ -265,7 +265,7 @@ impl Node {
             storage: handle,
             contact,
             elections,
-            standing,
+            election_timer: OnceLock::new(),
             proposed,
             stop: Some(stop),
             serving,
@@ -280,9 +280,10 @@ impl Node {
         network.new_client(other.id, &other.member).await
     }
 
-    /// Never stands for election from now on, unless it is told to.
-    pub(super) fn stand_no_more(&self) {
-        self.standing.0.abort();
+    /// Lets this node campaign when it hears no leader, and step down when no majority responds.
+    pub(super) fn start_election_timer(&self) {
+        let start = || ElectionTimer(tokio::spawn(self.elections.clone().run()));
+        self.election_timer.get_or_init(start);
     }
 
     /// Begins a cluster of this node alone.
@@ -321,22 +322,15 @@ impl Node {
 
 /// Makes all of them voters of one cluster, which the first leads.
 pub(super) async fn unite(nodes: &[Node]) {
-    assert!(try_unite(nodes).await, "the first leads no more");
-}
-
-/// The same, unless the first loses the lead meanwhile: a busy machine can keep it from being heard.
-pub(super) async fn try_unite(nodes: &[Node]) -> bool {
     let leader = &nodes[0];
     leader.found().await;
     for node in &nodes[1..] {
         let learner = leader.raft.add_learner(node.id, node.member.clone(), true);
-        if soon(learner).await.is_err() {
-            return false;
-        }
+        soon(learner).await.expect("a learner");
     }
     let voters: BTreeSet<_> = nodes.iter().map(|node| node.id).collect();
     let voting = leader.raft.change_membership(voters, false);
-    soon(voting).await.is_ok()
+    soon(voting).await.expect("voters");
 }
 
 pub(in crate::raft) async fn open(path: &Path, hooks: Arc<dyn DiskHooks>) -> Storage {

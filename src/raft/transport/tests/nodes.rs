@@ -60,12 +60,16 @@ async fn raft_runs_over_it() {
     assert_eq!(digest(&one), digest(&two));
 
     // Votes, too.
-    two.raft.trigger().elect().await.expect("asked");
     one.raft.runtime_config().heartbeat(false);
-    let leads = two.raft.wait(None);
-    let leads = leads.metrics(|metrics| metrics.current_leader == Some(two.id), "it leads");
-    soon(leads).await.expect("another leader");
-    soon(two.write(100)).await;
+    let elected = async {
+        // A vote is rejected while the lease of the leader lasts, and is lost if its response is late.
+        while two.try_write(100).await.is_none() {
+            two.raft.trigger().elect().await.expect("asked");
+            let leads = two.raft.wait(Some(Duration::from_secs(2)));
+            let _ = leads.current_leader(two.id, "it leads").await;
+        }
+    };
+    soon(elected).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

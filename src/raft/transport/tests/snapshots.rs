@@ -179,7 +179,6 @@ async fn who_receives_a_snapshot_hears_its_leader() {
     let [one, two, three] = &nodes[..] else {
         panic!("three nodes")
     };
-    nodes.iter().for_each(Node::stand_no_more);
     let vote = one.raft.metrics().borrow().vote;
     one.raft.runtime_config().heartbeat(false);
     soon(async { while !would_vote(two, three).await {} }).await;
