@@ -45,8 +45,11 @@ impl MemoryStore {
     /// Returns the spelling under which the key `name` is stored, or `name` if there is no such key.
     fn spelling(&self, name: KeyName<'_>) -> String {
         let name = name.as_str();
+        if !self.ignores_case {
+            return name.to_owned();
+        }
         let entries = self.entries();
-        let is_it = |known: &&String| self.ignores_case && known.eq_ignore_ascii_case(name);
+        let is_it = |known: &&String| known.eq_ignore_ascii_case(name);
         entries
             .keys()
             .find(is_it)
