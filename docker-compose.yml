@@ -100,7 +100,7 @@ services:
   # jaeger:4318. The nodes record every request here; of a busy cluster take a share, `sampling: 0.01`.
   jaeger:
     <<: *restricted
-    image: jaegertracing/jaeger:2.13.0
+    image: jaegertracing/jaeger:2.12.0
     restart: unless-stopped
     environment:
       JAEGER_LISTEN_HOST: 0.0.0.0
