@@ -1,40 +1,14 @@
-//! Compiles the .proto files without `protoc`, and tells optimized builds their commit.
+//! Tells optimized builds their commit.
 
-use std::error::Error;
 use std::path::Path;
 use std::process::Command;
 
-/// Values that keystores hold.
-const STORED: &[&str] = &["proto/kes/stored/v1/key.proto"];
-
-/// What nodes say to each other.
-const CLUSTER: &[&str] = &[
-    "proto/kes/cluster/v1/raft.proto",
-    "proto/kes/cluster/v1/control.proto",
-    "proto/kes/cluster/v1/key_shares.proto",
-];
-
-/// What Kubernetes asks.
-const KUBERNETES: &[&str] = &["proto/kubernetes/kms/v2/api.proto"];
-
-fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo::rerun-if-changed=proto");
-    prost_build::Config::new()
-        .skip_debug(["."]) // the messages hold key material
-        .compile_fds(protox::compile(STORED, ["proto"])?)?;
-    tonic_prost_build::configure()
-        .bytes(".") // chunks and commands are shared, not copied
-        .skip_debug(["."]) // commands would fill a log
-        .compile_fds(protox::compile(CLUSTER, ["proto"])?)?;
-    tonic_prost_build::configure()
-        .bytes(".")
-        .skip_debug(["."]) // the messages hold key material
-        .compile_fds(protox::compile(KUBERNETES, ["proto"])?)?;
+fn main() {
+    println!("cargo::rerun-if-changed=proto/build.rs");
     // Not in other builds: they would start again after every commit.
     if std::env::var_os("PROFILE").is_some_and(|profile| profile == "release") {
         tell_commit();
     }
-    Ok(())
 }
 
 /// What a build is made of, besides the compiler.

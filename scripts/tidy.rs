@@ -3,6 +3,8 @@
 
 #![expect(clippy::expect_used, reason = "all of this is test code")]
 
+#[path = "proto/digest.rs"]
+mod proto_digest;
 #[path = "tidy/wrappers.rs"]
 mod wrappers;
 
@@ -468,6 +470,7 @@ fn the_source_tree_keeps_its_rules() {
     for folder in ["src", "proto", "cluster-tests", "scripts"] {
         files_with(&["rs"], &root.join(folder), &mut files);
     }
+    files.retain(|file| !file.starts_with(root.join(proto_digest::GENERATED)));
     files.sort();
     let mut violations = Vec::new();
     for file in &files {
@@ -485,6 +488,16 @@ fn the_source_tree_keeps_its_rules() {
         "{} violations:\n{}",
         violations.len(),
         violations.join("\n")
+    );
+}
+
+#[test]
+fn the_generated_code_belongs_to_the_proto_files() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let recorded = std::fs::read_to_string(root.join(proto_digest::FILE)).expect("digest");
+    assert!(
+        proto_digest::of_files(root).expect("proto files") == recorded,
+        "a file in proto was changed; run: cargo run --manifest-path scripts/proto/Cargo.toml --example generate"
     );
 }
 

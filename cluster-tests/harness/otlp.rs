@@ -28,9 +28,14 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
+use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
+use self::route::Route;
 use super::wait::{LIMIT, pace};
+
+#[path = "../../src/raft/transport/route.rs"]
+mod route;
 
 /// A span, with the node that it is of.
 #[derive(Clone, Debug)]
@@ -104,7 +109,8 @@ impl Receiver {
                 let connections = futures_util::stream::unfold(listener, |listener| async {
                     Some((accept(&listener).await, listener))
                 });
-                tokio::spawn(self.router().serve_with_incoming(connections));
+                let services = self.services();
+                tokio::spawn(Server::builder().serve_with_incoming(services, connections));
             }
             ("grpc", Some(tls)) => {
                 let start = (listener, tls);
@@ -112,7 +118,8 @@ impl Receiver {
                     let stream = async { tls.accept(accept(&listener).await?).await }.await;
                     Some((stream, (listener, tls)))
                 });
-                tokio::spawn(self.router().serve_with_incoming(connections));
+                let services = self.services();
+                tokio::spawn(Server::builder().serve_with_incoming(services, connections));
             }
             (_, tls) => {
                 tokio::spawn(self.clone().accept_http(listener, tls));
@@ -121,10 +128,11 @@ impl Receiver {
         self
     }
 
-    fn router(&self) -> tonic::transport::server::Router {
-        tonic::transport::Server::builder()
-            .add_service(TraceServiceServer::new(self.clone()))
-            .add_service(MetricsServiceServer::new(self.clone()))
+    fn services(&self) -> Route<TraceServiceServer<Self>, MetricsServiceServer<Self>> {
+        Route {
+            service: TraceServiceServer::new(self.clone()),
+            others: MetricsServiceServer::new(self.clone()),
+        }
     }
 
     async fn accept_http(self, listener: TcpListener, tls: Option<TlsAcceptor>) {

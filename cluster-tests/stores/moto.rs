@@ -11,6 +11,7 @@ use super::openbao::{
     ask, assert_recovers, config, create, create_cold, create_hot, refused, witness,
 };
 use crate::harness::documented::keystore_block;
+use crate::harness::fakes::server::{FakeAnswer, FakeRequest, FakeServer};
 use crate::harness::http::{Dial, Request};
 use crate::harness::moto::Moto;
 use crate::harness::server::{Run, Server};
@@ -146,6 +147,50 @@ async fn credentials_of_the_environment_are_found_and_replaced_in_time() {
         }
         assert!(began.elapsed() < Duration::from_secs(40), "never replaced");
         pace(Duration::from_millis(100)).await;
+    }
+}
+
+/// Covers the three sources of credentials that the AWS SDK queries over HTTP.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn credentials_of_a_pod_a_container_and_an_instance_are_found() {
+    let Some(moto) = Moto::start() else {
+        return;
+    };
+    let url = moto.url();
+    let text = |text: &str| FakeAnswer {
+        body: text.as_bytes().to_vec(),
+        ..FakeAnswer::empty(200)
+    };
+    let metadata = FakeServer::start(move |request: &FakeRequest| match &*request.path {
+        "/latest/api/token" => {
+            text("token").header("x-aws-ec2-metadata-token-ttl-seconds", "21600")
+        }
+        "/latest/meta-data/iam/security-credentials/" => text("storage"),
+        _ => FakeAnswer::json(
+            200,
+            &json!({
+                "Code": "Success", "AccessKeyId": "AKID", "SecretAccessKey": "secret",
+                "Token": "session", "Expiration": "2126-01-01T00:00:00Z",
+            }),
+        ),
+    });
+    let sources: [&[(&str, &str)]; 3] = [
+        &[
+            ("AWS_WEB_IDENTITY_TOKEN_FILE", "token"),
+            ("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/storage"),
+            ("AWS_ENDPOINT_URL", &url),
+        ],
+        &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &metadata.url())],
+        &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &metadata.url())],
+    ];
+    for (number, variables) in sources.into_iter().enumerate() {
+        let run = Run::new();
+        run.write("token", "token-of-the-service-account");
+        for (name, value) in variables {
+            run.set_variable(name, value);
+        }
+        let server = Server::with_config(&run, "server.yml", &without_credentials(&moto));
+        create(&server, &format!("key-{number}")).await;
     }
 }
 

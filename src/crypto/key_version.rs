@@ -17,7 +17,7 @@ use crate::base::secret::{Key256, SecretBytes};
 /// The messages of `proto/kes/stored/v1/key.proto`.
 #[expect(unreachable_pub, reason = "generated code")]
 mod stored {
-    include!(concat!(env!("OUT_DIR"), "/kes.stored.v1.rs"));
+    include!("../../proto/generated/kes.stored.v1.rs");
 }
 
 impl Drop for stored::SecretKey {

@@ -20,5 +20,5 @@ pub use socket::{Socket, SocketError};
     reason = "generated code"
 )]
 mod proto {
-    tonic::include_proto!("v2");
+    include!("../../proto/generated/v2.rs");
 }

@@ -67,8 +67,7 @@ pub async fn serve(
     });
     Server::builder()
         .concurrency_limit_per_connection(CALLS_MAX)
-        .add_service(KeyManagementServiceServer::new(service))
-        .serve_with_incoming_shutdown(connections, stop)
+        .serve_with_incoming_shutdown(KeyManagementServiceServer::new(service), connections, stop)
         .await
 }
 

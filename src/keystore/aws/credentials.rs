@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use aws_config::Region;
 use aws_config::default_provider::credentials::DefaultCredentialsChain;
+use aws_config::provider_config::ProviderConfig;
 use aws_credential_types::Credentials as SdkCredentials;
 use aws_credential_types::provider::ProvideCredentials as _;
 use aws_credential_types::provider::error::CredentialsError;
@@ -13,6 +14,7 @@ use tokio::time::timeout;
 use zeroize::Zeroizing;
 
 use super::StaticCredentials;
+use super::sdk_http::CredentialsHttp;
 use super::wire::{Code, code};
 use crate::base::limits::REMOTE_ATTEMPT_TIMEOUT;
 use crate::base::secret::SecretString;
@@ -89,8 +91,14 @@ impl AwsLogIn {
         // Made anew each time: the sources keep what they have read.
         let search = async {
             let region = Region::new(self.region.clone());
-            let chain = DefaultCredentialsChain::builder().region(region);
-            chain.build().await.provide_credentials().await
+            let config = ProviderConfig::default().with_http_client(CredentialsHttp);
+            let chain = DefaultCredentialsChain::builder().configure(config);
+            chain
+                .region(region)
+                .build()
+                .await
+                .provide_credentials()
+                .await
         };
         match timeout(REMOTE_ATTEMPT_TIMEOUT, search).await {
             Ok(Ok(found)) => Ok(issued(&found)),

@@ -15,6 +15,7 @@ mod fake;
 #[cfg(test)]
 mod live;
 mod open;
+mod sdk_http;
 mod sign;
 #[cfg(test)]
 mod tests;

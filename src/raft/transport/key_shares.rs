@@ -1,12 +1,13 @@
 //! Key shares on their way between nodes, most of which wait for them.
 
 use std::convert::Infallible;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::body::Body;
-use tonic::service::Routes;
+use tonic::codegen::{BoxFuture, Service};
 use tonic::{Request, Response, Status};
 
 use super::accept::Acceptor;
@@ -15,6 +16,7 @@ use super::dial::link::timed;
 use super::proto;
 use super::proto::key_share_service_client::KeyShareServiceClient;
 use super::proto::key_share_service_server::{KeyShareService, KeyShareServiceServer};
+use super::route::Route;
 use super::serve::{NodeServer, builder, caller};
 use super::tls::ClusterTls;
 use crate::crypto::at_rest::RootKeyId;
@@ -74,15 +76,35 @@ impl SealedServer {
     pub(in crate::raft) async fn serve(self, listener: TcpListener) -> Infallible {
         let (_cut, is_cut) = watch::channel(false);
         let incoming = Acceptor::new(listener, self.tls.clone(), is_cut).into_stream();
-        let routes = Routes::new(KeyShareServiceServer::new(self)).into_axum_router();
-        // An unknown call would be taken for that of an older node, which grants what it is not asked.
-        let others = async || Status::unavailable("the node is sealed").into_http::<Body>();
-        let routes = Routes::from(routes.fallback(others));
-        let served = builder().add_routes(routes).serve_with_incoming(incoming);
+        let services = Route {
+            service: KeyShareServiceServer::new(self),
+            others: Sealed,
+        };
+        let served = builder().serve_with_incoming(services, incoming);
         if let Err(error) = served.await {
             tracing::error!("cluster listener failed: {error}");
         }
         std::future::pending().await
+    }
+}
+
+/// Responds to every call that the node is sealed. The status "unimplemented" would be taken for the response of an
+/// older release, which grants what it does not know.
+#[derive(Clone)]
+struct Sealed;
+
+impl Service<http::Request<Body>> for Sealed {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Infallible>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _request: http::Request<Body>) -> Self::Future {
+        let sealed = Status::unavailable("the node is sealed").into_http();
+        Box::pin(std::future::ready(Ok(sealed)))
     }
 }
 

@@ -17,6 +17,7 @@ pub(super) mod network;
 mod probe;
 pub(super) mod refusal;
 mod root_keys;
+mod route;
 pub(super) mod serve;
 mod snapshot;
 mod stream;
@@ -34,7 +35,7 @@ mod traced;
     reason = "generated code"
 )]
 mod proto {
-    tonic::include_proto!("kes.cluster.v1");
+    include!("../../../proto/generated/kes.cluster.v1.rs");
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use super::proto::control_service_server::ControlServiceServer;
 use super::proto::key_share_service_server::KeyShareServiceServer;
 use super::proto::raft_service_server::RaftServiceServer;
 use super::refusal::wrong_sender;
+use super::route::Route;
 use super::tls::{ClusterTls, Peer};
 use crate::base::limits::{
     CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_CONNECTION_AGE_MAX, CLUSTER_CONNECTION_WINDOW_BYTES,
@@ -118,11 +119,15 @@ impl NodeServer {
             stop.await;
             let _ = stopping.send(());
         };
-        let serving = builder()
-            .add_service(raft)
-            .add_service(control)
-            .add_service(key_shares)
-            .serve_with_incoming_shutdown(incoming, stop);
+        // The last one also responds to unknown calls, with the status "unimplemented".
+        let services = Route {
+            service: raft,
+            others: Route {
+                service: key_shares,
+                others: control,
+            },
+        };
+        let serving = builder().serve_with_incoming_shutdown(services, incoming, stop);
         tokio::select! {
             served = serving => {
                 if let Err(error) = served {

@@ -1,0 +1,41 @@
+//! Several gRPC services on one port, without a web framework.
+
+use std::convert::Infallible;
+use std::task::{Context, Poll};
+
+use http::{Request, Response};
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Service};
+use tonic::server::NamedService;
+
+/// Sends each call that names the gRPC service `service` to it, and all other calls to `others`.
+#[derive(Clone)]
+pub(crate) struct Route<S, O> {
+    pub(crate) service: S,
+    pub(crate) others: O,
+}
+
+type ResponseFuture = BoxFuture<Response<Body>, Infallible>;
+
+impl<S, O> Service<Request<Body>> for Route<S, O>
+where
+    S: Service<Request<Body>, Future = ResponseFuture> + NamedService,
+    O: Service<Request<Body>, Future = ResponseFuture>,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    /// Generated services are always ready.
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> ResponseFuture {
+        // The path is `/SERVICE/METHOD`.
+        match request.uri().path().split('/').nth(1) == Some(S::NAME) {
+            true => self.service.call(request),
+            false => self.others.call(request),
+        }
+    }
+}
