@@ -17,6 +17,13 @@ use super::certs;
 pub(crate) use super::ports::free_port;
 use super::wait::{LIMIT, pace, poll, wait_for};
 
+/// Variables that lead the search for cloud credentials to a closed port, instead of the metadata service of this machine.
+const NO_METADATA_SERVICES: [(&str, &str); 3] = [
+    ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1"),
+    ("AZURE_POD_IDENTITY_AUTHORITY_HOST", "http://127.0.0.1:1"),
+    ("GCE_METADATA_HOST", "127.0.0.1:1"),
+];
+
 /// A working directory with certificates, configuration and key files; removed at the end.
 #[derive(Debug)]
 pub(crate) struct Run {
@@ -96,6 +103,7 @@ impl Run {
             .env("HOME", self.dir())
             .env("TMPDIR", self.path("tmp"))
             .env("TZ", "UTC")
+            .envs(NO_METADATA_SERVICES)
             .envs(&*self.variables.lock().expect("variables"))
             .stdin(Stdio::null());
         command
