@@ -132,7 +132,7 @@ impl LoneJourney {
                 return;
             }
             assert!(Instant::now() < deadline, "{migration}");
-            pace(Duration::from_millis(50)).await;
+            pace(Duration::from_millis(200)).await;
         }
     }
 

@@ -359,7 +359,7 @@ async fn until_step(node: &Node, step: &str) {
             return;
         }
         assert!(Instant::now() < deadline, "{migration}");
-        pace(Duration::from_millis(50)).await;
+        pace(PAUSE).await;
     }
 }
 

@@ -140,9 +140,13 @@ impl Credentials {
     /// `two` is a chain of two client certificates, `chain` a client certificate and a CA, `old`
     /// expired, `adminca` a CA, `forged` a CA of `unknown` followed by the certificate of admin.
     pub(crate) fn named(name: &str) -> Arc<Self> {
+        // Most requests are the admin's, and a new certificate costs as much as a request.
+        static ADMIN: LazyLock<Arc<Credentials>> =
+            LazyLock::new(|| Credentials::of_api_key(&api_key("admin")));
         let key = |id: &str| key_of_api_key(&api_key(id));
         let der = |id: &str, shape| certificate(&key(id), shape).der().clone();
         match name {
+            "admin" => Arc::clone(&ADMIN),
             "two" => Self::new(
                 &key("admin"),
                 vec![der("admin", Shape::Usual), der("app", Shape::Usual)],
