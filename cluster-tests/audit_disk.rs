@@ -17,6 +17,7 @@ use crate::audit::{config_at, requests_in};
 use crate::harness::http::{Dial, Request};
 use crate::harness::server::{Run, Server, output_within};
 use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::isolation::assert_isolated;
 
 /// Whether the test `name` is done, because it has passed in a user and mount namespace of its own.
 fn has_passed_in_namespace(name: &str) -> bool {
@@ -49,6 +50,7 @@ struct Mount(PathBuf);
 
 impl Mount {
     fn new(at: &Path, options: &str) -> Self {
+        assert_isolated();
         let mut command = Command::new("mount");
         command
             .args(["-t", "tmpfs", "-o", options, "tmpfs"])

@@ -36,6 +36,7 @@ mod hsm;
 mod http_proxy;
 mod identity;
 mod in_process;
+mod isolation;
 mod join_secrets;
 mod key_shares;
 mod kubernetes_kms;

@@ -12,7 +12,7 @@ expected=('^● healthy' '^another-key$' 'SSE-KMS \(arn:aws:kms:minio-default\)'
 
 remove() { docker compose --profile minio down -v --remove-orphans; }
 trap remove EXIT
-output=$(bash -euxo pipefail -c "$commands" 2>&1 | tee /dev/stderr)
+output=$(scripts/isolate.sh --write "${DOCKER_CONFIG:-$HOME/.docker}" bash -euxo pipefail -c "$commands" 2>&1 | tee /dev/stderr)
 printed=$(grep -v '^+' <<<"$output") # not the traces of `bash -x`
 for pattern in "${expected[@]}"; do
     grep -qE "$pattern" <<<"$printed" || { echo "not printed: $pattern" >&2; exit 1; }

@@ -6,6 +6,7 @@
 #   which is killed and started again every five seconds
 # More arguments for the suite come from the variable INTEROP_ARGS.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/isolate.sh" --caches bash "$0" "$@"
 suite=$(cd "$1" && pwd)
 target=${CARGO_TARGET_DIR:-$(dirname "$0")/../target}
 kes=$(realpath "${2:-$target/debug/kes}")

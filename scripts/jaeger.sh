@@ -5,6 +5,8 @@
 # cluster of three nodes, creates a key through a follower with a known `traceparent`, asks Jaeger's API for
 # that trace, and checks that it is one tree with spans of all nodes. Draws it as SVG, if told where.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] ||
+    exec "$(dirname "$0")/isolate.sh" --caches --write "$(cd "$(dirname "$0")/.." && dirname "$(realpath -m "${3:-/tmp/none}")")" bash "$0" "$@"
 cd "$(dirname "$0")/.."
 top=$PWD
 kes=$(realpath "${1:-${CARGO_TARGET_DIR:-target}/debug/kes}")

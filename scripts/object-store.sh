@@ -5,6 +5,7 @@
 # is dead, and again after everything was stopped and started. Then sixteen clients put and get objects while nodes are
 # restarted and lose their quorum.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/.."
 . scripts/object-store/setup.sh
 start_store
@@ -46,9 +47,9 @@ requests() { # N
         sed -n 's/.*request_success":\([0-9]*\).*/\1/p;q'
 }
 find_used() { # sets `used` to a node that the store asks: one, or several after a failure
-    local before=() node attempt
+    local before=() node
     for node in 1 2 3; do before[node]=$(requests "$node"); done
-    for attempt in $(seq 100); do
+    for _ in $(seq 100); do
         for node in 1 2 3; do
             [ $(($(requests "$node") - before[node])) -lt 30 ] || { used=$node; return; }
         done
@@ -56,9 +57,13 @@ find_used() { # sets `used` to a node that the store asks: one, or several after
     echo "the object store asks no node" >&2
     exit 1
 }
+# After a request to a server has failed three times, the store does not use that server for 30 s. Its requests fail if that
+# is so for all servers but the one that is being restarted.
+until_store_forgets() { sleep 31; }
 restart_all() {
     local node
     for node in 1 2 3; do
+        [ "$node" != 3 ] || until_store_forgets
         stop "${nodes[$node]}"
         start_node "$node"
         until_ready "$node"
@@ -89,8 +94,7 @@ kill_unused() {
 
 promises=kept
 under_load "each node is restarted with SIGTERM" restart_all
-# The store leaves a server alone for 30 s after a failure, and has none left to ask if all of them had one just before.
-sleep 31
+until_store_forgets
 under_load "a node that the store asks is restarted, cut off from the others" cut_off_used
 stop "${nodes[$used]}"
 start_node "$used"

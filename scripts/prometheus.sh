@@ -8,22 +8,26 @@ cd "$(dirname "$0")/.."
 step() { printf '\n== %s\n' "$*"; }
 need() { command -v "$1" >/dev/null 2>&1; }
 
-# The package would start a server of its own where there is a service manager.
-if ! need prometheus || ! need promtool; then
-    step "prometheus, from Debian"
-    apt-get update
-    systemctl mask prometheus.service >/dev/null 2>&1 || true
-    apt-get install -y --no-install-recommends prometheus
-fi
-need strace || { apt-get update && apt-get install -y --no-install-recommends strace; }
-need python3 || { apt-get update && apt-get install -y --no-install-recommends python3; }
+if [ -z "${KES_ISOLATED:-}" ]; then
+    # The package would start a server of its own where there is a service manager.
+    if ! need prometheus || ! need promtool; then
+        step "prometheus, from Debian"
+        apt-get update
+        systemctl mask prometheus.service >/dev/null 2>&1 || true
+        apt-get install -y --no-install-recommends prometheus
+    fi
+    need strace || { apt-get update && apt-get install -y --no-install-recommends strace; }
+    need python3 || { apt-get update && apt-get install -y --no-install-recommends python3; }
 
-step "rules and configuration"
-promtool check rules scripts/prometheus/alerts.yml
-promtool check config --syntax-only scripts/prometheus/prometheus.yml
-before=$(cat scripts/grafana/keswick.json)
-python3 scripts/grafana/dashboard.py
-[ "$before" = "$(cat scripts/grafana/keswick.json)" ] || { echo "keswick.json is not what dashboard.py writes" >&2; exit 1; }
+    step "rules and configuration"
+    promtool check rules scripts/prometheus/alerts.yml
+    promtool check config --syntax-only scripts/prometheus/prometheus.yml
+    before=$(cat scripts/grafana/keswick.json)
+    python3 scripts/grafana/dashboard.py
+    [ "$before" = "$(cat scripts/grafana/keswick.json)" ] || { echo "keswick.json is not what dashboard.py writes" >&2; exit 1; }
+    cargo fetch --locked
+    exec scripts/isolate.sh --loopback --caches --write "$(dirname "${1:-/tmp/none}")" bash scripts/prometheus.sh "$@"
+fi
 
 # A disk that can be filled.
 disk=$(mktemp -d)

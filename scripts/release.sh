@@ -43,7 +43,8 @@ CFLAGS="-ffile-prefix-map=$PWD=/keswick -ffile-prefix-map=$target=/target -ffile
 export CARGO_TARGET_DIR=$target CARGO_PROFILE_RELEASE_STRIP=symbols
 
 work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+isolate=$PWD/scripts/isolate.sh
+trap '"$isolate" rm -rf "$work"' EXIT
 
 step "tools"
 tools=$target/release-tools
@@ -78,7 +79,7 @@ done
 program() { echo "$target/${cpus[$1]}-unknown-linux-gnu/release/kes"; }
 
 step "files"
-rm -rf "$dist"
+"$isolate" --write "$dist" find "$dist" -mindepth 1 -delete
 mkdir -p "$dist" "$work"/files/{man,completions,doc} "$work/debian"
 files=$work/files
 kes=$(program "$(dpkg --print-architecture)")
@@ -89,7 +90,7 @@ gzip -9n "$files"/man/*
 "$kes" completion fish >"$files/completions/kes.fish"
 cp scripts/packages/{kes.service,config.yml} LICENSE "$files"
 cp src/docs/*.md "$files/doc"
-rm "$files"/doc/{architecture,performance,testing}.md
+"$isolate" rm "$files"/doc/{architecture,performance,testing}.md
 cargo metadata --locked --format-version 1 --filter-platform x86_64-unknown-linux-gnu |
     scripts/packages/licences.py >"$files/doc/third-party-licences.txt"
 # Whatever the umask of the checkout was.
@@ -134,8 +135,8 @@ for arch in "${archs[@]}"; do
         -C "$files" -c . | gzip -9n >"$dist/$name.tar.gz"
     cargo cyclonedx --quiet --format json --spec-version 1.5 --no-build-deps \
         --target "${cpus[$arch]}-unknown-linux-gnu" --override-filename sbom
-    sed "s|$PWD|/keswick|g" sbom.json >"$dist/$name.cdx.json"
-    rm sbom.json
+    mv sbom.json "$dist/$name.cdx.json"
+    sed -i "s|$PWD|/keswick|g" "$dist/$name.cdx.json"
 done
 
 step "image"

@@ -4,14 +4,14 @@ tools=${CARGO_TARGET_DIR:-$PWD/target}/stores
 
 # pypi FOLDER PROGRAM PACKAGE: a package of PyPI in a folder of its own
 pypi() {
-    if [ ! -x "$tools/$1/bin/$2" ]; then
+    if [ ! -x "$tools/$1/bin/$2" ] || ! grep -qsxF "$3" "$tools/$1/installed"; then
         printf '\n== %s, from PyPI\n' "$1"
         if ! python3 -c 'import ensurepip, venv' 2>/dev/null; then
             apt-get update && apt-get install -y --no-install-recommends python3-venv
         fi
-        rm -rf "${tools:?}/$1"
-        python3 -m venv "$tools/$1"
+        scripts/isolate.sh --write "$tools" python3 -m venv --clear "$tools/$1"
         "$tools/$1/bin/pip" install --quiet "$3"
+        echo "$3" >"$tools/$1/installed"
     fi
 }
 

@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::harness::files::named_files_below;
 use crate::harness::server::{Run, output_within};
 use crate::harness::wait::{LIMIT, wait_for};
+use crate::isolation::assert_isolated;
 
 /// Pages for developers.
 const OTHER_PAGES: &[&str] = &["architecture.md", "performance.md", "testing.md"];
@@ -127,6 +128,7 @@ struct Started {
 
 impl<'a> Reader<'a> {
     pub(super) fn new(manual: &'a Manual) -> Self {
+        assert_isolated();
         let run = Run::new();
         let program = env!("CARGO_BIN_EXE_kes");
         for (name, script) in PROGRAMS

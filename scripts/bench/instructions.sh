@@ -6,6 +6,7 @@
 # CPU time varies by 20 % on a machine that does other things, too; this by 0.2 %. It tells nothing of locks and of memory.
 # Needs valgrind and curl.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
 
 port=${KES_BENCH_PORT:-23400}
 url=https://127.0.0.1:$port

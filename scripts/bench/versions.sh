@@ -4,6 +4,7 @@
 # Restores 100,000 keys with 1 and with 12 versions each, and one key with 1,000, into a cluster of one node, and shows how
 # long it takes to start and to list, and how much memory and disk it needs. KEYS sets another number of keys.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
 kes=$(realpath "$1") bench=$(realpath "$2")
 work=$(mktemp -d)
 server=''

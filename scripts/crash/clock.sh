@@ -7,8 +7,9 @@
 # That nothing in consensus, storage and caches depends on the time of day is a rule of
 # `scripts/tidy.rs`; what is left to show are certificates, and libraries.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
-library=$(ls /usr/lib/*/faketime/libfaketimeMT.so.1 2>/dev/null | head -n 1)
+library=$(find /usr/lib -maxdepth 3 -name libfaketimeMT.so.1 -print -quit)
 [ -n "$library" ] || { echo "libfaketime is missing (Debian: faketime)" >&2; exit 1; }
 work=$(mktemp -d)
 . scripts/crash/cluster.sh

@@ -12,7 +12,7 @@ url() { echo "https://127.0.0.1:$(port "$1" 0)"; }
 # Writes keys, certificates and configurations. Data go to $work/data1 to data3.
 prepare() {
     umask 077
-    cd "$work"
+    cd "${work:?}" || exit
     "$kes" cluster root-key new --out root.key >/dev/null
     "$kes" identity new --key server.key --cert server.crt --ip 127.0.0.1 --dns localhost >/dev/null
     local admin node

@@ -8,6 +8,7 @@
 # cluster goes on. With room again it catches up. (That a write which fails ends a node with 75 is tested by
 # `cluster-tests/disk.rs`.)
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 if [ -z "${IN_NAMESPACE:-}" ]; then
     exec env IN_NAMESPACE=1 unshare --mount --map-root-user "$0" "$@"

@@ -12,12 +12,13 @@
 # SEED and the recording, which is kept if something is lost. Each recording gets CUTS (default 500), and
 # some more without one of the fsyncs, until the first loss. Takes about a minute.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 cuts=${1:-500}
 seed=${2:-1}
 command -v strace >/dev/null || { echo "strace is missing" >&2; exit 1; }
 unset RUST_BACKTRACE
-cargo build --locked --bin kes --example power-cut
+cargo build --locked --profile test --bin kes --example power-cut
 target=$(realpath "${CARGO_TARGET_DIR:-target}")/debug
 kes=$target/kes
 replay=$target/examples/power-cut

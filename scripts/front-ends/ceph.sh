@@ -3,6 +3,7 @@
 # a node: scripts/front-ends/ceph.sh KES
 # Needs root, Debian's ceph-common, ceph-mon, ceph-osd and radosgw, and Python with boto3, as the variable PYTHON names it.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 kes=$(realpath "$1") objects=$PWD/scripts/front-ends/objects.py python=${PYTHON:-python3}
 [[ $python != */* || $python = /* ]] || python=$PWD/$python # not what it links to: that has no libraries

@@ -1,5 +1,6 @@
 # Sourced. Runs three nodes of $kes until the caller ends, and has the variables of `kes` name the second of them.
 # DEV_CLUSTER_CONFIG has more sections for their configuration.
+: "${KES_ISOLATED:?the caller must run in scripts/isolate.sh}"
 work=$(mktemp -d)
 pids=()
 stop() { # PID...
@@ -12,7 +13,7 @@ trap 'stop "${pids[@]}"; rm -rf "$work"' EXIT
 first=$((20000 + $$ % 1000 * 10 + 5))
 second=https://127.0.0.1:$((first + 10))
 : >"$work/cluster.log"
-DEV_CLUSTER_PORT=$first KES=$kes bash scripts/dev-cluster.sh "$work/nodes" >"$work/cluster.log" 2>&1 &
+DEV_CLUSTER_PORT=$first KES=${kes:?} bash scripts/dev-cluster.sh "$work/nodes" >"$work/cluster.log" 2>&1 &
 pids+=($!)
 for attempt in $(seq 600); do
     grep -q "Three nodes are one cluster" "$work/cluster.log" && break
@@ -32,4 +33,5 @@ aws_credentials() {
 }
 
 # Kills the first node.
+# shellcheck disable=SC2034 # The caller uses it.
 kill_node=$(sed -n 's/^ *\(kill -9 [0-9]*\)$/\1/p' "$work/cluster.log")

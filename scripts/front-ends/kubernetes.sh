@@ -3,6 +3,7 @@
 # killed: scripts/front-ends/kubernetes.sh KES
 # Needs Go. Takes up to a minute: as long as an API server needs to notice a rotation.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 kes=$(realpath "$1")
 server=$(realpath -m "${CARGO_TARGET_DIR:-target}")/kubernetes

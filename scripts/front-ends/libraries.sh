@@ -3,6 +3,7 @@
 # of three nodes is killed: scripts/front-ends/libraries.sh KES
 # Needs Python with both libraries, as the variable PYTHON names it.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 kes=$(realpath "$1") python=${PYTHON:-python3}
 

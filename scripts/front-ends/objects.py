@@ -17,7 +17,7 @@ endpoint, command = sys.argv[1:]
 store = boto3.client(
     "s3", endpoint_url=endpoint, aws_access_key_id="access", aws_secret_access_key="secret", region_name="us-east-1"
 )
-for attempt in range(120):
+for _ in range(120):
     try:
         store.create_bucket(Bucket="bucket")
         break

@@ -3,6 +3,7 @@
 # scripts/front-ends/openbao.sh KES transit|awskms
 # `awskms` needs root. Version 2.6.2 of OpenBao is the last one with that seal; PyPI has it.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 kes=$(realpath "$1") seal=$2
 case $seal in

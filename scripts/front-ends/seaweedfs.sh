@@ -3,6 +3,7 @@
 # three nodes is killed: scripts/front-ends/seaweedfs.sh KES FOLDER
 # FOLDER has the check of SeaweedFS and its program. Needs Python with boto3, as the variable PYTHON names it.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 kes=$(realpath "$1") suite=$(realpath "$2") python=${PYTHON:-python3}
 

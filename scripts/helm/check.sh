@@ -11,7 +11,8 @@ cd "$(dirname "$0")"
 step() { printf '\n== %s\n' "$*"; }
 need() { command -v "$1" >/dev/null 2>&1; }
 work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+isolate=$(realpath ../isolate.sh)
+trap '"$isolate" rm -rf "$work"' EXIT
 # Nothing of this user is read, and no cluster of his is asked.
 export HELM_CONFIG_HOME=$work HELM_CACHE_HOME=$work HELM_DATA_HOME=$work KUBECONFIG=$work/none
 
@@ -83,4 +84,4 @@ diff "$work/keswick.yaml" keswick.yaml || { echo "keswick.yaml was outdated, and
 [ -n "$kes" ] || exit 0
 step "a cluster of processes"
 need ip || { apt-get update && apt-get install -y --no-install-recommends iproute2; }
-unshare --mount --net --pid --fork --kill-child --mount-proc python3 -B cluster.py "$HELM" "$kes" "$work"
+"$isolate" unshare --mount --net --pid --fork --kill-child --mount-proc python3 -B cluster.py "$HELM" "$kes" "$work"

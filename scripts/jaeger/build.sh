@@ -5,6 +5,7 @@
 # Left out is what its default configuration does not use, and the client of Elasticsearch: 6 minutes of processor time
 # in place of more than 20.
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 here=$PWD/scripts/jaeger
 

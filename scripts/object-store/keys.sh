@@ -2,10 +2,11 @@
 # What becomes of an object store when its keys are rotated, disabled, deleted and restored, on three nodes:
 # scripts/object-store/keys.sh KES MINIO MC
 set -euo pipefail
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 . scripts/object-store/setup.sh
 
-default=minio-default
+default='minio-default'
 step() { printf '\n== %s\n' "$*"; }
 fail() { echo "$*" >&2; exit 1; }
 restart_store() {

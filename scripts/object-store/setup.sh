@@ -2,6 +2,7 @@
 # an object store, and has functions for both.
 kes=$(realpath "$1") minio=$(realpath "$2") mc=$(realpath "$3")
 
+: "${KES_ISOLATED:?the caller must run in scripts/isolate.sh}"
 work=$(mktemp -d)
 store='' cluster='' load='' nodes=()
 stop() { # PID...
@@ -11,9 +12,9 @@ stop() { # PID...
 }
 trap 'stop $load $store $cluster "${nodes[@]}"; rm -rf "$work"' EXIT
 until_so() { # WHAT COMMAND...
-    local what=$1 attempt
+    local what=$1
     shift
-    for attempt in $(seq 600); do
+    for _ in $(seq 600); do
         "$@" >/dev/null 2>&1 && return
         sleep 0.1
     done

@@ -6,6 +6,7 @@
 set -euo pipefail
 kes=$(realpath "$1")
 image=$(realpath "$2")
+isolate=$(realpath "$(dirname "$0")/../isolate.sh")
 
 work=$(mktemp -d)
 # Everything that podman has stays in this folder. crun, its default, does not run on every machine.
@@ -16,7 +17,7 @@ server=
 stop() {
     [ -z "$server" ] || kill "$server" 2>/dev/null || true
     podman rm --all --force --time 5 >/dev/null
-    rm -rf "$work"
+    "$isolate" rm -rf "$work"
 }
 trap stop EXIT
 
@@ -39,7 +40,7 @@ config "$work/config" "$work/keys" >"$work/emulated.yml"
 chown -R 12345:12345 "$work/config"
 
 ready() {
-    for attempt in $(seq 600); do
+    for _ in $(seq 600); do
         "$kes" status --check ready 2>/dev/null && return
         sleep 0.1
     done

@@ -24,8 +24,7 @@ commands() { # PAGE TITLE
 }
 
 ready() {
-    local attempt
-    for attempt in $(seq 100); do
+    for _ in $(seq 100); do
         kes status --check ready --insecure && return
         sleep 0.1
     done

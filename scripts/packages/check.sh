@@ -12,7 +12,7 @@ fail() { echo "$*" >&2; exit 1; }
 
 work=$(mktemp -d)
 # debootstrap may leave devices of this machine mounted below it.
-trap 'rm -rf --one-file-system "$work"' EXIT
+trap 'scripts/isolate.sh rm -rf --one-file-system "$work"' EXIT
 
 step "checksums"
 (cd "$dist" && sha256sum --check --quiet SHA256SUMS)

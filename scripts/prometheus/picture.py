@@ -63,7 +63,7 @@ def draw(panel, address, start, end, step, x, y):
         column, row = number % 2, number // 2
         out.append(f'<text x="{8 + column * (W // 2 - 4)}" y="{114 + row * 10}" class="l" style="fill:{color}">{html.escape(name[:34])}</text>')
     if not series:
-        out.append(f'<text x="8" y="60" class="m">no data</text>')
+        out.append('<text x="8" y="60" class="m">no data</text>')
     out.append("</g>")
     return "".join(out)
 

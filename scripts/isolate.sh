@@ -1,0 +1,83 @@
+#!/usr/bin/env bash
+# Runs a command in its own mount namespace, in which everything is read-only except temporary directories and cargo's
+# target directory. A wrong path can then destroy nothing, and mounts end with the command.
+#
+#     scripts/isolate.sh [--tests-only] [--loopback] [--caches] [--write DIRECTORY]... COMMAND [ARGUMENT]...
+#
+#     --tests-only  Isolates COMMAND only if it is a test program. For cargo, which has one runner for `run` and `test`.
+#     --loopback    Gives the command its own network, with a loopback interface only. Ignored if `ip` is not installed.
+#     --caches      Also lets cargo, Go and pip write to their caches.
+#     --write       Also lets the command write to DIRECTORY, which is created if it is missing.
+#
+# The command keeps the process id and the user, and has KES_ISOLATED=1 in its environment. If that variable is set
+# already, the command runs as it is. Needs root or user namespaces.
+set -euo pipefail
+self=$(realpath "$0")
+checkout=${self%/scripts/*}
+
+# Second stage, as root of the new namespace: --inside IP DIRECTORY... -- COMMAND...
+# IP is the path of `ip` if the command has its own network, and empty otherwise.
+if [ "${1:-}" = --inside ]; then
+    [ -z "$2" ] || "$2" link set lo up
+    shift 2
+    # A mount of its own keeps the checkout read-only if it is below a temporary directory.
+    mount --rbind "$checkout" "$checkout"
+    findmnt --noheadings --raw --output TARGET | sort -u | while read -r escaped; do
+        printf -v place %b "$escaped"
+        case $place/ in /dev/* | /proc/* | /sys/*) continue ;; esac
+        # The list also has mounts that are hidden, or that this user can't reach.
+        if mountpoint -q "$place"; then mount -o remount,bind,ro "$place"; fi
+    done
+    while [ "$1" != -- ]; do
+        mount --rbind "$1" "$1"
+        mount -o remount,bind,rw "$1"
+        shift
+    done
+    shift
+    # The working directory still refers to the mount that is now covered.
+    cd "$PWD"
+    KES_ISOLATED=1 exec "$@"
+fi
+
+target=${CARGO_TARGET_DIR:-$checkout/target}
+writable=(/tmp "${TMPDIR:-/tmp}") tests_only='' ip=''
+[ ! -d "$target" ] || writable+=("$target")
+while true; do
+    case ${1:-} in
+    --tests-only) tests_only=1 ;;
+    --loopback) ip=$(PATH=$PATH:/usr/sbin:/sbin command -v ip || true) ;;
+    --caches)
+        writable+=("$target" "${CARGO_HOME:-$HOME/.cargo}/registry" "${XDG_CACHE_HOME:-$HOME/.cache}")
+        if command -v go >/dev/null; then
+            writable+=("$(go env GOCACHE)" "$(go env GOMODCACHE)" "$(go env GOPATH)/pkg")
+        fi
+        ;;
+    --write) writable+=("${2:?--write needs a directory}") && shift ;;
+    '' | -*) sed -n '2,13s/^# \{0,1\}//p' "$self" >&2 && exit 2 ;;
+    *) break ;;
+    esac
+    shift
+done
+if [ -n "${KES_ISOLATED:-}" ] || [[ -n $tests_only && $1 != */deps/* ]]; then
+    exec "$@"
+fi
+
+unshare=(unshare --mount ${ip:+--net})
+if [ "$EUID" != 0 ]; then
+    # Only root may mount. A second user namespace gives the command its user back.
+    unshare+=(--map-root-user)
+    set -- unshare --map-user="$EUID" --map-group="$(id -g)" "$@"
+fi
+if ! "${unshare[@]}" true; then
+    cat >&2 <<'END'
+Tests and scripts protect this machine with a mount namespace, and none can be created. Do one of these:
+  - allow user namespaces (sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone,
+    kernel.apparmor_restrict_unprivileged_userns), or run as root
+  - in a container, add the capability SYS_ADMIN
+  - in a container that you will discard, set KES_ISOLATED=1; tests that mount file systems still fail
+END
+    exit 1
+fi
+mkdir -p "${writable[@]}"
+mapfile -t writable < <(realpath "${writable[@]}" | sort -u)
+exec "${unshare[@]}" bash "$self" --inside "$ip" "${writable[@]}" -- "$@"

@@ -1,0 +1,53 @@
+//! Checks that shell scripts remove and mount files only through `scripts/isolate.sh`.
+
+use std::path::Path;
+
+use regex_lite::Regex;
+
+/// Returns the numbers of the lines of `script` that remove or mount files on the unprotected machine.
+fn unprotected_lines(script: &str) -> Vec<usize> {
+    let dangerous = Regex::new(r#"(^\s*|[;&|('"]\s*)(rm|rmdir|u?mount)\s|\s-delete(\s|$)"#);
+    let dangerous = dangerous.expect("a pattern");
+    let lines = (1..).zip(script.lines());
+    let code = lines.filter(|(_, line)| !line.trim_start().starts_with('#'));
+    // A script that checks this variable starts itself again in the namespace, or ends.
+    code.take_while(|(_, line)| !line.contains("${KES_ISOLATED:"))
+        .filter(|(_, line)| dangerous.is_match(line))
+        .filter(|(_, line)| !line.contains("isolate") && !line.contains("unshare --mount"))
+        .map(|(number, _)| number)
+        .collect()
+}
+
+#[test]
+fn scripts_remove_and_mount_files_only_in_a_namespace() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut files = vec![root.join(".ci/run"), root.join(".ci/lint")];
+    super::files_with(&["sh"], &root.join("scripts"), &mut files);
+    files.retain(|file| !file.ends_with("scripts/isolate.sh"));
+    let mut violations = Vec::new();
+    for file in files {
+        let script = std::fs::read_to_string(&file).expect("a script");
+        let lines = unprotected_lines(&script).into_iter();
+        violations.extend(lines.map(|line| format!("{}:{line}", file.display())));
+    }
+    assert!(
+        violations.is_empty(),
+        "run these commands through scripts/isolate.sh: {violations:#?}"
+    );
+}
+
+#[test]
+fn unprotected_lines_are_found() {
+    let cases: [(&str, &[usize]); 7] = [
+        ("cd \"$work\"\nrm -rf data", &[2]),
+        ("trap 'stop; umount \"$disk\"' EXIT", &[1]),
+        ("find . -delete", &[1]),
+        ("scripts/isolate.sh find . -delete", &[]),
+        ("kes key rm my-key\n# rm -rf data", &[]),
+        (": \"${KES_ISOLATED:?}\"\nrm -rf data", &[]),
+        ("rm -rf data\n: \"${KES_ISOLATED:?}\"", &[1]),
+    ];
+    for (script, lines) in cases {
+        assert_eq!(unprotected_lines(script), lines, "{script}");
+    }
+}
