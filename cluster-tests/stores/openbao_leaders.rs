@@ -68,7 +68,10 @@ impl Access for ServersAccess {
             Some(answer) if call == Call::Delete && answer.status == 200 => {
                 Told::Answer(Answer::Gone)
             }
-            Some(answer) => understand(call, &answer),
+            Some(answer) => match understand(call, &answer) {
+                Told::Answer(Answer::Exists) => Told::Answer(Answer::ExistsOrCached),
+                other => other,
+            },
         };
         if told == Told::Unavailable {
             pace(PAUSE).await;

@@ -45,6 +45,9 @@ pub(crate) enum Answer {
     Gone,
     /// There is such a key already.
     Exists,
+    /// The key exists, or another server deleted it while this server had it in its cache. A server outside of a cluster
+    /// rejects a create in both cases, because its cache may hold the last copy of a key that the keystore has lost.
+    ExistsOrCached,
     /// There is no such key.
     Absent,
     /// There is a key; it gives this HMAC.
@@ -247,7 +250,7 @@ fn obvious(events: &[Event]) -> Result<(), String> {
         return Err(format!("I1: two keys, {first} and {other}"));
     }
     let there_since = |event: &&Event| match event.answer {
-        Answer::Done | Answer::Exists | Answer::Sum(_) => Some(event.end),
+        Answer::Done | Answer::Exists | Answer::ExistsOrCached | Answer::Sum(_) => Some(event.end),
         Answer::Gone | Answer::Absent | Answer::Unknown => None,
     };
     let known = events.iter().filter_map(|event| there_since(&event)).min();

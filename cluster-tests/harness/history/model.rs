@@ -41,6 +41,7 @@ pub(super) enum StepAnswer {
     Done,
     Gone,
     Exists,
+    ExistsOrCached,
     Absent,
     Sum(u32),
 }
@@ -63,8 +64,16 @@ impl State {
             (Call::Create | Call::Import, StepAnswer::Done) if !self.is_set() => {
                 vec![self.changed().told_by(step)]
             }
-            (Call::Create | Call::Import, StepAnswer::Exists) if self.is_set() => {
+            (Call::Create | Call::Import, StepAnswer::Exists | StepAnswer::ExistsOrCached)
+                if self.is_set() =>
+            {
                 vec![self.clone().told_by(step)]
+            }
+            // The node can have the deleted key in its cache only until it has reported the deletion.
+            (Call::Create | Call::Import, StepAnswer::ExistsOrCached)
+                if self.told[step.node].at(step.start) < self.version =>
+            {
+                vec![self.clone()]
             }
             (Call::Delete, StepAnswer::Done | StepAnswer::Gone) if self.is_set() => {
                 vec![self.changed().told_by(step)]
@@ -156,6 +165,7 @@ impl StepAnswer {
             Answer::Done => Some(Self::Done),
             Answer::Gone => Some(Self::Gone),
             Answer::Exists => Some(Self::Exists),
+            Answer::ExistsOrCached => Some(Self::ExistsOrCached),
             Answer::Absent => Some(Self::Absent),
             Answer::Sum(sum) => Some(Self::Sum(number(sum))),
             Answer::Unknown => None,

@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use super::{Answer, Call, Event, History, check};
 use crate::harness::rng::Rng;
 
-use Answer::{Absent, Done, Exists, Gone, Unknown};
+use Answer::{Absent, Done, Exists, ExistsOrCached, Gone, Unknown};
 use Call::{Create, Delete, Import, LastRead, Read};
 
 fn at(start: u128, end: u128, node: usize, call: Call, answer: Answer) -> Event {
@@ -283,6 +283,31 @@ fn a_store_need_not_tell_whether_there_was_something_to_delete() {
         "I4",
         &[&deleted[..], &[at(8, 9, 1, LastRead, sum("a"))]].concat(),
     );
+}
+
+#[test]
+fn a_server_may_reject_a_create_because_it_has_a_deleted_key_in_its_cache() {
+    let deleted = [
+        at(0, 1, 0, Create, Done),
+        at(2, 3, 0, Read, sum("a")),
+        at(4, 5, 1, Delete, Gone),
+    ];
+    let then = |more: &[Event]| [&deleted[..], more].concat();
+    good(&then(&[
+        at(6, 7, 0, Create, ExistsOrCached),
+        at(8, 9, 0, Create, Done),
+    ]));
+    bad("I4", &then(&[at(6, 7, 0, Create, Exists)]));
+    // A server that knows of the deletion has dropped the key.
+    bad("I4", &then(&[at(6, 7, 1, Create, ExistsOrCached)]));
+    bad(
+        "I4",
+        &then(&[
+            at(6, 7, 0, Read, Absent),
+            at(8, 9, 0, Create, ExistsOrCached),
+        ]),
+    );
+    bad("I4", &[at(0, 1, 0, Create, ExistsOrCached)]);
 }
 
 /// Recorded from servers into which a fault was planted, and cut to what matters; times are
