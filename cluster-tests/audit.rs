@@ -1,5 +1,5 @@
-//! The durable audit log of a running server: one record of each request, and no success without one
-//! where records are required.
+//! Tests the audit log of a running server: each request leaves one record, and in required mode no request succeeds
+//! without one.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -16,27 +16,27 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::harness::certs::{api_key, identity};
-use crate::harness::http::{Connection, Dial, Request};
-use crate::harness::lone::lone_cluster;
-use crate::harness::server::{Run, Server, free_port, output_within, recorded_config};
-use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::harness::http::{ClientSettings, Connection, Request};
+use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
+use crate::harness::single_node::single_node_config;
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
-/// The recorded configuration, with a durable log.
+/// Returns the recorded `http.yml` configuration with an audit log added.
 fn config(mode: &str, file: &str) -> String {
     let audit = format!("audit:\n  mode: {mode}\n  file:\n    path: {{RUN}}/audit.jsonl\n{file}");
     format!("{}{audit}", recorded_config("http.yml"))
 }
 
-/// The recorded configuration, with a durable log at `path`. Its older files stay as they are, so that
-/// they can be read at any time.
+/// Returns the recorded `http.yml` configuration with an audit log at `path`. Rotated files are not compressed, so that
+/// tests can read them at any time.
 pub(crate) fn config_at(mode: &str, path: &str) -> String {
     let file = format!("    path: {path}\n    compress: none\n");
     let audit = format!("audit:\n  mode: {mode}\n  file:\n{file}");
     format!("{}{audit}", recorded_config("http.yml"))
 }
 
-/// What `kes audit verify` says of the log in `run`, given `audit.jsonl.* audit.jsonl` as documented.
-fn verify(run: &Run) -> Value {
+/// Runs `kes audit verify` on `audit.jsonl.* audit.jsonl` in `run`, as documented, and returns its report.
+fn verify(run: &TestDirectory) -> Value {
     let mut files: Vec<String> = std::fs::read_dir(run.dir())
         .expect("directory")
         .map(|entry| {
@@ -49,7 +49,7 @@ fn verify(run: &Run) -> Value {
         .filter(|name| name.starts_with("audit.jsonl."))
         .collect();
     files.sort();
-    // Not there if the server was killed between two files.
+    // The current file is missing if the server was killed during a rotation.
     files.extend(
         run.path("audit.jsonl")
             .exists()
@@ -57,7 +57,7 @@ fn verify(run: &Run) -> Value {
     );
     let key = output_within(
         &mut run.command(&["audit", "key", "audit.jsonl.key"]),
-        LIMIT,
+        WAIT_TIMEOUT,
     );
     assert!(key.status.success(), "{key:?}");
     let key = String::from_utf8_lossy(&key.stdout).trim().to_owned();
@@ -65,19 +65,19 @@ fn verify(run: &Run) -> Value {
         .map(str::to_owned)
         .to_vec();
     args.extend(files);
-    let output = output_within(&mut run.command(&args), LIMIT);
+    let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
     let report = String::from_utf8_lossy(&output.stdout).into_owned();
     let report: Value = serde_json::from_str(&report).unwrap_or_else(|_| panic!("{output:?}"));
     assert_eq!(report["ok"], output.status.success(), "{output:?}");
     report
 }
 
-/// The requests in the log of `run`, by path.
-pub(crate) fn requests(run: &Run) -> HashMap<String, Vec<Value>> {
+/// Returns the request records in the audit log of `run`, by path.
+pub(crate) fn requests(run: &TestDirectory) -> HashMap<String, Vec<Value>> {
     requests_in(run.dir())
 }
 
-/// The requests in the log in `dir`, by path.
+/// Returns the request records in the audit log in `dir`, by path.
 pub(crate) fn requests_in(dir: &Path) -> HashMap<String, Vec<Value>> {
     let mut found: HashMap<String, Vec<Value>> = HashMap::new();
     for entry in std::fs::read_dir(dir).expect("directory") {
@@ -93,7 +93,7 @@ pub(crate) fn requests_in(dir: &Path) -> HashMap<String, Vec<Value>> {
             String::new()
         };
         for line in text.lines() {
-            // What was written when the server was killed may be torn.
+            // A line may be incomplete if the server was killed while writing it.
             let Ok(record) = serde_json::from_str::<Value>(line) else {
                 continue;
             };
@@ -106,13 +106,13 @@ pub(crate) fn requests_in(dir: &Path) -> HashMap<String, Vec<Value>> {
     found
 }
 
-fn end(server: &mut Server) {
+fn stop_server(server: &mut Server) {
     server.signal(Signal::TERM);
-    let status = server.wait_end(LIMIT);
+    let status = server.wait_for_exit(WAIT_TIMEOUT);
     assert!(status.success(), "{}", server.stderr());
 }
 
-/// Who asks for what, and what becomes of it: status and outcome, or no record at all.
+/// Client, method, path, body, expected status, and expected outcome (`None` if no record is expected).
 type Case = (
     &'static str,
     &'static str,
@@ -245,7 +245,7 @@ fn assert_recorded(found: &HashMap<String, Vec<Value>>, case: &Case, times: usiz
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_request_that_reaches_authentication_leaves_one_record() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let mut server = Server::with_config(&run, "server.yml", &config("required", ""));
     for (who, method, path, body, status, _) in CASES {
         let request = Request::new(method, path).body(*body);
@@ -256,21 +256,21 @@ async fn each_request_that_reaches_authentication_leaves_one_record() {
             }
             _ => request,
         };
-        let answer = Dial::named(server.port, who)
+        let answer = ClientSettings::named(server.port, who)
             .request(&request)
             .await
             .expect("answer");
         assert_eq!(answer.status, *status, "{method} {path}: {}", answer.text());
     }
     let over_h2 = Request::new("PUT", "/v1/key/generate/predefined-key").body("{}");
-    let dial = Dial::named(server.port, "admin").alpn(&["h2"]);
+    let dial = ClientSettings::named(server.port, "admin").alpn(&["h2"]);
     assert_eq!(dial.h2_request(&over_h2).await.expect("answer").status, 200);
-    vanish(&server).await;
+    abort_requests_mid_body(&server).await;
     let gone = || requests(&run).contains_key("/v1/key/encrypt/gone-1");
-    wait_for("the record of who went away", LIMIT, || {
+    wait_for("the record of who went away", WAIT_TIMEOUT, || {
         gone().then_some(())
     });
-    end(&mut server);
+    stop_server(&mut server);
 
     let report = verify(&run);
     assert_eq!(report["ok"], true, "{report}");
@@ -294,10 +294,10 @@ async fn each_request_that_reaches_authentication_leaves_one_record() {
     }
 }
 
-/// Somebody takes an API key for a name, with a client that does not notice.
+/// A user passes an API key where a name is expected, and the client doesn't catch the mistake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secret_in_the_place_of_a_name_is_kept_nowhere() {
-    let run = Run::new();
+async fn a_secret_passed_as_a_name_is_never_logged() {
+    let run = TestDirectory::new();
     let mut server = Server::with_config(&run, "server.yml", &config("required", ""));
     let key = api_key("app");
     let (_, secret) = key.rsplit_once(':').expect("a key");
@@ -305,13 +305,13 @@ async fn a_secret_in_the_place_of_a_name_is_kept_nowhere() {
     for who in ["admin", "unknown"] {
         for route in ["identity/describe", "key/describe"] {
             let path = format!("/v1/{route}/{encoded}");
-            let answer = Dial::named(server.port, who).get(&path).await;
+            let answer = ClientSettings::named(server.port, who).get(&path).await;
             let answer = answer.expect("an answer");
             assert!((400..500).contains(&answer.status), "{answer:?}");
             assert!(!answer.text().contains(secret), "{}", answer.text());
         }
     }
-    end(&mut server);
+    stop_server(&mut server);
     let found = requests(&run);
     assert_eq!(found["/v1/identity/describe/kes:v1:…"].len(), 2);
     assert_eq!(found["/v1/key/describe/kes:v1:…"].len(), 2);
@@ -320,20 +320,20 @@ async fn a_secret_in_the_place_of_a_name_is_kept_nowhere() {
     }
 }
 
-/// Two clients that go away in the middle of their request, one over each protocol.
-async fn vanish(server: &Server) {
-    let mut connection = Dial::named(server.port, "admin")
+/// Aborts two requests in the middle of their body, one over HTTP/1.1 and one over HTTP/2.
+async fn abort_requests_mid_body(server: &Server) {
+    let mut connection = ClientSettings::named(server.port, "admin")
         .connect()
         .await
         .expect("connect");
     let head = "PUT /v1/key/encrypt/gone-1 HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\n{";
     connection.send(head.as_bytes()).await;
-    // Read to the end: a socket that is closed with something unread takes back what it has sent.
+    // Read to the end: closing a socket with unread data resets the connection, which can discard what was sent.
     connection.stream.shutdown().await.expect("shutdown");
-    let _ = connection.read_all(Instant::now() + LIMIT).await;
+    let _ = connection.read_all(Instant::now() + WAIT_TIMEOUT).await;
     drop(connection);
 
-    let dial = Dial::named(server.port, "admin").alpn(&["h2"]);
+    let dial = ClientSettings::named(server.port, "admin").alpn(&["h2"]);
     let connection = dial.connect().await.expect("connect");
     let (client, driver) = h2::client::handshake(connection.stream)
         .await
@@ -346,13 +346,15 @@ async fn vanish(server: &Server) {
         .expect("send");
     body.send_data(bytes::Bytes::from_static(b"{"), false)
         .expect("data");
-    let seen = Dial::named(server.port, "admin").get("/version").await;
+    let seen = ClientSettings::named(server.port, "admin")
+        .get("/version")
+        .await;
     seen.expect("the server still answers");
     body.send_reset(h2::Reason::CANCEL);
     drop((answer, body));
     let run = Arc::clone(&server.run);
     let is_recorded = move || requests(&run).contains_key("/v1/key/encrypt/gone-2");
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !is_recorded() {
         assert!(
             Instant::now() < deadline,
@@ -363,17 +365,17 @@ async fn vanish(server: &Server) {
     driver.abort();
 }
 
-/// A change of the admin that the end of the node cuts off from its client, and that ends a moment later.
+/// Shutdown closes the connection of an admin request while its change is still in progress.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_that_is_under_way_when_the_node_stops_leaves_its_record() {
-    let run = Run::new();
+async fn a_change_in_progress_at_shutdown_is_recorded() {
+    let run = TestDirectory::new();
     let audit = "audit:\n  file:\n    path: {RUN}/audit.jsonl\n";
-    let text = format!("{}{audit}", lone_cluster(&run));
+    let text = format!("{}{audit}", single_node_config(&run));
     let mut server = Server::with_config(&run, "server.yml", &text);
-    // A new member that takes the call and says nothing.
+    // Simulate a new member that accepts the connection but never responds.
     let member = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = member.local_addr().expect("an address");
-    let mut connection = Dial::named(server.port, "admin")
+    let mut connection = ClientSettings::named(server.port, "admin")
         .connect()
         .await
         .expect("connect");
@@ -385,18 +387,22 @@ async fn a_change_that_is_under_way_when_the_node_stops_leaves_its_record() {
     connection.send(request.as_bytes()).await;
     let (called, _) = member.accept().await.expect("a call");
     server.signal(Signal::TERM);
-    let _ = connection.read_all(Instant::now() + LIMIT).await;
-    // The node is free to close its logs now, if it knows of nothing more that it has to wait for.
+    let _ = connection.read_all(Instant::now() + WAIT_TIMEOUT).await;
+    // Wait, so that a node that had lost track of the request would close its audit log too early.
     pace(Duration::from_millis(200)).await;
     drop((called, member));
-    assert!(server.wait_end(LIMIT).success(), "{}", server.stderr());
+    assert!(
+        server.wait_for_exit(WAIT_TIMEOUT).success(),
+        "{}",
+        server.stderr()
+    );
     let found = requests(&run);
     let records = found.get("/v1/cluster/join").expect("a record");
     assert_eq!(records.len(), 1, "{records:?}");
     assert_eq!(records[0]["outcome"], "failed", "{records:?}");
 }
 
-/// The status of an answer, if there is one.
+/// Sends a PUT request and returns the status, or `None` if there is no response.
 async fn put(connection: &mut Connection, path: &str) -> Option<u16> {
     let request = Request::new("PUT", path)
         .header("x-test", "audit")
@@ -404,21 +410,22 @@ async fn put(connection: &mut Connection, path: &str) -> Option<u16> {
     Some(connection.exchange(&request).await.ok()?.status)
 }
 
-/// The kernel refuses the writes, as a disk that breaks. It says nothing before, so answers have to wait.
+/// The kernel rejects writes without warning, like a failing disk. With `sync: always`, each response waits for its
+/// audit record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_succeeds_without_a_record_when_writes_fail() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let port = free_port();
     let text = config("required", "    sync: always\n");
-    run.write("server.yml", run.fill(&text, port));
+    run.write("server.yml", run.fill_placeholders(&text, port));
     let address = format!("127.0.0.1:{port}");
     let args = ["server", "--config", "server.yml", "--addr", &address].map(str::to_owned);
     let command = run.shell_command("trap '' XFSZ", &args);
     let mut server = Server::try_command(&run, port, command).expect("a server");
-    server.limit_files(60_000);
+    server.limit_file_size(60_000);
     let mut clients = JoinSet::new();
     for client in 0..4 {
-        let dial = Dial::named(port, "admin");
+        let dial = ClientSettings::named(port, "admin");
         clients.spawn(async move {
             let mut connection = dial.connect().await.expect("connect");
             let (mut seen, mut refused) = (Vec::new(), 0);
@@ -458,16 +465,16 @@ async fn nothing_succeeds_without_a_record_when_writes_fail() {
     );
 }
 
-/// In best-effort mode the same costs records only, and the metrics tell how many.
+/// In best-effort mode, requests succeed while the audit log is unwritable, and the metrics report that state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn best_effort_goes_on_without_records() {
-    let run = Run::new();
+async fn best_effort_mode_serves_requests_while_the_audit_log_is_unwritable() {
+    let run = TestDirectory::new();
     let server = Server::with_config(&run, "server.yml", &config("best-effort", ""));
-    let admin = Dial::named(server.port, "admin");
+    let admin = ClientSettings::named(server.port, "admin");
     let mut connection = admin.connect().await.expect("connect");
     let path = "/v1/key/generate/predefined-key";
     assert_eq!(put(&mut connection, path).await, Some(200));
-    // The server may begin a new file before the directory is there.
+    // Retry, because the server may recreate the audit log before the test has put a directory in its place.
     for number in 0.. {
         let moved = run.path(&format!("audit.jsonl.0-moved{number}"));
         std::fs::rename(run.path("audit.jsonl"), moved).expect("moved");
@@ -482,7 +489,7 @@ async fn best_effort_goes_on_without_records() {
         let text = admin.get("/v1/metrics").await.expect("metrics").text();
         text.lines().any(|have| have == line)
     };
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !metric("kes_audit_writable 0").await {
         assert!(Instant::now() < deadline, "the metrics do not tell");
     }
@@ -491,24 +498,24 @@ async fn best_effort_goes_on_without_records() {
         assert!(Instant::now() < deadline, "it does not heal");
     }
     let mut server = server;
-    end(&mut server);
-    // Nothing is lost as long as there is room in memory.
+    stop_server(&mut server);
+    // No record is lost as long as the buffer has space.
     assert_eq!(requests(&run)[path].len(), 21);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_again_and_again_no_change_is_without_its_record() {
-    kill_again_and_again("", "PUT", "/v1/key/create").await;
+async fn every_change_is_recorded_despite_repeated_kills() {
+    kill_repeatedly("", "PUT", "/v1/key/create").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_again_and_again_no_success_is_without_its_record_if_that_is_wanted() {
-    kill_again_and_again("    sync: always\n", "GET", "/v1/key/list").await;
+async fn with_sync_always_every_success_is_recorded_despite_repeated_kills() {
+    kill_repeatedly("    sync: always\n", "GET", "/v1/key/list").await;
 }
 
-/// Six lives of a server with clients that ask until it dies.
-async fn kill_again_and_again(sync: &str, method: &'static str, route: &'static str) {
-    let run = Run::new();
+/// Starts and kills a server six times while clients send requests, and checks that every success has its record.
+async fn kill_repeatedly(sync: &str, method: &'static str, route: &'static str) {
+    let run = TestDirectory::new();
     let rotating = "    rotate:\n      size: 100KiB\n    compress: none\n";
     let text = config("required", &format!("{rotating}{sync}"));
     let mut seen: Vec<String> = Vec::new();
@@ -517,7 +524,10 @@ async fn kill_again_and_again(sync: &str, method: &'static str, route: &'static 
         let mut clients = JoinSet::new();
         let successes = Arc::new(AtomicUsize::new(0));
         for client in 0..4 {
-            let (dial, successes) = (Dial::named(server.port, "admin"), Arc::clone(&successes));
+            let (dial, successes) = (
+                ClientSettings::named(server.port, "admin"),
+                Arc::clone(&successes),
+            );
             clients.spawn(async move {
                 let mut seen = Vec::new();
                 let Ok(mut connection) = dial.connect().await else {
@@ -535,12 +545,12 @@ async fn kill_again_and_again(sync: &str, method: &'static str, route: &'static 
                 seen
             });
         }
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while successes.load(Ordering::Relaxed) < 40 {
             assert!(Instant::now() < deadline, "round {round}: not served");
             pace(Duration::from_millis(10)).await;
         }
-        // Not always at the same place.
+        // Kill the server at a different point in each round.
         pace(Duration::from_millis(130 * round)).await;
         server.kill();
         seen.extend(clients.join_all().await.into_iter().flatten());

@@ -1,7 +1,7 @@
-//! The durable audit log on a disk of its own that fills up, turns read-only, or loses the file: no
-//! success without a record.
+//! Tests the audit log on a separate disk that fills up, becomes read-only, or loses the file. No request may succeed
+//! without a record.
 //!
-//! Only root may mount: for another user the tests run in namespaces of their own, where that user is root.
+//! Only root may mount file systems, so for other users each test reruns itself as root in a user namespace.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,13 +14,14 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::audit::{config_at, requests_in};
-use crate::harness::http::{Dial, Request};
-use crate::harness::server::{Run, Server, output_within};
-use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::{Server, TestDirectory, output_within};
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::isolation::assert_isolated;
 
-/// Whether the test `name` is done, because it has passed in a user and mount namespace of its own.
-fn has_passed_in_namespace(name: &str) -> bool {
+/// Reruns the test `name` in its own user and mount namespace, and asserts that it passes. Returns `false` without
+/// doing so if the process is already root.
+fn rerun_in_namespace(name: &str) -> bool {
     if geteuid().is_root() {
         return false;
     }
@@ -29,7 +30,7 @@ fn has_passed_in_namespace(name: &str) -> bool {
         .args(["--user", "--map-root-user", "--mount"])
         .arg(std::env::current_exe().expect("this program"))
         .args(["--exact", name, "--nocapture"]);
-    let output = output_within(&mut command, 15 * LIMIT);
+    let output = output_within(&mut command, 15 * WAIT_TIMEOUT);
     let told = [output.stdout, output.stderr].concat();
     let told = String::from_utf8_lossy(&told);
     assert!(
@@ -38,14 +39,14 @@ fn has_passed_in_namespace(name: &str) -> bool {
          run the test as root, or allow them (sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone, \
          kernel.apparmor_restrict_unprivileged_userns): {told}"
     );
-    // A name that no test has would pass, too.
+    // Check the number of passed tests, because the run also succeeds if the name matches no test.
     let has_passed = output.status.success() && told.contains("1 passed");
     assert!(has_passed, "{name}, in a namespace of its own: {told}");
     eprintln!("{told}");
     true
 }
 
-/// A file system in memory; it goes with this.
+/// A tmpfs mount that is unmounted on drop.
 struct Mount(PathBuf);
 
 impl Mount {
@@ -55,7 +56,7 @@ impl Mount {
         command
             .args(["-t", "tmpfs", "-o", options, "tmpfs"])
             .arg(at);
-        let output = output_within(&mut command, LIMIT);
+        let output = output_within(&mut command, WAIT_TIMEOUT);
         assert!(
             output.status.success(),
             "this test mounts file systems, and this host does not allow it; run the test as root, in a container \
@@ -68,11 +69,11 @@ impl Mount {
 impl Drop for Mount {
     fn drop(&mut self) {
         let mut command = Command::new("umount");
-        output_within(command.arg("--lazy").arg(&self.0), LIMIT);
+        output_within(command.arg("--lazy").arg(&self.0), WAIT_TIMEOUT);
     }
 }
 
-/// Clients that ask on, and what they saw.
+/// Clients that send requests continuously, and the counts of their outcomes.
 struct Load {
     clients: JoinSet<Vec<String>>,
     is_over: Arc<AtomicBool>,
@@ -81,7 +82,7 @@ struct Load {
 }
 
 impl Load {
-    /// With `filler`, each client also asks for what is refused, and leaves a long record.
+    /// Starts the clients. `filler` is an invalid path that each client also requests, to produce long audit records.
     fn start(port: u16, filler: Option<&str>) -> Self {
         let mut load = Self {
             clients: JoinSet::new(),
@@ -90,7 +91,7 @@ impl Load {
             refused: Arc::default(),
         };
         for client in 0..4 {
-            let dial = Dial::named(port, "admin");
+            let dial = ClientSettings::named(port, "admin");
             let is_over = Arc::clone(&load.is_over);
             let (served, refused) = (Arc::clone(&load.served), Arc::clone(&load.refused));
             let filler = filler.map(|path| Request::new("GET", path));
@@ -125,11 +126,11 @@ impl Load {
         load
     }
 
-    /// Waits for fifty more of `count`.
+    /// Waits until `count` has grown by 50.
     async fn until_more(what: &str, count: &AtomicUsize) {
         let enough = count.load(Ordering::Relaxed) + 50;
-        // A disk is full after more than 10 MiB of records.
-        let deadline = Instant::now() + 3 * LIMIT;
+        // Allow extra time: filling the disk takes more than 10 MiB of records.
+        let deadline = Instant::now() + 3 * WAIT_TIMEOUT;
         while count.load(Ordering::Relaxed) < enough {
             assert!(Instant::now() < deadline, "{what}");
             pace(Duration::from_millis(20)).await;
@@ -155,21 +156,23 @@ impl Load {
     }
 }
 
-/// The metrics, which are told also when nothing else is done; and so is the phase.
-async fn tell(port: u16) -> String {
-    let admin = Dial::named(port, "admin");
+/// Checks that status and readiness report the unwritable audit log, and returns the metrics. These routes respond even
+/// while other requests are rejected.
+async fn assert_unwritable_is_reported(port: u16) -> String {
+    let admin = ClientSettings::named(port, "admin");
     let status = admin.get("/v1/status").await.expect("an answer");
     assert_eq!(status.status, 200, "{}", status.text());
-    let is_told = status.text().contains("audit log not writable");
-    assert!(is_told, "{}", status.text());
+    let is_logged = status.text().contains("audit log not writable");
+    assert!(is_logged, "{}", status.text());
     let ready = admin.get("/v1/ready").await.expect("an answer");
     assert_eq!(ready.status, 503, "{}", ready.text());
     admin.get("/v1/metrics").await.expect("metrics").text()
 }
 
-/// Each has its one record, the last ones a moment after they were answered.
+/// Asserts that each path in `seen` has exactly one record. Waits for the last records, which are written shortly after
+/// the response.
 fn assert_all_recorded(dir: &Path, seen: &[String]) {
-    wait_for("a record of every success", LIMIT, || {
+    wait_for("a record of every success", WAIT_TIMEOUT, || {
         let found = requests_in(dir);
         seen.iter()
             .all(|path| found.contains_key(path))
@@ -183,15 +186,15 @@ fn assert_all_recorded(dir: &Path, seen: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_fills_up_costs_no_record_and_heals_when_there_is_room() {
-    let name = "audit_disk::a_disk_that_fills_up_costs_no_record_and_heals_when_there_is_room";
-    if has_passed_in_namespace(name) {
+async fn a_full_disk_loses_no_record_and_recovers_when_space_is_freed() {
+    let name = "audit_disk::a_full_disk_loses_no_record_and_recovers_when_space_is_freed";
+    if rerun_in_namespace(name) {
         return;
     }
-    let run = Run::new();
+    let run = TestDirectory::new();
     let disk = run.path("disk");
     std::fs::create_dir(&disk).expect("directory");
-    // The server sets aside 24 MiB, and as much again when half of it is used.
+    // The server preallocates 24 MiB, and another 24 MiB when half of that is used.
     let _mount = Mount::new(&disk, "size=52m");
     std::fs::write(disk.join("ballast"), vec![0; 20 << 20]).expect("ballast");
     let text = config_at("required", "{RUN}/disk/audit.jsonl");
@@ -202,21 +205,21 @@ async fn a_disk_that_fills_up_costs_no_record_and_heals_when_there_is_room() {
     std::fs::remove_file(disk.join("ballast")).expect("room");
     load.until_served("with room again").await;
     load.until_refused("full once more").await;
-    let told = tell(server.port).await;
+    let told = assert_unwritable_is_reported(server.port).await;
     assert!(told.contains("kes_audit_writable 0"), "{told}");
     let seen = load.end().await;
-    // While the disk is full: nothing waits for room.
+    // Check while the disk is still full: no record may be waiting for space.
     assert_all_recorded(&disk, &seen);
     eprintln!("{} successes, each with its record", seen.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_is_moved_away_or_lost_to_a_read_only_disk_costs_no_record() {
-    let name = "audit_disk::a_file_that_is_moved_away_or_lost_to_a_read_only_disk_costs_no_record";
-    if has_passed_in_namespace(name) {
+async fn a_moved_file_or_a_read_only_disk_loses_no_record() {
+    let name = "audit_disk::a_moved_file_or_a_read_only_disk_loses_no_record";
+    if rerun_in_namespace(name) {
         return;
     }
-    let run = Run::new();
+    let run = TestDirectory::new();
     let disk = run.path("disk");
     std::fs::create_dir(&disk).expect("directory");
     let text = config_at("required", "{RUN}/disk/audit.jsonl");
@@ -227,9 +230,9 @@ async fn a_file_that_is_moved_away_or_lost_to_a_read_only_disk_costs_no_record()
 
     std::fs::rename(&log, disk.join("audit.jsonl.0-moved")).expect("moved");
     load.until_served("with a new file").await;
-    // It comes with the next group.
-    wait_for("a new file", LIMIT, || log.exists().then_some(()));
-    // The kernel refuses to remount what has a file open: a read-only one goes on top.
+    // The next group of records creates the new file.
+    wait_for("a new file", WAIT_TIMEOUT, || log.exists().then_some(()));
+    // Mount a read-only file system on top, because the kernel refuses to remount one with open files.
     std::fs::rename(&log, disk.join("audit.jsonl.0-before")).expect("moved");
     let read_only = Mount::new(&disk, "ro");
     load.until_refused("read-only").await;

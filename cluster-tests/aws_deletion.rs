@@ -1,4 +1,4 @@
-//! What `ScheduleKeyDeletion` of the AWS KMS API promises, and what it does.
+//! Checks that `ScheduleKeyDeletion` of the AWS KMS API does what its response promises.
 
 use std::time::SystemTime;
 
@@ -9,13 +9,18 @@ use serde_json::{Value, json};
 
 use crate::aws_kms::{ENABLED, credentials};
 use crate::harness::certs::identity;
-use crate::harness::http::{Dial, Request, Response};
-use crate::harness::lone::lone_cluster;
-use crate::harness::server::{Run, Server};
-use crate::rotation::{assert_decrypts, done, encrypt, rotate};
+use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::server::{Server, TestDirectory};
+use crate::harness::single_node::single_node_config;
+use crate::rotation::{assert_decrypts, encrypt, rotate, send_ok};
 
 /// Sends a request that is signed with `credentials`.
-async fn ask(server: &Server, credentials: &str, operation: &str, body: &Value) -> Response {
+async fn send_signed(
+    server: &Server,
+    credentials: &str,
+    operation: &str,
+    body: &Value,
+) -> Response {
     let secret = credentials
         .lines()
         .find_map(|line| line.strip_prefix("AWS_SECRET_ACCESS_KEY="));
@@ -43,25 +48,29 @@ async fn ask(server: &Server, credentials: &str, operation: &str, body: &Value) 
     for (name, value) in instructions.headers() {
         request = request.header(name, value);
     }
-    let (dial, request) = (Dial::anonymous(server.port), request.body(body));
+    let (dial, request) = (ClientSettings::anonymous(server.port), request.body(body));
     dial.request(&request).await.expect("an answer")
 }
 
-/// The response names a date until which the key can be restored, so nothing may be deleted if it cannot.
+/// The response promises that the key can be restored until a date. A server that can't restore keys must therefore
+/// reject the deletion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scheduled_deletion_can_be_cancelled_or_is_rejected() {
     for (kept, days) in [("0s", None), ("240h", Some(10))] {
-        let run = Run::new();
-        let config = format!("{}  keep_deleted: {kept}\n{ENABLED}", lone_cluster(&run));
+        let run = TestDirectory::new();
+        let config = format!(
+            "{}  keep_deleted: {kept}\n{ENABLED}",
+            single_node_config(&run)
+        );
         let server = Server::with_config(&run, "server.yml", &config);
-        let dial = Dial::named(server.port, "admin");
-        done(&dial, "PUT", "/v1/key/create/k", &Value::Null).await;
-        // Waits for the feature level that keeps removed keys.
+        let dial = ClientSettings::named(server.port, "admin");
+        send_ok(&dial, "PUT", "/v1/key/create/k", &Value::Null).await;
+        // Rotate only to wait for the feature level at which deleted keys can be restored.
         rotate(&dial, "k").await;
         let ciphertext = encrypt(&dial, "k").await;
         let credentials = credentials(&run, &server);
         let body = json!({"KeyId": "k", "PendingWindowInDays": 30});
-        let answer = ask(&server, &credentials, "ScheduleKeyDeletion", &body).await;
+        let answer = send_signed(&server, &credentials, "ScheduleKeyDeletion", &body).await;
         let told = answer.json();
         if let Some(days) = days {
             assert_eq!(answer.status, 200, "{told}");
@@ -71,7 +80,7 @@ async fn a_scheduled_deletion_can_be_cancelled_or_is_rejected() {
             assert_eq!(left.div_ceil(24 * 3600), days, "{told}");
             assert_eq!(told["PendingWindowInDays"], days, "{told}");
             let body = json!({"KeyId": "k"});
-            let answer = ask(&server, &credentials, "CancelKeyDeletion", &body).await;
+            let answer = send_signed(&server, &credentials, "CancelKeyDeletion", &body).await;
             assert_eq!(answer.status, 200, "{}", answer.text());
         } else {
             assert_eq!(answer.status, 400, "{told}");
@@ -80,7 +89,7 @@ async fn a_scheduled_deletion_can_be_cancelled_or_is_rejected() {
             assert!(message.contains("keep_deleted"), "{told}");
         }
         assert_decrypts(&dial, "k", &ciphertext).await;
-        // Deleting by the KES API never depends on that.
-        done(&dial, "DELETE", "/v1/key/delete/k", &Value::Null).await;
+        // Deleting through the KES API works regardless of `keep_deleted`.
+        send_ok(&dial, "DELETE", "/v1/key/delete/k", &Value::Null).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The AWS KMS API, as the library of AWS uses it, compared with moto.
+//! Tests the AWS KMS API with the AWS SDK, and compares the responses with those of moto.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,17 +6,17 @@ use std::process::Command;
 use serde_json::json;
 
 use crate::harness::certs::{api_key, identity};
-use crate::harness::http::{Dial, Request};
-use crate::harness::lone::lone_cluster;
+use crate::harness::http::{ClientSettings, Request};
 use crate::harness::moto::Moto;
-use crate::harness::server::{Run, Server, output_within};
-use crate::harness::wait::LIMIT;
+use crate::harness::server::{Server, TestDirectory, output_within};
+use crate::harness::single_node::single_node_config;
+use crate::harness::wait::WAIT_TIMEOUT;
 use crate::rotation::rotate;
 
 pub(crate) const ENABLED: &str = "aws_kms:\n  enabled: true\n";
 
-/// The AWS credentials of the admin, as `KEY=value` lines.
-pub(crate) fn credentials(run: &Run, server: &Server) -> String {
+/// Returns the AWS credentials of the admin, as `KEY=value` lines.
+pub(crate) fn credentials(run: &TestDirectory, server: &Server) -> String {
     let args = ["identity", "aws", "-k", &identity("admin")];
     let credentials = run.kes(server.port, &api_key("admin"), &args);
     assert!(credentials.status.success(), "{credentials:?}");
@@ -24,15 +24,19 @@ pub(crate) fn credentials(run: &Run, server: &Server) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_are_those_of_moto() {
-    let run = Run::new();
+async fn responses_match_those_of_moto() {
+    let run = TestDirectory::new();
     let Some(moto) = Moto::start() else {
         return;
     };
-    let config = format!("{}{ENABLED}", lone_cluster(&run));
+    let config = format!("{}{ENABLED}", single_node_config(&run));
     let server = Server::with_config(&run, "server.yml", &config);
-    // Rotations need a feature level, which a new cluster has a moment after its start.
-    rotate(&Dial::named(server.port, "admin"), "aws-kms-clients").await;
+    // Wait for the feature level that rotations need, which a new cluster reaches shortly after it starts.
+    rotate(
+        &ClientSettings::named(server.port, "admin"),
+        "aws-kms-clients",
+    )
+    .await;
     let credentials = credentials(&run, &server);
 
     let moto_program = std::env::var("KES_TEST_MOTO").expect("moto has started");
@@ -44,7 +48,7 @@ async fn answers_are_those_of_moto() {
         .args([format!("https://127.0.0.1:{}", server.port), moto.url()])
         .envs(credentials.lines().filter_map(|line| line.split_once('=')))
         .env("AWS_CA_BUNDLE", run.path("server.crt"));
-    let compared = output_within(&mut compare, 2 * LIMIT);
+    let compared = output_within(&mut compare, 2 * WAIT_TIMEOUT);
     let told = String::from_utf8_lossy(&compared.stdout);
     let errors = String::from_utf8_lossy(&compared.stderr);
     assert!(compared.status.success(), "{told}{errors}");
@@ -52,20 +56,20 @@ async fn answers_are_those_of_moto() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_signature_nothing_is_done() {
-    let run = Run::new();
-    let config = format!("{}{ENABLED}", lone_cluster(&run));
+async fn unsigned_requests_are_rejected() {
+    let run = TestDirectory::new();
+    let config = format!("{}{ENABLED}", single_node_config(&run));
     let server = Server::with_config(&run, "server.yml", &config);
     let body = json!({"KeyId": "aws-kms-clients", "Plaintext": "aGk="}).to_string();
     let request = Request::new("POST", "/")
         .body(body)
         .header("X-Amz-Target", "TrentService.Encrypt");
     for (dial, headers) in [
-        (Dial::anonymous(server.port), vec![]),
-        // A certificate does not stand for a signature here.
-        (Dial::named(server.port, "admin"), vec![]),
+        (ClientSettings::anonymous(server.port), vec![]),
+        // A client certificate doesn't replace the signature.
+        (ClientSettings::named(server.port, "admin"), vec![]),
         (
-            Dial::anonymous(server.port),
+            ClientSettings::anonymous(server.port),
             vec![(
                 "Authorization",
                 format!(
@@ -88,18 +92,20 @@ async fn without_a_signature_nothing_is_done() {
     server.until_logged(&["the AWS signature is missing or wrong"]);
 }
 
-/// Whoever has it can act as everybody, so no rule for all keys gives it away.
+/// A client that can use the key `aws-kms-clients` can impersonate anyone, so wildcard rules don't grant access to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_key_of_the_clients_is_for_the_admin() {
-    let run = Run::new();
-    let config = format!("{}{ENABLED}", lone_cluster(&run));
+async fn wildcard_rules_do_not_grant_the_aws_kms_clients_key() {
+    let run = TestDirectory::new();
+    let config = format!("{}{ENABLED}", single_node_config(&run));
     let server = Server::with_config(&run, "server.yml", &config);
     let hmac = |key: &str| {
         let path = format!("/v1/key/hmac/{key}");
         Request::new("PUT", &path).body(json!({"message": "aGk="}).to_string())
     };
     let status = async |client: &str, request: Request| {
-        let answer = Dial::named(server.port, client).request(&request).await;
+        let answer = ClientSettings::named(server.port, client)
+            .request(&request)
+            .await;
         answer.expect("an answer").status
     };
     assert_eq!(status("allowall", hmac("predefined-key")).await, 200);

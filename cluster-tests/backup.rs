@@ -1,4 +1,4 @@
-//! Backups of a cluster, and what becomes of them.
+//! Tests saving and restoring snapshot files.
 
 use std::path::PathBuf;
 use std::process::Output;
@@ -10,31 +10,31 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::certs::{api_key, decode_base64};
-use crate::harness::cluster::Cluster;
-use crate::harness::files::holds;
-use crate::harness::http::{Connection, Dial, Request, Response};
-use crate::harness::lone::{draw_root_key, lone_cluster};
-use crate::harness::server::{Run, Server};
-use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::harness::cluster::{Cluster, FEATURE_LEVEL};
+use crate::harness::files::contains_bytes;
+use crate::harness::http::{ClientSettings, Connection, Request, Response};
+use crate::harness::server::{Server, TestDirectory};
+use crate::harness::single_node::{generate_root_key, single_node_config};
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
-/// The key that is imported, to be looked for afterwards.
+/// Key material that is imported and later searched for in the snapshot file.
 const CANARY: &str = "Q2FuYXJ5IGtleSBieXRlcywgZWFzeSB0byBmaW5kISE=";
 
-/// What a piece of an upload has at most.
-const PIECE: usize = 512 << 10;
+/// Maximum size of one chunk of an upload.
+const CHUNK_BYTES: usize = 512 << 10;
 
-/// A running cluster of one node, its root key included.
-struct Lone {
-    run: Arc<Run>,
+/// A running single-node cluster with its root key.
+struct SingleNodeCluster {
+    run: Arc<TestDirectory>,
     config: String,
     server: Server,
 }
 
-impl Lone {
-    /// A new one without keys, under the root key `root`, or one of its own.
+impl SingleNodeCluster {
+    /// Starts a cluster without keys, using the root key `root` or a new one.
     fn new(root: Option<&str>) -> Self {
-        let run = Run::new();
-        let config = lone_cluster(&run).replace("keys:\n  - name: predefined-key\n", "");
+        let run = TestDirectory::new();
+        let config = single_node_config(&run).replace("keys:\n  - name: predefined-key\n", "");
         assert!(!config.contains("predefined-key"));
         if let Some(root) = root {
             run.write("root.key", root);
@@ -51,8 +51,8 @@ impl Lone {
         self.run.read("root.key")
     }
 
-    fn dial(&self) -> Dial {
-        Dial::named(self.server.port, "admin")
+    fn dial(&self) -> ClientSettings {
+        ClientSettings::named(self.server.port, "admin")
     }
 
     async fn connect(&self) -> Connection {
@@ -63,7 +63,7 @@ impl Lone {
         self.run.kes(self.server.port, &api_key("admin"), args)
     }
 
-    /// Saves a backup with the command line.
+    /// Saves a snapshot file with the CLI. Returns its path and content.
     fn save(&self) -> (PathBuf, Vec<u8>) {
         let path = self.run.path("cluster.backup");
         let saved = self.kes(&["cluster", "snapshot", "save", text(&path), "-k"]);
@@ -121,14 +121,14 @@ impl Lone {
         }
     }
 
-    /// Stops it, and starts it again on the same disk with `config`.
+    /// Stops the node and restarts it on the same disk with `config`.
     fn restart(self, config: &str) -> Self {
         let Self {
             run, mut server, ..
         } = self;
-        if server.ended().is_none() {
+        if server.exit_status().is_none() {
             server.signal(Signal::TERM);
-            assert_eq!(server.wait_end(LIMIT).code(), Some(0));
+            assert_eq!(server.wait_for_exit(WAIT_TIMEOUT).code(), Some(0));
         }
         let config = config.to_owned();
         let server = Server::with_config(&run, "server.yml", &config);
@@ -154,7 +154,7 @@ async fn begin(connection: &mut Connection) -> Response {
     connection.exchange(&begin).await.expect("begin")
 }
 
-async fn send_piece(
+async fn send_chunk(
     connection: &mut Connection,
     id: &str,
     offset: usize,
@@ -168,13 +168,13 @@ async fn send_piece(
         .expect("an answer to a piece")
 }
 
-/// Begins a restore and sends all of `backup`.
+/// Begins a restore and uploads all of `backup`. Returns the ID of the restore.
 async fn upload(connection: &mut Connection, backup: &[u8]) -> String {
     let begun = begin(connection).await;
     assert_eq!(begun.status, 200, "{}", begun.text());
     let id = begun.json()["id"].as_str().expect("an id").to_owned();
-    for (number, piece) in backup.chunks(PIECE).enumerate() {
-        let answer = send_piece(connection, &id, number * PIECE, piece).await;
+    for (number, piece) in backup.chunks(CHUNK_BYTES).enumerate() {
+        let answer = send_chunk(connection, &id, number * CHUNK_BYTES, piece).await;
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
     id
@@ -184,15 +184,15 @@ fn commit(id: &str) -> Request {
     Request::new("POST", &format!("/v1/cluster/restore/commit/{id}"))
 }
 
-/// Uploads and commits.
+/// Uploads `backup` and commits the restore.
 async fn restore(connection: &mut Connection, backup: &[u8]) -> Response {
     let id = upload(connection, backup).await;
     connection.exchange(&commit(&id)).await.expect("commit")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_brings_everything_to_another_disk() {
-    let old = Lone::new(None);
+async fn a_backup_restores_everything_into_a_new_cluster() {
+    let old = SingleNodeCluster::new(None);
     old.import_canary().await;
     old.create_many("many", 400).await;
     let plaintext = json!({"plaintext": "aGVsbG8="}).to_string();
@@ -206,20 +206,20 @@ async fn a_backup_brings_everything_to_another_disk() {
     let (_, content) = old.save();
     let raw = decode_base64(CANARY);
     for needle in [b"many-", b"canary".as_slice(), &raw[..12], &raw[20..]] {
-        assert!(!holds(&content, needle), "{needle:?}");
+        assert!(!contains_bytes(&content, needle), "{needle:?}");
     }
 
-    // Another directory, the same root key; the old cluster is gone.
+    // Replace the old cluster with a new one that has the same root key.
     let (root, cluster_id) = (old.root_key(), old.status().await["cluster_id"].clone());
     drop(old);
-    let mut new = Lone::new(Some(&root));
+    let mut new = SingleNodeCluster::new(Some(&root));
     new.run.write("old.backup", &content);
     assert_ne!(new.status().await["cluster_id"], cluster_id);
     let command = ["cluster", "snapshot", "restore", "old.backup", "-k"];
     let restored = new.kes(&command);
     let expected = json!({"keys": 401, "policies": 0, "identities": 0});
     assert_eq!(json_of(&restored), expected);
-    wait_for("the audit record", LIMIT, || {
+    wait_for("the audit record", WAIT_TIMEOUT, || {
         let log = new.server.stdout();
         log.contains("snapshot restored: 401 keys, 0 policies, 0 identities")
             .then_some(())
@@ -244,7 +244,7 @@ async fn a_backup_brings_everything_to_another_disk() {
             decrypted.text()
         );
     }
-    // It is a cluster as any other.
+    // The restored cluster accepts new keys and rejects a second restore.
     new.create_many("later", 3).await;
     let again = new.kes(&command);
     assert!(!again.status.success());
@@ -257,17 +257,17 @@ async fn a_backup_brings_everything_to_another_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_not_the_whole_backup_is_refused() {
-    let old = Lone::new(None);
+async fn a_truncated_or_corrupted_backup_is_rejected() {
+    let old = SingleNodeCluster::new(None);
     old.import_canary().await;
     old.create_many("few", 20).await;
     let hmac = old.hmac("canary").await;
     let (_, backup) = old.save();
 
-    let new = Lone::new(Some(&old.root_key()));
+    let new = SingleNodeCluster::new(Some(&old.root_key()));
     let mut before = new.status().await;
-    // Which is an entry of the log, too.
-    while before["level"] != 2 {
+    // Wait for the final feature level, because raising it also adds a log entry.
+    while before["level"] != FEATURE_LEVEL {
         pace(Duration::from_millis(20)).await;
         before = new.status().await;
     }
@@ -312,8 +312,8 @@ async fn what_is_not_the_whole_backup_is_refused() {
         }
     }
 
-    // Under another root key: it is named.
-    let other = Lone::new(None);
+    // A cluster with another root key rejects the file and names the root key that it needs.
+    let other = SingleNodeCluster::new(None);
     let answer = restore(&mut other.connect().await, &backup).await;
     assert_eq!(answer.status, 409, "{}", answer.text());
     let root_key = &old.status().await["root_key"]["key_id"];
@@ -327,10 +327,11 @@ async fn what_is_not_the_whole_backup_is_refused() {
     assert_eq!(new.hmac("canary").await, hmac);
 }
 
-/// A nightly job saves to the same file again and again. It goes on until keys are gone, and then the file stays.
+/// A nightly job keeps saving to the same snapshot file. It must not overwrite the file once the cluster has lost most
+/// of its keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_replaces_none_that_has_far_more() {
-    let cluster = Lone::new(None);
+async fn a_backup_does_not_overwrite_one_with_far_more_keys() {
+    let cluster = SingleNodeCluster::new(None);
     cluster.create_many("many", 9).await;
     let (path, _) = cluster.save();
     cluster.create_many("more", 1).await;
@@ -365,8 +366,8 @@ async fn a_backup_replaces_none_that_has_far_more() {
     let aside = std::fs::read(cluster.run.path("cluster.backup.new")).expect("the new backup");
     assert_ne!(aside, third);
 
-    // After all volumes are gone, the same job meets a new cluster.
-    let fresh = Lone::new(Some(&cluster.root_key()));
+    // After all volumes are lost, the same job runs against a new cluster.
+    let fresh = SingleNodeCluster::new(Some(&cluster.root_key()));
     fresh.run.write("cluster.backup", &third);
     let refused = fresh.kes(&["cluster", "snapshot", "save", "-k", "cluster.backup"]);
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
@@ -384,11 +385,11 @@ async fn a_backup_replaces_none_that_has_far_more() {
     assert_ne!(std::fs::read(&path).expect("the backup"), third);
 }
 
-/// In front of another keystore the backup holds no keys, which is said every time, and is no failure.
+/// With an external keystore, the snapshot file has no keys. Every save warns about that, but succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_without_keys_says_so() {
-    let run = Run::new();
-    let config = lone_cluster(&run);
+async fn saving_a_backup_without_keys_prints_a_warning() {
+    let run = TestDirectory::new();
+    let config = single_node_config(&run);
     let fronted = format!("{config}keystore:\n  fs:\n    path: {{RUN}}/keys\n");
     let server = Server::with_config(&run, "server.yml", &fronted);
     for _ in 0..2 {
@@ -406,17 +407,17 @@ async fn a_backup_without_keys_says_so() {
     }
 }
 
-/// The calls of an upload, one by one.
+/// Exercises the individual requests of an upload.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upload_has_an_order() {
-    let old = Lone::new(None);
+async fn upload_requests_must_arrive_in_order() {
+    let old = SingleNodeCluster::new(None);
     old.create_many("few", 5).await;
     let (_, backup) = old.save();
     let (first, rest) = backup.split_at(100);
-    let new = Lone::new(Some(&old.root_key()));
+    let new = SingleNodeCluster::new(Some(&old.root_key()));
     let mut connection = new.connect().await;
 
-    let nobody = Dial::named(new.server.port, "allowall");
+    let nobody = ClientSettings::named(new.server.port, "allowall");
     let calls = [
         Request::new("GET", "/v1/cluster/snapshot"),
         Request::new("POST", "/v1/cluster/restore/begin"),
@@ -432,7 +433,7 @@ async fn an_upload_has_an_order() {
     let zero = "0".repeat(32);
     for unknown in [&replaced, &zero, "x"] {
         assert_eq!(
-            send_piece(&mut connection, unknown, 100, rest).await.status,
+            send_chunk(&mut connection, unknown, 100, rest).await.status,
             404
         );
         let answer = connection.exchange(&commit(unknown)).await.expect("commit");
@@ -446,13 +447,13 @@ async fn an_upload_has_an_order() {
         (100, rest, 200),
         (100, rest, 200),
     ] {
-        let answer = send_piece(&mut connection, &id, offset, piece).await;
+        let answer = send_chunk(&mut connection, &id, offset, piece).await;
         assert_eq!(answer.status, status, "{offset}: {}", answer.text());
     }
-    let large = vec![0; PIECE + 1];
+    let large = vec![0; CHUNK_BYTES + 1];
     let mut another = new.connect().await;
     assert_eq!(
-        send_piece(&mut another, &id, backup.len(), &large)
+        send_chunk(&mut another, &id, backup.len(), &large)
             .await
             .status,
         400
@@ -460,7 +461,7 @@ async fn an_upload_has_an_order() {
     let place = format!("/v1/cluster/restore/data/{id}/x");
     assert_eq!(new.call("PUT", &place, "x").await.status, 400);
 
-    // What was uploaded has no name on the disk.
+    // The upload leaves no named file in the data directory.
     let listed = std::fs::read_dir(new.run.path("data")).expect("a directory");
     for entry in listed {
         let name = entry.expect("entry").file_name();
@@ -474,8 +475,8 @@ async fn an_upload_has_an_order() {
     assert_eq!(refused.status, 409, "{}", refused.text());
 }
 
-/// Commits, and kills the server as soon as the restore has begun. Whether it was still under way.
-async fn killed_in_the_middle(new: &mut Lone, backup: &[u8]) -> bool {
+/// Commits a restore and kills the server as soon as it has begun. Returns whether the restore was interrupted.
+async fn kill_during_restore(new: &mut SingleNodeCluster, backup: &[u8]) -> bool {
     let mut connection = new.connect().await;
     let id = upload(&mut connection, backup).await;
     let mut watching = new.connect().await;
@@ -498,24 +499,24 @@ async fn killed_in_the_middle(new: &mut Lone, backup: &[u8]) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_that_was_killed_is_repeated() {
-    let old = Lone::new(None);
+    let old = SingleNodeCluster::new(None);
     old.import_canary().await;
     old.create_many("many", 2000).await;
     let hmac = old.hmac("canary").await;
     let (_, backup) = old.save();
     let root = old.root_key();
 
-    let mut new = Lone::new(Some(&root));
+    let mut new = SingleNodeCluster::new(Some(&root));
     let mut attempts = 1;
-    while !killed_in_the_middle(&mut new, &backup).await {
+    while !kill_during_restore(&mut new, &backup).await {
         assert!(
             attempts < 5,
             "each restore was over before it could be killed"
         );
         attempts += 1;
-        new = Lone::new(Some(&root));
+        new = SingleNodeCluster::new(Some(&root));
     }
-    // With keys in the configuration: they have to wait.
+    // Restart with a predefined key, whose creation must wait for the restore.
     let config = new
         .config
         .replace("log:\n", "keys:\n  - name: predefined\nlog:\n");
@@ -541,7 +542,7 @@ async fn a_restore_that_was_killed_is_repeated() {
     assert_eq!(new.hmac("canary").await, hmac);
     assert_eq!(new.call("GET", "/v1/ready", "").await.status, 200);
     let dial = new.dial();
-    tokio::time::timeout(LIMIT, async {
+    tokio::time::timeout(WAIT_TIMEOUT, async {
         let path = "/v1/key/describe/predefined";
         while dial.get(path).await.expect("describe").status != 200 {
             pace(Duration::from_millis(50)).await;
@@ -552,9 +553,9 @@ async fn a_restore_that_was_killed_is_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_under_writes_is_of_one_moment() {
+async fn a_backup_saved_during_writes_is_consistent() {
     const WRITERS: usize = 4;
-    let old = Lone::new(None);
+    let old = SingleNodeCluster::new(None);
     old.create_many("first", 300).await;
     let stop = Arc::new(AtomicBool::new(false));
     let acknowledged: Arc<[AtomicUsize; WRITERS]> = Arc::default();
@@ -574,7 +575,7 @@ async fn a_backup_under_writes_is_of_one_moment() {
     });
     let writers: Vec<_> = writers.collect();
     let seen = || [0, 1, 2, 3].map(|writer| acknowledged[writer].load(Ordering::SeqCst));
-    wait_for("some writes", LIMIT, || {
+    wait_for("some writes", WAIT_TIMEOUT, || {
         seen().iter().all(|count| *count > 3).then_some(())
     });
     let before = seen();
@@ -585,7 +586,7 @@ async fn a_backup_under_writes_is_of_one_moment() {
         writer.await.expect("a writer");
     }
 
-    let new = Lone::new(Some(&old.root_key()));
+    let new = SingleNodeCluster::new(Some(&old.root_key()));
     let answer = restore(&mut new.connect().await, &backup).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
     let mut total = 300;
@@ -594,7 +595,7 @@ async fn a_backup_under_writes_is_of_one_moment() {
             .call("GET", &format!("/v1/key/list/w{writer}-*"), "")
             .await;
         let names = listed.json()["names"].as_array().expect("names").len();
-        // One more may have been made than was acknowledged.
+        // The snapshot file may have one key whose creation was not acknowledged yet.
         assert!(
             (before[writer]..=after[writer] + 1).contains(&names),
             "{names}: {before:?}, {after:?}"
@@ -607,14 +608,14 @@ async fn a_backup_under_writes_is_of_one_moment() {
     assert_eq!(answer.json()["keys"], total);
 }
 
-/// The root key that is current when a backup is made is the one that it needs.
+/// A snapshot file needs the root key that was current when it was saved.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_after_a_rotation_needs_the_new_root_key() {
-    let old = Lone::new(None);
+    let old = SingleNodeCluster::new(None);
     old.import_canary().await;
     let hmac = old.hmac("canary").await;
     let first = old.root_key();
-    draw_root_key(&old.run, "new.key");
+    generate_root_key(&old.run, "new.key");
     let second = old.run.read("new.key");
     old.run.write("root.key", format!("{second}{first}"));
     old.server.reload();
@@ -622,17 +623,17 @@ async fn a_backup_after_a_rotation_needs_the_new_root_key() {
     assert_eq!(json_of(&rotated)["epoch"], 2);
     let (_, backup) = old.save();
 
-    let without = Lone::new(Some(&first));
+    let without = SingleNodeCluster::new(Some(&first));
     let answer = restore(&mut without.connect().await, &backup).await;
     assert_eq!(answer.status, 409, "{}", answer.text());
-    let new = Lone::new(Some(&format!("{first}{second}")));
+    let new = SingleNodeCluster::new(Some(&format!("{first}{second}")));
     let answer = restore(&mut new.connect().await, &backup).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
     assert_eq!(new.hmac("canary").await, hmac);
     assert_eq!(new.status().await["root_key"]["epoch"], 2);
 }
 
-/// Through a node that does not lead; all have it then.
+/// Restores through a follower, after which all nodes have the keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_is_restored_into_several_nodes() {
     let mut cluster = Cluster::prepare(3);
@@ -643,7 +644,7 @@ async fn a_backup_is_restored_into_several_nodes() {
     for node in &cluster.nodes {
         node.until_ready().await;
     }
-    let old = Lone::new(Some(&cluster.root_key));
+    let old = SingleNodeCluster::new(Some(&cluster.root_key));
     old.import_canary().await;
     old.create_many("many", 300).await;
     let hmac = old.hmac("canary").await;
@@ -659,7 +660,7 @@ async fn a_backup_is_restored_into_several_nodes() {
         let answer = node.call("PUT", "/v1/key/hmac/canary").await;
         assert_eq!(answer.json()["hmac"], hmac, "{}", node.name);
     }
-    // And saved again, through any of them.
+    // A follower can also save a snapshot file.
     let again = follower.run.path("again.backup");
     let saved = follower.kes(&["cluster", "snapshot", "save", text(&again), "-k"]);
     assert!(saved.status.success(), "{saved:?}");

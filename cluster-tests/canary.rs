@@ -1,5 +1,5 @@
-//! Known keys are planted in a cluster, and then looked for in everything that it leaves: data
-//! directories, snapshots, backups, logs, traces, and what passes between the nodes.
+//! Plants known keys in a cluster, then searches for them in everything that the cluster produces: data directories,
+//! Raft snapshots, snapshot files, logs, traces, and the traffic between nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,30 +11,30 @@ use tokio::time::Instant;
 
 use crate::harness::certs::{decode_base64, hex};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::files::{files_below, holds};
+use crate::harness::files::{contains_bytes, files_below};
 use crate::harness::http::Request;
 use crate::harness::otlp::Receiver;
 use crate::harness::server::free_port;
-use crate::harness::tap::Tap;
+use crate::harness::tap::RecordingRelay;
 use crate::harness::wait::pace;
 
-/// The key that is imported.
+/// Key material that is imported.
 const CANARY: &str = "Q2FuYXJ5IGtleSBieXRlcywgZWFzeSB0byBmaW5kISE=";
 
-/// What is encrypted with it.
+/// Plaintext that is encrypted with the imported key.
 const PLAINTEXT: &str = "QSBwbGFpbnRleHQsIGFzIGVhc3kgdG8gZmluZCBhZ2Fpbg==";
 
-/// Has every use of the key recorded.
+/// Header value that makes the server trace every use of the key.
 const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
-/// A durable audit log whose older files are there to be searched as they are.
+/// Audit log settings whose rotated files stay uncompressed, so that they can be searched.
 const AUDIT: &str = "audit:\n  mode: required\n  file:\n    path: {RUN}/audit.jsonl\n    \
                      rotate:\n      size: 64KiB\n    compress: none\n";
 
-/// Until a node has written a snapshot and forgotten the log before it.
+/// Time allowed for a node to write a Raft snapshot and purge the log before it.
 const SNAPSHOT_LIMIT: Duration = Duration::from_secs(400);
 
-/// A secret in every form in which it could be somewhere.
+/// A secret in all the encodings in which it could leak.
 struct Secret {
     what: &'static str,
     forms: Vec<(String, Vec<u8>)>,
@@ -56,10 +56,10 @@ impl Secret {
             ("a list".to_owned(), decimals.join(", ").into_bytes()),
             ("a dense list".to_owned(), decimals.join(",").into_bytes()),
         ];
-        // Within something longer its base64 depends on where it begins.
+        // Inside longer data, the base64 encoding of the secret depends on its offset.
         for offset in 0..3 {
             let text = base64(&[&vec![0; offset], raw].concat());
-            // What depends on its neighbors is left out.
+            // Drop the characters that depend on the neighboring bytes.
             let text = &text[4..text.len() - 4];
             forms.push((format!("base64 at {offset}"), text.as_bytes().to_owned()));
             let url = text.replace('+', "-").replace('/', "_");
@@ -68,9 +68,12 @@ impl Secret {
         Self { what, forms }
     }
 
-    /// Which form of it is in `content`, if any.
+    /// Returns a description of the encoding in which `content` contains the secret, if any.
     fn found_in(&self, content: &[u8]) -> Option<String> {
-        let found = self.forms.iter().find(|(_, form)| holds(content, form));
+        let found = self
+            .forms
+            .iter()
+            .find(|(_, form)| contains_bytes(content, form));
         found.map(|(form, _)| format!("{} as {form}", self.what))
     }
 }
@@ -92,8 +95,8 @@ fn base64(bytes: &[u8]) -> String {
     text
 }
 
-/// Something that the cluster left.
-struct Artefact {
+/// A file or other output of the cluster.
+struct ClusterOutput {
     name: String,
     content: Vec<u8>,
 }
@@ -115,8 +118,8 @@ async fn import(node: &Node, name: &str) {
     call(node, &format!("/v1/key/import/{name}"), &import).await;
 }
 
-/// Uses the key, each time through another node; gives all that must be found nowhere.
-async fn secrets_of_use(cluster: &Cluster) -> Vec<Secret> {
+/// Uses the key once through each node. Returns the secrets that must not appear in any output.
+async fn use_key_and_collect_secrets(cluster: &Cluster) -> Vec<Secret> {
     let nodes = &cluster.nodes;
     let encrypt = json!({"plaintext": PLAINTEXT});
     let encrypted = call(&nodes[0], "/v1/key/encrypt/canary", &encrypt).await;
@@ -138,18 +141,19 @@ async fn secrets_of_use(cluster: &Cluster) -> Vec<Secret> {
     ]
 }
 
-/// Whether it has a whole snapshot. By the name alone: a file that is being written has another soon.
+/// Returns whether the node has a complete Raft snapshot. Checks only file names, because a file being written may be
+/// renamed at any moment.
 fn has_snapshot(node: &Node) -> bool {
     let entries = std::fs::read_dir(node.run.path("data/snapshots")).expect("directory");
     let mut paths = entries.map(|entry| entry.expect("entry").path());
     paths.any(|path| path.extension().is_some_and(|kind| kind == "snap"))
 }
 
-/// Adds to the log, an entry at a time, until the node has written a snapshot.
+/// Adds log entries one at a time until the node has written a Raft snapshot.
 async fn until_snapshot(node: &Node) {
     let is_over = Arc::new(AtomicBool::new(false));
     let mut clients = JoinSet::new();
-    // Two: one is answered while the other waits, and none shares its entry.
+    // With two clients, one request is always waiting, but requests are never batched into one entry.
     for client in 0..2 {
         let (dial, is_over) = (node.dial(), Arc::clone(&is_over));
         clients.spawn(async move {
@@ -170,8 +174,8 @@ async fn until_snapshot(node: &Node) {
     clients.join_all().await;
 }
 
-/// Starts the others, which get a snapshot.
-async fn grow(cluster: &mut Cluster, taps: &[Tap]) {
+/// Starts the other nodes and adds them to the cluster. Each receives a Raft snapshot.
+async fn grow(cluster: &mut Cluster, taps: &[RecordingRelay]) {
     for index in [1, 2] {
         cluster.nodes[index].start();
         let address = format!("127.0.0.1:{}", taps[index].port);
@@ -186,8 +190,8 @@ async fn grow(cluster: &mut Cluster, taps: &[Tap]) {
     }
 }
 
-/// The metrics of a node in every form.
-async fn told_metrics(node: &Node) -> Vec<Artefact> {
+/// Returns the metrics of a node in every format.
+async fn fetch_metrics(node: &Node) -> Vec<ClusterOutput> {
     let mut told = Vec::new();
     for accept in [
         "*/*",
@@ -197,7 +201,7 @@ async fn told_metrics(node: &Node) -> Vec<Artefact> {
         let request = Request::new("GET", "/v1/metrics").header("Accept", accept);
         let answer = node.dial().request(&request).await.expect("metrics");
         assert_eq!(answer.status, 200, "{}", answer.text());
-        told.push(Artefact {
+        told.push(ClusterOutput {
             name: format!("metrics of {} as {accept}", node.name),
             content: answer.text().into_bytes(),
         });
@@ -205,58 +209,58 @@ async fn told_metrics(node: &Node) -> Vec<Artefact> {
     told
 }
 
-/// A node alone first: it comes sooner to a snapshot.
+/// The cluster starts with a single node, so that it writes its first Raft snapshot sooner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn planted_keys_are_found_nowhere() {
     let mut cluster = Cluster::prepare(1);
     for name in ["node2", "node3"] {
         cluster.add(name, free_port(), "");
     }
-    let taps = cluster.tap();
-    cluster.log_all();
+    let taps = cluster.record_traffic();
+    cluster.enable_debug_logs();
     let traces = Receiver::grpc().await;
-    cluster.configure(&format!(
+    cluster.append_config_section(&format!(
         "telemetry:\n  traces:\n    endpoint: http://127.0.0.1:{}\n    protocol: grpc\n    sampling: 0.01\n",
         traces.port
     ));
-    cluster.configure(AUDIT);
+    cluster.append_config_section(AUDIT);
     cluster.nodes[0].start();
     cluster.nodes[0].until_ready().await;
     import(&cluster.nodes[0], "canary").await;
     until_snapshot(&cluster.nodes[0]).await;
     grow(&mut cluster, &taps).await;
     import(&cluster.nodes[1], "canary-of-a-follower").await;
-    let secrets = secrets_of_use(&cluster).await;
+    let secrets = use_key_and_collect_secrets(&cluster).await;
     let saved = cluster.nodes[1].kes(&["cluster", "snapshot", "save", "cluster.backup", "-k"]);
     assert!(saved.status.success(), "{saved:?}");
     let mut metrics = Vec::new();
     for node in &cluster.nodes {
-        metrics.extend(told_metrics(node).await);
+        metrics.extend(fetch_metrics(node).await);
     }
     cluster.nodes[0].kill();
     for node in &mut cluster.nodes[1..] {
         node.stop();
     }
 
-    let mut artefacts: Vec<Artefact> = cluster
+    let mut artefacts: Vec<ClusterOutput> = cluster
         .nodes
         .iter()
         .flat_map(|node| files_below(node.run.dir()))
-        .map(|(name, content)| Artefact { name, content })
+        .map(|(name, content)| ClusterOutput { name, content })
         .chain(metrics)
         .collect();
     for (index, tap) in taps.iter().enumerate() {
         artefacts.extend(tap.recorded().into_iter().map(|content| {
             let name = format!("traffic with node{}", index + 1);
-            Artefact { name, content }
+            ClusterOutput { name, content }
         }));
     }
-    artefacts.push(Artefact {
+    artefacts.push(ClusterOutput {
         name: "traces".to_owned(),
-        content: traces.raw(),
+        content: traces.raw_trace_bytes(),
     });
     assert_search_works(&artefacts, &secrets);
-    for Artefact { name, content } in &artefacts {
+    for ClusterOutput { name, content } in &artefacts {
         for secret in &secrets {
             let is_own_place = secret.what == "the root key" && name.ends_with("root.key");
             if !is_own_place && let Some(found) = secret.found_in(content) {
@@ -274,17 +278,17 @@ async fn planted_keys_are_found_nowhere() {
     );
 }
 
-/// The search finds what may be there, in each kind of artefact, and each form of each secret.
-fn assert_search_works(artefacts: &[Artefact], secrets: &[Secret]) {
+/// Checks that the search works: it finds known markers in each kind of artefact, and each encoding of each secret.
+fn assert_search_works(artefacts: &[ClusterOutput], secrets: &[Secret]) {
     let marked = |name: &str, marker: &[u8]| {
         let named = artefacts
             .iter()
             .filter(|artefact| artefact.name.contains(name));
         named
-            .filter(|artefact| holds(&artefact.content, marker))
+            .filter(|artefact| contains_bytes(&artefact.content, marker))
             .count()
     };
-    // The name of the key.
+    // The name of the key is not secret, so it serves as a marker.
     assert!(marked("/data/db/db", b"canary") >= 3, "databases");
     assert!(marked(".snap", b"canary") >= 3, "snapshots");
     assert!(marked(".out", b"canary") >= 1, "audit records");
@@ -310,7 +314,7 @@ fn assert_search_works(artefacts: &[Artefact], secrets: &[Secret]) {
     ] {
         assert_eq!(marked("traces", trace), 1, "traces");
     }
-    // What a TLS client says in the clear: that it speaks HTTP/2.
+    // The ALPN extension for HTTP/2, which a TLS client sends unencrypted.
     assert!(
         marked("traffic", b"\x00\x10\x00\x05\x00\x03\x02h2") >= 4,
         "traffic"

@@ -1,4 +1,4 @@
-//! `kes server` as the edge of another `kes server`, configured as documented.
+//! Tests an edge server that uses another `kes server` as its keystore, configured as documented.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,42 +9,42 @@ use tokio::time::Instant;
 
 use crate::harness::certs::{api_key, identity};
 use crate::harness::cluster::Cluster;
-use crate::harness::http::{Dial, Request, Response};
-use crate::harness::load::Witness;
-use crate::harness::lone::lone_cluster;
-use crate::harness::server::{Run, Server, free_port, output_within, recorded_config};
+use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::load::BackgroundClient;
+use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
+use crate::harness::single_node::single_node_config;
 use crate::harness::wait::pace;
 
-/// A recorded identity that no recorded policy knows.
+/// Test identity that no policy in the recorded configuration mentions.
 pub(crate) const EDGE: &str = "unknown";
-/// Time within which requests are served again after the return of the central server.
+/// Time within which requests must be served again after the central server returns.
 const RECOVERY: Duration = Duration::from_secs(20);
-/// Time within which an edge that serves is also ready: it looks every 10 s.
+/// Time within which an edge server must report ready once it serves requests again. It checks its keystore every 10 s.
 const READINESS: Duration = Duration::from_secs(15);
 const DOCUMENT: &str = include_str!("../src/docs/keystores.md");
 
-/// A block of YAML of the section on this keystore.
-fn documented(number: usize) -> &'static str {
+/// Returns YAML block `number` of the documentation section "Another KES server".
+fn documented_yaml(number: usize) -> &'static str {
     let section = DOCUMENT.split("## Another KES server").nth(1);
     let block = section.expect("the section").split("```yaml\n").nth(number);
     let block = block.expect("a block");
     block.split("```").next().expect("its end")
 }
 
-/// The usual configuration with the documented policy for the edge.
+/// Returns the standard test configuration with the documented policy for the edge server.
 pub(crate) fn central_config() -> String {
-    let policy = documented(2).replace("${KES_EDGE_IDENTITY}", &identity(EDGE));
+    let policy = documented_yaml(2).replace("${KES_EDGE_IDENTITY}", &identity(EDGE));
     recorded_config("http.yml").replacen("policy:\n", &policy, 1)
 }
 
-/// The usual configuration with the documented keystore: servers at `ports`, whose certificates are
-/// in `ca`.
+/// Returns the standard test configuration with the documented keystore: central servers at `ports`, whose certificates
+/// are in `ca`.
 pub(crate) fn edge_config(ports: &[u16], ca: &str, api_key: &str) -> String {
     let endpoints: Vec<String> = ports
         .iter()
         .map(|port| format!("https://127.0.0.1:{port}"))
         .collect();
-    let store = documented(1)
+    let store = documented_yaml(1)
         .replace(
             "https://kes.example.org:7373",
             &endpoints.join("\n      - "),
@@ -60,15 +60,15 @@ fn edge_of(central: &Server) -> Server {
     let ca = central.run.path("server.crt");
     let ca = ca.to_str().expect("text");
     let config = edge_config(&[central.port], ca, &api_key(EDGE));
-    Server::with_config(&Run::new(), "edge.yml", &config)
+    Server::with_config(&TestDirectory::new(), "edge.yml", &config)
 }
 
 pub(crate) fn central() -> Server {
-    Server::with_config(&Run::new(), "central.yml", &central_config())
+    Server::with_config(&TestDirectory::new(), "central.yml", &central_config())
 }
 
-/// The same process again, on the same port.
-pub(crate) fn restarted(run: &Arc<Run>, port: u16) -> Server {
+/// Starts the central server again on the same port.
+pub(crate) fn restart_central(run: &Arc<TestDirectory>, port: u16) -> Server {
     let args = ["server", "--config", "central.yml", "--addr"].map(str::to_owned);
     let args: Vec<String> = args
         .into_iter()
@@ -77,28 +77,36 @@ pub(crate) fn restarted(run: &Arc<Run>, port: u16) -> Server {
     Server::try_start(run, port, &args).expect("a server")
 }
 
-async fn ask_as(name: &str, server: &Server, method: &str, path: &str, body: &Value) -> Response {
+async fn send_request_as(
+    name: &str,
+    server: &Server,
+    method: &str,
+    path: &str,
+    body: &Value,
+) -> Response {
     let request = match body {
         Value::Null => Request::new(method, path),
         body => Request::new(method, path).body(body.to_string()),
     };
-    let answer = Dial::named(server.port, name).request(&request).await;
+    let answer = ClientSettings::named(server.port, name)
+        .request(&request)
+        .await;
     answer.expect("an answer")
 }
 
-async fn ask(server: &Server, method: &str, path: &str, body: &Value) -> Response {
-    ask_as("admin", server, method, path, body).await
+async fn send_request(server: &Server, method: &str, path: &str, body: &Value) -> Response {
+    send_request_as("admin", server, method, path, body).await
 }
 
-/// The answer, which must be a success.
-async fn done(server: &Server, method: &str, path: &str, body: &Value) -> Value {
-    let answer = ask(server, method, path, body).await;
+/// Sends a request, asserts that it succeeds, and returns the response body.
+async fn send_expecting_success(server: &Server, method: &str, path: &str, body: &Value) -> Value {
+    let answer = send_request(server, method, path, body).await;
     assert_eq!(answer.status, 200, "{method} {path}: {}", answer.text());
     answer.json()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_is_done_at_the_edge_is_done_at_the_centre() {
+async fn changes_at_the_edge_server_reach_the_central_server() {
     let central = central();
     let edge = edge_of(&central);
     assert!(
@@ -106,12 +114,12 @@ async fn whatever_is_done_at_the_edge_is_done_at_the_centre() {
         "{}",
         edge.stdout()
     );
-    done(&edge, "GET", "/v1/ready", &Value::Null).await;
+    send_expecting_success(&edge, "GET", "/v1/ready", &Value::Null).await;
 
-    done(&edge, "PUT", "/v1/key/create/made", &Value::Null).await;
+    send_expecting_success(&edge, "PUT", "/v1/key/create/made", &Value::Null).await;
     let material = "MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=";
     let import = json!({ "key": material, "cipher": "ChaCha20" });
-    done(&edge, "PUT", "/v1/key/import/taken", &import).await;
+    send_expecting_success(&edge, "PUT", "/v1/key/import/taken", &import).await;
     assert!(central.run.path("hkeys/made").exists() && central.run.path("hkeys/taken").exists());
     assert!(!edge.run.path("hkeys").exists(), "an edge keeps no keys");
 
@@ -120,29 +128,35 @@ async fn whatever_is_done_at_the_edge_is_done_at_the_centre() {
         for name in ["made", "taken", "predefined-key"] {
             let path = |operation: &str| format!("/v1/key/{operation}/{name}");
             let generate = json!({ "context": context });
-            let data_key = done(here, "PUT", &path("generate"), &generate).await;
+            let data_key = send_expecting_success(here, "PUT", &path("generate"), &generate).await;
             let decrypt = json!({ "ciphertext": data_key["ciphertext"], "context": context });
-            let decrypted = done(there, "PUT", &path("decrypt"), &decrypt).await;
+            let decrypted = send_expecting_success(there, "PUT", &path("decrypt"), &decrypt).await;
             assert_eq!(decrypted["plaintext"], data_key["plaintext"], "{name}");
 
             let encrypt = json!({ "plaintext": "aGVsbG8=" });
-            let encrypted = done(here, "PUT", &path("encrypt"), &encrypt).await;
-            let decrypted = done(there, "PUT", &path("decrypt"), &encrypted).await;
+            let encrypted = send_expecting_success(here, "PUT", &path("encrypt"), &encrypt).await;
+            let decrypted =
+                send_expecting_success(there, "PUT", &path("decrypt"), &encrypted).await;
             assert_eq!(decrypted["plaintext"], "aGVsbG8=", "{name}");
 
             let message = json!({ "message": "bWVzc2FnZQ==" });
-            let hmac = done(here, "PUT", &path("hmac"), &message).await;
-            assert_eq!(hmac, done(there, "PUT", &path("hmac"), &message).await);
-            let described = done(here, "GET", &path("describe"), &Value::Null).await;
-            let other = done(there, "GET", &path("describe"), &Value::Null).await;
+            let hmac = send_expecting_success(here, "PUT", &path("hmac"), &message).await;
+            assert_eq!(
+                hmac,
+                send_expecting_success(there, "PUT", &path("hmac"), &message).await
+            );
+            let described =
+                send_expecting_success(here, "GET", &path("describe"), &Value::Null).await;
+            let other = send_expecting_success(there, "GET", &path("describe"), &Value::Null).await;
             assert_eq!(described, other);
         }
-        let list = done(here, "GET", "/v1/key/list/*", &Value::Null).await;
+        let list = send_expecting_success(here, "GET", "/v1/key/list/*", &Value::Null).await;
         assert_eq!(list["names"], json!(["made", "predefined-key", "taken"]));
-        let list = done(here, "GET", "/v1/key/list/ma*", &Value::Null).await;
+        let list = send_expecting_success(here, "GET", "/v1/key/list/ma*", &Value::Null).await;
         assert_eq!(list["names"], json!(["made"]));
     }
-    let described = done(&edge, "GET", "/v1/key/describe/made", &Value::Null).await;
+    let described =
+        send_expecting_success(&edge, "GET", "/v1/key/describe/made", &Value::Null).await;
     assert_eq!(described["created_by"], json!(identity(EDGE)));
     assert!(
         edge.stdout().contains("secret key 'made' created"),
@@ -150,20 +164,20 @@ async fn whatever_is_done_at_the_edge_is_done_at_the_centre() {
         edge.stdout()
     );
 
-    done(&edge, "DELETE", "/v1/key/delete/made", &Value::Null).await;
+    send_expecting_success(&edge, "DELETE", "/v1/key/delete/made", &Value::Null).await;
     for server in [&edge, &central] {
-        let answer = ask(server, "GET", "/v1/key/describe/made", &Value::Null).await;
+        let answer = send_request(server, "GET", "/v1/key/describe/made", &Value::Null).await;
         assert_eq!(answer.status, 404, "{}", answer.text());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusals_of_the_centre_are_those_of_the_edge() {
+async fn the_edge_server_passes_on_rejections_of_the_central_server() {
     let central = central();
     let edge = edge_of(&central);
-    done(&edge, "PUT", "/v1/key/create/key", &Value::Null).await;
-    done(&edge, "PUT", "/v1/key/create/other", &Value::Null).await;
-    let generated = done(&edge, "PUT", "/v1/key/generate/key", &json!({})).await;
+    send_expecting_success(&edge, "PUT", "/v1/key/create/key", &Value::Null).await;
+    send_expecting_success(&edge, "PUT", "/v1/key/create/other", &Value::Null).await;
+    let generated = send_expecting_success(&edge, "PUT", "/v1/key/generate/key", &json!({})).await;
     let ciphertext = &generated["ciphertext"];
     let large = "a".repeat(300_000);
     for (method, path, body) in [
@@ -206,8 +220,8 @@ async fn refusals_of_the_centre_are_those_of_the_edge() {
         ("GET", "/v1/key/list/**", Value::Null),
     ] {
         let (here, there) = (
-            ask(&edge, method, path, &body).await,
-            ask(&central, method, path, &body).await,
+            send_request(&edge, method, path, &body).await,
+            send_request(&central, method, path, &body).await,
         );
         assert!((400..500).contains(&here.status), "{path}: {}", here.text());
         assert_eq!(
@@ -216,19 +230,19 @@ async fn refusals_of_the_centre_are_those_of_the_edge() {
             "{path}"
         );
     }
-    // What a client may do is for the edge to say, whatever the edge itself may do.
+    // The edge server's policies decide what a client may do, regardless of the edge server's own permissions.
     for (path, status) in [("my-app-1", 200), ("theirs", 403)] {
         let path = format!("/v1/key/create/{path}");
-        let answer = ask_as("app", &edge, "PUT", &path, &Value::Null).await;
+        let answer = send_request_as("app", &edge, "PUT", &path, &Value::Null).await;
         assert_eq!(answer.status, status, "{}", answer.text());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_centre_that_is_away_is_no_answer_about_keys() {
+async fn an_unreachable_central_server_does_not_make_keys_appear_missing() {
     let mut central = central();
     let edge = edge_of(&central);
-    done(&edge, "PUT", "/v1/key/create/key", &Value::Null).await;
+    send_expecting_success(&edge, "PUT", "/v1/key/create/key", &Value::Null).await;
     let (run, port) = (Arc::clone(&central.run), central.port);
     central.kill();
     let mut seen = BTreeMap::<u16, usize>::new();
@@ -242,7 +256,7 @@ async fn a_centre_that_is_away_is_no_answer_about_keys() {
             ("GET", "/v1/ready".to_owned(), Value::Null),
         ] {
             let began = Instant::now();
-            let answer = ask(&edge, method, &path, &body).await;
+            let answer = send_request(&edge, method, &path, &body).await;
             *seen.entry(answer.status).or_default() += 1;
             assert!(
                 began.elapsed() < Duration::from_secs(12),
@@ -255,18 +269,18 @@ async fn a_centre_that_is_away_is_no_answer_about_keys() {
         seen.keys().all(|status| [502, 503, 504].contains(status)),
         "{seen:?}"
     );
-    let status = done(&edge, "GET", "/v1/status", &Value::Null).await;
+    let status = send_expecting_success(&edge, "GET", "/v1/status", &Value::Null).await;
     assert_eq!(status["keystore_unreachable"], json!(true), "{status}");
     assert!(edge.stderr().contains("keystore.kes"), "{}", edge.stderr());
 
-    let central = restarted(&run, port);
+    let central = restart_central(&run, port);
     until_served(&edge, "PUT", "/v1/key/generate/key", RECOVERY).await;
     until_served(&edge, "GET", "/v1/ready", READINESS).await;
-    done(&edge, "PUT", "/v1/key/create/later", &Value::Null).await;
+    send_expecting_success(&edge, "PUT", "/v1/key/create/later", &Value::Null).await;
     drop(central);
 }
 
-/// Waits until `edge` answers with 200. Until then nothing may be absent.
+/// Waits until `edge` responds with 200. It must never respond with 404 in the meantime.
 async fn until_served(edge: &Server, method: &str, path: &str, limit: Duration) {
     let began = Instant::now();
     loop {
@@ -275,7 +289,7 @@ async fn until_served(edge: &Server, method: &str, path: &str, limit: Duration) 
         } else {
             json!({})
         };
-        let answer = ask(edge, method, path, &body).await;
+        let answer = send_request(edge, method, path, &body).await;
         if answer.status == 200 {
             eprintln!("{path}: served again after {:?}", began.elapsed());
             return;
@@ -287,7 +301,7 @@ async fn until_served(edge: &Server, method: &str, path: &str, limit: Duration) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_edge_that_the_centre_does_not_know_is_told_so() {
+async fn an_edge_server_reports_that_the_central_server_rejects_its_identity() {
     let central = central();
     let ca = central.run.path("server.crt");
     let ca = ca.to_str().expect("text");
@@ -318,20 +332,21 @@ async fn an_edge_that_the_centre_does_not_know_is_told_so() {
         ),
     ];
     for (config, expected) in cases {
-        let said = refused(&Run::new(), &config);
+        let said = startup_error(&TestDirectory::new(), &config);
         assert!(
             said.contains("keystore.kes.") && said.contains(&expected),
             "{said}"
         );
     }
 
-    // It was known when it started, and is not any more.
+    // Revoke the edge server's identity after it has started.
     let edge = edge_of(&central);
     let without = central_config().replace(&identity(EDGE), &identity("empty"));
     let without = without.replace("  no-rules:\n    identities:\n", "  no-rules:\n    deny:\n");
-    central
-        .run
-        .write("central.yml", central.run.fill(&without, central.port));
+    central.run.write(
+        "central.yml",
+        central.run.fill_placeholders(&without, central.port),
+    );
     central.reload();
     for (method, path, body) in [
         ("PUT", "/v1/key/generate/predefined-key", json!({})),
@@ -340,16 +355,16 @@ async fn an_edge_that_the_centre_does_not_know_is_told_so() {
         ("GET", "/v1/key/list/*", Value::Null),
         ("GET", "/v1/ready", Value::Null),
     ] {
-        let answer = ask(&edge, method, path, &body).await;
+        let answer = send_request(&edge, method, path, &body).await;
         assert_eq!(answer.status, 502, "{path}: {}", answer.text());
     }
     edge.until_logged(&["keystore.kes", &identity(EDGE)]);
 }
 
-/// What the server says on a configuration that it refuses.
-fn refused(run: &Arc<Run>, config: &str) -> String {
+/// Asserts that the server rejects `config`, and returns its error output.
+fn startup_error(run: &Arc<TestDirectory>, config: &str) -> String {
     let port = free_port();
-    run.write("refused.yml", run.fill(config, port));
+    run.write("refused.yml", run.fill_placeholders(config, port));
     let address = format!("127.0.0.1:{port}");
     let mut command = run.command(&["server", "--config", "refused.yml", "--addr", &address]);
     let output = output_within(&mut command, Duration::from_secs(30));
@@ -359,21 +374,24 @@ fn refused(run: &Arc<Run>, config: &str) -> String {
 }
 
 #[test]
-fn what_makes_no_sense_with_a_central_server_is_refused() {
-    let run = Run::new();
+fn settings_that_conflict_with_a_central_server_are_rejected() {
+    let run = TestDirectory::new();
     let edge = edge_config(&[free_port()], "{RUN}/server.crt", &api_key(EDGE));
-    let (_, cluster) = lone_cluster(&run)
+    let (_, cluster) = single_node_config(&run)
         .split_once("cluster:")
         .map(|(a, b)| (a.to_owned(), b.to_owned()))
         .expect("a cluster");
-    let said = refused(&run, &format!("{edge}\ncluster:{cluster}"));
+    let said = startup_error(&run, &format!("{edge}\ncluster:{cluster}"));
     assert!(
         said.contains("a cluster cannot use a central KES server as its keystore"),
         "{said}"
     );
 
-    run.write("edge.yml", run.fill(&edge, 1));
-    run.write("fs.yml", run.fill(recorded_config("http.yml"), 1));
+    run.write("edge.yml", run.fill_placeholders(&edge, 1));
+    run.write(
+        "fs.yml",
+        run.fill_placeholders(recorded_config("http.yml"), 1),
+    );
     std::fs::create_dir_all(run.path("hkeys")).expect("a directory");
     for (from, to) in [("edge.yml", "fs.yml"), ("fs.yml", "edge.yml")] {
         let mut command = run.command(&["migrate", "--from", from, "--to", to]);
@@ -387,13 +405,13 @@ fn what_makes_no_sense_with_a_central_server_is_refused() {
     }
 }
 
-/// The edge of a cluster goes on while one node after the other is killed.
+/// The edge server of a cluster keeps serving while each node is killed in turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_cluster_is_a_centre_that_may_lose_a_node() {
+async fn an_edge_server_keeps_serving_when_a_central_node_dies() {
     let mut cluster = Cluster::prepare(3);
     cluster.start_all();
     cluster.until_all_ready().await;
-    let run = Run::new();
+    let run = TestDirectory::new();
     for node in &cluster.nodes {
         run.write(
             &format!("ca/{}.crt", node.name),
@@ -401,19 +419,20 @@ async fn a_cluster_is_a_centre_that_may_lose_a_node() {
         );
     }
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
-    // Of the recorded identities, the one that may do everything.
+    // `allowall` is the test identity whose policy allows everything.
     let config = edge_config(&ports, "{RUN}/ca", &api_key("allowall"));
     let edge = Server::with_config(&run, "edge.yml", &config);
-    done(&edge, "PUT", "/v1/key/create/key", &Value::Null).await;
+    send_expecting_success(&edge, "PUT", "/v1/key/create/key", &Value::Null).await;
     let generate = Request::new("PUT", "/v1/key/generate/key").body("{}");
     for victim in 0..3 {
-        let witness = Witness::start(Dial::named(edge.port, "admin"), generate.clone());
+        let witness =
+            BackgroundClient::start(ClientSettings::named(edge.port, "admin"), generate.clone());
         cluster.nodes[victim].kill();
         let began = Instant::now();
         let name = format!("/v1/key/create/without-{victim}");
         loop {
-            let answer = ask(&edge, "PUT", &name, &Value::Null).await;
-            // One that was not answered may have been done.
+            let answer = send_request(&edge, "PUT", &name, &Value::Null).await;
+            // An earlier attempt that failed may still have created the key.
             if answer.status == 200 || answer.text().contains("key already exists") {
                 break;
             }

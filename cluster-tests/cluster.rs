@@ -1,4 +1,4 @@
-//! Clusters of real processes: how they begin, grow and shrink, and what they promise when nodes die.
+//! Tests clusters of real processes: how they start, grow and shrink, and what they guarantee when nodes die.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::Request;
-use crate::harness::lone::draw_root_key;
 use crate::harness::rng::Rng;
 use crate::harness::server::free_port;
-use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::harness::single_node::generate_root_key;
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::harness::workload::Load;
 
 async fn hmac(node: &Node, name: &str) -> (u16, Value) {
@@ -20,12 +20,12 @@ async fn hmac(node: &Node, name: &str) -> (u16, Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_are_one_store_whatever_the_order_of_their_start() {
+async fn three_nodes_form_one_keystore_in_any_start_order() {
     let mut cluster = Cluster::prepare(3);
     for index in [2, 0] {
         cluster.nodes[index].start();
     }
-    // Two of three founders: nothing begins, and nothing is claimed.
+    // With two of three initial members, the cluster doesn't form and must not report keys as missing.
     for index in [2, 0] {
         let node = &cluster.nodes[index];
         let answer = node.call("PUT", "/v1/key/create/early").await;
@@ -42,7 +42,8 @@ async fn three_nodes_are_one_store_whatever_the_order_of_their_start() {
             .call("PUT", &format!("/v1/key/create/from-{index}"))
             .await;
         assert_eq!(create.status, 200, "{}", create.text());
-        // At once, from any node: a miss is proven before it is said.
+        // Every node has the key immediately, because a node catches up with the leader before it reports a key as
+        // missing.
         let mut sums = Vec::new();
         for other in &cluster.nodes {
             sums.push(hmac(other, &format!("from-{index}")).await);
@@ -81,7 +82,7 @@ async fn three_nodes_are_one_store_whatever_the_order_of_their_start() {
     );
 }
 
-/// A deleted key is gone on every node, also where it was in use.
+/// A deleted key disappears from every node, including those that had cached it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_reaches_the_caches_of_all_nodes() {
     let cluster = Cluster::start(3).await;
@@ -99,7 +100,7 @@ async fn a_delete_reaches_the_caches_of_all_nodes() {
         200
     );
     for node in &cluster.nodes {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while hmac(node, "k").await.0 != 404 {
             assert!(
                 Instant::now() < deadline,
@@ -108,7 +109,7 @@ async fn a_delete_reaches_the_caches_of_all_nodes() {
             );
         }
     }
-    // The same name again is another key, everywhere.
+    // Creating the name again gives a new key on every node.
     assert_eq!(
         cluster.nodes[2]
             .call("PUT", "/v1/key/create/k")
@@ -127,10 +128,10 @@ async fn a_delete_reaches_the_caches_of_all_nodes() {
     assert_ne!(before[0], after[0]);
 }
 
-/// The first attempt of a change goes to a leader that is dead, and the second makes it. What it finds is
-/// what counts: that the first may have done something is no reason to say so.
+/// A deletion of a missing key first goes to a dead leader and is then retried. The node must return the result of the
+/// retry, and not report success just because the first attempt might have taken effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeated_delete_of_nothing_finds_nothing() {
+async fn a_retried_delete_of_a_missing_key_reports_not_found() {
     let mut cluster = Cluster::start(3).await;
     let create = cluster.nodes[0].call("PUT", "/v1/key/create/k").await;
     assert_eq!(create.status, 200);
@@ -144,7 +145,7 @@ async fn a_repeated_delete_of_nothing_finds_nothing() {
     assert_eq!(delete.status, 200, "{}", delete.text());
 }
 
-/// What happens to a node in a round.
+/// Fault that is injected in one round.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Kill,
@@ -153,8 +154,8 @@ enum Fault {
     KillAll,
 }
 
-/// Nodes are killed, stopped and paused under load, the leader as often as another; what is left goes on,
-/// and what clients were told makes sense.
+/// Kills, stops and pauses nodes under load, both leaders and followers. The remaining nodes must keep serving, and the
+/// responses must be consistent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn nothing_acknowledged_is_lost_whichever_node_dies() {
     let mut cluster = Cluster::start(3).await;
@@ -171,7 +172,7 @@ async fn nothing_acknowledged_is_lost_whichever_node_dies() {
         Fault::Kill,
     ];
     for (round, fault) in faults.into_iter().enumerate() {
-        load.until_created(20, LIMIT).await;
+        load.until_created(20, WAIT_TIMEOUT).await;
         let leader = cluster.leader().await;
         let victim = if round % 3 == 2 {
             (leader + 1) % 3
@@ -185,22 +186,22 @@ async fn nothing_acknowledged_is_lost_whichever_node_dies() {
             Fault::KillAll => cluster.nodes.iter_mut().for_each(Node::kill),
         }
         if !matches!(fault, Fault::KillAll) {
-            // The other two go on without it.
-            load.until_created(20, LIMIT).await;
+            // The other two nodes keep serving.
+            load.until_created(20, WAIT_TIMEOUT).await;
         }
-        cluster.go_on();
+        cluster.resume_all();
         cluster.start_all();
         cluster.until_all_ready().await;
     }
     let outcome = load.stop().await;
-    outcome.check(&dials, LIMIT).await;
-    let figures = outcome.history.figures();
+    outcome.check(&dials, WAIT_TIMEOUT).await;
+    let figures = outcome.history.operation_counts();
     eprintln!("{figures:?} in {} rounds", faults.len());
 }
 
-/// Without a quorum: what is known is served, everything else is 503, never a wrong 404.
+/// Without a quorum, a node serves the keys that it knows. Other requests get 503, never a false 404.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_minority_serves_what_it_knows_and_claims_nothing() {
+async fn a_minority_serves_known_keys_and_never_reports_a_key_as_missing() {
     let mut cluster = Cluster::start(3).await;
     for name in ["used", "unused", "doomed"] {
         let create = cluster.nodes[0]
@@ -220,7 +221,7 @@ async fn a_minority_serves_what_it_knows_and_claims_nothing() {
     );
     for (method, path) in [
         ("PUT", "/v1/key/create/new"),
-        // Whether this happens later is not known: nobody looks at that key again.
+        // This deletion may take effect later, so the test doesn't use the key again.
         ("DELETE", "/v1/key/delete/doomed"),
         ("GET", "/v1/key/describe/absent"),
         ("GET", "/v1/key/list/*"),
@@ -228,8 +229,8 @@ async fn a_minority_serves_what_it_knows_and_claims_nothing() {
         let answer = node.call(method, path).await;
         assert_eq!(answer.status, 503, "{method} {path}: {}", answer.text());
     }
-    // An election is waited for. There is none without a majority: then it is told at once.
-    let deadline = Instant::now() + LIMIT;
+    // Requests first wait for an election. Once the node knows that there is no majority, they fail immediately.
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let answer = node.call("PUT", "/v1/key/create/new").await;
         assert_eq!(answer.status, 503, "{}", answer.text());
@@ -261,7 +262,7 @@ async fn a_minority_serves_what_it_knows_and_claims_nothing() {
     assert_eq!(hmac(&cluster.nodes[1], "used").await, before);
 }
 
-/// A node that lost its disk is a stranger: it founds nothing and gets in only as a new member.
+/// A node that lost its disk has a new ID. It doesn't form a new cluster, and can only join as a new member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_lost_its_disk_is_replaced() {
     let mut cluster = Cluster::start(3).await;
@@ -283,7 +284,7 @@ async fn a_node_that_lost_its_disk_is_replaced() {
         "kes cluster join {name} 127.0.0.1:{}",
         cluster.nodes[lost].cluster_port
     );
-    wait_for("advice", LIMIT, || {
+    wait_for("advice", WAIT_TIMEOUT, || {
         cluster.nodes[lost]
             .server()
             .stderr()
@@ -318,9 +319,9 @@ async fn a_node_that_lost_its_disk_is_replaced() {
             .count()
     });
     assert_eq!(voters, Some(3), "{status}");
-    // It counts: with it, one of the others may die.
+    // The new member is a voter, so the cluster survives the loss of another node.
     cluster.nodes[asked].kill();
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while cluster.nodes[lost]
         .call("PUT", "/v1/key/create/after")
         .await
@@ -358,7 +359,7 @@ async fn a_cluster_grows_to_five_and_shrinks_again() {
         Some(5),
         "{status}"
     );
-    // The leader among those that leave.
+    // Remove two nodes, including the leader.
     let leader = cluster.leader().await;
     for index in [leader, (leader + 1) % 5] {
         let name = cluster.nodes[index].name.clone();
@@ -368,7 +369,7 @@ async fn a_cluster_grows_to_five_and_shrinks_again() {
         cluster.nodes[index].kill();
     }
     let asked = (leader + 2) % 5;
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while cluster.nodes[asked]
         .call("PUT", "/v1/key/create/after")
         .await
@@ -388,15 +389,15 @@ async fn a_cluster_grows_to_five_and_shrinks_again() {
     );
 }
 
-/// A host without the root key is not let in, whatever it says.
+/// A host without the root key can't join.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_another_root_key_gets_nowhere() {
+async fn a_node_with_another_root_key_cannot_join() {
     let mut cluster = Cluster::start(3).await;
     let port = free_port();
     cluster.add("intruder", port, "");
     let intruder = cluster.nodes.last_mut().expect("a node");
     std::fs::remove_file(intruder.run.path("root.key")).expect("remove");
-    draw_root_key(&intruder.run, "root.key");
+    generate_root_key(&intruder.run, "root.key");
     intruder.start();
     let address = format!("127.0.0.1:{port}");
     let output = cluster.nodes[0].kes(&["cluster", "join", "-k", "intruder", &address]);
@@ -416,28 +417,29 @@ async fn a_node_with_another_root_key_gets_nowhere() {
     );
 }
 
-/// Writes root keys into the file of a node and has it read again.
-fn give_root_keys(node: &mut Node, keys: &str) {
+/// Writes `keys` into the node's root key file and reloads the node.
+fn load_root_keys(node: &mut Node, keys: &str) {
     node.run.write("root.key", keys);
     node.server().reload();
 }
 
-/// Rotates the root key of a cluster of one node. The old one goes on to vouch for that, so that it can be
-/// joined by whoever has no other.
-fn outgrow_root_key(node: &mut Node) {
+/// Rotates the root key of a single-node cluster. The old root key still issues the node's certificate, so a node that
+/// has only the old key can join.
+fn rotate_single_node_root_key(node: &mut Node) {
     let old = node.run.read("root.key");
-    draw_root_key(&node.run, "new.key");
+    generate_root_key(&node.run, "new.key");
     let new = node.run.read("new.key");
-    give_root_keys(node, &format!("{new}{old}"));
+    load_root_keys(node, &format!("{new}{old}"));
     let rotated = node.kes(&["cluster", "root-key", "rotate", "-k"]);
     assert!(rotated.status.success(), "{rotated:?}");
-    give_root_keys(node, &format!("{old}{new}"));
+    load_root_keys(node, &format!("{old}{new}"));
 }
 
-/// Two nodes of which the second is sealed; `prepare` changes that before its start.
-pub(crate) async fn half_sealed_cluster(prepare: impl FnOnce(&mut Node)) -> Cluster {
+/// Returns a two-node cluster whose second node is sealed: it lacks the current root key. `prepare` can modify that
+/// node before it starts.
+pub(crate) async fn cluster_with_sealed_member(prepare: impl FnOnce(&mut Node)) -> Cluster {
     let mut cluster = Cluster::start(1).await;
-    outgrow_root_key(&mut cluster.nodes[0]);
+    rotate_single_node_root_key(&mut cluster.nodes[0]);
     let cluster_port = free_port();
     cluster.add("late", cluster_port, "");
     prepare(&mut cluster.nodes[1]);
@@ -449,11 +451,12 @@ pub(crate) async fn half_sealed_cluster(prepare: impl FnOnce(&mut Node)) -> Clus
     cluster
 }
 
-/// It answers and has all entries, and cannot read one of them: the others and the metrics say so.
+/// A member that lacks the root key has all entries, but can't decrypt them. The cluster status and the member's
+/// metrics show it as sealed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_the_root_key_is_shown_as_sealed() {
-    let cluster = half_sealed_cluster(|_| {}).await;
-    let deadline = Instant::now() + LIMIT;
+    let cluster = cluster_with_sealed_member(|_| {}).await;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let status = loop {
         let status = cluster.nodes[0].status().await.expect("a status");
         let members = status["members"].as_array().expect("members");
@@ -482,7 +485,7 @@ async fn a_member_without_the_root_key_is_shown_as_sealed() {
     );
 }
 
-/// As the documents tell: no request fails, and afterwards nobody needs the old key.
+/// Rotates the root key as documented. No request fails, and no node needs the old key afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_root_key_of_three_nodes_is_rotated() {
     let mut cluster = Cluster::start(3).await;
@@ -494,23 +497,23 @@ async fn the_root_key_of_three_nodes_is_rotated() {
     }
     let before = hmac(&cluster.nodes[0], "k42").await;
     let old = cluster.nodes[0].run.read("root.key");
-    draw_root_key(&cluster.nodes[0].run, "new.key");
+    generate_root_key(&cluster.nodes[0].run, "new.key");
     let new = cluster.nodes[0].run.read("new.key");
     let rotate = ["cluster", "root-key", "rotate", "-k"];
-    // A node that does not know the new key could not read what is sealed under it.
+    // The rotation is rejected while a node lacks the new root key, because that node could not decrypt the records.
     for index in [0, 1] {
-        give_root_keys(&mut cluster.nodes[index], &format!("{old}{new}"));
+        load_root_keys(&mut cluster.nodes[index], &format!("{old}{new}"));
     }
-    give_root_keys(&mut cluster.nodes[0], &format!("{new}{old}"));
+    load_root_keys(&mut cluster.nodes[0], &format!("{new}{old}"));
     let refused = cluster.nodes[0].kes(&rotate);
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(
         !refused.status.success() && text.contains("node3"),
         "{text}"
     );
-    give_root_keys(&mut cluster.nodes[2], &format!("{old}{new}"));
+    load_root_keys(&mut cluster.nodes[2], &format!("{old}{new}"));
     for index in [1, 2] {
-        give_root_keys(&mut cluster.nodes[index], &format!("{new}{old}"));
+        load_root_keys(&mut cluster.nodes[index], &format!("{new}{old}"));
     }
     for node in &cluster.nodes {
         node.until_ready().await;
@@ -518,15 +521,15 @@ async fn the_root_key_of_three_nodes_is_rotated() {
     let rotated = cluster.nodes[0].kes(&rotate);
     assert!(rotated.status.success(), "{rotated:?}");
     for node in &mut cluster.nodes {
-        give_root_keys(node, &new);
+        load_root_keys(node, &new);
     }
     for index in 0..3 {
         cluster.nodes[index].kill();
         cluster.nodes[index].start();
         cluster.nodes[index].until_ready().await;
     }
-    // One after the other removes what the old key opens.
-    let deadline = Instant::now() + LIMIT;
+    // The nodes take turns removing records that are encrypted with the old root key from their disks.
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let status = cluster.nodes[0].status().await;
         let is_clean = |status: &Value| status["root_key"]["old_records"].is_null();
@@ -542,31 +545,31 @@ async fn the_root_key_of_three_nodes_is_rotated() {
     }
 }
 
-/// Who leads, and who does not answer, is in the log of those who notice.
+/// Nodes log a change of leader, and members that stop responding.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_leader_and_silent_members_are_told() {
+async fn leader_changes_and_unresponsive_members_are_logged() {
     let mut cluster = Cluster::start(3).await;
     let former = cluster.leader().await;
     let name = cluster.nodes[former].name.clone();
     cluster.nodes[former].kill();
     let others = (0..3).filter(|index| *index != former);
     let others: Vec<usize> = others.collect();
-    until_told(
+    until_any_node_logs(
         &mut cluster,
         &others,
         &format!("leader changed from {name} to "),
     )
     .await;
     let silent = format!("member {name} has not responded to this leader for ");
-    until_told(&mut cluster, &others, &silent).await;
+    until_any_node_logs(&mut cluster, &others, &silent).await;
     cluster.nodes[former].start();
     let back = format!("member {name} is responding again after ");
-    until_told(&mut cluster, &others, &back).await;
+    until_any_node_logs(&mut cluster, &others, &back).await;
 }
 
-/// Waits until one of these nodes has logged `text`: on a busy machine the lead can change again.
-async fn until_told(cluster: &mut Cluster, nodes: &[usize], text: &str) {
-    let deadline = Instant::now() + LIMIT;
+/// Waits until any of `nodes` has logged `text`. On a busy machine, the leader may change again.
+async fn until_any_node_logs(cluster: &mut Cluster, nodes: &[usize], text: &str) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let mut logs = nodes
             .iter()
@@ -579,12 +582,13 @@ async fn until_told(cluster: &mut Cluster, nodes: &[usize], text: &str) {
     }
 }
 
-/// Its operator is told what is wrong, not only that something is missing.
+/// If an initial member has a different root key, the error log names that cause instead of only reporting a missing
+/// node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_with_another_root_key_is_named() {
+async fn an_initial_member_with_another_root_key_is_logged() {
     let mut cluster = Cluster::prepare(2);
     std::fs::remove_file(cluster.nodes[1].run.path("root.key")).expect("remove");
-    draw_root_key(&cluster.nodes[1].run, "root.key");
+    generate_root_key(&cluster.nodes[1].run, "root.key");
     cluster.start_all();
     let reason = "the other node has a different root key or join secret; `cluster.root_key` and";
     for node in &mut cluster.nodes {

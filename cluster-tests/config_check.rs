@@ -1,27 +1,27 @@
-//! `kes server --check`: what is wrong with a configuration is told without a server, and nothing is changed.
+//! Tests `kes server --check`, which reports configuration errors without starting a server or changing anything.
 
 use std::process::Output;
 
-use crate::harness::lone::lone_cluster;
-use crate::harness::server::{Run, output_within, recorded_config};
-use crate::harness::wait::LIMIT;
+use crate::harness::server::{TestDirectory, output_within, recorded_config};
+use crate::harness::single_node::single_node_config;
+use crate::harness::wait::WAIT_TIMEOUT;
 
-/// Exit code, standard output and standard error.
-pub(crate) fn check(run: &Run, name: &str) -> (Option<i32>, String, String) {
+/// Runs the check on the configuration file `name`. Returns the exit code, standard output and standard error.
+pub(crate) fn check(run: &TestDirectory, name: &str) -> (Option<i32>, String, String) {
     let args = ["server", "--config", name, "--check"];
     let Output {
         status,
         stdout,
         stderr,
-    } = output_within(&mut run.command(&args), LIMIT);
+    } = output_within(&mut run.command(&args), WAIT_TIMEOUT);
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("a text");
     (status.code(), text(stdout), text(stderr))
 }
 
 #[test]
-fn a_configuration_is_checked_without_a_change() {
-    let run = Run::new();
-    let config = run.fill(recorded_config("http.yml"), 7373);
+fn checking_a_configuration_changes_nothing() {
+    let run = TestDirectory::new();
+    let config = run.fill_placeholders(recorded_config("http.yml"), 7373);
     run.write("good.yml", &config);
     let (code, stdout, stderr) = check(&run, "good.yml");
     assert_eq!(code, Some(0), "{stderr}");
@@ -59,9 +59,9 @@ fn a_configuration_is_checked_without_a_change() {
 }
 
 #[test]
-fn settings_of_unknown_paths_are_told() {
-    let run = Run::new();
-    let config = run.fill(recorded_config("http.yml"), 7373);
+fn settings_for_unknown_api_paths_are_reported() {
+    let run = TestDirectory::new();
+    let config = run.fill_placeholders(recorded_config("http.yml"), 7373);
     let lister = "policy:\n  lister:\n    allow: [ /v1/key/list ]\n";
     let config = config.replace("policy:\n", lister);
     let api = "api:\n  /v1/key/create: {timeout: 20s}\n  /v1/key/delete/: {timeout: 20s}\n";
@@ -79,16 +79,19 @@ fn settings_of_unknown_paths_are_told() {
     assert!(!stderr.contains("'api./v1/key/delete/'"), "{stderr}");
 }
 
-/// What a server keeps beside its keys: a durable audit log, and the data of a node of a cluster.
+/// Covers the files that a server writes besides keys: the audit log and a cluster node's data directory.
 #[test]
-fn files_that_a_server_could_not_write_are_told() {
-    let run = Run::new();
-    let cluster = lone_cluster(&run);
+fn unwritable_files_are_reported() {
+    let run = TestDirectory::new();
+    let cluster = single_node_config(&run);
     let audit = |file: &str, key: &str| {
         format!("audit:\n  key: {{RUN}}/{key}\n  file:\n    path: {{RUN}}/{file}\n")
     };
     let checked = |more: &str| {
-        run.write("server.yml", run.fill(&format!("{cluster}{more}"), 7373));
+        run.write(
+            "server.yml",
+            run.fill_placeholders(&format!("{cluster}{more}"), 7373),
+        );
         check(&run, "server.yml")
     };
     let accepted = |more: &str| {
@@ -102,7 +105,7 @@ fn files_that_a_server_could_not_write_are_told() {
         assert!(stderr.contains(problem), "{more}: {stderr}");
     };
     accepted(&audit("audit.jsonl", "audit.key"));
-    // The start creates that directory for the data.
+    // The `data` directory may be missing, because the server creates it at startup.
     accepted(&audit("data/audit.jsonl", "audit.key"));
     for name in ["data", "audit.jsonl", "audit.key"] {
         assert!(!run.path(name).exists(), "a check creates no {name}");

@@ -1,5 +1,5 @@
-//! kill -9 in the middle of creates: what was acknowledged is there, and nothing half-written is
-//! ever served.
+//! Kills the server with SIGKILL while it creates keys. Acknowledged keys must survive, and half-written keys must
+//! never be served.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,28 +9,28 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::faults::setting;
-use crate::harness::http::{Connection, Dial, Request};
-use crate::harness::lone::lone_cluster;
-use crate::harness::server::{Run, Server, recorded_config};
+use crate::faults::number_from_env;
+use crate::harness::http::{ClientSettings, Connection, Request};
+use crate::harness::server::{Server, TestDirectory, recorded_config};
+use crate::harness::single_node::single_node_config;
 use crate::harness::wait::pace;
 use crate::transcripts::strings;
 
 const ROUNDS: u64 = 6;
 const CREATES: usize = 1000;
 const CLIENTS: usize = 8;
-/// A round ends when a client has waited this long.
+/// Maximum time that a round waits for keys to be created.
 const ROUND_LIMIT: Duration = Duration::from_secs(20);
 
-/// Acknowledged keys: name → the HMAC of nothing, if it was asked for before the crash.
-type Acked = HashMap<String, Option<Value>>;
+/// Acknowledged keys by name, each with its HMAC of the empty message if that was computed before the crash.
+type AcknowledgedKeys = HashMap<String, Option<Value>>;
 
-/// Creates keys over several connections until the server is killed; after `kill_at` keys it is.
-async fn create_until_killed(server: &mut Server, round: u64, kill_at: u64) -> Acked {
-    let acked: Arc<Mutex<Acked>> = Arc::default();
+/// Creates keys over several connections, and kills the server after `kill_at` keys.
+async fn create_until_killed(server: &mut Server, round: u64, kill_at: u64) -> AcknowledgedKeys {
+    let acked: Arc<Mutex<AcknowledgedKeys>> = Arc::default();
     let count = Arc::new(AtomicU64::new(0));
     let mut clients = JoinSet::new();
-    let dial = Dial::named(server.port, "admin");
+    let dial = ClientSettings::named(server.port, "admin");
     for client in 0..CLIENTS {
         let (dial, acked, count) = (dial.clone(), Arc::clone(&acked), Arc::clone(&count));
         clients.spawn(async move {
@@ -42,7 +42,7 @@ async fn create_until_killed(server: &mut Server, round: u64, kill_at: u64) -> A
                 let create = Request::new("PUT", &format!("/v1/key/create/{name}"));
                 match connection.exchange(&create).await {
                     Ok(answer) => assert_eq!(answer.status, 200, "{name}: {}", answer.text()),
-                    // Killed: whether this one exists is unknown.
+                    // The server was killed, so this key may or may not exist.
                     Err(_) => return,
                 }
                 acked.lock().expect("acked").insert(name.clone(), None);
@@ -60,7 +60,7 @@ async fn create_until_killed(server: &mut Server, round: u64, kill_at: u64) -> A
     while count.load(Ordering::Relaxed) < kill_at && Instant::now() < deadline {
         pace(Duration::from_millis(1)).await;
         if let Some(ended) = clients.try_join_next() {
-            // All creates done, or one was refused.
+            // A client has finished, or has panicked on a rejected request.
             ended.expect("client");
         }
     }
@@ -85,9 +85,9 @@ async fn hmac(connection: &mut Connection, name: &str) -> Result<Value, ()> {
     }
 }
 
-/// Every acknowledged key can be used and is the key it was; every listed name can be read.
-async fn verify(server: &Server, acked: &Acked, pattern: &str) {
-    let dial = Dial::named(server.port, "admin");
+/// Checks that every acknowledged key is listed and unchanged, and that every listed key is usable.
+async fn verify(server: &Server, acked: &AcknowledgedKeys, pattern: &str) {
+    let dial = ClientSettings::named(server.port, "admin");
     let mut connection = dial.connect().await.expect("connect");
     let list = Request::new("GET", &format!("/v1/key/list/{pattern}"));
     let listing = connection.exchange(&list).await.expect("list");
@@ -117,23 +117,23 @@ async fn verify(server: &Server, acked: &Acked, pattern: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn acknowledged_keys_survive_kill_9() {
-    survive_kill_9(&Run::new(), recorded_config("http.yml")).await;
+    survive_kill_9(&TestDirectory::new(), recorded_config("http.yml")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn acknowledged_keys_of_a_cluster_of_one_survive_kill_9() {
-    let run = Run::new();
-    let config = lone_cluster(&run);
+    let run = TestDirectory::new();
+    let config = single_node_config(&run);
     survive_kill_9(&run, &config).await;
 }
 
-/// Kills a server on `config` again and again, and looks for what it had acknowledged.
-async fn survive_kill_9(run: &Arc<Run>, config: &str) {
-    let rounds = setting("KES_CRASH_ROUNDS").unwrap_or(ROUNDS);
-    let mut all = Acked::new();
+/// Repeatedly kills a server with `config`, and checks that the acknowledged keys survive.
+async fn survive_kill_9(run: &Arc<TestDirectory>, config: &str) {
+    let rounds = number_from_env("KES_CRASH_ROUNDS").unwrap_or(ROUNDS);
+    let mut all = AcknowledgedKeys::new();
     let mut server = Server::with_config(run, "server.yml", config);
     for round in 0..rounds {
-        // Early, late and in between, but not at the same place twice.
+        // Kill the server at a different point in each round.
         let kill_at = 20 + round * 97 % 240;
         let acked = create_until_killed(&mut server, round, kill_at).await;
         server = Server::with_config(run, "server.yml", config);
@@ -147,13 +147,13 @@ async fn survive_kill_9(run: &Arc<Run>, config: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_crash_left_half_written_is_not_served() {
-    let run = Run::new();
-    // What a writer that is killed can leave: an empty file, and a prefix of a key.
+async fn half_written_keys_are_not_served() {
+    let run = TestDirectory::new();
+    // A killed writer can leave an empty file or a truncated key.
     run.write("hkeys/empty", "");
     run.write("hkeys/prefix", "CiQKIAABAgMEBQYHCAkKCwwN");
     let server = Server::with_config(&run, "server.yml", recorded_config("http.yml"));
-    let dial = Dial::named(server.port, "admin");
+    let dial = ClientSettings::named(server.port, "admin");
     for name in ["empty", "prefix"] {
         for verb in ["generate", "encrypt", "hmac"] {
             let request = Request::new("PUT", &format!("/v1/key/{verb}/{name}")).body("{}");

@@ -1,4 +1,4 @@
-//! Disks that fail under a running server, come back as they once were, or belong to somebody else.
+//! Tests disks that fail under a running server, are rolled back to an older copy, or belong to another node.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::http::{Connection, Dial, Request};
-use crate::harness::lone::lone_cluster;
-use crate::harness::server::{Run, Server, free_port};
+use crate::harness::http::{ClientSettings, Connection, Request};
+use crate::harness::server::{Server, TestDirectory, free_port};
+use crate::harness::single_node::single_node_config;
 use crate::harness::volume::copy_directory;
-use crate::harness::wait::{LIMIT, pace, poll};
+use crate::harness::wait::{WAIT_TIMEOUT, pace, poll};
 
 async fn create(connection: &mut Connection, name: &str) -> Result<u16, String> {
     let create = Request::new("PUT", &format!("/v1/key/create/{name}"));
@@ -22,24 +22,24 @@ async fn create(connection: &mut Connection, name: &str) -> Result<u16, String> 
         .map_err(|end| end.to_string())
 }
 
-/// A server on `config` whose files can be limited without killing it: it is told by an error.
-fn start_to_be_limited(run: &Arc<Run>, config: &str) -> Server {
+/// Starts a server that ignores SIGXFSZ, so that a file size limit causes write errors instead of killing it.
+fn start_ignoring_sigxfsz(run: &Arc<TestDirectory>, config: &str) -> Server {
     let port = free_port();
-    run.write("server.yml", run.fill(config, port));
+    run.write("server.yml", run.fill_placeholders(config, port));
     let address = format!("127.0.0.1:{port}");
     let args = ["server", "--config", "server.yml", "--addr", &address].map(str::to_owned);
     let command = run.shell_command("trap '' XFSZ", &args);
     Server::try_command(run, port, command).expect("a server")
 }
 
-/// The kernel refuses the database's writes, as on a disk that fills up between two looks at it: the
-/// node ends and says why, and what it had acknowledged is there when it is started again.
+/// The kernel rejects database writes, as if the disk filled up between two space checks. The node exits with the
+/// reason, and has all acknowledged keys after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_fails_ends_the_node_with_75_and_loses_nothing() {
-    let run = Run::new();
-    let config = lone_cluster(&run);
-    let mut server = start_to_be_limited(&run, &config);
-    let mut connection = Dial::named(server.port, "admin")
+async fn a_failed_write_exits_with_code_75_and_loses_no_keys() {
+    let run = TestDirectory::new();
+    let config = single_node_config(&run);
+    let mut server = start_ignoring_sigxfsz(&run, &config);
+    let mut connection = ClientSettings::named(server.port, "admin")
         .connect()
         .await
         .expect("connect");
@@ -50,8 +50,8 @@ async fn a_write_that_fails_ends_the_node_with_75_and_loses_nothing() {
         acked.push(name);
     }
     let database = run.path("data/db/db").metadata().expect("a database").len();
-    server.limit_files(database + 20_000);
-    let deadline = Instant::now() + LIMIT;
+    server.limit_file_size(database + 20_000);
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     for number in 0.. {
         let name = format!("after-{number}");
         match create(&mut connection, &name).await {
@@ -61,7 +61,7 @@ async fn a_write_that_fails_ends_the_node_with_75_and_loses_nothing() {
         }
         assert!(Instant::now() < deadline, "no write failed");
     }
-    let status = server.wait_end(LIMIT);
+    let status = server.wait_for_exit(WAIT_TIMEOUT);
     assert_eq!(status.code(), Some(75), "{}", server.stderr());
     let stderr = server.stderr();
     assert!(
@@ -70,7 +70,7 @@ async fn a_write_that_fails_ends_the_node_with_75_and_loses_nothing() {
     );
 
     let server = Server::with_config(&run, "server.yml", &config);
-    let mut connection = Dial::named(server.port, "admin")
+    let mut connection = ClientSettings::named(server.port, "admin")
         .connect()
         .await
         .expect("connect");
@@ -85,7 +85,7 @@ async fn a_write_that_fails_ends_the_node_with_75_and_loses_nothing() {
     );
 }
 
-/// Puts the data directory `from` in the place of the node's.
+/// Replaces the node's data directory with a copy of `from`.
 pub(crate) fn replace_data(node: &Node, from: &Path) {
     let data = node.run.path("data");
     std::fs::remove_dir_all(&data).expect("remove");
@@ -104,13 +104,13 @@ pub(crate) async fn hmac(node: &Node, name: &str) -> (u16, Value) {
     (answer.status, answer.json()["hmac"].clone())
 }
 
-/// A disk of yesterday: the node has forgotten what it acknowledged since, and cannot know. The leader
-/// that heard it does: it says so, and has another one lead, which brings the node up to date.
+/// A node whose disk is rolled back can't know that it lost acknowledged entries. The leader detects and logs the loss,
+/// then transfers leadership. The new leader brings the node up to date.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_disk_is_noticed_and_brought_up_to_date() {
     let mut cluster = Cluster::prepare(3);
-    // The same node is to lead all the time, also if it stands still for a moment.
-    cluster.set("timing: { election: 5s }");
+    // Use a long election timeout, so that a brief stall doesn't change the leader.
+    cluster.add_cluster_setting("timing: { election: 5s }");
     cluster.start_all();
     cluster.until_all_ready().await;
     create_on(
@@ -134,7 +134,7 @@ async fn an_old_disk_is_noticed_and_brought_up_to_date() {
     let before = hmac(&cluster.nodes[leader], "new-3").await;
     assert_eq!(cluster.leader().await, leader);
     cluster.nodes[old].stop();
-    // A change of the membership, which makes new connections to all members.
+    // Change the membership, which reconnects the leader to all members.
     let port = free_port();
     cluster.add("node4", port, "");
     cluster.nodes[3].start();
@@ -145,7 +145,7 @@ async fn an_old_disk_is_noticed_and_brought_up_to_date() {
     replace_data(&cluster.nodes[old], &kept);
     cluster.nodes[old].start();
 
-    let told = poll(LIMIT, || {
+    let told = poll(WAIT_TIMEOUT, || {
         let stderr = cluster.nodes[leader].server().stderr();
         stderr
             .contains("is missing log entries that it had acknowledged")
@@ -156,7 +156,7 @@ async fn an_old_disk_is_noticed_and_brought_up_to_date() {
         "{}",
         cluster.nodes[leader].server().stderr()
     );
-    // It claims nothing, and nobody is held up.
+    // The rolled-back node doesn't report the key as missing, and doesn't block writes.
     let answer = cluster.nodes[old]
         .call("GET", "/v1/key/describe/new-3")
         .await;
@@ -170,9 +170,9 @@ async fn an_old_disk_is_noticed_and_brought_up_to_date() {
     assert_eq!(hmac(&cluster.nodes[old], "new-3").await, before);
 }
 
-/// The disk of a node of another cluster that has the same root key, and then that of another member.
+/// Gives a node the disk of another cluster with the same root key, and then the disk of another member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_of_somebody_else_joins_nothing_and_claims_nothing() {
+async fn a_node_with_a_foreign_disk_neither_joins_nor_reports_keys_as_missing() {
     let mut cluster = Cluster::start(3).await;
     create_on(&cluster.nodes[0], ["ours".to_owned()].into_iter()).await;
     let before = hmac(&cluster.nodes[0], "ours").await;
@@ -187,7 +187,7 @@ async fn a_disk_of_somebody_else_joins_nothing_and_claims_nothing() {
     create_on(&other.nodes[0], ["theirs".to_owned()].into_iter()).await;
     other.nodes.iter_mut().for_each(Node::stop);
 
-    // Under the same name: it is a node of the other cluster, alone.
+    // With the disk of the other cluster's node of the same name, the node stays isolated.
     cluster.nodes[2].stop();
     let own = tempfile::tempdir().expect("directory");
     let own = own.path().join("data");
@@ -209,7 +209,7 @@ async fn a_disk_of_somebody_else_joins_nothing_and_claims_nothing() {
     assert_eq!(status["health"], "degraded", "{status}");
     create_on(&cluster.nodes[0], ["more".to_owned()].into_iter()).await;
 
-    // That of another member, under this one's name: refused, and with its own it goes on.
+    // The node rejects another member's disk, and resumes with its own.
     cluster.nodes[2].kill();
     cluster.nodes[1].stop();
     replace_data(&cluster.nodes[2], &cluster.nodes[1].run.path("data"));

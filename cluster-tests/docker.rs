@@ -1,5 +1,5 @@
-//! What containers rely on, without containers: health checks, the step that makes the secrets, and
-//! that the files of `docker compose` name each other correctly.
+//! Tests what the containers rely on, without running any: health checks, the script that generates the secrets, and
+//! the references between the `docker compose` files.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,34 +9,34 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 
 use crate::harness::certs::api_key;
-use crate::harness::server::{Run, Server, free_port, output_within};
-use crate::harness::wait::{LIMIT, wait_for};
+use crate::harness::server::{Server, TestDirectory, free_port, output_within};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 const COMPOSE: &str = include_str!("../docker-compose.yml");
 const DOCKERFILE: &str = include_str!("../scripts/Dockerfile");
 const IGNORED: &str = include_str!("../.dockerignore");
 const README: &str = include_str!("../src/docs/object-storage.md");
 
-/// The folders that containers mount, as volumes.
+/// Folders that the containers mount as volumes.
 const FOLDERS: [&str; 3] = ["node", "admin", "minio"];
 
 fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// `kes status --check WHAT`, with nothing but this in the environment.
-fn check(run: &Run, port: u16, what: &str, environment: &[(&str, &str)]) -> Output {
+/// Runs `kes status --check WHAT` with only the server, its certificate and `environment` set.
+fn check(run: &TestDirectory, port: u16, what: &str, environment: &[(&str, &str)]) -> Output {
     let mut command = run.command(&["status", "--check", what]);
     command
         .env("KES_SERVER", format!("127.0.0.1:{port}"))
         .env("SSL_CERT_FILE", run.path("server.crt"))
         .envs(environment.iter().copied());
-    output_within(&mut command, LIMIT)
+    output_within(&mut command, WAIT_TIMEOUT)
 }
 
 #[test]
-fn a_health_check_tells_live_from_ready() {
-    let mut server = Server::recorded("http.yml");
+fn a_health_check_distinguishes_live_from_ready() {
+    let mut server = Server::with_recorded_config("http.yml");
     let outcome = |what: &str, environment: &[(&str, &str)]| {
         let output = check(&server.run, server.port, what, environment);
         assert_eq!(String::from_utf8_lossy(&output.stdout), "", "{output:?}");
@@ -58,8 +58,8 @@ fn a_health_check_tells_live_from_ready() {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
 }
 
-/// Runs the step that makes the secrets.
-fn make_secrets(run: &Run) {
+/// Runs the script that generates the secrets.
+fn make_secrets(run: &TestDirectory) {
     let program = Path::new(env!("CARGO_BIN_EXE_kes"));
     let path = std::env::var("PATH").expect("PATH");
     let folder = program.parent().expect("a folder").display();
@@ -68,12 +68,12 @@ fn make_secrets(run: &Run) {
         .arg(repository().join("scripts/docker-init.sh"))
         .env("PATH", format!("{folder}:{path}"))
         .env("KES_SECRETS", run.dir());
-    let output = output_within(&mut command, LIMIT);
+    let output = output_within(&mut command, WAIT_TIMEOUT);
     assert!(output.status.success(), "{output:?}");
 }
 
-/// The secrets by path.
-fn secrets(run: &Run) -> BTreeMap<PathBuf, Vec<u8>> {
+/// Returns the secret files by path, and asserts that only their owner can access them.
+fn secrets(run: &TestDirectory) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for folder in FOLDERS {
         for entry in fs::read_dir(run.path(folder)).expect("folder") {
@@ -86,8 +86,8 @@ fn secrets(run: &Run) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
-fn with_folders() -> Arc<Run> {
-    let run = Run::new();
+fn with_folders() -> Arc<TestDirectory> {
+    let run = TestDirectory::new();
     for folder in FOLDERS {
         fs::create_dir(run.path(folder)).expect("folder");
     }
@@ -95,7 +95,7 @@ fn with_folders() -> Arc<Run> {
 }
 
 #[test]
-fn secrets_are_made_once_and_differ_from_those_of_others() {
+fn secrets_are_generated_once_and_differ_between_installations() {
     let (run, other) = (with_folders(), with_folders());
     make_secrets(&run);
     make_secrets(&other);
@@ -107,7 +107,7 @@ fn secrets_are_made_once_and_differ_from_those_of_others() {
     }
     make_secrets(&run);
     assert!(made == secrets(&run), "something was made again");
-    // As if it had been stopped in between: what is missing is made, what is there is kept.
+    // Simulate an interrupted run: missing secrets are generated, and existing ones are kept.
     fs::remove_file(run.path("minio/kes.crt")).expect("remove");
     make_secrets(&run);
     let repaired = secrets(&run);
@@ -148,22 +148,22 @@ fn nodes_with_these_secrets_become_ready() {
         ("SSL_CERT_FILE", &*trusted),
     ];
     for server in &servers {
-        wait_for("a node to be ready", LIMIT, || {
+        wait_for("a node to be ready", WAIT_TIMEOUT, || {
             let output = check(&run, server.port, "ready", &environment);
             output.status.success().then_some(())
         });
     }
-    // The console of the object store offers all keys.
+    // The console of the object store lists all keys, so its identity must be allowed to.
     let mut list = run.command(&["key", "ls"]);
     list.env("KES_SERVER", servers[0].address().to_string())
         .env("KES_CLIENT_KEY", run.path("minio/kes.key"))
         .env("KES_CLIENT_CERT", run.path("minio/kes.crt"))
         .env("SSL_CERT_FILE", &trusted);
-    let listed = output_within(&mut list, LIMIT);
+    let listed = output_within(&mut list, WAIT_TIMEOUT);
     assert!(listed.status.success(), "{listed:?}");
 }
 
-/// The names at the first level below `section:` of the compose file.
+/// Returns the names directly below `section:` in the compose file.
 fn names_in(section: &str) -> Vec<&'static str> {
     COMPOSE
         .lines()
@@ -182,7 +182,7 @@ fn the_files_of_docker_compose_agree() {
         assert!(services.contains(&node), "{services:?}");
         assert!(COMPOSE.contains(&format!("KES_NODE: {node} }}")), "{node}");
     }
-    // What is copied from the repository exists, and reaches the builder.
+    // Each path that the Dockerfile copies exists and is in the build context.
     let copied = DOCKERFILE
         .lines()
         .filter_map(|line| line.strip_prefix("COPY "))
@@ -193,7 +193,7 @@ fn the_files_of_docker_compose_agree() {
         let reaches = IGNORED.lines().any(|line| line == format!("!{path}"));
         assert!(reaches, "{path} is not in .dockerignore");
     }
-    // Nobody runs a service that is not there.
+    // Each service that the documentation uses exists.
     let mut commands = 0;
     for line in README.lines() {
         let Some((_, command)) = line.split_once("docker compose ") else {
@@ -215,15 +215,15 @@ fn the_files_of_docker_compose_agree() {
     assert!(commands > 0, "the README has no walk-through");
 }
 
-/// Whether Helm writes the same is for `scripts/helm/check.sh`.
+/// `scripts/helm/check.sh` checks that Helm itself renders the same manifests.
 #[test]
-fn the_chart_is_of_this_version_and_its_manifests_are_current() {
+fn the_helm_chart_version_and_manifests_are_current() {
     let scripts = repository().join("scripts/helm");
     let chart = fs::read_to_string(scripts.join("keswick/Chart.yaml")).expect("a chart");
     let version = format!("\nappVersion: {}\n", env!("CARGO_PKG_VERSION"));
     assert!(chart.contains(&version), "{chart}");
     let mut command = Command::new("bash");
     command.arg(scripts.join("render.sh")).arg("--check");
-    let output = output_within(&mut command, LIMIT);
+    let output = output_within(&mut command, WAIT_TIMEOUT);
     assert!(output.status.success(), "{output:?}");
 }

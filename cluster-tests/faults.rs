@@ -1,27 +1,27 @@
-//! Faults between and under three nodes, with a proxy for each directed pair, under load of clients
-//! whose history is checked after each round (`harness::history`). Here the nodes are real processes;
-//! `crate::in_process` plays the same with nodes in the process of the test.
+//! Injects network and node faults into a three-node cluster under load, with a proxy for each directed pair of nodes.
+//! The clients' history is checked after each round (`harness::history`). Here the nodes are real processes;
+//! `crate::in_process` runs the same rounds with nodes inside the test process.
 //!
-//! `KES_FAULT_SEED=n KES_FAULT_ROUNDS=k cargo test --test cluster faults::` plays the rounds of a seed
-//! again: the same faults at about the same times. The processes decide the rest.
+//! `KES_FAULT_SEED=n KES_FAULT_ROUNDS=k cargo test --test cluster faults::` replays the rounds of a seed: the same
+//! faults at about the same times. The behavior of the processes is not deterministic.
 
 mod fault;
 mod mishap;
 mod mishap_rounds;
+mod operator;
 mod processes;
 mod rivals;
 pub(crate) mod rounds;
 pub(crate) mod scenarios;
-pub(crate) mod stage;
-mod upkeep;
+pub(crate) mod test_cluster;
 
-use processes::Processes;
+use processes::ProcessCluster;
 
-/// Rounds of one `cargo test`; it has to end in a minute.
+/// Number of rounds in a normal `cargo test`, which has to finish within a minute.
 const ROUNDS: u64 = 6;
 
-/// A number from the environment.
-pub(crate) fn setting(name: &str) -> Option<u64> {
+/// Reads a number from the environment variable `name`. Returns `None` if the variable is not set.
+pub(crate) fn number_from_env(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(
         text.parse()
@@ -30,31 +30,32 @@ pub(crate) fn setting(name: &str) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn random_faults_break_no_promise() {
-    rounds::play_all::<Processes>("faults::random_faults", ROUNDS).await;
+async fn random_faults_violate_no_invariant() {
+    rounds::run_fault_rounds::<ProcessCluster>("faults::random_faults", ROUNDS).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn random_mishaps_break_no_promise() {
-    rounds::play_mishaps::<Processes>("faults::random_mishaps").await;
+async fn random_mishaps_violate_no_invariant() {
+    rounds::run_mishap_rounds::<ProcessCluster>("faults::random_mishaps").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn random_mishaps_in_front_of_a_keystore_break_no_promise() {
-    rounds::play_mishaps::<Processes<true>>("faults::random_mishaps_in_front").await;
+async fn random_mishaps_with_an_external_keystore_violate_no_invariant() {
+    rounds::run_mishap_rounds::<ProcessCluster<true>>("faults::random_mishaps_with_an_external")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_that_is_cut_off_claims_nothing() {
-    scenarios::a_leader_that_is_cut_off_claims_nothing::<Processes>().await;
+async fn a_partitioned_leader_does_not_respond_as_leader() {
+    scenarios::a_partitioned_leader_does_not_respond_as_leader::<ProcessCluster>().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_bridge_carries_the_cluster() {
-    scenarios::a_bridge_carries_the_cluster::<Processes>().await;
+async fn the_cluster_survives_a_partial_partition() {
+    scenarios::the_cluster_survives_a_partial_partition::<ProcessCluster>().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_deleted_key_is_not_served_for_longer_than_allowed() {
-    scenarios::a_deleted_key_is_not_served_for_longer_than_allowed::<Processes>().await;
+    scenarios::a_deleted_key_is_not_served_for_longer_than_allowed::<ProcessCluster>().await;
 }

@@ -1,4 +1,4 @@
-//! What a node says of itself, phase by phase, and what `kes status` makes of it.
+//! Tests the health that a node reports in each phase, and how `kes status` shows it.
 
 use std::time::{Duration, Instant};
 
@@ -7,19 +7,20 @@ use serde_json::Value;
 
 use crate::harness::certs::api_key;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::http::{Connection, Dial, End, Request, Response};
+use crate::harness::http::{ClientSettings, Connection, ConnectionEnd, Request, Response};
 use crate::harness::pty::Terminal;
-use crate::harness::server::{Run, Server, recorded_config, until_in_time};
-use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::harness::server::{Server, TestDirectory, recorded_config, retry_if_too_slow};
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::outage::metric;
 
-async fn get(dial: &Dial, path: &str) -> Response {
+async fn get(dial: &ClientSettings, path: &str) -> Response {
     dial.get(path).await.expect("an answer")
 }
 
-/// Waits until `/v1/ready` refuses with this text; liveness and status must agree with it.
-async fn until_refused(node: &Node, text: &str, phases: &[&str]) {
-    let deadline = Instant::now() + LIMIT;
+/// Waits until `/v1/ready` returns 503 with `text`, and checks that `/v1/live` and `/v1/status` are consistent with
+/// that.
+async fn until_not_ready(node: &Node, text: &str, phases: &[&str]) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let ready = get(&node.dial(), "/v1/ready").await;
         if ready.status == 503 && ready.text().contains(text) {
@@ -37,9 +38,9 @@ async fn until_refused(node: &Node, text: &str, phases: &[&str]) {
     assert!(status.get("keystore_unreachable").is_none(), "{status}");
 }
 
-/// Waits until the node names no leader.
+/// Waits until the node reports no leader.
 async fn until_leaderless(node: &Node) {
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let status = node.status().await.expect("a status");
         if status["leader"] == "" {
@@ -51,10 +52,10 @@ async fn until_leaderless(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_tells_its_phase_from_start_to_loss_of_quorum_and_back() {
+async fn a_cluster_reports_its_phase_through_startup_quorum_loss_and_recovery() {
     let mut cluster = Cluster::prepare(3);
     cluster.nodes[0].start();
-    until_refused(&cluster.nodes[0], "server is starting", &["starting"]).await;
+    until_not_ready(&cluster.nodes[0], "server is starting", &["starting"]).await;
     cluster.start_all();
     cluster.until_all_ready().await;
 
@@ -75,7 +76,7 @@ async fn a_cluster_tells_its_phase_from_start_to_loss_of_quorum_and_back() {
     assert_eq!(roles.iter().filter(|role| **role == "leader").count(), 1);
     assert_eq!(roles.iter().filter(|role| **role == "follower").count(), 2);
 
-    // Followers know how far all are, as the leader does.
+    // Followers report the progress of all members, like the leader.
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     let status = cluster.nodes[follower].status().await.expect("a status");
@@ -88,7 +89,7 @@ async fn a_cluster_tells_its_phase_from_start_to_loss_of_quorum_and_back() {
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     let phases = ["no quorum", "stale"];
-    until_refused(&cluster.nodes[0], "quorum", &phases).await;
+    until_not_ready(&cluster.nodes[0], "quorum", &phases).await;
     until_leaderless(&cluster.nodes[0]).await;
     let began = Instant::now();
     let bad = cluster.nodes[0].kes(&["status", "-k", "--server", &servers]);
@@ -105,30 +106,30 @@ async fn a_cluster_tells_its_phase_from_start_to_loss_of_quorum_and_back() {
     cluster.until_all_ready().await;
 }
 
-/// A node that found its keystore away, as it does when a call fails, is ready as soon as the quorum is back:
-/// not only when it asks the keystore the next time, and without saying that this cannot be reached.
+/// A node that marked its keystore as offline after a failed call is ready as soon as the quorum is back. It doesn't
+/// wait for the next keystore probe, and doesn't report the keystore as unreachable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_ready_with_its_quorum_whatever_the_last_probe_gave() {
+async fn a_node_is_ready_once_the_quorum_is_back_despite_a_failed_probe() {
     let mut cluster = Cluster::start(3).await;
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     let dial = cluster.nodes[0].dial();
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while get(&dial, "/v1/status").await.json()["cache"]["offline_since"].is_null() {
         assert!(Instant::now() < deadline, "the keystore is never away");
         let create = Request::new("PUT", "/v1/key/create/my-key");
         let created = dial.request(&create).await.expect("an answer");
         assert_eq!(created.status, 503);
     }
-    // Another question ends, and for some seconds there is none that would find the quorum by itself.
-    let deadline = Instant::now() + LIMIT;
+    // Wait for a probe to fail. The next one, which would detect the quorum by itself, is then several seconds away.
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let failed = metric(&dial, "kes_keystore_failed_requests").await;
     while metric(&dial, "kes_keystore_failed_requests").await <= failed {
         assert!(Instant::now() < deadline, "the keystore is not asked again");
         pace(Duration::from_millis(50)).await;
     }
     cluster.start_all();
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let ready = get(&dial, "/v1/ready").await;
         if ready.status == 200 {
@@ -140,9 +141,9 @@ async fn a_node_is_ready_with_its_quorum_whatever_the_last_probe_gave() {
     }
 }
 
-/// Waits until `/v1/status`, asked over `connection`, tells this phase; gives what it says.
+/// Polls `/v1/status` over `connection` until it reports `phase`, and returns the status.
 async fn until_phase(connection: &mut Connection, phase: &str) -> Value {
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let request = Request::new("GET", "/v1/status");
         let answer = connection.exchange(&request).await;
@@ -155,11 +156,11 @@ async fn until_phase(connection: &mut Connection, phase: &str) -> Value {
     }
 }
 
-async fn connect(dial: &Dial) -> Connection {
+async fn connect(dial: &ClientSettings) -> Connection {
     dial.connect().await.expect("connect")
 }
 
-async fn ready_over(connection: &mut Connection) -> Result<Response, End> {
+async fn request_readiness(connection: &mut Connection) -> Result<Response, ConnectionEnd> {
     let request = Request::new("GET", "/v1/ready");
     connection.exchange(&request).await
 }
@@ -167,7 +168,7 @@ async fn ready_over(connection: &mut Connection) -> Result<Response, End> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_quorum_for_too_long_is_stale() {
     let mut cluster = Cluster::prepare(3);
-    cluster.set("stale_reads: 2s");
+    cluster.add_cluster_setting("stale_reads: 2s");
     cluster.start_all();
     cluster.until_all_ready().await;
     let survivor = cluster.leader().await;
@@ -178,7 +179,7 @@ async fn a_node_without_a_quorum_for_too_long_is_stale() {
     let mut connection = connect(&node.dial()).await;
     let status = until_phase(&mut connection, "stale").await;
     assert_eq!(status["keystore_unavailable"], true, "{status}");
-    let ready = ready_over(&mut connection).await.expect("an answer");
+    let ready = request_readiness(&mut connection).await.expect("an answer");
     assert_eq!(ready.status, 503);
     assert!(ready.text().contains("for too long"), "{}", ready.text());
     assert_eq!(get(&node.dial(), "/v1/live").await.status, 200);
@@ -187,18 +188,18 @@ async fn a_node_without_a_quorum_for_too_long_is_stale() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_drains_says_so_on_what_is_open_and_ends_what_is_under_way() {
-    until_in_time(drains).await;
+async fn a_draining_node_reports_its_phase_and_finishes_requests_in_progress() {
+    retry_if_too_slow(check_draining).await;
 }
 
-async fn drains() -> Option<()> {
-    let mut server = Server::recorded("http.yml");
-    let dial = Dial::named(server.port, "admin");
-    // Each gets one answer more, with `Connection: close`.
+async fn check_draining() -> Option<()> {
+    let mut server = Server::with_recorded_config("http.yml");
+    let dial = ClientSettings::named(server.port, "admin");
+    // During shutdown, each open connection gets one more response, with `Connection: close`.
     let (mut asking, mut open) = (connect(&dial).await, connect(&dial).await);
-    let ready = ready_over(&mut open).await.expect("an answer");
+    let ready = request_readiness(&mut open).await.expect("an answer");
     assert_eq!(ready.status, 200);
-    // What has begun keeps the server for a while.
+    // An unfinished request delays the shutdown.
     let mut busy = connect(&dial).await;
     let create = Request::new("PUT", "/v1/key/create/my-key");
     assert_eq!(busy.exchange(&create).await.expect("an answer").status, 200);
@@ -208,11 +209,11 @@ async fn drains() -> Option<()> {
     let stopping = server.begin_stop().await;
     let status = Request::new("GET", "/v1/status");
     let status = stopping
-        .in_idle_time(asking.exchange(&status).await)?
+        .unwrap_within_idle_grace(asking.exchange(&status).await)?
         .json();
     assert_eq!(status["phase"], "draining", "{status}");
     assert_ne!(status["keystore_unavailable"], true, "{status}");
-    let ready = stopping.in_idle_time(ready_over(&mut open).await)?;
+    let ready = stopping.unwrap_within_idle_grace(request_readiness(&mut open).await)?;
     assert_eq!(ready.status, 503);
     assert!(
         ready.text().contains("server is shutting down"),
@@ -220,10 +221,12 @@ async fn drains() -> Option<()> {
         ready.text()
     );
     busy.send(b"{}").await;
-    let answer = busy.read_head(tokio::time::Instant::now() + LIMIT).await;
-    assert_eq!(stopping.in_time(answer)?.status, 200);
+    let answer = busy
+        .read_head(tokio::time::Instant::now() + WAIT_TIMEOUT)
+        .await;
+    assert_eq!(stopping.unwrap_within_grace(answer)?.status, 200);
     assert_eq!(
-        server.wait_end(LIMIT).code(),
+        server.wait_for_exit(WAIT_TIMEOUT).code(),
         Some(0),
         "{}",
         server.stderr()
@@ -232,34 +235,34 @@ async fn drains() -> Option<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn liveness_needs_no_certificate_where_it_is_opened_and_tells_nothing() {
-    let run = Run::new();
+async fn an_open_liveness_route_needs_no_certificate_and_reveals_nothing() {
+    let run = TestDirectory::new();
     let config = recorded_config("http.yml");
     let open = format!("{config}\napi:\n  /v1/live:\n    skip_auth: true\n");
     let server = Server::with_config(&run, "server.yml", &open);
-    let nobody = Dial::anonymous(server.port);
+    let nobody = ClientSettings::anonymous(server.port);
     let live = get(&nobody, "/v1/live").await;
     assert_eq!((live.status, live.text().as_str()), (200, ""));
     for path in ["/v1/ready", "/v1/status"] {
         assert_eq!(get(&nobody, path).await.status, 400, "{path}");
     }
-    let stranger = Dial::named(server.port, "unknown");
+    let stranger = ClientSettings::named(server.port, "unknown");
     assert_eq!(get(&stranger, "/v1/live").await.status, 200);
     assert_eq!(get(&stranger, "/v1/ready").await.status, 403);
-    let routes = get(&Dial::named(server.port, "admin"), "/v1/api").await;
+    let routes = get(&ClientSettings::named(server.port, "admin"), "/v1/api").await;
     assert!(!routes.text().contains("/v1/live"), "{}", routes.text());
 }
 
-/// Probes have no certificate, and a TLS proxy that asks for itself forwards none.
+/// Health probes have no client certificate, and a TLS proxy forwards no certificate for requests that it sends itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_routes_need_no_certificate_behind_a_proxy_either() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let config = recorded_config("extra-proxy.yml");
     let open = "api:\n  /v1/live:\n    skip_auth: true\n  /v1/ready:\n    skip_auth: true\n";
     let server = Server::with_config(&run, "server.yml", &format!("{config}\n{open}"));
     let (nobody, proxy) = (
-        Dial::anonymous(server.port),
-        Dial::named(server.port, "unknown"),
+        ClientSettings::anonymous(server.port),
+        ClientSettings::named(server.port, "unknown"),
     );
     for dial in [&nobody, &proxy] {
         for path in ["/version", "/v1/live", "/v1/ready"] {
@@ -270,16 +273,16 @@ async fn open_routes_need_no_certificate_behind_a_proxy_either() {
 }
 
 #[test]
-fn a_watched_status_gives_the_terminal_back() {
-    let server = Server::recorded("http.yml");
-    let run = Run::new();
+fn status_watch_restores_the_terminal_when_interrupted() {
+    let server = Server::with_recorded_config("http.yml");
+    let run = TestDirectory::new();
     let mut command = run.command(&["status", "-k", "--watch=100ms"]);
     command
         .env("MINIO_KES_SERVER", format!("127.0.0.1:{}", server.port))
         .env("MINIO_KES_API_KEY", api_key("admin"));
     let mut terminal = Terminal::spawn(&mut command);
-    let frames = |terminal: &Terminal| terminal.shown().matches("\x1b[J").count();
-    wait_for("a third frame", LIMIT, || {
+    let frames = |terminal: &Terminal| terminal.output_so_far().matches("\x1b[J").count();
+    wait_for("a third frame", WAIT_TIMEOUT, || {
         (frames(&terminal) > 2).then_some(())
     });
     kill_process(Pid::from_child(&terminal.child), Signal::INT).expect("interrupt");

@@ -1,5 +1,5 @@
-//! Clients that mean harm: slow, malformed, oversized, flooding. The server stays small and goes on
-//! serving good clients.
+//! Tests malicious clients: slow, malformed, oversized and flooding. The server's memory must stay bounded, and it must
+//! keep serving well-behaved clients.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -15,24 +15,24 @@ use crate::harness::frames::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, Frame, GO_AWAY, HEADERS, PING, RST_STREAM, RawH2,
     SETTINGS, frame, header_block, request_block,
 };
-use crate::harness::http::{Dial, End, Request};
-use crate::harness::load::Witness;
-use crate::harness::server::{Run, Server, recorded_config};
-use crate::harness::wait::{LIMIT, pace, poll};
+use crate::harness::http::{ClientSettings, ConnectionEnd, Request};
+use crate::harness::load::BackgroundClient;
+use crate::harness::server::{Server, TestDirectory, recorded_config};
+use crate::harness::wait::{WAIT_TIMEOUT, pace, poll};
 
-/// How much resident memory an attack may cost.
+/// Maximum growth of resident memory during an attack, in bytes.
 const GROWTH_LIMIT: u64 = 32 * 1024 * 1024;
-/// A good client must be served within this, on a machine that the attack keeps busy.
+/// Maximum latency for a well-behaved client while an attack keeps the machine busy.
 const SERVED_WITHIN: Duration = Duration::from_secs(15);
 
-fn witness(server: &Server) -> Witness {
+fn start_background_client(server: &Server) -> BackgroundClient {
     let request = Request::new("PUT", "/v1/key/generate/predefined-key").body("{}");
-    Witness::start(Dial::named(server.port, "admin"), request)
+    BackgroundClient::start(ClientSettings::named(server.port, "admin"), request)
 }
 
-/// Some traffic of every kind, so that what the server allocates once is there.
+/// Sends some traffic of every kind, so that one-time allocations don't count as growth.
 async fn warm_up(server: &Server) {
-    let admin = Dial::named(server.port, "admin");
+    let admin = ClientSettings::named(server.port, "admin");
     let encrypt = Request::new("PUT", "/v1/key/encrypt/predefined-key").body("{}");
     let mut clients = JoinSet::new();
     for _ in 0..16 {
@@ -50,10 +50,10 @@ async fn warm_up(server: &Server) {
     clients.join_all().await;
 }
 
-/// Follows the resident memory of a server while `attack` runs, with a good client beside it.
+/// Runs `attack`, and asserts that the server's memory stays bounded and that a well-behaved client is served.
 async fn assert_withstands<T>(server: &Server, what: &str, attack: impl Future<Output = T>) -> T {
     let before = server.resident_bytes();
-    let witness = witness(server);
+    let witness = start_background_client(server);
     let mut highest = before;
     let mut attack = std::pin::pin!(attack);
     let outcome = loop {
@@ -80,7 +80,7 @@ async fn assert_withstands<T>(server: &Server, what: &str, attack: impl Future<O
 
 // ---------------------------------------------------------------------------- HTTP/1.1 and TLS
 
-/// The test and the servers it starts hold many sockets.
+/// Raises the open file limit, because the test and its servers hold many sockets.
 fn allow_many_sockets() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
@@ -90,18 +90,18 @@ fn allow_many_sockets() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_hundred_slow_header_connections_do_not_keep_a_good_client_out() {
     allow_many_sockets();
-    let server = Server::recorded("http.yml");
-    let dial = Dial::named(server.port, "unknown");
+    let server = Server::with_recorded_config("http.yml");
+    let dial = ClientSettings::named(server.port, "unknown");
     let mut slow = JoinSet::new();
     for number in 0..500 {
         let dial = dial.clone();
         slow.spawn(async move {
-            // Not all at once: 500 handshakes are work for the client as well.
+            // Stagger the connections: 500 handshakes are expensive for the client too.
             pace(Duration::from_millis(number * 4)).await;
             let mut connection = match dial.connect().await {
                 Ok(connection) => connection,
-                Err(End::Open) => return Err("no handshake".to_owned()),
-                // A limit of connections per client is a defense, too.
+                Err(ConnectionEnd::Open) => return Err("no handshake".to_owned()),
+                // Refusing the connection is also a valid defense.
                 Err(_) => return Ok(()),
             };
             connection
@@ -111,13 +111,13 @@ async fn five_hundred_slow_header_connections_do_not_keep_a_good_client_out() {
                 .read_all(Instant::now() + Duration::from_secs(25))
                 .await;
             match (end, answers.iter().all(|answer| answer.status == 408)) {
-                (End::Open, _) => Err("still open after 25 s".to_owned()),
+                (ConnectionEnd::Open, _) => Err("still open after 25 s".to_owned()),
                 (_, true) => Ok(()),
                 (end, false) => Err(format!("{end} {answers:?}")),
             }
         });
     }
-    let witness = witness(&server);
+    let witness = start_background_client(&server);
     let ended = slow.join_all().await;
     witness
         .assert_served("500 slow clients", SERVED_WITHIN)
@@ -131,11 +131,11 @@ async fn five_hundred_slow_header_connections_do_not_keep_a_good_client_out() {
     );
 }
 
-/// One header byte at a time is still slow: the time counts for the whole head.
+/// The header timeout applies to the whole request head, so sending one byte at a time doesn't extend it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trickle_of_header_bytes_does_not_extend_the_time() {
-    let server = Server::recorded("http.yml");
-    let mut connection = Dial::named(server.port, "unknown")
+async fn a_trickle_of_header_bytes_does_not_extend_the_timeout() {
+    let server = Server::with_recorded_config("http.yml");
+    let mut connection = ClientSettings::named(server.port, "unknown")
         .connect()
         .await
         .expect("connect");
@@ -149,18 +149,18 @@ async fn a_trickle_of_header_bytes_does_not_extend_the_time() {
             .read_head(Instant::now() + Duration::from_millis(300))
             .await
         {
-            Err(End::Open) if began.elapsed() < Duration::from_secs(20) => {}
+            Err(ConnectionEnd::Open) if began.elapsed() < Duration::from_secs(20) => {}
             other => break other,
         }
     };
     let closed = match &end {
         Ok(answer) => answer.status == 408,
-        Err(end) => *end != End::Open,
+        Err(end) => *end != ConnectionEnd::Open,
     };
     assert!(closed, "{end:?} after {:?}", began.elapsed());
 }
 
-/// Connects without TLS, sends `bytes`; whether the server closed the connection in time.
+/// Connects without TLS and sends `bytes`. Succeeds if the server closes the connection within `limit`.
 fn closes_after(address: SocketAddr, bytes: &[u8], limit: Duration) -> Result<(), String> {
     let mut socket = TcpStream::connect(address).map_err(|error| error.to_string())?;
     socket
@@ -179,28 +179,28 @@ fn closes_after(address: SocketAddr, bytes: &[u8], limit: Duration) -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_instead_of_a_handshake_is_closed() {
+async fn garbage_instead_of_a_handshake_closes_the_connection() {
     allow_many_sockets();
-    let server = Server::recorded("http.yml");
+    let server = Server::with_recorded_config("http.yml");
     let inputs: [&[u8]; 6] = [
         b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n",
         &[0xff; 4096],
-        // A TLS record that announces more than it may hold.
+        // A TLS record whose length exceeds the maximum.
         &[22, 3, 1, 0xff, 0xff, 1, 0, 0, 0],
-        // A ClientHello that is cut.
+        // A truncated ClientHello.
         &[22, 3, 1, 0, 5, 1, 0, 0, 1, 3],
         // An alert, and a record of an unknown type.
         &[21, 3, 3, 0, 2, 2, 40],
         &[99, 3, 3, 0, 1, 0],
     ];
     let address = server.address();
-    let witness = witness(&server);
+    let witness = start_background_client(&server);
     let mut clients = JoinSet::new();
     for number in 0..120 {
         let input = inputs[number % inputs.len()].to_vec();
         clients.spawn_blocking(move || closes_after(address, &input, Duration::from_secs(25)));
     }
-    // Connections that never say anything.
+    // Connections that never send anything.
     for _ in 0..60 {
         clients.spawn_blocking(move || closes_after(address, &[], Duration::from_secs(25)));
     }
@@ -219,9 +219,9 @@ async fn garbage_instead_of_a_handshake_is_closed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_heads_are_refused() {
-    let server = Server::recorded("http.yml");
+    let server = Server::with_recorded_config("http.yml");
     warm_up(&server).await;
-    let dial = Dial::named(server.port, "unknown");
+    let dial = ClientSettings::named(server.port, "unknown");
     let filler = "a".repeat(4 * 1024 * 1024);
     let heads = [
         (
@@ -243,11 +243,15 @@ async fn oversized_heads_are_refused() {
     let attack = async {
         for (what, head) in heads {
             let mut connection = dial.connect().await.expect("connect");
-            let deadline = Instant::now() + LIMIT;
+            let deadline = Instant::now() + WAIT_TIMEOUT;
             let sent = tokio::time::timeout_at(deadline, connection.send(head.as_bytes())).await;
             match connection.read_head(deadline).await {
                 Ok(answer) => assert!((400..500).contains(&answer.status), "{what}: {answer:?}"),
-                Err(end) => assert_ne!(end, End::Open, "{what}: neither answer nor end, {sent:?}"),
+                Err(end) => assert_ne!(
+                    end,
+                    ConnectionEnd::Open,
+                    "{what}: neither answer nor end, {sent:?}"
+                ),
             }
         }
     };
@@ -255,15 +259,15 @@ async fn oversized_heads_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_body_that_does_not_come_ends_with_the_time_of_the_route() {
+async fn a_stalled_body_fails_at_the_route_timeout() {
     let route = "api:\n  /v1/key/encrypt/:\n    timeout: 2s\npolicy:\n";
     let config = recorded_config("http.yml").replace("policy:\n", route);
-    let server = Server::with_config(&Run::new(), "server.yml", &config);
+    let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
     let heads = [
         "Content-Length: 1000\r\n\r\n{\"plaintext\":",
         "Transfer-Encoding: chunked\r\n\r\n5\r\n{\"pla\r\n",
     ];
-    let dial = Dial::named(server.port, "admin");
+    let dial = ClientSettings::named(server.port, "admin");
     for head in heads {
         let mut connection = dial.connect().await.expect("connect");
         let began = Instant::now();
@@ -273,7 +277,7 @@ async fn a_body_that_does_not_come_ends_with_the_time_of_the_route() {
         let refused = answers.iter().all(|answer| answer.status >= 400);
         let waited = began.elapsed();
         assert!(
-            refused && end != End::Open,
+            refused && end != ConnectionEnd::Open,
             "{head:?}: {answers:?} {end} after {waited:?}"
         );
         assert!(
@@ -285,20 +289,25 @@ async fn a_body_that_does_not_come_ends_with_the_time_of_the_route() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn endless_bodies_are_cut_at_the_limit() {
-    let server = Server::recorded("http.yml");
+    let server = Server::with_recorded_config("http.yml");
     warm_up(&server).await;
+    let mut request =
+        Request::new("PUT", "/v1/key/encrypt/predefined-key").body(vec![b'a'; 16 * 1024 * 1024]);
+    let requests = [true, false].map(|chunked| {
+        request.chunked = chunked;
+        Arc::new(request.encode())
+    });
     let attack = async {
         let mut clients = JoinSet::new();
         for number in 0..16 {
             let name = if number % 2 == 0 { "admin" } else { "unknown" };
-            let dial = Dial::named(server.port, name);
+            let dial = ClientSettings::named(server.port, name);
+            let request = Arc::clone(&requests[number / 2 % 2]);
             clients.spawn(async move {
-                let mut request = Request::new("PUT", "/v1/key/encrypt/predefined-key")
-                    .body(vec![b'a'; 16 * 1024 * 1024]);
-                request.chunked = number % 4 < 2;
-                match dial.request(&request).await {
+                let mut connection = dial.connect().await.expect("a connection");
+                match connection.exchange_encoded(&request).await {
                     Ok(answer) => assert!((400..500).contains(&answer.status), "{answer:?}"),
-                    Err(end) => assert_ne!(end, End::Open, "neither answer nor end"),
+                    Err(end) => assert_ne!(end, ConnectionEnd::Open, "neither answer nor end"),
                 }
             });
         }
@@ -309,8 +318,7 @@ async fn endless_bodies_are_cut_at_the_limit() {
 
 // ------------------------------------------------------------------------------------- HTTP/2
 
-/// Routes for a flood: one that reads a body, both log streams, one without authentication, and
-/// one that does not exist.
+/// Routes to flood: one that reads a body, both log streams, one without authentication, and one that doesn't exist.
 const ROUTES: [(&str, &str); 5] = [
     ("PUT", "/v1/key/encrypt/predefined-key"),
     ("GET", "/v1/log/audit"),
@@ -319,16 +327,16 @@ const ROUTES: [(&str, &str); 5] = [
     ("PUT", "/v1/nowhere"),
 ];
 
-/// What clients pour over a server, until it is surely a flood.
-struct Flood {
+/// Tracks the volume of a flood, which continues until it is large enough to be meaningful.
+struct FloodVolumeTracker {
     began: Instant,
     connections: AtomicUsize,
     bytes: AtomicUsize,
 }
 
-impl Flood {
-    /// As long as one connection may take. A flood that was small by then goes on.
-    const TURN: Duration = Duration::from_secs(4);
+impl FloodVolumeTracker {
+    /// Maximum duration of one connection. After this time, the flood ends as soon as it is large enough.
+    const CONNECTION_DURATION_MAX: Duration = Duration::from_secs(4);
     const LIMIT: Duration = Duration::from_secs(60);
 
     fn new() -> Self {
@@ -339,25 +347,30 @@ impl Flood {
         }
     }
 
-    fn amounts_to(&self, connections: usize, bytes: usize) -> bool {
+    fn exceeds(&self, connections: usize, bytes: usize) -> bool {
         self.connections.load(Ordering::Relaxed) > connections
             || self.bytes.load(Ordering::Relaxed) > bytes
     }
 
-    /// Without it, surviving would mean nothing: sent for real, or refused often enough.
-    fn is_one(&self) -> bool {
-        self.amounts_to(20, 1_000_000)
+    /// Returns whether the flood has sent enough bytes, or opened enough connections, for the test to be meaningful.
+    fn is_large_enough(&self) -> bool {
+        self.exceeds(20, 1_000_000)
     }
 
     fn is_over(&self) -> bool {
-        let is_plenty = self.amounts_to(60, 64_000_000);
-        let is_late = self.began.elapsed() > Self::TURN && self.is_one();
+        let is_plenty = self.exceeds(60, 64_000_000);
+        let is_late =
+            self.began.elapsed() > Self::CONNECTION_DURATION_MAX && self.is_large_enough();
         is_plenty || is_late || self.began.elapsed() > Self::LIMIT
     }
 
-    /// Sends `opening` and then `blocks`, by their number, over one connection after the other: the
-    /// server ends those of which it has had enough.
-    async fn pour(&self, dial: &Dial, opening: &[u8], blocks: impl Fn(u32) -> Option<Vec<u8>>) {
+    /// Sends `opening` and then the numbered `blocks`, reconnecting whenever the server closes the connection.
+    async fn send_blocks(
+        &self,
+        dial: &ClientSettings,
+        opening: &[u8],
+        blocks: impl Fn(u32) -> Option<Vec<u8>>,
+    ) {
         while !self.is_over() {
             let Ok(mut raw) = RawH2::connect(dial).await else {
                 continue;
@@ -373,24 +386,30 @@ impl Flood {
                 self.bytes.fetch_add(block.len(), Ordering::Relaxed);
                 Some(block)
             };
-            raw.flood(next, Instant::now() + Self::TURN).await;
+            raw.flood(next, Instant::now() + Self::CONNECTION_DURATION_MAX)
+                .await;
         }
     }
 
-    fn assert_was_one(&self, what: &str) {
+    fn assert_was_large_enough(&self, what: &str) {
         eprintln!(
             "{what}: {:?} connections, {:?} bytes in {:?}",
             self.connections,
             self.bytes,
             self.began.elapsed()
         );
-        assert!(self.is_one(), "{what}: no flood");
+        assert!(self.is_large_enough(), "{what}: no flood");
     }
 }
 
-/// Opens `streams` requests whose bodies never end, then sends empty DATA frames on them; again on
-/// a new connection if the server has had enough.
-async fn flood_with_empty_data(flood: &Flood, dial: &Dial, routes: &[(&str, &str)], streams: u32) {
+/// Opens `streams` requests whose bodies never end, and sends empty DATA frames on them. Reconnects whenever the server
+/// closes the connection.
+async fn flood_with_empty_data(
+    flood: &FloodVolumeTracker,
+    dial: &ClientSettings,
+    routes: &[(&str, &str)],
+    streams: u32,
+) {
     let mut opening = frame(SETTINGS, 1, 0, &[]);
     for number in 0..streams {
         let (method, path) = routes[usize::try_from(number).expect("fits") % routes.len()];
@@ -399,23 +418,29 @@ async fn flood_with_empty_data(flood: &Flood, dial: &Dial, routes: &[(&str, &str
     }
     let frames = (0..1600).flat_map(|number| frame(DATA, 0, 1 + 2 * (number % streams), &[]));
     let block: Vec<u8> = frames.collect();
-    flood.pour(dial, &opening, |_| Some(block.clone())).await;
+    flood
+        .send_blocks(dial, &opening, |_| Some(block.clone()))
+        .await;
 }
 
-/// All shapes of the flood by one kind of client.
-async fn assert_withstands_floods(config: &str, who: &str, dial: impl Fn(&Server) -> Dial) {
-    let server = Server::recorded(config);
+/// Runs all variants of the empty DATA flood as one kind of client.
+async fn assert_withstands_floods(
+    config: &str,
+    who: &str,
+    dial: impl Fn(&Server) -> ClientSettings,
+) {
+    let server = Server::with_recorded_config(config);
     warm_up(&server).await;
     for (method, path) in ROUTES {
         let what = format!("empty DATA as {who}: {method} {path}, one connection, one stream");
-        let (flood, dial, routes) = (Flood::new(), dial(&server), [(method, path)]);
+        let (flood, dial, routes) = (FloodVolumeTracker::new(), dial(&server), [(method, path)]);
         let attack = flood_with_empty_data(&flood, &dial, &routes, 1);
         assert_withstands(&server, &what, attack).await;
-        flood.assert_was_one(&what);
+        flood.assert_was_large_enough(&what);
     }
     for (connections, streams) in [(1, 32), (8, 1), (8, 16)] {
         let what = format!("empty DATA as {who}: {connections} connections, {streams} streams");
-        let flood = Arc::new(Flood::new());
+        let flood = Arc::new(FloodVolumeTracker::new());
         let attack = async {
             let mut clients = JoinSet::new();
             for number in 0..connections {
@@ -429,34 +454,34 @@ async fn assert_withstands_floods(config: &str, who: &str, dial: impl Fn(&Server
             clients.join_all().await;
         };
         assert_withstands(&server, &what, attack).await;
-        flood.assert_was_one(&what);
+        flood.assert_was_large_enough(&what);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn empty_data_frames_of_an_admin() {
+async fn empty_data_floods_from_an_admin_are_withstood() {
     assert_withstands_floods("http.yml", "admin", |server| {
-        Dial::named(server.port, "admin")
+        ClientSettings::named(server.port, "admin")
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn empty_data_frames_of_an_unknown_identity() {
-    let dial = |server: &Server| Dial::named(server.port, "unknown");
+async fn empty_data_floods_from_an_unknown_identity_are_withstood() {
+    let dial = |server: &Server| ClientSettings::named(server.port, "unknown");
     assert_withstands_floods("http.yml", "unknown", dial).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn empty_data_frames_without_certificate() {
-    let dial = |server: &Server| Dial::anonymous(server.port);
+async fn empty_data_floods_without_a_certificate_are_withstood() {
+    let dial = |server: &Server| ClientSettings::anonymous(server.port);
     assert_withstands_floods("http-skip.yml", "nobody", dial).await;
 }
 
-/// Frames of one abuse: what the next block on a connection is, by its number.
-type Abuse = fn(u32) -> Option<Vec<u8>>;
+/// Generates the frames of one attack: returns the block with the given number on a connection.
+type AttackFrameGenerator = fn(u32) -> Option<Vec<u8>>;
 
-/// Stream numbers of a block of 200 requests; none are left after some millions.
+/// Returns the stream IDs for a block of 200 requests, or `None` when the IDs run out after a few million blocks.
 fn streams(block: u32) -> Option<impl Iterator<Item = u32>> {
     let first = block.checked_mul(400)?.checked_add(1)?;
     (first < 0x7fff_f000).then(|| (0..200).map(move |number| first + 2 * number))
@@ -467,7 +492,7 @@ fn open(stream: u32, flags: u8) -> Vec<u8> {
     frame(HEADERS, END_HEADERS | flags, stream, &block)
 }
 
-const ABUSES: [(&str, Abuse); 7] = [
+const FRAME_ATTACKS: [(&str, AttackFrameGenerator); 7] = [
     ("rapid reset", |block| {
         let cancel = 8u32.to_be_bytes();
         let pair = |stream| [open(stream, 0), frame(RST_STREAM, 0, stream, &cancel)].concat();
@@ -499,20 +524,25 @@ const ABUSES: [(&str, Abuse); 7] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_floods_of_frames() {
-    let server = Server::recorded("http.yml");
+async fn floods_of_other_frames_are_withstood() {
+    let server = Server::with_recorded_config("http.yml");
     warm_up(&server).await;
-    let dial = Dial::named(server.port, "unknown");
-    for (name, abuse) in ABUSES {
+    let dial = ClientSettings::named(server.port, "unknown");
+    for (name, abuse) in FRAME_ATTACKS {
         let what = format!("flood: {name}");
-        let flood = Flood::new();
-        assert_withstands(&server, &what, flood.pour(&dial, &[], abuse)).await;
-        flood.assert_was_one(&what);
+        let flood = FloodVolumeTracker::new();
+        assert_withstands(&server, &what, flood.send_blocks(&dial, &[], abuse)).await;
+        flood.assert_was_large_enough(&what);
     }
 }
 
-/// Reads until the server ends the connection; the last frame of the wanted kind.
-async fn until_closed(raw: &mut RawH2, kind: u8, limit: Duration) -> (Option<Frame>, End) {
+/// Reads until the server closes the connection or `limit` has passed. Returns the last frame of type `kind` and how
+/// the reading ended.
+async fn until_closed(
+    raw: &mut RawH2,
+    kind: u8,
+    limit: Duration,
+) -> (Option<Frame>, ConnectionEnd) {
     let deadline = Instant::now() + limit;
     let mut seen = None;
     loop {
@@ -526,8 +556,8 @@ async fn until_closed(raw: &mut RawH2, kind: u8, limit: Duration) -> (Option<Fra
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_frames_end_the_connection() {
-    let server = Server::recorded("http.yml");
-    let dial = Dial::named(server.port, "admin");
+    let server = Server::with_recorded_config("http.yml");
+    let dial = ClientSettings::named(server.port, "admin");
     let broken = [
         ("DATA on stream 0", frame(DATA, 0, 0, b"x")),
         ("HEADERS on an even stream", open_on(2)),
@@ -549,7 +579,7 @@ async fn broken_frames_end_the_connection() {
         let _ = raw.send(&bytes).await;
         let (go_away, end) = until_closed(&mut raw, GO_AWAY, Duration::from_secs(10)).await;
         let told = go_away.is_some_and(|frame| frame.stream == 0 && frame.flags == 0);
-        assert!(told || end != End::Open, "{what}: {end}");
+        assert!(told || end != ConnectionEnd::Open, "{what}: {end}");
     }
     assert_eq!(dial.get("/v1/status").await.expect("status").status, 200);
 }
@@ -563,17 +593,17 @@ fn open_on(stream: u32) -> Vec<u8> {
     )
 }
 
-/// After all that, an HTTP/2 request on a healthy connection is answered frame by frame.
+/// A well-formed request made of raw frames gets a normal response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_in_hand_made_frames_is_answered() {
-    let server = Server::recorded("http.yml");
-    let mut raw = RawH2::connect(&Dial::named(server.port, "admin"))
+async fn a_request_in_raw_frames_gets_a_response() {
+    let server = Server::with_recorded_config("http.yml");
+    let mut raw = RawH2::connect(&ClientSettings::named(server.port, "admin"))
         .await
         .expect("connect");
     raw.send(&[frame(SETTINGS, 1, 0, &[]), open_on(1)].concat())
         .await
         .expect("send");
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut body = Vec::new();
     loop {
         let frame = raw.next(deadline).await.expect("frame");

@@ -1,21 +1,21 @@
-//! Root keys that a hardware security module unwraps: SoftHSM, which the environment names. `KES_TEST_SOFTHSM` is the path of
-//! its library.
+//! Tests root keys that a hardware security module unwraps, using SoftHSM. `KES_TEST_SOFTHSM` is the path of its
+//! library.
 
 use std::process::Command;
 use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::auto_unseal::{NONE, has_root_key};
+use crate::auto_unseal::{PLAIN_ROOT_KEY, has_root_key};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::server::{Run, output_within};
-use crate::harness::wait::LIMIT;
-use crate::rotation::{assert_decrypts, done, encrypt};
+use crate::harness::server::{TestDirectory, output_within};
+use crate::harness::wait::WAIT_TIMEOUT;
+use crate::rotation::{assert_decrypts, encrypt, send_ok};
 
-/// A token with an AES key.
+/// A SoftHSM token that holds an AES key.
 pub(crate) struct SoftHsm {
     module: String,
-    run: Arc<Run>,
+    run: Arc<TestDirectory>,
 }
 
 impl SoftHsm {
@@ -25,7 +25,7 @@ impl SoftHsm {
             eprintln!("left out: KES_TEST_SOFTHSM is not set");
             return None;
         };
-        let run = Run::new();
+        let run = TestDirectory::new();
         std::fs::create_dir(run.path("tokens")).expect("a directory");
         let tokens = run.path("tokens").display().to_string();
         run.write(
@@ -34,7 +34,7 @@ impl SoftHsm {
         );
         run.write("aes.key", [0x5a; 32]);
         let hsm = Self { module, run };
-        hsm.tool(&[
+        hsm.run_tool(&[
             "--init-token",
             "--free",
             "--label",
@@ -45,7 +45,7 @@ impl SoftHsm {
         let import = [
             "--import", "aes.key", "--aes", "--token", "kes", "--label", "root", "--id", "A1",
         ];
-        hsm.tool(&import);
+        hsm.run_tool(&import);
         Some(hsm)
     }
 
@@ -53,41 +53,41 @@ impl SoftHsm {
         self.run.path("softhsm2.conf").display().to_string()
     }
 
-    fn tool(&self, args: &[&str]) {
+    fn run_tool(&self, args: &[&str]) {
         let mut tool = Command::new("softhsm2-util");
         tool.args(args).args(["--pin", "123456"]);
         tool.current_dir(self.run.dir())
             .env("SOFTHSM2_CONF", self.config());
-        let done = output_within(&mut tool, LIMIT);
+        let done = output_within(&mut tool, WAIT_TIMEOUT);
         assert!(done.status.success(), "{done:?}");
     }
 
-    /// What its users need in their environment.
+    /// Returns the environment variable that processes need to use the token.
     pub(crate) fn variable(&self) -> (&'static str, String) {
         ("SOFTHSM2_CONF", self.config())
     }
 
-    /// Unplugs the token, or plugs it in again.
-    pub(crate) fn be_away(&self, is_away: bool) {
+    /// Simulates unplugging the token (`true`) or plugging it back in (`false`).
+    pub(crate) fn set_unplugged(&self, is_away: bool) {
         let (here, away) = (self.run.path("tokens"), self.run.path("away"));
         let (from, to) = if is_away { (here, away) } else { (away, here) };
         std::fs::rename(from, to).expect("rename");
     }
 
-    /// The settings of the token, with this PIN.
+    /// Returns the `pkcs11` settings for the token, with `pin`.
     pub(crate) fn settings(&self, pin: &str) -> String {
         let module = &self.module;
         format!("pkcs11: {{ module: {module}, token: kes, pin: '{pin}', key: root }}")
     }
 
-    /// Has `node` use the token, with this PIN.
-    fn unseals(&self, node: &mut Node, pin: &str) {
+    /// Configures `node` to unseal with the token, using `pin`.
+    fn configure_unseal(&self, node: &mut Node, pin: &str) {
         let (name, value) = self.variable();
         node.run.set_variable(name, &value);
         let settings = self.settings(pin);
-        node.replace(
-            NONE,
-            &format!("{NONE}    unseal:\n      hsm: {{ {settings} }}\n"),
+        node.replace_in_config(
+            PLAIN_ROOT_KEY,
+            &format!("{PLAIN_ROOT_KEY}    unseal:\n      hsm: {{ {settings} }}\n"),
         );
     }
 }
@@ -99,13 +99,13 @@ async fn an_hsm_unwraps_the_root_key() {
     };
     let mut cluster = Cluster::prepare(1);
     let node = &mut cluster.nodes[0];
-    hsm.unseals(node, "123456");
+    hsm.configure_unseal(node, "123456");
     let wrapped = node.wrapped_root_key("wrap", "hsm");
     node.run.write("root.key", &wrapped);
     cluster.start_all();
     cluster.until_all_ready().await;
     let dial = cluster.nodes[0].dial();
-    done(&dial, "PUT", "/v1/key/create/k", &Value::Null).await;
+    send_ok(&dial, "PUT", "/v1/key/create/k", &Value::Null).await;
     let ciphertext = encrypt(&dial, "k").await;
     cluster.nodes[0].kill();
     cluster.start_all();
@@ -114,7 +114,7 @@ async fn an_hsm_unwraps_the_root_key() {
     assert!(!has_root_key(&cluster.nodes[0], &cluster.root_key));
 }
 
-/// Three wrong ones lock many tokens for ever.
+/// Many tokens lock permanently after three wrong PINs.
 #[test]
 fn a_wrong_pin_is_sent_once() {
     let Some(hsm) = SoftHsm::start() else {
@@ -122,7 +122,7 @@ fn a_wrong_pin_is_sent_once() {
     };
     let mut cluster = Cluster::prepare(1);
     let node = &mut cluster.nodes[0];
-    hsm.unseals(node, "654321");
+    hsm.configure_unseal(node, "654321");
     let refused = node.try_root_key("wrap", "hsm");
     let told = String::from_utf8_lossy(&refused.stderr);
     assert!(told.contains("rejected the PIN"), "{told}");

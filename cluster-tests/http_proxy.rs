@@ -1,4 +1,4 @@
-//! The command line behind an HTTP proxy: `HTTPS_PROXY` and `NO_PROXY`, as everywhere.
+//! Tests that the command line honors the conventional `HTTPS_PROXY` and `NO_PROXY` variables.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::harness::certs::api_key;
 use crate::harness::server::{Server, output_within};
-use crate::harness::wait::LIMIT;
+use crate::harness::wait::WAIT_TIMEOUT;
 
-/// A proxy whose tunnels all lead to `port`, whatever host was asked for; its own port.
+/// Starts a proxy that tunnels `CONNECT kes.invalid:7373` to the local `port`. Returns the proxy's port.
 async fn start_proxy(port: u16, tunnels: Arc<AtomicUsize>) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
         .await
@@ -39,8 +39,8 @@ async fn start_proxy(port: u16, tunnels: Arc<AtomicUsize>) -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_variables_of_a_proxy_are_honored() {
-    let server = Server::recorded("http.yml");
+async fn proxy_environment_variables_are_honored() {
+    let server = Server::with_recorded_config("http.yml");
     let tunnels = Arc::new(AtomicUsize::new(0));
     let proxy = start_proxy(server.port, Arc::clone(&tunnels)).await;
     let status = |endpoint: &str, no_proxy: &str| {
@@ -50,9 +50,9 @@ async fn the_variables_of_a_proxy_are_honored() {
             .env("KES_API_KEY", api_key("admin"))
             .env("HTTPS_PROXY", format!("http://127.0.0.1:{proxy}"))
             .env("NO_PROXY", no_proxy);
-        tokio::task::spawn_blocking(move || output_within(&mut command, LIMIT))
+        tokio::task::spawn_blocking(move || output_within(&mut command, WAIT_TIMEOUT))
     };
-    // No resolver knows this name (RFC 6761): only the proxy leads there.
+    // This name never resolves (RFC 6761), so the server is reachable only through the proxy.
     let through = status("https://kes.invalid:7373", "").await.expect("a run");
     assert!(through.status.success(), "{through:?}");
     assert!(tunnels.load(Ordering::SeqCst) > 0);

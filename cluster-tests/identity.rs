@@ -1,4 +1,4 @@
-//! Who a client is: the key of its first certificate, proven in the handshake, and nothing else.
+//! Tests that a client's identity depends only on the key of its first certificate, which the handshake proves.
 
 use std::sync::Arc;
 
@@ -11,16 +11,16 @@ use rustls::AlertDescription;
 use rustls::pki_types::CertificateDer;
 
 use crate::harness::certs::{
-    Credentials, Shape, api_key, certificate, client_pem, identity, key_of_api_key,
+    CertificateVariant, Credentials, api_key, certificate, client_pem, identity, key_of_api_key,
 };
-use crate::harness::http::{Dial, End, Request};
-use crate::harness::server::{Run, Server, output_within, recorded_config};
-use crate::harness::wait::LIMIT;
+use crate::harness::http::{ClientSettings, ConnectionEnd, Request};
+use crate::harness::server::{Server, TestDirectory, output_within, recorded_config};
+use crate::harness::wait::WAIT_TIMEOUT;
 
 const SELF: &str = "/v1/identity/self/describe";
 
-/// The connection kinds that an identity must not depend on.
-fn ways(dial: &Dial) -> [(&'static str, Dial); 2] {
+/// Returns a variant of `dial` for each of the two TLS versions.
+fn tls_version_variants(dial: &ClientSettings) -> [(&'static str, ClientSettings); 2] {
     [("TLS 1.3", dial.clone()), ("TLS 1.2", dial.clone().tls12())]
 }
 
@@ -46,10 +46,12 @@ async fn every_key_type_has_the_identity_of_its_public_key() {
         ids.concat()
     );
     let config = recorded_config("http.yml").replace("policy:\n", &format!("policy:\n{policy}"));
-    let server = Server::with_config(&Run::new(), "server.yml", &config);
+    let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
     let mut wrong = Vec::new();
     for (name, client) in clients {
-        for (tls, dial) in ways(&Dial::with(server.port, Arc::clone(&client))) {
+        for (tls, dial) in
+            tls_version_variants(&ClientSettings::with(server.port, Arc::clone(&client)))
+        {
             let status = dial.get("/v1/status").await.map(|answer| answer.status);
             if status != Ok(200) {
                 wrong.push(format!("{name}, {tls}: /v1/status: {status:?}"));
@@ -64,12 +66,14 @@ async fn every_key_type_has_the_identity_of_its_public_key() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// TLS proves the key of the first certificate only. A client that sends a CA certificate of its
-/// own first and somebody else's certificate second must not become somebody else.
+/// Asserts that the client `name` is not treated as the admin.
+///
+/// TLS proves possession of the first certificate's key only. A client that sends its own CA certificate followed by
+/// another client's certificate must not get that client's identity.
 async fn assert_not_admin(server: &Server, name: &str) {
-    let dial = Dial::named(server.port, name);
+    let dial = ClientSettings::named(server.port, name);
     let admin = identity("admin");
-    let mut ways = ways(&dial).to_vec();
+    let mut ways = tls_version_variants(&dial).to_vec();
     ways.push(("HTTP/2", dial.clone().alpn(&["h2"])));
     for (way, dial) in ways {
         for path in [SELF, "/v1/key/list/*", "/v1/metrics", "/v1/policy/list/*"] {
@@ -78,7 +82,7 @@ async fn assert_not_admin(server: &Server, name: &str) {
                 "HTTP/2" => dial.h2_request(&request).await,
                 _ => dial.request(&request).await,
             };
-            // A refused handshake is as good as an answer.
+            // A refused handshake also passes.
             if let Ok(answer) = answer {
                 let text = answer.text();
                 assert!(!text.contains(&admin), "{name}, {way}, {path}: {text}");
@@ -89,10 +93,12 @@ async fn assert_not_admin(server: &Server, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ca_certificate_first_does_not_lend_the_identity_of_the_second() {
-    let server = Server::recorded("http.yml");
+async fn a_leading_ca_certificate_does_not_get_the_identity_of_the_next_one() {
+    let server = Server::with_recorded_config("http.yml");
     assert_not_admin(&server, "forged").await;
-    let answer = Dial::named(server.port, "forged").get("/v1/status").await;
+    let answer = ClientSettings::named(server.port, "forged")
+        .get("/v1/status")
+        .await;
     if let Ok(answer) = answer {
         assert_eq!(answer.status, 400);
         assert_eq!(
@@ -101,8 +107,10 @@ async fn a_ca_certificate_first_does_not_lend_the_identity_of_the_second() {
         );
     }
     let create = Request::new("PUT", "/v1/key/create/stolen");
-    let _ = Dial::named(server.port, "forged").request(&create).await;
-    let admin = Dial::named(server.port, "admin");
+    let _ = ClientSettings::named(server.port, "forged")
+        .request(&create)
+        .await;
+    let admin = ClientSettings::named(server.port, "admin");
     let stolen = admin
         .get("/v1/key/describe/stolen")
         .await
@@ -111,11 +119,11 @@ async fn a_ca_certificate_first_does_not_lend_the_identity_of_the_second() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nor_where_certificates_are_optional() {
-    // Some routes of this configuration are open to everyone, but none of these.
-    let server = Server::recorded("http-skip.yml");
+async fn a_forged_chain_is_not_admin_where_certificates_are_optional() {
+    // This configuration has routes without authentication, but the ones below require it.
+    let server = Server::with_recorded_config("http-skip.yml");
     let admin = identity("admin");
-    for (way, dial) in ways(&Dial::named(server.port, "forged")) {
+    for (way, dial) in tls_version_variants(&ClientSettings::named(server.port, "forged")) {
         for path in [SELF, "/v1/key/list/*", "/v1/policy/list/*"] {
             if let Ok(answer) = dial.get(path).await {
                 let text = answer.text();
@@ -129,9 +137,9 @@ async fn nor_where_certificates_are_optional() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_client_certificates_are_refused_and_ca_certificates_behind_the_first_are_not() {
-    let server = Server::recorded("http.yml");
-    for (way, dial) in ways(&Dial::named(server.port, "two")) {
+async fn two_client_certificates_are_refused_but_trailing_ca_certificates_are_accepted() {
+    let server = Server::with_recorded_config("http.yml");
+    for (way, dial) in tls_version_variants(&ClientSettings::named(server.port, "two")) {
         let answer = dial.get("/v1/status").await.expect("answer");
         let text = answer.text();
         assert_eq!(answer.status, 400, "{way}: {text}");
@@ -141,7 +149,7 @@ async fn two_client_certificates_are_refused_and_ca_certificates_behind_the_firs
         );
     }
     for name in ["chain", "old"] {
-        for (way, dial) in ways(&Dial::named(server.port, name)) {
+        for (way, dial) in tls_version_variants(&ClientSettings::named(server.port, name)) {
             let answer = dial
                 .get(SELF)
                 .await
@@ -159,21 +167,26 @@ async fn two_client_certificates_are_refused_and_ca_certificates_behind_the_firs
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_certificate_the_handshake_fails() {
-    let server = Server::recorded("http.yml");
+    let server = Server::with_recorded_config("http.yml");
     let required = AlertDescription::CertificateRequired;
-    // RFC 5246 knows only handshake_failure; the TLS library sends the newer alert there, too.
+    // RFC 5246 defines only handshake_failure, but the TLS library sends the newer alert with TLS 1.2 too.
     let allowed = [
         &[required][..],
         &[required, AlertDescription::HandshakeFailure],
     ];
-    for ((way, dial), allowed) in ways(&Dial::anonymous(server.port)).into_iter().zip(allowed) {
+    for ((way, dial), allowed) in tls_version_variants(&ClientSettings::anonymous(server.port))
+        .into_iter()
+        .zip(allowed)
+    {
         match dial.get("/version").await.map(|answer| answer.status) {
-            Err(End::Alert(alert)) => assert!(allowed.contains(&alert), "{way}: {alert:?}"),
+            Err(ConnectionEnd::Alert(alert)) => {
+                assert!(allowed.contains(&alert), "{way}: {alert:?}");
+            }
             other => panic!("{way}: {other:?}"),
         }
     }
     assert_eq!(
-        Dial::named(server.port, "unknown")
+        ClientSettings::named(server.port, "unknown")
             .get("/version")
             .await
             .expect("v")
@@ -184,23 +197,26 @@ async fn without_a_certificate_the_handshake_fails() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_without_its_key_is_refused() {
-    let server = Server::recorded("http.yml");
-    let admin = certificate(&key_of_api_key(&api_key("admin")), Shape::Usual)
-        .der()
-        .clone();
+    let server = Server::with_recorded_config("http.yml");
+    let admin = certificate(
+        &key_of_api_key(&api_key("admin")),
+        CertificateVariant::Usual,
+    )
+    .der()
+    .clone();
     let own = KeyPair::generate_for(&PKCS_ED25519).expect("key");
     let thief = Credentials::new(&own, vec![admin]);
-    for (way, dial) in ways(&Dial::with(server.port, thief)) {
+    for (way, dial) in tls_version_variants(&ClientSettings::with(server.port, thief)) {
         let answer = dial.get("/version").await.map(|answer| answer.status);
         assert!(answer.is_err(), "{way}: {answer:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn malformed_certificates_end_in_an_error_and_nothing_else() {
-    let server = Server::recorded("http.yml");
+async fn malformed_certificates_only_cause_an_error() {
+    let server = Server::with_recorded_config("http.yml");
     let own = KeyPair::generate_for(&PKCS_ED25519).expect("key");
-    let good = certificate(&own, Shape::Usual).der().to_vec();
+    let good = certificate(&own, CertificateVariant::Usual).der().to_vec();
     let mut cut = good.clone();
     cut.truncate(good.len() / 2);
     let mut junk = vec![0x30, 0x84, 0xff, 0xff, 0xff, 0xff];
@@ -211,7 +227,10 @@ async fn malformed_certificates_end_in_an_error_and_nothing_else() {
             CertificateDer::from(der),
             CertificateDer::from(good.clone()),
         ];
-        for (way, dial) in ways(&Dial::with(server.port, Credentials::new(&own, chain))) {
+        for (way, dial) in tls_version_variants(&ClientSettings::with(
+            server.port,
+            Credentials::new(&own, chain),
+        )) {
             let answer = dial.get("/v1/status").await.map(|answer| answer.status);
             assert!(
                 !matches!(answer, Ok(200)),
@@ -220,7 +239,7 @@ async fn malformed_certificates_end_in_an_error_and_nothing_else() {
         }
     }
     assert_eq!(
-        Dial::named(server.port, "admin")
+        ClientSettings::named(server.port, "admin")
             .get("/v1/status")
             .await
             .expect("s")
@@ -229,19 +248,22 @@ async fn malformed_certificates_end_in_an_error_and_nothing_else() {
     );
 }
 
-/// `openssl req -x509` makes such certificates, unless it is told otherwise.
+/// `openssl req -x509` creates CA certificates by default.
 #[test]
-fn clients_and_operators_are_told_of_a_ca_certificate() {
-    let server = Server::recorded("http.yml");
+fn use_of_a_ca_certificate_is_reported_to_client_and_operator() {
+    let server = Server::with_recorded_config("http.yml");
     let run = &server.run;
-    let authority = certificate(&key_of_api_key(&api_key("admin")), Shape::Authority);
+    let authority = certificate(
+        &key_of_api_key(&api_key("admin")),
+        CertificateVariant::Authority,
+    );
     run.write("ca.crt", authority.pem());
     let mut command = run.command(&["key", "ls", "-k"]);
     command
         .env("KES_SERVER", server.address().to_string())
         .env("KES_CLIENT_KEY", run.path("admin.key"))
         .env("KES_CLIENT_CERT", "ca.crt");
-    let output = output_within(&mut command, LIMIT);
+    let output = output_within(&mut command, WAIT_TIMEOUT);
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
         stderr.contains("'ca.crt' is the certificate of a CA (CA:TRUE)"),
@@ -250,10 +272,11 @@ fn clients_and_operators_are_told_of_a_ca_certificate() {
     server.until_logged(&["the client's certificate is that of a CA (CA:TRUE)"]);
 }
 
-/// `SSL_CERT_FILE` may name a file of Windows, and have the quotes that `docker run --env-file` leaves.
+/// `SSL_CERT_FILE` may name a UTF-16 file from Windows, and may contain the quotes that `docker run --env-file` leaves
+/// in place.
 #[test]
-fn a_server_is_trusted_as_ssl_cert_file_says() {
-    let server = Server::recorded("http.yml");
+fn the_client_trusts_the_certificates_in_ssl_cert_file() {
+    let server = Server::with_recorded_config("http.yml");
     let run = &server.run;
     let utf16 = format!("\u{feff}{}", run.read("server.crt"));
     let utf16: Vec<u8> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -273,11 +296,11 @@ fn a_server_is_trusted_as_ssl_cert_file_says() {
     assert!(stderr.contains(cause), "{stderr}");
 }
 
-/// A route that is open to everybody ends the duty to show a certificate, and not the check of those that a proxy
-/// forwards.
+/// A route without authentication makes client certificates optional, but certificates forwarded by a proxy are still
+/// verified.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwarded_certificates_are_verified_although_a_route_is_open() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let ((proxy, _), (client, _)) = (client_pem("unknown"), client_pem("admin"));
     let verified = "  auth: on\n  ca: {RUN}/ca.pem\n  proxy:\n";
     let config = recorded_config("extra-proxy.yml").replace("  proxy:\n", verified);
@@ -287,17 +310,19 @@ async fn forwarded_certificates_are_verified_although_a_route_is_open() {
     for (ca, status) in [(proxy.clone(), 403), (format!("{proxy}{client}"), 200)] {
         run.write("ca.pem", ca);
         let server = Server::with_config(&run, "server.yml", &config);
-        let answer = Dial::named(server.port, "unknown").request(&as_admin).await;
+        let answer = ClientSettings::named(server.port, "unknown")
+            .request(&as_admin)
+            .await;
         let answer = answer.expect("an answer");
         assert_eq!(answer.status, status, "{}", answer.text());
     }
 }
 
-/// `openssl x509 -req` makes certificates of X.509 version 1, unless it is told otherwise.
+/// `openssl x509 -req` creates X.509 version 1 certificates by default.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_of_version_1_is_verified() {
     const IDENTITY: &str = "b5be7e958faf2522e8a5c9eca7a55507adb0f5d854f5ab44c14ec5af119171e3";
-    let run = Run::new();
+    let run = TestDirectory::new();
     run.write(
         "client.pem",
         include_str!("../src/crypto/testdata/pem/v1-issued.pem"),
@@ -317,7 +342,7 @@ async fn a_certificate_of_version_1_is_verified() {
             .env("KES_SERVER", server.address().to_string())
             .env("KES_CLIENT_KEY", run.path("client.pem"))
             .env("KES_CLIENT_CERT", run.path("client.pem"));
-        let output = output_within(&mut command, LIMIT);
+        let output = output_within(&mut command, WAIT_TIMEOUT);
         let text = String::from_utf8_lossy(&output.stdout);
         assert_eq!(text.contains(IDENTITY), is_known, "{output:?}");
     }

@@ -1,13 +1,12 @@
-//! The rounds and scenarios of `crate::faults` with nodes in this process: from the keystore down what
-//! the program runs, called as a library. That makes faults possible that a test cannot make for a
-//! process: a disk that is slow, full, or fails at the next write or fsync.
+//! Runs the rounds and scenarios of `crate::faults` with nodes inside the test process. The nodes use the server's code
+//! from the keystore down, as a library. This allows faults that a test can't inject into a process: a disk that is
+//! slow, full, or fails at the next write or fsync.
 //!
-//! What is above the keystore (HTTP, the cache of keys, who may do what) and what only a kernel can do
-//! (kill -9, SIGSTOP) belongs to the processes. A node that is killed here gets nothing written from
-//! that moment on and all its tasks are dropped, but what the database engine holds back in memory is
-//! written when it is closed.
+//! The layers above the keystore (HTTP, key cache, authorization) and real signals (SIGKILL, SIGSTOP) are only tested
+//! with processes. Killing a node here fails all its further writes and drops its tasks, but the database engine still
+//! flushes its buffers when it is closed.
 //!
-//! This and `in_process/` are the only places of these tests that use the crate itself.
+//! This module and `in_process/` are the only parts of these tests that link against the crate.
 
 mod access;
 mod disk;
@@ -23,68 +22,71 @@ use keswick::keystore::KeyStore as _;
 use keswick::raft::Settings;
 use tokio::time::Instant;
 
-use crate::faults::stage::{DiskFault, NODES, Order, Stage};
+use crate::faults::test_cluster::{DiskFault, MembershipCommand, NODES, TestCluster};
 use crate::faults::{rounds, scenarios};
 use crate::harness::proxy::Network;
 use crate::harness::rng::Rng;
 use crate::harness::server::free_port;
 use crate::harness::volume::DiskCopy;
-use crate::harness::wait::{LIMIT, pace};
-use access::Door;
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use access::NodeSlot;
 use node::{Node, THREAD_NAME};
 
-/// What servers do if nothing else is configured.
+/// Default heartbeat interval of a server.
 const HEARTBEAT: Duration = Duration::from_millis(100);
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
 const STALE_READS_MAX: Duration = Duration::from_secs(300);
 
-/// Rounds of one `cargo test`.
+/// Number of rounds in a normal `cargo test`.
 const ROUNDS: u64 = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn random_faults_break_no_promise() {
-    rounds::play_all::<InProcess>("in_process::random_faults", ROUNDS).await;
+async fn random_faults_violate_no_invariant() {
+    rounds::run_fault_rounds::<InProcessCluster>("in_process::random_faults", ROUNDS).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn random_mishaps_break_no_promise() {
-    rounds::play_mishaps::<InProcess>("in_process::random_mishaps").await;
+async fn random_mishaps_violate_no_invariant() {
+    rounds::run_mishap_rounds::<InProcessCluster>("in_process::random_mishaps").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn two_leaders_that_change_the_members_break_no_promise() {
-    rounds::play_rivals::<InProcess>("in_process::two_leaders").await;
+async fn membership_changes_by_two_leaders_violate_no_invariant() {
+    rounds::run_rival_leader_rounds::<InProcessCluster>(
+        "in_process::membership_changes_by_two_leaders",
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_that_is_cut_off_claims_nothing() {
-    scenarios::a_leader_that_is_cut_off_claims_nothing::<InProcess>().await;
+async fn a_partitioned_leader_does_not_respond_as_leader() {
+    scenarios::a_partitioned_leader_does_not_respond_as_leader::<InProcessCluster>().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_bridge_carries_the_cluster() {
-    scenarios::a_bridge_carries_the_cluster::<InProcess>().await;
+async fn the_cluster_survives_a_partial_partition() {
+    scenarios::the_cluster_survives_a_partial_partition::<InProcessCluster>().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_deleted_key_is_not_served_for_longer_than_allowed() {
-    scenarios::a_deleted_key_is_not_served_for_longer_than_allowed::<InProcess>().await;
+    scenarios::a_deleted_key_is_not_served_for_longer_than_allowed::<InProcessCluster>().await;
 }
 
-/// The stage on which all nodes are in this process.
-struct InProcess {
+/// A `TestCluster` (cluster under test) whose nodes all run in this process.
+struct InProcessCluster {
     nodes: Vec<Node>,
     network: Network,
     size: usize,
 }
 
-/// What threads of nodes and disks said when they panicked.
+/// Panic messages from the threads of nodes and disks.
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// A task that panics ends nothing else, so it has to be noted where it happens.
-fn note_panics() {
-    static NOTED: Once = Once::new();
-    NOTED.call_once(|| {
+/// Installs a panic hook that records panics in `PANICS`, because a panicking task doesn't fail the test by itself.
+fn record_panics() {
+    static HOOK_INSTALLED: Once = Once::new();
+    HOOK_INSTALLED.call_once(|| {
         let show = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             let thread = std::thread::current();
@@ -97,7 +99,7 @@ fn note_panics() {
     });
 }
 
-/// The timing of a server as it is configured by itself.
+/// Returns the settings of the founding member `index`, with default timing and routes through `network`.
 fn settings(index: usize, ports: &[u16], network: &Network, stale_reads: Duration) -> Settings {
     let address = |port: u16| format!("127.0.0.1:{port}");
     let founders = ports.iter().enumerate();
@@ -118,8 +120,8 @@ fn settings(index: usize, ports: &[u16], network: &Network, stale_reads: Duratio
     }
 }
 
-/// The same for a node that founds nothing and dials the others directly.
-fn stranger(name: &str, port: u16) -> Settings {
+/// Returns the settings of a node that is not a founding member and connects to other nodes without proxies.
+fn non_member_settings(name: &str, port: u16) -> Settings {
     Settings {
         name: name.to_owned(),
         cluster_address: format!("127.0.0.1:{port}"),
@@ -134,19 +136,19 @@ fn stranger(name: &str, port: u16) -> Settings {
     }
 }
 
-impl Stage for InProcess {
-    type Endpoints = Vec<Door>;
+impl TestCluster for InProcessCluster {
+    type Endpoints = Vec<NodeSlot>;
 
     const FAULTY_DISKS: bool = true;
 
-    const IS_FRONTED: bool = false;
+    const HAS_EXTERNAL_KEYSTORE: bool = false;
 
     const SIZES: &'static [usize] = &[NODES, 5];
 
-    const HOLD_MILLIS: Range<u64> = 100..2000;
+    const FAULT_DURATION_MILLIS: Range<u64> = 100..2000;
 
     async fn build(rng: &mut Rng, size: usize, stale_reads: Option<Duration>) -> Self {
-        note_panics();
+        record_panics();
         let stale_reads = stale_reads.unwrap_or(STALE_READS_MAX);
         let ports: Vec<u16> = (0..size).map(|_| free_port()).collect();
         let network = Network::start(&ports, rng);
@@ -168,12 +170,12 @@ impl Stage for InProcess {
         self.size
     }
 
-    async fn applied(&self, node: usize) -> u64 {
-        let serving = self.nodes[node].door.serving();
+    async fn applied_index(&self, node: usize) -> u64 {
+        let serving = self.nodes[node].door.node_handles();
         serving.map_or(0, |serving| serving.raft.applied_index())
     }
 
-    fn endpoints(&self) -> Vec<Door> {
+    fn endpoints(&self) -> Vec<NodeSlot> {
         let known = self.nodes.iter().take(self.size);
         known.map(|node| node.door.clone()).collect()
     }
@@ -184,7 +186,7 @@ impl Stage for InProcess {
 
     async fn likely_leader(&self) -> usize {
         let mut views = self.nodes.iter().filter_map(|node| {
-            let view = node.door.serving()?.raft.view();
+            let view = node.door.node_handles()?.raft.view();
             view.leader.as_ref().map(|(_, member)| member.name.clone())
         });
         let leader = views.next();
@@ -192,8 +194,8 @@ impl Stage for InProcess {
         self.nodes.iter().position(leads).unwrap_or(0)
     }
 
-    async fn leads(&self, node: usize) -> bool {
-        let serving = self.nodes[node].door.serving();
+    async fn is_leader(&self, node: usize) -> bool {
+        let serving = self.nodes[node].door.node_handles();
         serving.is_some_and(|serving| serving.raft.view().is_leader())
     }
 
@@ -209,9 +211,9 @@ impl Stage for InProcess {
         self.nodes[node].pause();
     }
 
-    fn disturb_disk(&mut self, node: usize, fault: DiskFault) {
+    fn inject_disk_fault(&mut self, node: usize, fault: DiskFault) {
         if let Some(disk) = self.nodes[node].disk() {
-            disk.disturb(fault);
+            disk.inject_fault(fault);
         }
     }
 
@@ -225,19 +227,19 @@ impl Stage for InProcess {
 
     fn heal(&mut self) {
         for node in &mut self.nodes {
-            node.go_on();
+            node.resume();
             if node.disk().is_some_and(disk::Disk::heal) {
-                node.until_ended();
+                node.until_exited();
             }
         }
         self.start_all();
     }
 
     async fn until_all_ready(&self) {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         for node in &self.nodes {
             loop {
-                let serving = node.door.serving().expect("a running node");
+                let serving = node.door.node_handles().expect("a running node");
                 let status = serving.store.status().await;
                 match status {
                     Ok(_) => break,
@@ -248,12 +250,12 @@ impl Stage for InProcess {
         }
     }
 
-    fn who(&self, node: usize) -> (String, String) {
+    fn name_and_address(&self, node: usize) -> (String, String) {
         let node = &self.nodes[node];
         (node.name().to_owned(), node.address().to_owned())
     }
 
-    fn data(&self, node: usize) -> PathBuf {
+    fn data_directory(&self, node: usize) -> PathBuf {
         self.nodes[node].data()
     }
 
@@ -261,9 +263,9 @@ impl Stage for InProcess {
         panic!("there is none: the cluster keeps keys itself");
     }
 
-    /// Its disk cannot be made to stand still while it runs.
+    /// Kills and restarts the node, because its disk can't be frozen while it runs.
     async fn copy_data(&mut self, node: usize) -> DiskCopy {
-        let data = self.data(node);
+        let data = self.data_directory(node);
         let was_running = self.is_running(node);
         self.kill(node);
         let copy = DiskCopy::of(&data);
@@ -285,10 +287,10 @@ impl Stage for InProcess {
         down.filter_map(start).collect()
     }
 
-    async fn complaint(&mut self, node: usize) -> Option<String> {
-        match self.nodes[node].door.serving() {
+    async fn unavailability_reason(&mut self, node: usize) -> Option<String> {
+        match self.nodes[node].door.node_handles() {
             Some(serving) => {
-                let asked = tokio::time::timeout(LIMIT, serving.store.status()).await;
+                let asked = tokio::time::timeout(WAIT_TIMEOUT, serving.store.status()).await;
                 let answer = asked.map_err(|elapsed| elapsed.to_string());
                 let answer = answer.and_then(|answer| answer.map_err(|error| error.to_string()));
                 answer.err()
@@ -297,33 +299,37 @@ impl Stage for InProcess {
         }
     }
 
-    /// There are no logs here: it has to do with what the node answers.
-    fn explanation(&mut self, node: usize) -> Option<String> {
+    /// In-process nodes have no logs, so the node's response is the only explanation.
+    fn logged_explanation(&mut self, node: usize) -> Option<String> {
         Some(format!("see what {} answers", self.nodes[node].name()))
     }
 
-    async fn tell(&self, node: usize, order: Order) -> Result<(), String> {
-        let serving = self.nodes[node].door.serving();
+    async fn send_membership_command(
+        &self,
+        node: usize,
+        order: MembershipCommand,
+    ) -> Result<(), String> {
+        let serving = self.nodes[node].door.node_handles();
         let serving = serving.ok_or("it does not run")?;
         let raft = serving.raft.clone();
         let told = serving.runtime.spawn(async move {
             match order {
-                Order::Join(name, address) => raft.admit(&name, &address, true).await,
-                Order::Learn(name, address) => raft.admit(&name, &address, false).await,
-                Order::Promote(name) => raft.promote(&name, true).await,
-                Order::ForcedRemoval(name) => raft.remove(&name, true).await,
-                Order::Remove(name) => raft.remove(&name, false).await,
-                Order::Leave => raft.leave(false).await,
+                MembershipCommand::Join(name, address) => raft.admit(&name, &address, true).await,
+                MembershipCommand::Learn(name, address) => raft.admit(&name, &address, false).await,
+                MembershipCommand::Promote(name) => raft.promote(&name, true).await,
+                MembershipCommand::ForcedRemoval(name) => raft.remove(&name, true).await,
+                MembershipCommand::Remove(name) => raft.remove(&name, false).await,
+                MembershipCommand::Leave => raft.leave(false).await,
             }
         });
-        let told = tokio::time::timeout(LIMIT, told).await;
+        let told = tokio::time::timeout(WAIT_TIMEOUT, told).await;
         let told = told.map_err(|elapsed| elapsed.to_string())?;
         let told = told.map_err(|ended| ended.to_string())?;
         told.map_err(|refusal| refusal.to_string())
     }
 
     async fn members(&self, node: usize) -> Vec<(String, bool)> {
-        let Some(serving) = self.nodes[node].door.serving() else {
+        let Some(serving) = self.nodes[node].door.node_handles() else {
             return Vec::new();
         };
         let view = serving.raft.view();
@@ -337,7 +343,7 @@ impl Stage for InProcess {
         self.nodes[node].relocate(free_port());
     }
 
-    fn install(&mut self, _: usize, level: u32) {
+    fn install_release(&mut self, _: usize, level: u32) {
         panic!("all nodes run this program, and none of level {level}");
     }
 
@@ -349,16 +355,19 @@ impl Stage for InProcess {
         panic!("node {node} has no command line");
     }
 
-    fn add(&mut self) -> usize {
+    fn add_extra_node(&mut self) -> usize {
         let number = self.nodes.len();
         let port = free_port();
-        let mut node = Node::new(stranger(&format!("node{}", number + 1), port), port);
+        let mut node = Node::new(
+            non_member_settings(&format!("node{}", number + 1), port),
+            port,
+        );
         node.start().expect("a node");
         self.nodes.push(node);
         number
     }
 
-    fn discard(&mut self) {
+    fn discard_extra_node(&mut self) {
         drop(self.nodes.pop());
     }
 

@@ -1,12 +1,15 @@
-//! Checks that `scripts/isolate.sh` protects the machine. Cargo runs every test program through that script.
+//! Checks that `scripts/isolate.sh` protects the machine, and that tests do not disturb each other. Cargo runs every test
+//! program through that script.
 
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::Output;
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
-use crate::harness::server::{Run, output_within};
-use crate::harness::wait::LIMIT;
+use crate::harness::ports::{free_port, probe};
+use crate::harness::server::{TestDirectory, output_within};
+use crate::harness::wait::WAIT_TIMEOUT;
 
 /// Fails the test if this program was started without `scripts/isolate.sh`.
 #[track_caller]
@@ -25,18 +28,18 @@ fn tests_cannot_change_the_system_or_the_checkout() {
     }
 }
 
-/// Runs a copy of the script that is in the directory `checkout` of `run`.
-fn isolate(run: &Run, arguments: &[&str]) -> Output {
+/// Runs a copy of `scripts/isolate.sh`, placed in the directory `checkout` of `run`.
+fn isolate(run: &TestDirectory, arguments: &[&str]) -> Output {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/isolate.sh");
     let copy = "checkout/scripts/isolate.sh";
     run.write(copy, std::fs::read(script).expect("the script"));
     let mut command = run.program("bash", &[copy]);
-    output_within(command.args(arguments), LIMIT)
+    output_within(command.args(arguments), WAIT_TIMEOUT)
 }
 
 #[test]
 fn a_command_removes_files_only_where_it_may_write() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let cases: [(&[&str], &str, bool); 5] = [
         (&[], "checkout/src/file", false),
         (&[], "checkout/target/file", true),
@@ -54,8 +57,16 @@ fn a_command_removes_files_only_where_it_may_write() {
 }
 
 #[test]
+fn a_search_for_a_free_port_does_not_keep_a_server_from_listening() {
+    let port = free_port();
+    let _inherited = probe(port).expect("a free port");
+    let _server = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("a listener");
+    assert!(probe(port).is_none());
+}
+
+#[test]
 fn a_command_has_its_own_mounts_and_keeps_its_user() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let output = isolate(&run, &["sh", "-c", "id -u; readlink /proc/self/ns/mnt"]);
     let printed = String::from_utf8_lossy(&output.stdout);
     let (user, namespace) = printed.trim().split_once('\n').expect("two lines");

@@ -1,25 +1,28 @@
-//! Nodes that know each other by a secret of their own, and not by the root key.
+//! Tests nodes that authenticate each other with a join secret instead of the root key.
 
 use serde_json::Value;
 
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::server::{Run, output_within};
-use crate::harness::wait::LIMIT;
-use crate::rotation::{assert_decrypts, done, encrypt};
+use crate::harness::server::{TestDirectory, output_within};
+use crate::harness::wait::WAIT_TIMEOUT;
+use crate::rotation::{assert_decrypts, encrypt, send_ok};
 
 const ROOT_KEY: &str = "  root_key:\n";
 
-pub(crate) fn new_secret(run: &Run) -> String {
-    let made = output_within(&mut run.command(&["cluster", "join-secret", "new"]), LIMIT);
+pub(crate) fn new_secret(run: &TestDirectory) -> String {
+    let made = output_within(
+        &mut run.command(&["cluster", "join-secret", "new"]),
+        WAIT_TIMEOUT,
+    );
     assert!(made.status.success(), "{made:?}");
     String::from_utf8(made.stdout).expect("text")
 }
 
-/// Has the nodes of a running cluster know each other by `secret`.
+/// Switches a running cluster to the join secret `secret`.
 pub(crate) async fn use_join_secret(cluster: &mut Cluster, secret: &str) {
     let with_secret = format!("  join_secret: {{ file: '{{RUN}}/join.secret' }}\n{ROOT_KEY}");
     for node in &mut cluster.nodes {
-        node.replace(ROOT_KEY, &with_secret);
+        node.replace_in_config(ROOT_KEY, &with_secret);
     }
     let steps = [
         format!("root-key\n{secret}"),
@@ -31,15 +34,15 @@ pub(crate) async fn use_join_secret(cluster: &mut Cluster, secret: &str) {
     }
 }
 
-/// Gives all nodes these join secrets, one after the other, while the cluster serves.
+/// Reloads the nodes one by one with the join secrets `secrets`, while the cluster serves.
 async fn reload_with(cluster: &mut Cluster, secrets: &str, step: usize) {
     let dials = cluster.dials();
     for (at, node) in cluster.nodes.iter_mut().enumerate() {
         node.run.write("join.secret", secrets);
         node.reload();
-        // Nothing can be changed without the others.
+        // A create succeeds only if the node can still reach the other nodes.
         let path = format!("/v1/key/create/k{step}-{at}");
-        done(&dials[at], "PUT", &path, &Value::Null).await;
+        send_ok(&dials[at], "PUT", &path, &Value::Null).await;
     }
 }
 
@@ -47,7 +50,7 @@ async fn reload_with(cluster: &mut Cluster, secrets: &str, step: usize) {
 async fn nodes_change_from_the_root_key_to_a_join_secret_and_to_another_one() {
     let mut cluster = Cluster::start(3).await;
     let dials = cluster.dials();
-    done(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
+    send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
     let ciphertext = encrypt(&dials[0], "k").await;
     let (first, second) = (
         new_secret(&cluster.nodes[0].run),
@@ -69,7 +72,7 @@ async fn nodes_change_from_the_root_key_to_a_join_secret_and_to_another_one() {
         assert_decrypts(dial, "k", &ciphertext).await;
     }
 
-    // The root key alone lets nobody in any more, and neither does the former secret.
+    // Neither the root key nor the former secret authenticates a node any more.
     for former in ["root-key\n", &first] {
         let mut outsider = cluster.nodes.pop().expect("a node");
         outsider.kill();

@@ -1,4 +1,4 @@
-//! Root keys that several people open together.
+//! Tests root keys that are split into key shares.
 
 use std::fs::File;
 use std::process::Output;
@@ -13,24 +13,25 @@ use tokio::time::Instant;
 
 use crate::auto_unseal::{has_root_key, rotate_root_key, use_key};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::files::{files_below, holds};
-use crate::harness::http::{Dial, Request, Response};
-use crate::harness::lone::draw_root_key;
-use crate::harness::server::{Run, output_within};
-use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::harness::files::{contains_bytes, files_below};
+use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::server::{TestDirectory, output_within};
+use crate::harness::single_node::generate_root_key;
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::join_secrets::{new_secret, use_join_secret};
-use crate::rotation::{assert_decrypts, decrypt, done, encrypt};
+use crate::rotation::{assert_decrypts, decrypt, encrypt, send_ok};
 
-/// Runs `kes` with `args` as somebody without an API key who types `input`.
-fn kes(run: &Run, args: &[&str], input: &str) -> Output {
+/// Runs `kes` with `args` and without an API key, passing `input` on standard input.
+fn kes(run: &TestDirectory, args: &[&str], input: &str) -> Output {
     run.write("typed", input);
     let mut command = run.command(args);
     command.stdin(File::open(run.path("typed")).expect("a file"));
-    output_within(&mut command, LIMIT)
+    output_within(&mut command, WAIT_TIMEOUT)
 }
 
-/// Splits the root key in `key`, or a new one; gives the line for the nodes, and the shares.
-fn split(run: &Run, key: &[&str]) -> (String, Vec<String>) {
+/// Splits a root key into shares: the key that the command-line arguments `key` specify, or a new one. Returns the line
+/// for the nodes' key file, and the shares.
+fn split(run: &TestDirectory, key: &[&str]) -> (String, Vec<String>) {
     let _ = std::fs::remove_file(run.path("split.key"));
     let args = [
         "cluster",
@@ -50,9 +51,10 @@ fn split(run: &Run, key: &[&str]) -> (String, Vec<String>) {
     (run.read("split.key"), shares)
 }
 
-/// Splits the root key of `cluster`, which its nodes have in memory alone from now on; gives who has the shares, and those.
-fn share_root_key(cluster: &mut Cluster) -> (Arc<Run>, Vec<String>) {
-    let people = Run::new();
+/// Splits the root key of `cluster`, after which the nodes hold it only in memory. Returns the share holders' directory
+/// and the shares.
+fn share_root_key(cluster: &mut Cluster) -> (Arc<TestDirectory>, Vec<String>) {
+    let people = TestDirectory::new();
     people.write("root.key", &cluster.root_key);
     let (line, shares) = split(&people, &["--key", "root.key"]);
     for node in &mut cluster.nodes {
@@ -62,8 +64,8 @@ fn share_root_key(cluster: &mut Cluster) -> (Arc<Run>, Vec<String>) {
     (people, shares)
 }
 
-/// Enters `shares` at these nodes; gives what the command says.
-fn unseal(run: &Run, nodes: &[Dial], shares: &str) -> Result<Value, String> {
+/// Submits `shares` to `nodes` with `kes cluster unseal`, and returns the command's output.
+fn unseal(run: &TestDirectory, nodes: &[ClientSettings], shares: &str) -> Result<Value, String> {
     let servers = nodes.iter().map(|node| format!("127.0.0.1:{}", node.port));
     let servers = servers.collect::<Vec<_>>().join(",");
     let entered = kes(
@@ -78,9 +80,9 @@ fn unseal(run: &Run, nodes: &[Dial], shares: &str) -> Result<Value, String> {
     }
 }
 
-/// The answer of a node that is starting, once it is sealed.
-async fn until_sealed(dial: &Dial) -> Response {
-    let deadline = Instant::now() + LIMIT;
+/// Waits until a starting node, which is sealed, responds to `/v1/ready`. Returns the response.
+async fn until_sealed(dial: &ClientSettings) -> Response {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match dial.get("/v1/ready").await {
             Ok(answer) => return answer,
@@ -90,17 +92,17 @@ async fn until_sealed(dial: &Dial) -> Response {
     }
 }
 
-/// Three nodes with the key `k`, and something that it has encrypted.
-async fn cluster_with_key() -> (Cluster, Vec<Dial>, Value) {
+/// Starts three nodes, creates the key `k` and encrypts a value with it.
+async fn cluster_with_key() -> (Cluster, Vec<ClientSettings>, Value) {
     let cluster = Cluster::start(3).await;
     let dials = cluster.dials();
-    done(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
+    send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
     let ciphertext = encrypt(&dials[0], "k").await;
     (cluster, dials, ciphertext)
 }
 
-/// Starts the nodes that do not run, which takes as long as they are sealed.
-fn starting(mut cluster: Cluster) -> JoinHandle<Cluster> {
+/// Starts the stopped nodes in the background. The task finishes once they are unsealed.
+fn start_in_background(mut cluster: Cluster) -> JoinHandle<Cluster> {
     tokio::task::spawn_blocking(move || {
         cluster.start_all();
         cluster
@@ -108,21 +110,21 @@ fn starting(mut cluster: Cluster) -> JoinHandle<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_are_sealed_until_enough_people_have_entered_their_shares() {
+async fn nodes_are_sealed_until_enough_shares_are_submitted() {
     let (mut cluster, dials, ciphertext) = cluster_with_key().await;
     let (people, shares) = share_root_key(&mut cluster);
     let (_, others) = split(&people, &[]);
     cluster.nodes.iter_mut().for_each(Node::kill);
 
-    let start = starting(cluster);
+    let start = start_in_background(cluster);
     for dial in &dials {
         let answer = until_sealed(dial).await;
         let text = answer.text();
         assert_eq!(answer.status, 503, "{text}");
         assert!(text.contains("has 0 of 3 key shares"), "{text}");
         assert_eq!(dial.get("/v1/live").await.expect("alive").status, 200);
-        // Nothing is denied or missing for good: the cluster may have it, or allow it.
-        let stranger = Dial::named(dial.port, "unknown");
+        // A sealed node responds with 503, never 403 or 404: the cluster may have the key or allow the request.
+        let stranger = ClientSettings::named(dial.port, "unknown");
         for (method, path) in [
             ("GET", "/v1/key/describe/k"),
             ("PUT", "/v1/key/create/l"),
@@ -161,9 +163,9 @@ async fn nodes_are_sealed_until_enough_people_have_entered_their_shares() {
         assert!(!has_root_key(node, &cluster.root_key), "{}", node.name);
     }
 
-    // One that is restarted does not keep the others from their work.
+    // A restarted, sealed node doesn't affect the other nodes.
     cluster.nodes[2].kill();
-    let start = starting(cluster);
+    let start = start_in_background(cluster);
     until_sealed(&dials[2]).await;
     assert_decrypts(&dials[0], "k", &ciphertext).await;
     for share in &shares[..3] {
@@ -174,11 +176,11 @@ async fn nodes_are_sealed_until_enough_people_have_entered_their_shares() {
     assert_decrypts(&dials[2], "k", &ciphertext).await;
 }
 
-/// A single restart wakes nobody up, as long as the node is a member and its disk is the same.
+/// Restarting one node needs no key shares, as long as the node is still a member and has the same disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_member_gets_the_root_key_back_from_the_others() {
     let (mut cluster, dials, ciphertext) = cluster_with_key().await;
-    use_join_secret(&mut cluster, &new_secret(&Run::new())).await;
+    use_join_secret(&mut cluster, &new_secret(&TestDirectory::new())).await;
     let (people, shares) = share_root_key(&mut cluster);
 
     cluster.nodes[1].kill();
@@ -189,9 +191,9 @@ async fn a_restarted_member_gets_the_root_key_back_from_the_others() {
         assert!(!has_root_key(node, &cluster.root_key), "{}", node.name);
     }
 
-    // All at once, there is nobody to ask. The first that people open helps the others.
+    // If all nodes restart, none has the root key. Once some are unsealed, they pass it to the rest.
     cluster.nodes.iter_mut().for_each(Node::kill);
-    let start = starting(cluster);
+    let start = start_in_background(cluster);
     for dial in &dials {
         assert_eq!(until_sealed(dial).await.status, 503);
     }
@@ -202,7 +204,7 @@ async fn a_restarted_member_gets_the_root_key_back_from_the_others() {
     cluster.until_all_ready().await;
     assert_decrypts(&dials[2], "k", &ciphertext).await;
 
-    // Who is no member any more gets nothing, whatever is on its disk.
+    // A removed member doesn't get the root key, regardless of what is on its disk.
     let mut removed = cluster.nodes.pop().expect("a node");
     removed.kill();
     let done = cluster.nodes[0].kes(&["cluster", "remove", "-k", &removed.name]);
@@ -214,7 +216,7 @@ async fn a_restarted_member_gets_the_root_key_back_from_the_others() {
     let args = ["server", "--config", config, "--addr", &address];
     let mut command = removed.run.command(&args);
     let mut process = command.stderr(log).spawn().expect("a process");
-    wait_for("a refusal", LIMIT, || {
+    wait_for("a refusal", WAIT_TIMEOUT, || {
         let nodes = cluster.nodes.iter_mut();
         let mut logs = nodes.map(|node| node.server().stderr());
         let refused = "which is not a member of the cluster";
@@ -226,15 +228,16 @@ async fn a_restarted_member_gets_the_root_key_back_from_the_others() {
     assert!(!log.contains("received root key"), "{log}");
 }
 
-/// Nobody has to reach all nodes: those that have had the root key give each other what was entered.
+/// Share holders don't need to reach every node: nodes that have had the root key forward submitted shares to each
+/// other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_people_enter_their_shares_at_three_nodes() {
+async fn shares_can_be_submitted_to_different_nodes() {
     let (mut cluster, dials, ciphertext) = cluster_with_key().await;
-    use_join_secret(&mut cluster, &new_secret(&Run::new())).await;
+    use_join_secret(&mut cluster, &new_secret(&TestDirectory::new())).await;
     let (people, shares) = share_root_key(&mut cluster);
     let (_, others) = split(&people, &[]);
     cluster.nodes.iter_mut().for_each(Node::kill);
-    let start = starting(cluster);
+    let start = start_in_background(cluster);
     for dial in &dials {
         assert_eq!(until_sealed(dial).await.status, 503);
     }
@@ -246,10 +249,11 @@ async fn three_people_enter_their_shares_at_three_nodes() {
     let mut cluster = start.await.expect("a cluster");
     cluster.until_all_ready().await;
 
-    // All at one node, which runs and lost its quorum, and then one that is restarted as well.
+    // Submit all shares to a single node: first to a running node without a quorum, then after all nodes have
+    // restarted.
     for others in [vec![1, 2], vec![0, 1, 2]] {
         others.iter().for_each(|node| cluster.nodes[*node].kill());
-        let start = starting(cluster);
+        let start = start_in_background(cluster);
         for node in others {
             until_sealed(&dials[node]).await;
         }
@@ -266,16 +270,16 @@ async fn three_people_enter_their_shares_at_three_nodes() {
         let files = files_below(node.run.dir());
         let told = files
             .iter()
-            .find(|(_, content)| holds(content, raw.as_bytes()));
+            .find(|(_, content)| contains_bytes(content, raw.as_bytes()));
         assert!(told.is_none(), "{told:?} has a share");
     }
 }
 
-/// As the manual says: other people, and another root key, while the cluster serves.
+/// Rotates to a root key with new share holders while the cluster serves, following the manual.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn running_nodes_take_the_shares_of_their_next_root_key() {
+async fn running_nodes_accept_shares_of_the_next_root_key() {
     let (mut cluster, dials, ciphertext) = cluster_with_key().await;
-    let people = Run::new();
+    let people = TestDirectory::new();
     let (line, shares) = split(&people, &[]);
     let refused = unseal(&people, &dials, &shares[0]).expect_err("not configured");
     assert!(
@@ -313,9 +317,9 @@ async fn running_nodes_take_the_shares_of_their_next_root_key() {
 }
 
 #[test]
-fn shares_give_the_root_key_back() {
-    let people = Run::new();
-    draw_root_key(&people, "root.key");
+fn shares_reconstruct_the_root_key() {
+    let people = TestDirectory::new();
+    generate_root_key(&people, "root.key");
     let (_, shares) = split(&people, &["--key", "root.key"]);
     let combine = |shares: &[String]| {
         let args = ["cluster", "root-key", "combine"];

@@ -1,4 +1,5 @@
-//! The KMS provider for Kubernetes, asked as an API server asks it. The messages are written down here once more, from the interface.
+//! Tests the Kubernetes KMS provider by calling it as an API server would. The messages are defined again here, from
+//! the interface definition.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -15,15 +16,15 @@ use tonic::{Code, Request, Status};
 
 use crate::harness::certs::api_key;
 use crate::harness::cluster::Cluster;
-use crate::harness::server::Run;
-use crate::harness::wait::{LIMIT, pace, wait_for};
-use crate::rotation::{done, rotate};
+use crate::harness::server::TestDirectory;
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::rotation::{rotate, send_ok};
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Nothing {}
+struct StatusRequest {}
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Health {
+struct StatusResponse {
     #[prost(string, tag = "1")]
     version: String,
     #[prost(string, tag = "2")]
@@ -33,7 +34,7 @@ struct Health {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Plaintext {
+struct PlaintextMessage {
     #[prost(bytes = "vec", tag = "1")]
     plaintext: Vec<u8>,
     #[prost(string, tag = "2")]
@@ -41,7 +42,7 @@ struct Plaintext {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Encrypted {
+struct EncryptResponse {
     #[prost(bytes = "vec", tag = "1")]
     ciphertext: Vec<u8>,
     #[prost(string, tag = "2")]
@@ -51,7 +52,7 @@ struct Encrypted {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct ToDecrypt {
+struct DecryptRequest {
     #[prost(bytes = "vec", tag = "1")]
     ciphertext: Vec<u8>,
     #[prost(string, tag = "2")]
@@ -60,17 +61,17 @@ struct ToDecrypt {
     key_id: String,
 }
 
-/// A provider that runs, and an API server's connection to it.
+/// A running provider, and a connection to it like that of an API server.
 struct Provider {
     process: Child,
-    run: Arc<Run>,
+    run: Arc<TestDirectory>,
     channel: Channel,
 }
 
 impl Provider {
-    /// Starts one that asks the servers on `ports` for the key `key`.
+    /// Starts a provider that uses the key `key` on the servers at `ports`.
     fn start(ports: &[u16], key: &str) -> Self {
-        let run = Run::new();
+        let run = TestDirectory::new();
         let servers = ports.iter().map(|port| format!("127.0.0.1:{port}"));
         let servers = servers.collect::<Vec<_>>().join(",");
         let socket = run.path("kms.sock");
@@ -83,7 +84,7 @@ impl Provider {
             .stdout(Stdio::null())
             .stderr(log);
         let process = command.spawn().expect("a process");
-        wait_for("a socket", LIMIT, || socket.exists().then_some(()));
+        wait_for("a socket", WAIT_TIMEOUT, || socket.exists().then_some(()));
         let channel = Endpoint::from_static("http://kms")
             .connect_with_connector_lazy(tower::service_fn(move |_| connect(socket.clone())));
         Self {
@@ -104,37 +105,38 @@ impl Provider {
         let path = PathAndQuery::try_from(path).expect("a path");
         let codec = tonic_prost::ProstCodec::<Q, A>::default();
         let mut request = Request::new(request);
-        // As long as an API server waits.
+        // The timeout that an API server uses.
         request.set_timeout(Duration::from_secs(3));
         let answer = client.unary(request, path, codec).await;
         answer.map(tonic::Response::into_inner)
     }
 
-    async fn health(&self) -> Result<Health, Status> {
-        self.call("Status", Nothing {}).await
+    async fn health(&self) -> Result<StatusResponse, Status> {
+        self.call("Status", StatusRequest {}).await
     }
 
-    async fn encrypt(&self, plaintext: &[u8]) -> Encrypted {
-        let request = Plaintext {
+    async fn encrypt(&self, plaintext: &[u8]) -> EncryptResponse {
+        let request = PlaintextMessage {
             plaintext: plaintext.to_vec(),
             uid: "1".to_owned(),
         };
         self.call("Encrypt", request).await.expect("a ciphertext")
     }
 
-    async fn decrypt(&self, encrypted: &Encrypted) -> Result<Vec<u8>, Status> {
-        let request = ToDecrypt {
+    async fn decrypt(&self, encrypted: &EncryptResponse) -> Result<Vec<u8>, Status> {
+        let request = DecryptRequest {
             ciphertext: encrypted.ciphertext.clone(),
             uid: "2".to_owned(),
             key_id: encrypted.key_id.clone(),
         };
-        let answer: Plaintext = self.call("Decrypt", request).await?;
+        let answer: PlaintextMessage = self.call("Decrypt", request).await?;
         Ok(answer.plaintext)
     }
 
-    /// What an API server does when it has heard of another key than `former`: the ids must agree. It asks every ten seconds.
-    async fn agree_after(&self, former: &[&str]) -> String {
-        let deadline = Instant::now() + LIMIT;
+    /// Waits until `Status` and `Encrypt` report the same key ID, which is not in `former`, and returns it. An API
+    /// server does the same after a key change, polling every ten seconds.
+    async fn until_new_key_id(&self, former: &[&str]) -> String {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             match self.health().await {
                 Ok(health) if !former.contains(&&*health.key_id) => {
@@ -167,27 +169,27 @@ async fn connect(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn api_servers_notice_a_rotated_key_and_outlive_a_node() {
+async fn api_servers_notice_a_rotated_key_and_survive_a_node_failure() {
     let mut cluster = Cluster::start(3).await;
     let dials = cluster.dials();
-    done(&dials[0], "PUT", "/v1/key/create/k8s", &Value::Null).await;
+    send_ok(&dials[0], "PUT", "/v1/key/create/k8s", &Value::Null).await;
     let ports: Vec<_> = cluster.nodes.iter().map(|node| node.port).collect();
-    // Two control-plane nodes.
+    // One provider for each of two control-plane nodes.
     let (one, other) = (
         Provider::start(&ports, "k8s"),
         Provider::start(&ports[1..], "k8s"),
     );
-    let first = one.agree_after(&[]).await;
-    assert_eq!(other.agree_after(&[]).await, first);
+    let first = one.until_new_key_id(&[]).await;
+    assert_eq!(other.until_new_key_id(&[]).await, first);
     let secret = one.encrypt(b"a secret").await;
     assert_eq!(other.decrypt(&secret).await.expect("a text"), b"a secret");
 
     rotate(&dials[2], "k8s").await;
-    let second = one.agree_after(&[&first]).await;
-    assert_eq!(other.agree_after(&[&first]).await, second);
+    let second = one.until_new_key_id(&[&first]).await;
+    assert_eq!(other.until_new_key_id(&[&first]).await, second);
     assert_eq!(other.decrypt(&secret).await.expect("a text"), b"a secret");
 
-    // Neither a node that refuses connections nor one that says nothing costs a call.
+    // Calls succeed even if a node refuses connections or hangs.
     cluster.nodes[0].kill();
     assert_eq!(one.health().await.expect("two nodes").key_id, second);
     cluster.nodes[0].start();
@@ -198,16 +200,16 @@ async fn api_servers_notice_a_rotated_key_and_outlive_a_node() {
         assert_eq!(health.key_id, second);
         assert_eq!(other.decrypt(&secret).await.expect("a text"), b"a secret");
     }
-    cluster.go_on();
+    cluster.resume_all();
     cluster.until_all_ready().await;
     let mut damaged = secret.clone();
     damaged.ciphertext[20] ^= 1;
     let refused = one.decrypt(&damaged).await.expect_err("damaged");
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused:?}");
 
-    // A key that cannot be used is no healthy one; the next one of that name has another id.
-    done(&dials[1], "DELETE", "/v1/key/delete/k8s", &Value::Null).await;
-    let deadline = Instant::now() + LIMIT;
+    // A deleted key makes the provider unhealthy. A new key with the same name gets a different ID.
+    send_ok(&dials[1], "DELETE", "/v1/key/delete/k8s", &Value::Null).await;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let gone = loop {
         match one.health().await {
             Ok(health) => assert!(Instant::now() < deadline, "{health:?}"),
@@ -216,8 +218,8 @@ async fn api_servers_notice_a_rotated_key_and_outlive_a_node() {
         pace(Duration::from_millis(20)).await;
     };
     assert_eq!(gone.code(), Code::NotFound, "{gone:?}");
-    done(&dials[1], "PUT", "/v1/key/create/k8s", &Value::Null).await;
-    one.agree_after(&[&first, &second]).await;
+    send_ok(&dials[1], "PUT", "/v1/key/create/k8s", &Value::Null).await;
+    one.until_new_key_id(&[&first, &second]).await;
     let log = one.run.read("err");
     for told in [
         "key does not exist",
@@ -229,7 +231,7 @@ async fn api_servers_notice_a_rotated_key_and_outlive_a_node() {
 
     let (mut one, socket) = (one, "kms.sock");
     kill_process(Pid::from_child(&one.process), Signal::TERM).expect("a signal");
-    let status = wait_for("its end", LIMIT, || {
+    let status = wait_for("its end", WAIT_TIMEOUT, || {
         one.process.try_wait().expect("a process")
     });
     assert_eq!(status.code(), Some(0));

@@ -1,4 +1,4 @@
-//! Start and stop.
+//! Tests server startup and shutdown.
 
 use std::net::TcpListener;
 use std::os::unix::process::ExitStatusExt as _;
@@ -7,20 +7,22 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
-use crate::harness::http::{Dial, End, Request};
-use crate::harness::server::{Run, Server, output_within, recorded_config, until_in_time};
-use crate::harness::wait::LIMIT;
+use crate::harness::http::{ClientSettings, ConnectionEnd, Request};
+use crate::harness::server::{
+    Server, TestDirectory, output_within, recorded_config, retry_if_too_slow,
+};
+use crate::harness::wait::WAIT_TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_in_flight_is_finished_before_the_server_stops() {
-    until_in_time(finishes_what_it_began).await;
+    retry_if_too_slow(check_request_in_flight_finishes).await;
 }
 
-async fn finishes_what_it_began() -> Option<()> {
-    let mut server = Server::recorded("http.yml");
-    let dial = Dial::named(server.port, "admin");
+async fn check_request_in_flight_finishes() -> Option<()> {
+    let mut server = Server::with_recorded_config("http.yml");
+    let dial = ClientSettings::named(server.port, "admin");
     let mut busy = dial.connect().await.expect("connect");
-    // The interim answer says that the server has begun with the request.
+    // The 100 Continue response shows that the server has started handling the request.
     busy.send(
         b"PUT /v1/key/generate/predefined-key HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\
           Expect: 100-continue\r\n\r\n",
@@ -40,11 +42,11 @@ async fn finishes_what_it_began() -> Option<()> {
 
     let stopping = server.begin_stop().await;
     busy.send(b"{}").await;
-    let deadline = Instant::now() + LIMIT;
-    let head = stopping.in_time(busy.read_head(deadline).await)?;
-    let answer = stopping.in_time(busy.read_body(head, false, deadline).await)?;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let head = stopping.unwrap_within_grace(busy.read_head(deadline).await)?;
+    let answer = stopping.unwrap_within_grace(busy.read_body(head, false, deadline).await)?;
     assert_eq!(answer.status, 200, "{}", answer.text());
-    let status = server.wait_end(LIMIT);
+    let status = server.wait_for_exit(WAIT_TIMEOUT);
     assert_eq!(status.code(), Some(0), "{status:?}\n{}", server.stderr());
     assert!(
         server
@@ -56,19 +58,19 @@ async fn finishes_what_it_began() -> Option<()> {
     Some(())
 }
 
-/// The server waits for its clients to go, but not for those that ask nothing.
+/// Shutdown waits for active clients, but not for idle ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_clients_do_not_hold_the_server() {
-    until_in_time(async || {
-        let mut server = Server::recorded("http.yml");
-        let mut idle = Dial::named(server.port, "admin")
+async fn idle_clients_do_not_delay_shutdown() {
+    retry_if_too_slow(async || {
+        let mut server = Server::with_recorded_config("http.yml");
+        let mut idle = ClientSettings::named(server.port, "admin")
             .connect()
             .await
             .expect("connect");
         let ready = idle.exchange(&Request::new("GET", "/v1/ready")).await;
         assert_eq!(ready.expect("ready").status, 200);
         let stopping = server.begin_stop().await;
-        let status = server.wait_end(LIMIT);
+        let status = server.wait_for_exit(WAIT_TIMEOUT);
         assert_eq!(status.code(), Some(0), "{}", server.stderr());
         stopping.ended_within(Duration::from_millis(900))
     })
@@ -76,16 +78,16 @@ async fn idle_clients_do_not_hold_the_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn open_streams_and_stalled_requests_do_not_hold_the_server() {
+async fn open_streams_and_stalled_requests_do_not_block_shutdown() {
     for signal in [Signal::TERM, Signal::INT] {
-        let mut server = Server::recorded("http.yml");
-        let dial = Dial::named(server.port, "admin");
+        let mut server = Server::with_recorded_config("http.yml");
+        let dial = ClientSettings::named(server.port, "admin");
         let mut stream = dial.connect().await.expect("connect");
         stream
             .send(b"GET /v1/log/audit HTTP/1.1\r\nHost: x\r\n\r\n")
             .await;
         let head = stream
-            .read_head(Instant::now() + LIMIT)
+            .read_head(Instant::now() + WAIT_TIMEOUT)
             .await
             .expect("head of the stream");
         assert_eq!(head.status, 200);
@@ -96,7 +98,7 @@ async fn open_streams_and_stalled_requests_do_not_hold_the_server() {
         let idle = dial.connect().await.expect("connect");
         let began = Instant::now();
         server.signal(signal);
-        let status = server.wait_end(LIMIT);
+        let status = server.wait_for_exit(WAIT_TIMEOUT);
         assert_eq!(
             status.code(),
             Some(0),
@@ -105,8 +107,8 @@ async fn open_streams_and_stalled_requests_do_not_hold_the_server() {
         );
         eprintln!("{signal:?}: stopped after {:?}", began.elapsed());
         drop(idle);
-        let (_, end) = stalled.read_all(Instant::now() + LIMIT).await;
-        assert_ne!(end, End::Open);
+        let (_, end) = stalled.read_all(Instant::now() + WAIT_TIMEOUT).await;
+        assert_ne!(end, ConnectionEnd::Open);
     }
 }
 
@@ -114,15 +116,18 @@ async fn open_streams_and_stalled_requests_do_not_hold_the_server() {
 fn a_port_in_use_is_an_error_before_any_banner() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("bind");
     let port = taken.local_addr().expect("address").port();
-    let run = Run::new();
-    run.write("server.yml", run.fill(recorded_config("http.yml"), port));
+    let run = TestDirectory::new();
+    run.write(
+        "server.yml",
+        run.fill_placeholders(recorded_config("http.yml"), port),
+    );
     let address = format!("127.0.0.1:{port}");
     for args in [
         vec!["server", "--config", "server.yml"],
         vec!["server", "--config", "server.yml", "--addr", &address],
         vec!["server", "--dev", "--addr", &address],
     ] {
-        let output = output_within(&mut run.command(&args), LIMIT);
+        let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
         let (stdout, stderr) = (
             String::from_utf8_lossy(&output.stdout).into_owned(),
             String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -142,9 +147,9 @@ fn a_port_in_use_is_an_error_before_any_banner() {
 }
 
 #[test]
-fn configuration_errors_end_the_start_without_banner() {
-    let run = Run::new();
-    let config = run.fill(recorded_config("http.yml"), 1);
+fn configuration_errors_abort_startup_before_the_banner() {
+    let run = TestDirectory::new();
+    let config = run.fill_placeholders(recorded_config("http.yml"), 1);
     let cases = [
         (
             "missing certificate",
@@ -167,7 +172,7 @@ fn configuration_errors_end_the_start_without_banner() {
         assert_ne!(text, config, "{what}: nothing was changed");
         run.write("bad.yml", text);
         let args = ["server", "--config", "bad.yml"];
-        let output = output_within(&mut run.command(&args), LIMIT);
+        let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(1), "{what}: {stdout}\n{stderr}");
@@ -181,9 +186,9 @@ fn configuration_errors_end_the_start_without_banner() {
 
 #[test]
 fn a_development_server_ends_at_sighup() {
-    let mut server = Server::dev(&Run::new());
+    let mut server = Server::dev(&TestDirectory::new());
     server.signal(Signal::HUP);
-    let status = server.wait_end(LIMIT);
+    let status = server.wait_for_exit(WAIT_TIMEOUT);
     let hangup = status.signal() == Some(1) || status.code() == Some(129);
     assert!(hangup, "{status:?}");
 }
@@ -193,9 +198,9 @@ async fn the_server_starts_quickly_and_is_small_when_idle() {
     let mut best = Duration::MAX;
     let mut resident = u64::MAX;
     for _ in 0..5 {
-        let server = Server::recorded("http.yml");
+        let server = Server::with_recorded_config("http.yml");
         let began = Instant::now();
-        let ready = Dial::named(server.port, "admin")
+        let ready = ClientSettings::named(server.port, "admin")
             .get("/v1/ready")
             .await
             .expect("ready");
@@ -220,31 +225,31 @@ async fn the_server_starts_quickly_and_is_small_when_idle() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_files_that_were_there_are_there_after_a_restart() {
-    let run = Run::new();
+async fn key_files_survive_a_restart() {
+    let run = TestDirectory::new();
     let mut server = Server::with_config(&run, "server.yml", recorded_config("http.yml"));
-    let dial = Dial::named(server.port, "admin");
+    let dial = ClientSettings::named(server.port, "admin");
     let create = Request::new("PUT", "/v1/key/create/kept");
     assert_eq!(dial.request(&create).await.expect("create").status, 200);
     let encrypt = Request::new("PUT", "/v1/key/encrypt/kept").body(r#"{"plaintext":"aGk="}"#);
     let sealed = dial.request(&encrypt).await.expect("encrypt").json();
     server.signal(Signal::TERM);
-    assert_eq!(server.wait_end(LIMIT).code(), Some(0));
+    assert_eq!(server.wait_for_exit(WAIT_TIMEOUT).code(), Some(0));
     let mut server = Server::with_config(&run, "server.yml", recorded_config("http.yml"));
-    assert!(server.ended().is_none());
+    assert!(server.exit_status().is_none());
     let decrypt = Request::new("PUT", "/v1/key/decrypt/kept").body(sealed.to_string());
-    let opened = Dial::named(server.port, "admin")
+    let opened = ClientSettings::named(server.port, "admin")
         .request(&decrypt)
         .await
         .expect("decrypt");
     assert_eq!(opened.json()["plaintext"], "aGk=", "{}", opened.text());
 }
 
-/// Every answer carries Date, none says who serves.
+/// Every response has a `Date` header, and none has a `Server` header.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_are_dated_and_anonymous() {
-    let server = Server::recorded("http.yml");
-    let dial = Dial::named(server.port, "unknown");
+async fn responses_have_a_date_header_and_no_server_header() {
+    let server = Server::with_recorded_config("http.yml");
+    let dial = ClientSettings::named(server.port, "unknown");
     for path in ["/version", "/v1/status", "/v1/nowhere", "/v1/key/list"] {
         let request = Request::new("GET", path);
         for answer in [
@@ -259,11 +264,14 @@ async fn answers_are_dated_and_anonymous() {
 }
 
 #[test]
-fn too_few_open_files_are_an_error_at_the_start() {
-    let run = Run::new();
-    run.write("server.yml", run.fill(recorded_config("http.yml"), 1));
+fn a_low_open_file_limit_is_a_startup_error() {
+    let run = TestDirectory::new();
+    run.write(
+        "server.yml",
+        run.fill_placeholders(recorded_config("http.yml"), 1),
+    );
     let args = ["server", "--config", "server.yml"].map(str::to_owned);
-    let output = output_within(&mut run.shell_command("ulimit -n 63", &args), LIMIT);
+    let output = output_within(&mut run.shell_command("ulimit -n 63", &args), WAIT_TIMEOUT);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert_eq!(
         String::from_utf8_lossy(&output.stderr),
@@ -272,12 +280,12 @@ fn too_few_open_files_are_an_error_at_the_start() {
     );
 }
 
-/// As with `ulimit -f`: the kernel's signal must not end the server without a word.
+/// When a file size limit such as `ulimit -f` is exceeded, SIGXFSZ must not silently kill the server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_limit_for_files_fails_the_write_and_not_the_server() {
-    let server = Server::recorded("http.yml");
-    let dial = Dial::named(server.port, "admin");
-    server.limit_files(0);
+async fn a_file_size_limit_fails_the_write_without_killing_the_server() {
+    let server = Server::with_recorded_config("http.yml");
+    let dial = ClientSettings::named(server.port, "admin");
+    server.limit_file_size(0);
     let create = Request::new("PUT", "/v1/key/create/too-large");
     let refused = dial.request(&create).await.expect("an answer");
     assert_eq!(refused.status, 502, "{}", refused.text());

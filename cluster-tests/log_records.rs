@@ -1,17 +1,17 @@
-//! The records of the error log: their schema, their levels, and that there are none without a reason.
+//! Tests the schema and levels of error log records, and that nothing is logged without a reason.
 
 use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::cluster::Cluster;
-use crate::harness::http::{Dial, Request};
-use crate::harness::server::{Run, Server, recorded_config};
-use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::harness::cluster::{Cluster, FEATURE_LEVEL};
+use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::{Server, TestDirectory, recorded_config};
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
-/// What a record may have at the top, as `logs.md` documents it.
+/// Parses a log line and checks it against the schema in `logs.md`.
 fn check_schema(line: &str) -> Value {
     let record: Value = serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}"));
     for name in ["time", "level", "msg", "module"] {
@@ -38,17 +38,17 @@ fn check_schema(line: &str) -> Value {
     record
 }
 
-/// What the command itself says there, as the original does.
-const NOTE: &str = "SIGHUP signal received. Reloading configuration...";
+/// A plain line that the command prints to stderr, as MinIO KES does.
+const RELOAD_NOTICE: &str = "SIGHUP signal received. Reloading configuration...";
 
-/// The records that were written to stderr; there is nothing else, from the start on.
+/// Parses the records in `stderr`, asserting that it contains nothing else except `RELOAD_NOTICE`.
 fn records(stderr: &str) -> Vec<Value> {
-    let lines = stderr.lines().filter(|line| *line != NOTE);
+    let lines = stderr.lines().filter(|line| *line != RELOAD_NOTICE);
     lines.map(check_schema).collect()
 }
 
-/// A busy machine lets the first connections between nodes take too long, and may cost the first leader its lead. A node that
-/// is behind may then stand for election, and is told so.
+/// Returns whether `record` can result from starting on a busy machine: the first connections between nodes time out,
+/// the first leader loses leadership, or a lagging node campaigns and is rejected.
 fn is_slow_start(record: &Value) -> bool {
     let text = record["msg"].as_str().unwrap_or_default();
     text.contains("TLS handshake failed: tls handshake eof")
@@ -56,21 +56,22 @@ fn is_slow_start(record: &Value) -> bool {
         || text.ends_with("has committed entries that are missing on this node")
 }
 
-/// The recorded configuration has a policy that allows everything, which means more in a cluster.
-fn is_about_policies(text: &str) -> bool {
+/// Returns whether `text` is the warning that the test configuration's allow-all policy also grants access to cluster
+/// routes.
+fn is_policy_warning(text: &str) -> bool {
     text.starts_with("policy 'all': the rule '/*' also allows ")
 }
 
-/// Whether memory can be locked, and there is swap, is a matter of the machine.
-fn is_about_swap(text: &str) -> bool {
+/// Returns whether `text` is the warning about unlocked memory, which depends on the machine.
+fn is_swap_warning(text: &str) -> bool {
     text.starts_with("memory is not locked")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_cluster_logs_nothing_beyond_its_start() {
     let mut cluster = Cluster::prepare(3);
-    cluster.log_json();
-    // They are created, and told of, at some moment after the start.
+    cluster.enable_json_logs();
+    // Predefined keys would be created, and logged, at an unpredictable time after the start.
     cluster.remove_predefined_keys();
     cluster.start_all();
     cluster.until_all_ready().await;
@@ -79,15 +80,15 @@ async fn an_idle_cluster_logs_nothing_beyond_its_start() {
         let created = node.call("PUT", &format!("/v1/key/create/k{index}")).await;
         assert_eq!(created.status, 200);
     }
-    // Its leader tells that, too.
-    while cluster.nodes[0].status().await.expect("a status")["level"] != 2 {
+    // Wait for the feature level to be raised, because the leader logs that too.
+    while cluster.nodes[0].status().await.expect("a status")["level"] != FEATURE_LEVEL {
         pace(Duration::from_millis(50)).await;
     }
     let mut before = Vec::new();
     for node in &mut cluster.nodes {
         before.push(records(&node.server().stderr()).len());
     }
-    // The idle time is what is tested: probes, heartbeats and watchers have their turns in it.
+    // Stay idle long enough for probes, heartbeats and watchers to run.
     pace(Duration::from_secs(12)).await;
     for (node, before) in cluster.nodes.iter_mut().zip(before) {
         let stderr = node.server().stderr();
@@ -99,24 +100,24 @@ async fn an_idle_cluster_logs_nothing_beyond_its_start() {
                 || text == "feature level of the cluster raised"
                 || text.contains("will retry")
                 || text.contains("waiting for")
-                || is_about_policies(text)
-                || is_about_swap(text)
+                || is_policy_warning(text)
+                || is_swap_warning(text)
                 || text.starts_with("the keystore is new")
-                // Of whoever looks whether the port is open, as the harness does at the start.
+                // Caused by port checks, such as the one that the harness does at startup.
                 || text.starts_with("http: TLS handshake error from ") && text.ends_with(": EOF");
             assert!(is_start || is_slow_start(record), "{record}");
         }
     }
 }
 
-/// A node that is asked while it waits for the others has not failed, and nor has its keystore.
+/// Requests to a node that is still waiting for its cluster are not logged as failures of the node or its keystore.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_waits_for_its_cluster_logs_no_failure() {
     let mut cluster = Cluster::prepare(3);
-    cluster.log_json();
+    cluster.enable_json_logs();
     cluster.remove_predefined_keys();
     cluster.nodes[0].start();
-    // The keystore is asked every 10 s, and what failed meanwhile is told then.
+    // The keystore is probed every 10 s, and failures since the last probe are logged then.
     let end = tokio::time::Instant::now() + Duration::from_secs(12);
     while tokio::time::Instant::now() < end {
         let ready = cluster.nodes[0].dial().get("/v1/ready").await;
@@ -132,7 +133,7 @@ async fn a_node_that_waits_for_its_cluster_logs_no_failure() {
         for record in records(&stderr) {
             let text = record["msg"].as_str().unwrap_or_default();
             let waits = text.starts_with("waiting for");
-            let waits = waits || is_about_policies(text) || is_about_swap(text);
+            let waits = waits || is_policy_warning(text) || is_swap_warning(text);
             let waits = waits || is_slow_start(&record);
             assert!(waits || record["level"] == "INFO", "{record}");
         }
@@ -140,11 +141,11 @@ async fn a_node_that_waits_for_its_cluster_logs_no_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn levels_change_for_a_part_by_reload_and_for_a_time_by_command() {
-    let run = Run::new();
+async fn log_levels_change_per_module_by_reload_and_temporarily_by_command() {
+    let run = TestDirectory::new();
     let config = recorded_config("http.yml").replace("error: on", "error: on\n  format: json");
     let server = Server::with_config(&run, "server.yml", &config);
-    let stranger = Dial::named(server.port, "unknown");
+    let stranger = ClientSettings::named(server.port, "unknown");
     let denied = Request::new("GET", "/v1/status")
         .header("traceparent", &format!("00-{TRACE}-00f067aa0ba902b7-01"));
     let told = || {
@@ -169,23 +170,23 @@ async fn levels_change_for_a_part_by_reload_and_for_a_time_by_command() {
     assert!(changed.contains("DEBUG for "), "{changed}");
     assert_eq!(told(), Vec::<Value>::new());
     deny().await;
-    let seen = wait_for("a record", LIMIT, || told().pop());
+    let seen = wait_for("a record", WAIT_TIMEOUT, || told().pop());
     assert_eq!(seen["trace"]["id"], TRACE, "{seen}");
     assert_eq!(seen["req"]["id"].as_str().map(str::len), Some(16), "{seen}");
     assert_eq!(seen["module"], "api", "{seen}");
 
-    // A reload ends it, and may bring levels of its own.
-    run.write("server.yml", run.fill(&config, server.port));
+    // A reload resets the temporary log level and applies the configured levels.
+    run.write("server.yml", run.fill_placeholders(&config, server.port));
     server.reload();
     let shown = kes(&["log", "level", "-k"]);
     assert_eq!(shown, "*          INFO\n");
     deny().await;
     let levels = config.replace("format: json", "format: json\n  levels: {api: debug}");
-    run.write("server.yml", run.fill(&levels, server.port));
+    run.write("server.yml", run.fill_placeholders(&levels, server.port));
     server.reload();
     assert_eq!(told().len(), 1);
     deny().await;
-    wait_for("a second record", LIMIT, || {
+    wait_for("a second record", WAIT_TIMEOUT, || {
         (told().len() == 2).then_some(())
     });
     let stranger_sets = Request::new("PUT", "/v1/log/level").body("{}");
@@ -193,13 +194,13 @@ async fn levels_change_for_a_part_by_reload_and_for_a_time_by_command() {
     assert_eq!(refused.status, 403);
 }
 
-/// The identifiers reach what is written deep below the API, in another task.
+/// The request's identifiers also appear in records that another task writes far below the API layer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_request_is_one_record_with_its_identifiers() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let config = recorded_config("http.yml").replace("error: on", "error: on\n  format: json");
     let server = Server::with_config(&run, "server.yml", &config);
-    let admin = Dial::named(server.port, "admin");
+    let admin = ClientSettings::named(server.port, "admin");
     let broken = Request::new("PUT", "/v1/key/encrypt/predefined-key")
         .body("{bad")
         .header("traceparent", &format!("00-{TRACE}-00f067aa0ba902b7-01"));
@@ -211,10 +212,10 @@ async fn a_failed_request_is_one_record_with_its_identifiers() {
             .filter(|record| record["trace"]["id"] == TRACE);
         of_it.collect::<Vec<_>>()
     };
-    wait_for("a record", LIMIT, || {
+    wait_for("a record", WAIT_TIMEOUT, || {
         (!of_request().is_empty()).then_some(())
     });
-    // Whatever else this request would write is written before the answer to the next one.
+    // Any further records of the first request are written before the response to the next one.
     assert_eq!(
         admin.get("/v1/status").await.expect("an answer").status,
         200

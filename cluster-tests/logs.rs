@@ -1,4 +1,4 @@
-//! The log streams: their head comes at once, then one line per event.
+//! Tests the log streams: the response head arrives immediately, followed by one line per event.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -8,13 +8,13 @@ use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 use crate::harness::certs::{api_key, identity};
-use crate::harness::http::{Connection, Dial, Lines, Request};
-use crate::harness::load::{HELD_UP, Witness};
+use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, Request};
+use crate::harness::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::server::Server;
-use crate::harness::wait::{LIMIT, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
-/// Subscribes to a log stream; its head must come before any event.
-async fn subscribe(dial: &Dial, path: &str) -> Connection {
+/// Subscribes to a log stream, and asserts that the response head arrives without waiting for an event.
+async fn subscribe(dial: &ClientSettings, path: &str) -> Connection {
     let mut stream = dial.connect().await.expect("connect");
     stream
         .send(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes())
@@ -32,15 +32,15 @@ async fn subscribe(dial: &Dial, path: &str) -> Connection {
     stream
 }
 
-async fn next_json(stream: &mut Connection, lines: &mut Lines) -> Value {
+async fn next_json(stream: &mut Connection, lines: &mut ChunkedLineBuffer) -> Value {
     let line = stream
-        .next_line(lines, Instant::now() + LIMIT)
+        .next_line(lines, Instant::now() + WAIT_TIMEOUT)
         .await
         .expect("line");
     serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"))
 }
 
-async fn change(dial: &Dial, method: &str, path: &str) {
+async fn change(dial: &ClientSettings, method: &str, path: &str) {
     let answer = dial
         .request(&Request::new(method, path))
         .await
@@ -49,16 +49,19 @@ async fn change(dial: &Dial, method: &str, path: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn audit_events_name_who_did_what() {
-    let server = Server::recorded("http.yml");
-    let admin = Dial::named(server.port, "admin");
-    let app = Dial::named(server.port, "app");
-    // The second subscriber has no other right than to read logs.
+async fn audit_events_contain_the_identity_and_the_operation() {
+    let server = Server::with_recorded_config("http.yml");
+    let admin = ClientSettings::named(server.port, "admin");
+    let app = ClientSettings::named(server.port, "app");
+    // The second subscriber is only allowed to read logs.
     let mut streams = [
-        (subscribe(&admin, "/v1/log/audit").await, Lines::default()),
         (
-            subscribe(&Dial::named(server.port, "ops"), "/v1/log/audit").await,
-            Lines::default(),
+            subscribe(&admin, "/v1/log/audit").await,
+            ChunkedLineBuffer::default(),
+        ),
+        (
+            subscribe(&ClientSettings::named(server.port, "ops"), "/v1/log/audit").await,
+            ChunkedLineBuffer::default(),
         ),
     ];
     change(&admin, "PUT", "/v1/key/create/first").await;
@@ -89,17 +92,19 @@ async fn audit_events_name_who_did_what() {
     }
     let of_app = format!("req.identity={}", identity("app"));
     for part in ["msg=\"secret key 'first' created\"", &of_app] {
-        wait_for(part, LIMIT, || server.stdout().contains(part).then_some(()));
+        wait_for(part, WAIT_TIMEOUT, || {
+            server.stdout().contains(part).then_some(())
+        });
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_handshakes_and_refused_bodies_are_error_events() {
-    let server = Server::recorded("http.yml");
-    let admin = Dial::named(server.port, "admin");
+    let server = Server::with_recorded_config("http.yml");
+    let admin = ClientSettings::named(server.port, "admin");
     let mut stream = subscribe(&admin, "/v1/log/error").await;
-    let mut lines = Lines::default();
-    let nobody = Dial::anonymous(server.port).get("/version").await;
+    let mut lines = ChunkedLineBuffer::default();
+    let nobody = ClientSettings::anonymous(server.port).get("/version").await;
     assert!(nobody.is_err(), "{nobody:?}");
     let event = next_json(&mut stream, &mut lines).await;
     let message = event["message"].as_str().unwrap_or("");
@@ -127,11 +132,11 @@ async fn broken_handshakes_and_refused_bodies_are_error_events() {
     );
 }
 
-/// Otherwise who lacks a right sees an answer that says nothing, and the operator nothing at all.
+/// A denied client only gets a generic error, so the log must tell the operator what is missing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_is_told_once_with_what_would_allow_it() {
-    let server = Server::recorded("http.yml");
-    let app = Dial::named(server.port, "app");
+async fn a_denied_request_is_logged_once_with_the_missing_permission() {
+    let server = Server::with_recorded_config("http.yml");
+    let app = ClientSettings::named(server.port, "app");
     for path in ["one", "one", "two"].map(|name| format!("/v1/key/create/{name}")) {
         let refused = app.request(&Request::new("PUT", &path)).await;
         assert_eq!(refused.expect("an answer").status, 403, "{path}");
@@ -155,12 +160,14 @@ async fn a_refusal_is_told_once_with_what_would_allow_it() {
     }
 }
 
-/// An address that begins with `http://`.
+/// Simulates a client that uses an `http://` URL.
 #[test]
-fn http_without_tls_is_answered_in_http() {
-    let server = Server::recorded("http.yml");
+fn plain_http_gets_a_plain_http_response() {
+    let server = Server::with_recorded_config("http.yml");
     let mut client = TcpStream::connect(server.address()).expect("connect");
-    client.set_read_timeout(Some(LIMIT)).expect("a limit");
+    client
+        .set_read_timeout(Some(WAIT_TIMEOUT))
+        .expect("a limit");
     let request = b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n";
     client.write_all(request).expect("written");
     let mut answer = String::new();
@@ -171,10 +178,10 @@ fn http_without_tls_is_answered_in_http() {
     server.until_logged(&["http: TLS handshake error from 127.0.0.1:", line]);
 }
 
-/// Somebody turned `tls.auth` on, and clients have certificates that they made themselves.
+/// `tls.auth` is on, but the clients have self-signed certificates.
 #[test]
-fn a_client_of_an_unknown_ca_and_its_operator_are_told_why() {
-    let server = Server::recorded("http-auth.yml");
+fn an_unknown_ca_is_reported_to_client_and_operator() {
+    let server = Server::with_recorded_config("http-auth.yml");
     let output = server
         .run
         .kes(server.port, &api_key("admin"), &["key", "ls", "-k"]);
@@ -184,8 +191,8 @@ fn a_client_of_an_unknown_ca_and_its_operator_are_told_why() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_over_http2_begins_at_once_and_carries_events() {
-    let server = Server::recorded("http.yml");
-    let admin = Dial::named(server.port, "admin");
+    let server = Server::with_recorded_config("http.yml");
+    let admin = ClientSettings::named(server.port, "admin");
     let connection = admin
         .clone()
         .alpn(&["h2"])
@@ -208,7 +215,7 @@ async fn a_stream_over_http2_begins_at_once_and_carries_events() {
     assert_eq!(answer.status(), 200);
     let mut body = answer.into_body();
     change(&admin, "PUT", "/v1/key/create/over-h2").await;
-    let data = timeout(LIMIT, body.data())
+    let data = timeout(WAIT_TIMEOUT, body.data())
         .await
         .expect("event in time")
         .expect("open")
@@ -219,15 +226,15 @@ async fn a_stream_over_http2_begins_at_once_and_carries_events() {
     driver.abort();
 }
 
-/// A subscriber that does not read must not slow the requests that make the events.
+/// A subscriber that doesn't read must not slow down the requests that produce events.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscriber_that_does_not_read_holds_nobody_up() {
-    let server = Server::recorded("http.yml");
-    let admin = Dial::named(server.port, "admin");
+async fn a_subscriber_that_does_not_read_blocks_no_requests() {
+    let server = Server::with_recorded_config("http.yml");
+    let admin = ClientSettings::named(server.port, "admin");
     let deaf = subscribe(&admin, "/v1/log/audit").await;
     let before = server.resident_bytes();
     let request = Request::new("GET", "/v1/key/describe/predefined-key");
-    let witness = Witness::start(admin.clone(), request);
+    let witness = BackgroundClient::start(admin.clone(), request);
     let mut connection = admin.connect().await.expect("connect");
     for number in 0..1500 {
         let (verb, method) = if number % 2 == 0 {
@@ -240,21 +247,21 @@ async fn a_subscriber_that_does_not_read_holds_nobody_up() {
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
     witness
-        .assert_served("beside a deaf subscriber", HELD_UP)
+        .assert_served("beside a deaf subscriber", BLOCKED_THRESHOLD)
         .await;
     let growth = server.resident_bytes().saturating_sub(before);
     assert!(growth < 32 * 1024 * 1024, "grew by {growth} bytes");
     drop(deaf);
 }
 
-/// `LOG_SUBSCRIBERS_MAX`.
+/// The server's `LOG_SUBSCRIBERS_MAX`.
 const SUBSCRIBERS_MAX: usize = 256;
 
-/// 10,000 that want to read along, of which few may, and none of those reads.
+/// Fills all subscriber slots with clients that never read, and then makes 10,000 more attempts to subscribe.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn too_many_subscribers_are_refused_and_cost_others_nothing() {
-    let server = Server::recorded("http.yml");
-    let admin = Dial::named(server.port, "admin");
+async fn excess_subscribers_are_refused_without_affecting_other_clients() {
+    let server = Server::with_recorded_config("http.yml");
+    let admin = ClientSettings::named(server.port, "admin");
     let paths = ["/v1/log/audit", "/v1/log/error"];
     let mut deaf = Vec::new();
     for path in paths {
@@ -264,8 +271,8 @@ async fn too_many_subscribers_are_refused_and_cost_others_nothing() {
     }
     let before = server.resident_bytes();
     let request = Request::new("GET", "/v1/key/describe/predefined-key");
-    let witness = Witness::start(admin.clone(), request);
-    // Who is refused keeps the connection, and tries again on it.
+    let witness = BackgroundClient::start(admin.clone(), request);
+    // Refused clients keep their connection and retry on it.
     let mut clients = tokio::task::JoinSet::new();
     for client in 0..8 {
         let dial = admin.clone();
@@ -281,13 +288,13 @@ async fn too_many_subscribers_are_refused_and_cost_others_nothing() {
     clients.join_all().await;
     change(&admin, "PUT", "/v1/key/create/beside-subscribers").await;
     witness
-        .assert_served("beside 10,000 subscribers", HELD_UP)
+        .assert_served("beside 10,000 subscribers", BLOCKED_THRESHOLD)
         .await;
     let growth = server.resident_bytes().saturating_sub(before);
     assert!(growth < 32 * 1024 * 1024, "grew by {growth} bytes");
     eprintln!("512 subscribers, 10,000 refused: grew by {growth} bytes");
     drop(deaf);
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     for path in paths {
         let is_free = async || {
             let mut stream = admin.connect().await.expect("connect");

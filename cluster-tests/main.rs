@@ -1,6 +1,9 @@
-//! Black-box tests of the whole product: the `kes` program is started, spoken to over real TLS
-//! sockets and killed. What is asserted comes from the written contract and from the exchanges recorded
-//! in `data/`. Nothing but `in_process` may use the crate itself (`scripts/tidy.rs` knows).
+//! Black-box tests of the whole product: they start the `kes` binary, talk to it over real TLS sockets and kill it. The
+//! assertions come from the documented contract and from the exchanges recorded in `data/`. Only `in_process` may use
+//! the crate itself, which `scripts/tidy.rs` enforces.
+//!
+//! Tests start in alphabetical order. Modules with long tests should sort early, so that they overlap with the other
+//! tests.
 
 #![expect(
     clippy::expect_used,
@@ -27,8 +30,8 @@ mod crash;
 mod crash_loop;
 mod disk;
 mod docker;
+mod external_stores;
 mod faults;
-mod fronted;
 mod harness;
 mod health;
 mod hostile;
@@ -44,7 +47,6 @@ mod lifecycle;
 mod live_migration;
 mod log_records;
 mod logs;
-mod lone_cluster;
 mod manual;
 mod membership;
 mod metrics_export;
@@ -52,7 +54,6 @@ mod migrate_command;
 mod migration;
 mod old_disks;
 mod outage;
-mod patience;
 mod policies;
 mod prometheus;
 mod quickstart;
@@ -63,8 +64,10 @@ mod removed_keys;
 mod root_rotation;
 mod rotation;
 mod same_keystore;
-mod stores;
+mod shared_keystore;
+mod single_node;
 mod syslog;
+mod timeouts_and_limits;
 mod traces;
 mod transcripts;
 mod transit;

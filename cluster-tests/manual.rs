@@ -1,4 +1,4 @@
-//! The manual, followed word for word: every command in it is run here, or the list below says why not.
+//! Runs every command in the manual verbatim, except those listed in `SKIPPED_BLOCKS`.
 
 mod cluster;
 mod reader;
@@ -6,8 +6,8 @@ mod server;
 
 use self::reader::Manual;
 
-/// Page, how a block of commands begins, and why it is not run here.
-const ELSEWHERE: &[(&str, &str, &str)] = &[
+/// Command blocks that are not run here: page, start of the block, and reason.
+const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     (
         "auto-unseal.md",
         "softhsm2-util",
@@ -46,12 +46,12 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
     (
         "keys-at-risk.md",
         "value=$(bao",
-        "needs OpenBao: `stores/openbao.rs`",
+        "needs OpenBao: `external_stores/openbao.rs`",
     ),
     (
         "keystores.md",
         "vault secrets",
-        "needs OpenBao: `stores/openbao.rs`",
+        "needs OpenBao: `external_stores/openbao.rs`",
     ),
     (
         "kubernetes.md",
@@ -82,13 +82,13 @@ fn every_command_of_the_manual_works() {
         scope.spawn(|| server::follow(&manual));
         scope.spawn(|| cluster::follow(&manual));
     });
-    let overwriting = manual.overwriting();
+    let overwriting = manual.overwriting_blocks();
     assert!(
         overwriting.is_empty(),
         "pasted a second time, these commands overwrite files: {overwriting:#?}"
     );
-    let mut left = manual.left();
-    for (page, start, why) in ELSEWHERE {
+    let mut left = manual.untested_blocks();
+    for (page, start, why) in SKIPPED_BLOCKS {
         let before = left.len();
         left.retain(|(of, line)| of != page || !line.starts_with(start));
         assert!(

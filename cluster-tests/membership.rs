@@ -1,4 +1,4 @@
-//! Changes of the members that would end a cluster, and members that move.
+//! Tests membership changes that could break a cluster, and members that change their address.
 
 use std::process::Output;
 use std::time::Duration;
@@ -8,13 +8,13 @@ use tokio::time::Instant;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::Request;
 use crate::harness::server::free_port;
-use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
-fn complaint(output: &Output) -> String {
+fn error_output(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Who votes, as the node at `index` sees it.
+/// Returns the names of the voters according to the node at `index`.
 async fn voters(cluster: &Cluster, index: usize) -> Vec<String> {
     let status = cluster.nodes[index].status().await.expect("a status");
     let members = status["members"].as_array().cloned().unwrap_or_default();
@@ -30,7 +30,7 @@ async fn assert_creates(cluster: &Cluster, index: usize, key: &str) {
     assert_eq!(created.status, 200, "{key}: {}", created.text());
 }
 
-/// One of three is dead, and the wrong one is removed: the other two go on.
+/// One of three nodes is down, and the operator tries to remove the wrong one. The two running nodes keep serving.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_leaves_no_majority_is_refused() {
     let mut cluster = Cluster::start(3).await;
@@ -38,12 +38,12 @@ async fn a_removal_that_leaves_no_majority_is_refused() {
     let (dead, wrong) = ((leader + 1) % 3, (leader + 2) % 3);
     let names: Vec<String> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
     cluster.nodes[dead].kill();
-    // Through a follower, which asks the leader; and as programs do that know of no flag.
+    // Send the removal through a follower, which forwards it to the leader, and without `--force`.
     let refused = cluster.nodes[wrong].kes(&["cluster", "remove", "-k", &names[wrong]]);
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
     let expected = format!("{} is not responding", names[dead]);
-    assert!(complaint(&refused).contains(&expected), "{refused:?}");
-    // The leader can leave no more than the others.
+    assert!(error_output(&refused).contains(&expected), "{refused:?}");
+    // The leader is not allowed to leave either.
     let leaves = Request::new("POST", "/v1/cluster/leave");
     let refused = cluster.nodes[leader].dial().request(&leaves).await;
     let refused = refused.expect("an answer");
@@ -51,7 +51,7 @@ async fn a_removal_that_leaves_no_majority_is_refused() {
     assert_eq!(voters(&cluster, leader).await.len(), 3);
     assert_creates(&cluster, leader, "after-refusals").await;
 
-    // The right one, and then nobody is missing.
+    // After the dead node is removed, a running one can be removed too.
     for name in [&names[dead], &names[wrong]] {
         let removed = cluster.nodes[leader].kes(&["cluster", "remove", "-k", name]);
         assert!(removed.status.success(), "{name}: {removed:?}");
@@ -60,7 +60,7 @@ async fn a_removal_that_leaves_no_majority_is_refused() {
     assert_creates(&cluster, leader, "after-removals").await;
 }
 
-/// What was wanted all the same waits for the missing node, and says so.
+/// A forced removal stays pending until the missing node is back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_removal_ends_when_the_missing_node_is_back() {
     let mut cluster = Cluster::start(3).await;
@@ -71,8 +71,8 @@ async fn a_forced_removal_ends_when_the_missing_node_is_back() {
     let forced = Request::new("POST", &path).body("{\"force\":true}");
     let dial = cluster.nodes[leader].dial();
     let answered = tokio::spawn(async move { dial.request(&forced).await });
-    let deadline = Instant::now() + LIMIT;
-    // Two of two are needed from now on.
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    // Once the change has begun, the quorum needs both remaining nodes, so creates fail.
     while cluster.nodes[leader]
         .call("PUT", "/v1/key/create/meanwhile")
         .await
@@ -86,8 +86,8 @@ async fn a_forced_removal_ends_when_the_missing_node_is_back() {
     }
     cluster.nodes[dead].start();
     cluster.nodes[dead].until_ready().await;
-    // Whoever leads then finishes what was begun.
-    let deadline = Instant::now() + LIMIT;
+    // The next leader completes the membership change.
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while voters(&cluster, dead).await.len() != 2 {
         assert!(Instant::now() < deadline, "the change does not end");
         pace(Duration::from_millis(100)).await;
@@ -96,9 +96,9 @@ async fn a_forced_removal_ends_when_the_missing_node_is_back() {
     assert_creates(&cluster, dead, "afterwards").await;
 }
 
-/// Two voters are worse than one: whoever makes them is told, and can go back.
+/// Two voters are less available than one. The operator gets a warning and can undo the change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_voter_comes_with_a_warning_and_can_go() {
+async fn adding_a_second_voter_warns_and_can_be_undone() {
     let mut cluster = Cluster::start(1).await;
     let port = free_port();
     cluster.add("node2", port, "");
@@ -107,21 +107,21 @@ async fn a_second_voter_comes_with_a_warning_and_can_go() {
     let joined = cluster.nodes[0].kes(&["cluster", "join", "-k", "node2", &address]);
     assert!(joined.status.success(), "{joined:?}");
     assert!(joined.stdout.is_empty(), "{joined:?}");
-    assert!(complaint(&joined).contains("two voters"), "{joined:?}");
-    wait_for("the log", LIMIT, || {
+    assert!(error_output(&joined).contains("two voters"), "{joined:?}");
+    wait_for("the log", WAIT_TIMEOUT, || {
         let log = cluster.nodes[0].server().stderr();
         log.contains("the cluster has two voters now").then_some(())
     });
     let removed = cluster.nodes[0].kes(&["cluster", "remove", "-k", "node2"]);
     assert!(removed.status.success(), "{removed:?}");
-    assert_eq!(complaint(&removed), "");
+    assert_eq!(error_output(&removed), "");
     cluster.nodes[1].kill();
     assert_creates(&cluster, 0, "alone").await;
 }
 
-/// A learner that is dead would count for majorities and be missing there.
+/// A dead learner must not be promoted: it would raise the quorum without contributing to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_does_not_answer_gets_no_vote() {
+async fn an_unreachable_learner_is_not_promoted() {
     let mut cluster = Cluster::start(1).await;
     let port = free_port();
     cluster.add("node2", port, "");
@@ -134,7 +134,7 @@ async fn who_does_not_answer_gets_no_vote() {
     let refused = cluster.nodes[0].kes(&["cluster", "promote", "-k", "node2"]);
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
     assert!(
-        complaint(&refused).contains("node2 is not responding"),
+        error_output(&refused).contains("node2 is not responding"),
         "{refused:?}"
     );
     assert_eq!(voters(&cluster, 0).await, ["node1"]);
@@ -144,14 +144,14 @@ async fn who_does_not_answer_gets_no_vote() {
     assert!(promoted.status.success(), "{promoted:?}");
     assert_eq!(voters(&cluster, 0).await.len(), 2);
 
-    // Nobody is there to be admitted: the message is about that node.
+    // If no node listens at the address, the error names that address.
     let nowhere = format!("127.0.0.1:{}", free_port());
     let refused = cluster.nodes[0].kes(&["cluster", "join", "-k", "node3", &nowhere]);
     let expected = format!("the node at {nowhere} cannot be reached");
-    assert!(complaint(&refused).contains(&expected), "{refused:?}");
+    assert!(error_output(&refused).contains(&expected), "{refused:?}");
 }
 
-/// A member that listens elsewhere since its restart is found again.
+/// A member that restarts on a new address can be joined again at that address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_moved_is_joined_at_its_new_address() {
     let mut cluster = Cluster::start(3).await;
@@ -164,7 +164,7 @@ async fn a_member_that_moved_is_joined_at_its_new_address() {
             format!("{key}: 127.0.0.1:{old}\n"),
             format!("{key}: 127.0.0.1:{new}\n"),
         );
-        cluster.nodes[moved].replace(&from, &to);
+        cluster.nodes[moved].replace_in_config(&from, &to);
     }
     cluster.nodes[moved].start();
     let (name, address) = (
@@ -179,10 +179,10 @@ async fn a_member_that_moved_is_joined_at_its_new_address() {
     let member = member.expect("the member");
     assert_eq!(member["address"], *address, "{status}");
     assert_eq!(member["voter"], true, "{status}");
-    // Others need it from now on.
+    // Kill another node, so that the quorum depends on the moved node.
     cluster.nodes[moved].until_ready().await;
     cluster.nodes[asked].kill();
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while cluster.nodes[moved]
         .call("PUT", "/v1/key/create/with-the-moved-one")
         .await
@@ -194,11 +194,12 @@ async fn a_member_that_moved_is_joined_at_its_new_address() {
     }
 }
 
-/// A node listens elsewhere than the others believe: it hears no leader, and must neither depose it nor lead.
+/// A node listens on a different address than the other nodes expect, so it gets no heartbeats. It must neither force
+/// the leader to step down nor become leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_the_others_cannot_reach_does_not_lead() {
     let mut cluster = Cluster::prepare(3);
-    cluster.log_all();
+    cluster.enable_debug_logs();
     cluster.start_all();
     cluster.until_all_ready().await;
     cluster.nodes[2].stop();
@@ -207,7 +208,7 @@ async fn a_node_that_the_others_cannot_reach_does_not_lead() {
     let leader = cluster.leader().await;
     cluster.nodes[2].start();
     let refused = "no majority would vote for this node";
-    wait_for("ten attempts", LIMIT, || {
+    wait_for("ten attempts", WAIT_TIMEOUT, || {
         let told = cluster.nodes[2].server().stderr();
         (told.matches(refused).count() >= 10).then_some(())
     });
@@ -221,9 +222,10 @@ async fn a_node_that_the_others_cannot_reach_does_not_lead() {
     cluster.until_all_ready().await;
 }
 
-/// All nodes have got new addresses at once, so that none could tell the cluster: their configuration does.
+/// All nodes change their addresses at once, so none can report its new address to the cluster. They find each other
+/// through their configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_moves_as_a_whole_finds_itself() {
+async fn a_cluster_recovers_after_all_addresses_change() {
     let mut cluster = Cluster::start(3).await;
     assert_creates(&cluster, 0, "before").await;
     for node in &mut cluster.nodes {
@@ -250,10 +252,10 @@ async fn a_cluster_that_moves_as_a_whole_finds_itself() {
     assert!(joined.status.success(), "{joined:?}");
 }
 
-/// The second of two voters was thrown away without being removed. A node with its id and an empty disk votes in
-/// its place, for everything that was acknowledged is on the first one, too; then it can be removed.
+/// The second of two voters was destroyed without being removed. A node with the same ID and an empty disk can take its
+/// place, so that it can be removed. This is safe because the first voter has every acknowledged entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_voter_that_was_lost_is_stood_in_for() {
+async fn a_lost_second_voter_can_be_replaced_by_an_empty_node() {
     let mut cluster = Cluster::start(1).await;
     let port = free_port();
     cluster.add("node2", port, "");
@@ -282,7 +284,7 @@ async fn a_second_voter_that_was_lost_is_stood_in_for() {
     run.write("data/VERSION", "keswick data 1\n");
     let identity = format!("{{\"format\":1,\"node_id\":\"{id}\"}}\n");
     run.write("data/node.json", identity);
-    // A leader remembers what the lost disk had acknowledged, until it is elected anew.
+    // Restart the leader: until it is elected again, it remembers what the lost disk had acknowledged.
     cluster.nodes[0].stop();
     cluster.nodes[1].start();
     cluster.nodes[0].start();
@@ -297,8 +299,9 @@ async fn a_second_voter_that_was_lost_is_stood_in_for() {
     assert_eq!(known.status, 200, "{}", known.text());
 }
 
-/// A name can go over to another disk; the old one cannot take its successor out. A learner keeps the leader in
-/// mind that it had, and so can still ask.
+/// After a node with a new disk has taken over a name, the node on the old disk can't remove it with
+/// `kes cluster leave`. The test uses learners, because a learner remembers its last leader and can still send the
+/// request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_replaced_does_not_remove_its_successor() {
     let mut cluster = Cluster::start(1).await;

@@ -1,4 +1,4 @@
-//! Metrics over OTLP: what a receiver gets is what `/v1/metrics` tells.
+//! Tests that metrics exported over OTLP match those of `/v1/metrics`.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -7,17 +7,17 @@ use tokio::net::TcpListener;
 
 use crate::harness::certs::server_tls;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::http::{Dial, Request};
-use crate::harness::otlp::{Receiver, Series};
-use crate::harness::server::{Run, Server, free_port, recorded_config};
-use crate::harness::wait::{LIMIT, pace};
+use crate::harness::http::{ClientSettings, Request};
+use crate::harness::otlp::{NodeMetricValues, Receiver};
+use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
 
-/// A configuration that sends metrics each second.
-fn section(endpoint: &str, more: &str) -> String {
+/// Returns a configuration section that exports metrics every second.
+fn export_config(endpoint: &str, more: &str) -> String {
     format!("telemetry:\n  metrics:\n    endpoint: {endpoint}\n    interval: 1s\n{more}")
 }
 
-async fn scrape(dial: &Dial) -> Series {
+async fn scrape(dial: &ClientSettings) -> NodeMetricValues {
     let request = Request::new("GET", "/v1/metrics").header("accept", "text/plain;version=0.0.4");
     let answer = dial.request(&request).await.expect("metrics").text();
     let lines = answer.lines().filter(|line| !line.starts_with('#'));
@@ -28,11 +28,11 @@ async fn scrape(dial: &Dial) -> Series {
     series.collect()
 }
 
-/// The values that a node exports once all that was done up to now is in them.
-async fn next_export(receiver: &Receiver, node: &str) -> Series {
-    // One may be under way.
+/// Waits for an export of `node` that includes everything done so far, and returns its values.
+async fn next_export(receiver: &Receiver, node: &str) -> NodeMetricValues {
+    // Skip one export, which may already be in progress.
     let wanted = receiver.series(node).len() + 2;
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let mut exports = receiver.series(node);
         if exports.len() >= wanted {
@@ -43,18 +43,19 @@ async fn next_export(receiver: &Receiver, node: &str) -> Series {
     }
 }
 
-/// The exported series are those that were told `before` and others that are told now, and have the values of them that
-/// `is_still`.
-fn assert_same(
-    before: &Series,
-    exported: &Series,
-    told: &Series,
+/// Asserts that `exported` has all series of the scrape `before`, and only series of the later scrape `told`.
+///
+/// Also compares the values of the series that `is_still` selects, and returns how many were compared.
+fn assert_export_matches_scrapes(
+    before: &NodeMetricValues,
+    exported: &NodeMetricValues,
+    told: &NodeMetricValues,
     is_still: impl Fn(&str) -> bool,
 ) -> usize {
-    let names = |series: &Series| series.keys().cloned().collect::<BTreeSet<_>>();
+    let names = |series: &NodeMetricValues| series.keys().cloned().collect::<BTreeSet<_>>();
     let exported_names = names(exported);
     let missing: Vec<_> = names(before).difference(&exported_names).cloned().collect();
-    // A node looks after its keystore by itself, and has new series then.
+    // Background keystore probes can add series, so compare with the later scrape.
     let unknown: Vec<_> = exported_names.difference(&names(told)).cloned().collect();
     assert!(missing.is_empty(), "{missing:?}");
     assert!(unknown.is_empty(), "{unknown:?}");
@@ -74,14 +75,14 @@ async fn generate(node: &Node, requests: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn what_is_exported_is_what_is_told() {
+async fn exported_metrics_match_scraped_metrics() {
     const ROUTE: &str = "route=\"/v1/key/generate/\"";
     let receiver = Receiver::grpc().await;
     let mut cluster = Cluster::prepare(3);
-    // The roles are asked for once: a node that stands still for a moment keeps its own.
-    cluster.set("timing: { election: 5s }");
+    // The test queries the roles only once. A long election timeout keeps them stable if a node stalls briefly.
+    cluster.add_cluster_setting("timing: { election: 5s }");
     let endpoint = format!("http://127.0.0.1:{}", receiver.port);
-    cluster.configure(&section(&endpoint, "    protocol: grpc\n"));
+    cluster.append_config_section(&export_config(&endpoint, "    protocol: grpc\n"));
     cluster.start_all();
     cluster.until_all_ready().await;
     let leader = cluster.leader().await;
@@ -95,15 +96,15 @@ async fn what_is_exported_is_what_is_told() {
     for (index, requests) in [(leader, 7), ((leader + 1) % 3, 4)] {
         let node = &cluster.nodes[index];
         generate(node, requests).await;
-        // Whatever is told once has a series from then on.
+        // A series never disappears once it has been reported.
         let before = scrape(&node.dial()).await;
         let exported = next_export(&receiver, &node.name).await;
         let told = scrape(&node.dial()).await;
         let still = |name: &str| {
             name.contains(ROUTE) || name.starts_with("kes_raft_role") || name.contains("_members")
         };
-        // 21 buckets and more, four roles at least, members.
-        let compared = assert_same(&before, &exported, &told, still);
+        // Expect at least 21 buckets, four roles and the member counts.
+        let compared = assert_export_matches_scrapes(&before, &exported, &told, still);
         assert!(compared > 25, "{compared}");
         let count = format!("kes_request_seconds_count{{{ROUTE},code=\"2xx\"}}");
         assert_eq!(exported[&count], requests as f64);
@@ -118,8 +119,8 @@ async fn what_is_exported_is_what_is_told() {
     }
 }
 
-/// A server without a cluster.
-fn start(run: &std::sync::Arc<Run>, section: &str) -> Server {
+/// Starts a server without a cluster.
+fn start(run: &std::sync::Arc<TestDirectory>, section: &str) -> Server {
     Server::with_config(
         run,
         "server.yml",
@@ -128,18 +129,18 @@ fn start(run: &std::sync::Arc<Run>, section: &str) -> Server {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_go_over_tls_in_both_protocols_and_once_more_at_the_end() {
+async fn metrics_are_exported_over_tls_in_both_protocols_and_at_shutdown() {
     for protocol in ["grpc", "http"] {
-        let run = Run::new();
+        let run = TestDirectory::new();
         let tls = server_tls(&run.read("server.crt"), &run.read("server.key"));
         let receiver = Receiver::default().serve(protocol, Some(tls)).await;
         let endpoint = format!("https://127.0.0.1:{}", receiver.port);
         let more = format!("    protocol: {protocol}\n    tls: {{ ca: '{{RUN}}/server.crt' }}\n");
-        let mut server = start(&run, &section(&endpoint, &more).replace("1s", "1h"));
-        let dial = Dial::named(server.port, "admin");
+        let mut server = start(&run, &export_config(&endpoint, &more).replace("1s", "1h"));
+        let dial = ClientSettings::named(server.port, "admin");
         assert_eq!(dial.get("/v1/status").await.expect("an answer").status, 200);
         server.signal(rustix::process::Signal::TERM);
-        let status = server.wait_end(LIMIT);
+        let status = server.wait_for_exit(WAIT_TIMEOUT);
         assert_eq!(status.code(), Some(0), "{}", server.stderr());
         let exports = receiver.series("");
         let [last] = &exports[..] else {
@@ -153,22 +154,22 @@ async fn metrics_go_over_tls_in_both_protocols_and_once_more_at_the_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_that_is_away_or_hangs_is_counted_told_once_and_keeps_nobody() {
-    // It accepts connections, and says nothing.
+async fn failed_exports_are_counted_logged_once_and_block_nothing() {
+    // This listener accepts connections but never responds.
     let hanging = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
     let hanging = hanging.local_addr().expect("an address").port();
     for (protocol, port) in [("grpc", hanging), ("http", hanging), ("grpc", free_port())] {
-        let run = Run::new();
+        let run = TestDirectory::new();
         let endpoint = format!("http://127.0.0.1:{port}");
         let more = format!("    protocol: {protocol}\n    timeout: 4s\n");
-        let mut server = start(&run, &section(&endpoint, &more));
-        let dial = Dial::named(server.port, "admin");
-        let deadline = Instant::now() + LIMIT;
+        let mut server = start(&run, &export_config(&endpoint, &more));
+        let dial = ClientSettings::named(server.port, "admin");
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let begun = Instant::now();
             let told = scrape(&dial).await;
             let took = begun.elapsed();
-            // It waits for no export.
+            // A scrape must not wait for an export.
             assert!(took < Duration::from_secs(3), "{took:?}");
             assert_eq!(told["kes_metric_exports_total{outcome=\"ok\"}"], 0.0);
             if told["kes_metric_exports_total{outcome=\"failed\"}"] >= 2.0 {
@@ -184,7 +185,7 @@ async fn a_receiver_that_is_away_or_hangs_is_counted_told_once_and_keeps_nobody(
         assert_eq!(told.count(), 1, "{text}");
         let begun = Instant::now();
         server.signal(rustix::process::Signal::TERM);
-        let status = server.wait_end(LIMIT);
+        let status = server.wait_for_exit(WAIT_TIMEOUT);
         assert_eq!(status.code(), Some(0), "{}", server.stderr());
         assert!(begun.elapsed() < Duration::from_secs(6), "{protocol}");
     }

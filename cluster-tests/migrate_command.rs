@@ -1,19 +1,19 @@
-//! `kes migrate` as scripts use it: what it prints and its exit status decide whether the source is deleted next.
+//! Tests the output and exit status of `kes migrate`, which scripts rely on before deleting the source.
 
 use std::time::Duration;
 
-use crate::harness::server::{Run, Server, free_port, output_within, recorded_config};
+use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
 
-/// A script that goes on with `&& rm -r` must stop where a key of the source is not at the target.
+/// A script that continues with `&& rm -r` must stop if a key of the source is missing from the target.
 #[test]
-fn a_migration_without_all_keys_has_another_exit_status() {
-    let run = Run::new();
+fn an_incomplete_migration_has_a_distinct_exit_status() {
+    let run = TestDirectory::new();
     let old = recorded_config("http.yml");
     let new = old.replace("/hkeys", "/new");
     for (file, config) in [("old.yml", old), ("new.yml", &*new)] {
-        // Each creates the predefined key, with a value of its own.
+        // Each server creates the predefined key with a different value.
         drop(Server::with_config(&run, file, config));
-        run.write(file, run.fill(config, free_port()));
+        run.write(file, run.fill_placeholders(config, free_port()));
     }
     let migrate = |flag: &str| {
         let args = ["migrate", flag, "--from", "old.yml", "--to", "new.yml"];

@@ -1,5 +1,5 @@
-//! Keys move between a cluster and the keystore behind it while clients use them: real processes, which are
-//! reloaded, and killed in the middle.
+//! Tests live migration of keys between a cluster and its external keystore. The nodes are real processes under load,
+//! which are reloaded, and killed during the migration.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,54 +14,55 @@ use tokio::time::Instant;
 
 use crate::harness::access::Endpoints as _;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::http::{Dial, Request};
-use crate::harness::http_access::HttpAccess;
-use crate::harness::wait::{LIMIT, pace};
+use crate::harness::http::{ClientSettings, Request};
+use crate::harness::http_access::NodeHttpConnections;
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
-/// Keys that are there before anything moves; more if the environment says so.
-fn keys() -> usize {
+/// Returns the number of keys to create before the migration: `KES_MIGRATION_KEYS`, or 200.
+fn initial_key_count() -> usize {
     let asked = std::env::var("KES_MIGRATION_KEYS").ok();
     asked.and_then(|text| text.parse().ok()).unwrap_or(200)
 }
 
-/// Between two rounds of a client: it is there all the time, and leaves the processors to the nodes.
+/// Delay between two rounds of a client. It keeps the load continuous but leaves processor time for the nodes.
 const PAUSE: Duration = Duration::from_millis(200);
 
 const CLIENTS: usize = 6;
 
-/// A data key: the name of its key, the plaintext, and the ciphertext.
+/// A data key: name of the key that generated it, plaintext and ciphertext.
 type DataKey = (String, Value, Value);
 
-/// What clients did, and whether it went wrong.
+/// What the clients did, and the problems that they saw.
 #[derive(Default)]
 pub(crate) struct Load {
     stop: AtomicBool,
     served: AtomicUsize,
     retried: AtomicUsize,
-    /// Of each client.
+    last_failure: Mutex<String>,
+    /// Number of completed rounds per client.
     rounds: [AtomicUsize; CLIENTS],
     problems: Mutex<Vec<String>>,
     data_keys: Mutex<Vec<DataKey>>,
-    /// Names that must be there in the end.
+    /// Names of the keys that must exist at the end.
     names: Mutex<BTreeSet<String>>,
 }
 
 impl Load {
-    fn problem(&self, text: String) {
+    fn record_problem(&self, text: String) {
         self.problems.lock().expect("problems").push(text);
     }
 
-    /// Asks one node after the other, as the SDK does, until one answers.
-    async fn ask(
+    /// Tries the nodes in turn, like the SDK, until one responds with a status below 500.
+    async fn request_with_failover(
         &self,
-        nodes: &mut HttpAccess,
+        nodes: &mut NodeHttpConnections,
         first: usize,
         request: &Request,
     ) -> Option<(u16, Value)> {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut last = String::new();
         for node in (0..nodes.nodes()).cycle().skip(first % nodes.nodes()) {
-            match nodes.exchange(node, request, LIMIT).await {
+            match nodes.exchange(node, request, WAIT_TIMEOUT).await {
                 Some(answer) if answer.status < 500 => {
                     self.served.fetch_add(1, Ordering::Relaxed);
                     return Some((answer.status, answer.json()));
@@ -73,19 +74,20 @@ impl Load {
                 break;
             }
             self.retried.fetch_add(1, Ordering::Relaxed);
+            *self.last_failure.lock().expect("a text") = format!("{}: {last}", request.path);
             pace(Duration::from_millis(20)).await;
         }
-        self.problem(format!("{} {}: {last}", request.method, request.path));
+        self.record_problem(format!("{} {}: {last}", request.method, request.path));
         None
     }
 
-    /// Creates the keys that are there before anything moves.
-    pub(crate) async fn prepare(self: &Arc<Self>, dials: &[Dial]) {
+    /// Creates the keys that exist before the migration.
+    pub(crate) async fn prepare(self: &Arc<Self>, dials: &[ClientSettings]) {
         let mut creators = JoinSet::new();
         for number in 0..16 {
             let (load, mut nodes) = (Arc::clone(self), dials.to_vec().open());
             creators.spawn(async move {
-                for at in (number..keys()).step_by(16) {
+                for at in (number..initial_key_count()).step_by(16) {
                     load.create(&mut nodes, number, &format!("k{at}")).await;
                 }
                 let name = format!("k{number}");
@@ -95,8 +97,8 @@ impl Load {
         creators.join_all().await;
     }
 
-    /// Clients that use the keys from now on.
-    pub(crate) fn start(self: &Arc<Self>, dials: &[Dial]) -> JoinSet<()> {
+    /// Starts the clients that use the keys.
+    pub(crate) fn start(self: &Arc<Self>, dials: &[ClientSettings]) -> JoinSet<()> {
         let mut clients = JoinSet::new();
         for number in 0..CLIENTS {
             clients.spawn(Arc::clone(self).client(number, dials.to_vec().open()));
@@ -104,9 +106,10 @@ impl Load {
         clients
     }
 
-    /// Lets each client do some more: a hundred requests of all, and everybody knows what has happened.
-    pub(crate) async fn go_on(&self) {
-        let deadline = Instant::now() + 2 * LIMIT;
+    /// Waits until each client has run seven more rounds. That is about a hundred requests in total, enough for every
+    /// node to see the latest change.
+    pub(crate) async fn until_more_client_rounds(&self) {
+        let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
         for rounds in &self.rounds {
             let until = rounds.load(Ordering::Relaxed) + 7;
             while rounds.load(Ordering::Relaxed) < until {
@@ -116,14 +119,23 @@ impl Load {
         }
     }
 
-    /// How often clients had to ask again so far.
-    pub(crate) fn retried(&self) -> usize {
+    /// Returns the number of retries so far.
+    pub(crate) fn retry_count(&self) -> usize {
         self.retried.load(Ordering::Relaxed)
     }
 
-    /// Stops the clients; nothing went wrong, and all servers decrypt all that was ever encrypted. The names
-    /// of all keys.
-    pub(crate) async fn finish(&self, clients: JoinSet<()>, dials: &[Dial]) -> BTreeSet<String> {
+    /// Returns the path and the outcome of the last request that a client had to repeat.
+    pub(crate) fn last_failure(&self) -> String {
+        self.last_failure.lock().expect("a text").clone()
+    }
+
+    /// Stops the clients, and asserts that no request failed and that every server decrypts every data key. Returns the
+    /// names of all keys.
+    pub(crate) async fn finish(
+        &self,
+        clients: JoinSet<()>,
+        dials: &[ClientSettings],
+    ) -> BTreeSet<String> {
         self.stop.store(true, Ordering::Relaxed);
         clients.join_all().await;
         let data_keys = self.data_keys.lock().expect("data keys").clone();
@@ -141,16 +153,16 @@ impl Load {
         let served = self.served.load(Ordering::Relaxed);
         eprintln!(
             "{served} answered, {} asked again, {} data keys",
-            self.retried(),
+            self.retry_count(),
             data_keys.len()
         );
         assert!(problems.is_empty(), "{}: {problems:#?}", problems.len());
         self.names.lock().expect("names").clone()
     }
 
-    async fn generate(&self, nodes: &mut HttpAccess, first: usize, name: &str) {
+    async fn generate(&self, nodes: &mut NodeHttpConnections, first: usize, name: &str) {
         let request = Request::new("PUT", &format!("/v1/key/generate/{name}")).body("{}");
-        match self.ask(nodes, first, &request).await {
+        match self.request_with_failover(nodes, first, &request).await {
             Some((200, answer)) => {
                 let pair = (
                     name.to_owned(),
@@ -159,46 +171,54 @@ impl Load {
                 );
                 self.data_keys.lock().expect("data keys").push(pair);
             }
-            Some((status, answer)) => self.problem(format!("generate {name}: {status} {answer}")),
+            Some((status, answer)) => {
+                self.record_problem(format!("generate {name}: {status} {answer}"));
+            }
             None => {}
         }
     }
 
-    async fn decrypt(&self, nodes: &mut HttpAccess, first: usize, data_key: &DataKey) {
+    async fn decrypt(&self, nodes: &mut NodeHttpConnections, first: usize, data_key: &DataKey) {
         let (name, plaintext, ciphertext) = data_key;
         let request = Request::new("PUT", &format!("/v1/key/decrypt/{name}"))
             .body(json!({ "ciphertext": ciphertext }).to_string());
-        match self.ask(nodes, first, &request).await {
+        match self.request_with_failover(nodes, first, &request).await {
             Some((200, answer)) if answer["plaintext"] == *plaintext => {}
-            Some((status, answer)) => self.problem(format!("decrypt {name}: {status} {answer}")),
+            Some((status, answer)) => {
+                self.record_problem(format!("decrypt {name}: {status} {answer}"));
+            }
             None => {}
         }
     }
 
-    /// Creates a key, which nobody else does; it may be there after a lost answer.
-    async fn create(&self, nodes: &mut HttpAccess, first: usize, name: &str) {
+    /// Creates a key that no other client creates. It may already exist if an earlier response was lost.
+    async fn create(&self, nodes: &mut NodeHttpConnections, first: usize, name: &str) {
         let request = Request::new("PUT", &format!("/v1/key/create/{name}"));
-        match self.ask(nodes, first, &request).await {
+        match self.request_with_failover(nodes, first, &request).await {
             Some((200, _)) => {}
             Some((400, answer)) if answer["message"] == "key already exists" => {}
-            Some((status, answer)) => self.problem(format!("create {name}: {status} {answer}")),
+            Some((status, answer)) => {
+                self.record_problem(format!("create {name}: {status} {answer}"));
+            }
             None => {}
         }
         self.names.lock().expect("names").insert(name.to_owned());
     }
 
-    async fn delete(&self, nodes: &mut HttpAccess, first: usize, name: &str) {
+    async fn delete(&self, nodes: &mut NodeHttpConnections, first: usize, name: &str) {
         let request = Request::new("DELETE", &format!("/v1/key/delete/{name}"));
-        match self.ask(nodes, first, &request).await {
+        match self.request_with_failover(nodes, first, &request).await {
             Some((200 | 404, _)) => {}
-            Some((status, answer)) => self.problem(format!("delete {name}: {status} {answer}")),
+            Some((status, answer)) => {
+                self.record_problem(format!("delete {name}: {status} {answer}"));
+            }
             None => {}
         }
         self.names.lock().expect("names").remove(name);
     }
 
-    /// Uses keys of all ages, creates new ones, and deletes some of its own, until it is stopped.
-    async fn client(self: Arc<Self>, number: usize, mut nodes: HttpAccess) {
+    /// Runs one client until it is stopped: uses old and new keys, creates keys, and deletes some of its own.
+    async fn client(self: Arc<Self>, number: usize, mut nodes: NodeHttpConnections) {
         let mut round = 0;
         while !self.stop.load(Ordering::Relaxed) {
             let first = (number + round) % nodes.nodes();
@@ -206,7 +226,7 @@ impl Load {
             self.generate(
                 &mut nodes,
                 first,
-                &format!("k{}", (number * 131 + round * 7) % keys()),
+                &format!("k{}", (number * 131 + round * 7) % initial_key_count()),
             )
             .await;
             if round % 4 == 0 {
@@ -230,17 +250,17 @@ impl Load {
     }
 }
 
-/// A file that keeps a migration from being complete, however fast that is, until it is dropped.
-pub(crate) struct Obstacle(PathBuf);
+/// A file that prevents a migration from completing, however fast the migration is. Removed when dropped.
+pub(crate) struct MigrationBlocker(PathBuf);
 
-impl Obstacle {
-    /// In the directory that keys come from: the last of them, which is too large to be read.
-    pub(crate) fn in_old(directory: &Path) -> Self {
+impl MigrationBlocker {
+    /// Blocks the migration with a key in the source directory that sorts last and is too large to read.
+    pub(crate) fn in_source(directory: &Path) -> Self {
         Self::of_size(directory, 2 << 20)
     }
 
-    /// In the one that they go to: it did not come from the other.
-    pub(crate) fn in_new(directory: &Path) -> Self {
+    /// Blocks the migration with a key in the target directory that didn't come from the source.
+    pub(crate) fn in_target(directory: &Path) -> Self {
         Self::of_size(directory, 1)
     }
 
@@ -253,21 +273,21 @@ impl Obstacle {
     }
 }
 
-impl Drop for Obstacle {
+impl Drop for MigrationBlocker {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.0);
     }
 }
 
-/// A cluster whose keys move, and clients that use them all the time.
-pub(crate) struct Journey {
+/// A cluster that migrates its keys, and clients that use the keys continuously.
+pub(crate) struct ClusterMigration {
     pub(crate) cluster: Cluster,
     load: Arc<Load>,
     clients: JoinSet<()>,
 }
 
-impl Journey {
-    /// Three nodes in front of `keystore`, with some keys.
+impl ClusterMigration {
+    /// Starts three nodes with `keystore`, creates some keys and starts the clients.
     pub(crate) async fn start(keystore: &str) -> Self {
         let mut cluster = Cluster::prepare(3);
         cluster.remove_predefined_keys();
@@ -287,7 +307,7 @@ impl Journey {
         }
     }
 
-    /// Has all nodes read another configuration, one after the other.
+    /// Reloads the nodes one by one with a new keystore configuration.
     pub(crate) fn configure(&mut self, keystore: &str, migrate: bool) {
         for node in &mut self.cluster.nodes {
             node.set_keystore(keystore, migrate);
@@ -295,21 +315,30 @@ impl Journey {
         }
     }
 
-    /// `kes cluster migrate`, by any node.
-    pub(crate) fn operate(&self, step: &str) {
+    /// Runs `kes cluster migrate STEP` and asserts that it succeeds.
+    pub(crate) fn run_migrate_step(&self, step: &str) {
         let output = self.cluster.nodes[1].kes(&["cluster", "migrate", step, "-k"]);
         let stderr = String::from_utf8_lossy(&output.stderr);
+        // With a slow keystore, the command returns before the comparison that precedes the cut-over has ended.
+        if stderr.contains("the cut-over follows") {
+            return wait_for("the cut-over", 4 * WAIT_TIMEOUT, || {
+                let status = self.cluster.nodes[1].kes(&["cluster", "status", "-k"]);
+                let status: Value = serde_json::from_slice(&status.stdout).ok()?;
+                status["migration"].is_null().then_some(())
+            });
+        }
         assert!(output.status.success(), "{step}: {stderr}");
     }
 
-    /// Kills the node that copies, in the middle, and starts it again. Until then there may be an obstacle.
-    pub(crate) async fn kill_copier(&mut self, obstacle: Option<Obstacle>) {
+    /// Kills the node that is copying keys, removes the file that blocks the migration (`obstacle`), and restarts the
+    /// node.
+    pub(crate) async fn kill_copying_node(&mut self, obstacle: Option<MigrationBlocker>) {
         let mut connections = Vec::new();
         for node in &self.cluster.nodes {
             connections.push(node.dial().connect().await.expect("connect"));
         }
         let request = Request::new("GET", "/v1/cluster/status");
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let copier = 'found: loop {
             for (at, connection) in connections.iter_mut().enumerate() {
                 let answer = connection.exchange(&request).await.expect("an answer");
@@ -336,12 +365,12 @@ impl Journey {
         eprintln!("complete after {:?}", began.elapsed());
     }
 
-    /// Lets clients do some more.
-    pub(crate) async fn go_on(&self) {
-        self.load.go_on().await;
+    /// Waits until each client has run a few more rounds.
+    pub(crate) async fn until_more_client_rounds(&self) {
+        self.load.until_more_client_rounds().await;
     }
 
-    /// Stops the clients; nothing went wrong, and all nodes decrypt all that was ever encrypted.
+    /// Stops the clients, and asserts that no request failed and that every node decrypts every data key.
     pub(crate) async fn finish(self) -> (Cluster, BTreeSet<String>) {
         let dials = self.cluster.dials();
         let names = self.load.finish(self.clients, &dials).await;
@@ -349,10 +378,10 @@ impl Journey {
     }
 }
 
-/// Waits until the migration is at `step`.
+/// Waits until the migration reaches `step`.
 async fn until_step(node: &Node, step: &str) {
-    // Each key takes a dozen calls, and the tests beside this one take their time, too.
-    let deadline = Instant::now() + 10 * LIMIT;
+    // Allow extra time: each key takes a dozen calls, and other tests run concurrently.
+    let deadline = Instant::now() + 10 * WAIT_TIMEOUT;
     loop {
         let migration = migration(node).await;
         if migration["step"] == step {
@@ -370,12 +399,12 @@ async fn migration(node: &Node) -> Value {
     }
 }
 
-/// Names of the keys in a directory.
-pub(crate) fn stored(directory: &Path) -> BTreeSet<String> {
+/// Returns the names of the keys in `directory`.
+pub(crate) fn stored_key_names(directory: &Path) -> BTreeSet<String> {
     let entries = std::fs::read_dir(directory).expect("a directory");
     let names = entries.map(|entry| entry.expect("an entry").file_name());
     let names = names.map(|name| name.into_string().expect("text"));
-    // Notes of the keystore on itself end in '-'.
+    // The names of the keystore's own metadata entries end in '-'.
     names
         .filter(|name| !name.starts_with('.') && !name.ends_with('-'))
         .collect()
@@ -395,32 +424,32 @@ async fn keys_move_into_the_cluster_and_out_of_it_while_they_are_used() {
         sealed.display(),
         master.display()
     );
-    let mut journey = Journey::start(&from).await;
+    let mut journey = ClusterMigration::start(&from).await;
 
-    let obstacle = Obstacle::in_old(&plain);
+    let obstacle = MigrationBlocker::in_source(&plain);
     journey.configure(&from, true);
-    journey.operate("into-cluster");
-    journey.kill_copier(Some(obstacle)).await;
+    journey.run_migrate_step("into-cluster");
+    journey.kill_copying_node(Some(obstacle)).await;
     journey.until_complete().await;
-    journey.go_on().await;
-    journey.operate("cut-over");
+    journey.until_more_client_rounds().await;
+    journey.run_migrate_step("cut-over");
     journey.configure("", false);
-    // It is needed no more.
+    // The external keystore is no longer needed.
     std::fs::rename(&plain, folder.path().join("gone")).expect("moved");
-    journey.go_on().await;
+    journey.until_more_client_rounds().await;
 
-    let obstacle = Obstacle::in_new(&sealed);
+    let obstacle = MigrationBlocker::in_target(&sealed);
     journey.configure(&to, true);
-    journey.operate("to-keystore");
-    journey.kill_copier(Some(obstacle)).await;
+    journey.run_migrate_step("to-keystore");
+    journey.kill_copying_node(Some(obstacle)).await;
     journey.until_complete().await;
-    journey.go_on().await;
-    journey.operate("cut-over");
+    journey.until_more_client_rounds().await;
+    journey.run_migrate_step("cut-over");
     journey.configure(&to, false);
-    journey.go_on().await;
+    journey.until_more_client_rounds().await;
 
     let (cluster, names) = journey.finish().await;
-    assert_eq!(stored(&sealed), names);
+    assert_eq!(stored_key_names(&sealed), names);
     let status = cluster.nodes[0].status().await.expect("a status");
     assert_eq!(
         (&status["keys"], &status["pending"]),
@@ -433,19 +462,19 @@ async fn a_migration_is_rolled_back_while_keys_are_used() {
     let folder = tempfile::tempdir().expect("a folder");
     let plain = folder.path().join("plain");
     let keystore = format!("keystore:\n  fs:\n    path: {}\n", plain.display());
-    let mut journey = Journey::start(&keystore).await;
+    let mut journey = ClusterMigration::start(&keystore).await;
     journey.configure(&keystore, true);
-    journey.operate("into-cluster");
-    journey.go_on().await;
+    journey.run_migrate_step("into-cluster");
+    journey.until_more_client_rounds().await;
     journey.until_complete().await;
-    journey.operate("roll-back");
+    journey.run_migrate_step("roll-back");
     journey.configure(&keystore, false);
-    journey.go_on().await;
+    journey.until_more_client_rounds().await;
     let (_cluster, names) = journey.finish().await;
-    assert_eq!(stored(&plain), names);
+    assert_eq!(stored_key_names(&plain), names);
 }
 
-/// Nothing begins where a node could not take part, and nothing is cut over that is not complete.
+/// A migration doesn't begin unless every node can take part, and the cut-over requires a complete migration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_migration_needs_all_nodes() {
     let mut cluster = Cluster::prepare(3);
@@ -472,15 +501,16 @@ async fn a_migration_needs_all_nodes() {
     let begun = cluster.nodes[2].kes(&["cluster", "migrate", "into-cluster", "-k"]);
     assert!(begun.status.success());
     assert!(refused(&cluster, "into-cluster").contains("already"));
-    // A node that could not take part does not start any more.
+    // During the migration, a node that can't take part refuses to start.
     cluster.nodes[2].stop();
     let refused = cluster.nodes[2].start_without_keystore();
     let output = refused.err().expect("it does not start");
     assert!(output.contains("cluster.migrate"), "{output}");
 }
 
-/// After the last key was copied, the keystore is restored to an older backup: it lacks a key and has another one under a
-/// name. The cluster has the only good copies, and removes them at the end.
+/// After the last key was copied, the external keystore is restored from an older backup: one key is missing and
+/// another has a different value. The cut-over must notice this, because it deletes the cluster's copies, which are the
+/// only good ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_over_compares_all_keys_again() {
     let folder = tempfile::tempdir().expect("a folder");

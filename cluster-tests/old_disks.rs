@@ -1,5 +1,5 @@
-//! Data directories that are replaced by older copies of themselves: restored volumes, machines that are rolled
-//! back. Afterwards all nodes have the same keys, or the one that has others serves nothing and says why.
+//! Tests data directories that are replaced by older copies, as with restored volumes or machines that are rolled back.
+//! Afterwards either all nodes have the same keys, or a node with different keys serves nothing and reports why.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,16 +10,17 @@ use tokio::time::Instant;
 
 use crate::disk::{create_on, hmac, replace_data};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::http::{Dial, Request};
-use crate::harness::proxy::Way;
+use crate::harness::http::{ClientSettings, Request};
+use crate::harness::proxy::LinkMode;
 use crate::harness::rng::Rng;
+use crate::harness::server::free_port;
 use crate::harness::volume::copy_directory;
-use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
-/// Copies of the data directories of a cluster, each from when it was made.
-struct Copies(TempDir);
+/// Point-in-time copies of the data directories of a cluster.
+struct DiskCopies(TempDir);
 
-impl Copies {
+impl DiskCopies {
     fn new() -> Self {
         Self(tempfile::tempdir().expect("directory"))
     }
@@ -28,19 +29,19 @@ impl Copies {
         self.0.path().join(&node.name)
     }
 
-    /// Copies the directory of a node that does not run.
+    /// Copies the data directory of a stopped node.
     fn take(&self, node: &Node) {
         assert!(!node.is_running());
         copy_directory(&node.run.path("data"), &self.path(node));
     }
 
-    /// Puts the copy back.
+    /// Replaces the node's data directory with its copy.
     fn restore(&self, node: &Node) {
         replace_data(node, &self.path(node));
     }
 
-    /// Copies those of the first two nodes while all are down. Then all go on.
-    async fn of_two(cluster: &mut Cluster) -> Self {
+    /// Kills all nodes, copies the data directories of the first two, and restarts the cluster.
+    async fn copy_first_two(cluster: &mut Cluster) -> Self {
         kill_all(cluster);
         let copies = Self::new();
         for node in &cluster.nodes[..2] {
@@ -51,8 +52,8 @@ impl Copies {
         copies
     }
 
-    /// Has the first two nodes serve alone on their copies. All are down.
-    async fn restart_two(&self, cluster: &mut Cluster) {
+    /// Restores the copies of the first two nodes and starts only those. All nodes must be down.
+    async fn restore_and_start_first_two(&self, cluster: &mut Cluster) {
         let two = &mut cluster.nodes[..2];
         for node in two.iter_mut() {
             self.restore(node);
@@ -74,7 +75,7 @@ async fn create(node: &Node, names: &[String]) {
     create_on(node, names.iter().cloned()).await;
 }
 
-/// What each node has under each name; it must be the same, and all names must be there.
+/// Asserts that every name exists and has the same key on all `nodes`. Returns the HMACs.
 async fn assert_agreed(nodes: &[&Node], names: &[String]) -> Vec<Value> {
     let mut values = Vec::new();
     for name in names {
@@ -88,7 +89,7 @@ async fn assert_agreed(nodes: &[&Node], names: &[String]) -> Vec<Value> {
     values
 }
 
-fn all(cluster: &Cluster) -> Vec<&Node> {
+fn all_nodes(cluster: &Cluster) -> Vec<&Node> {
     cluster.nodes.iter().collect()
 }
 
@@ -96,41 +97,41 @@ fn kill_all(cluster: &mut Cluster) {
     cluster.nodes.iter_mut().for_each(Node::kill);
 }
 
-/// A leader that ended as one, and whose disk is that of then: it must not go on to lead, for it would give out
-/// the positions of later entries again.
+/// A node restarts from a disk copy that was taken while it was the leader. It must not resume leading, because it
+/// would reuse the log indexes of later entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_on_an_old_disk_swaps_no_keys() {
+async fn a_leader_on_an_old_disk_replaces_no_keys() {
     let mut cluster = Cluster::start(3).await;
     let old = names("old", 5);
     create(&cluster.nodes[0], &old).await;
     let leader = cluster.leader().await;
     kill_all(&mut cluster);
-    let copies = Copies::new();
+    let copies = DiskCopies::new();
     copies.take(&cluster.nodes[leader]);
     cluster.start_all();
     cluster.until_all_ready().await;
     let new = names("new", 20);
     create(&cluster.nodes[leader], &new).await;
-    let before = assert_agreed(&all(&cluster), &new).await;
+    let before = assert_agreed(&all_nodes(&cluster), &new).await;
 
-    // All at once, and then the leader alone while the others go on.
+    // First restart all nodes together. Further below, restart only the leader while the others keep running.
     kill_all(&mut cluster);
     copies.restore(&cluster.nodes[leader]);
     cluster.start_all();
     cluster.until_all_ready().await;
     let later = names("later", 5);
     create(&cluster.nodes[leader], &later).await;
-    assert_eq!(assert_agreed(&all(&cluster), &new).await, before);
-    assert_agreed(&all(&cluster), &later).await;
+    assert_eq!(assert_agreed(&all_nodes(&cluster), &new).await, before);
+    assert_agreed(&all_nodes(&cluster), &later).await;
 
     kill_all(&mut cluster);
-    let copies = Copies::new();
+    let copies = DiskCopies::new();
     for node in &cluster.nodes {
         copies.take(node);
     }
     cluster.start_all();
     cluster.until_all_ready().await;
-    // Not always the one that led before.
+    // The leader may have changed.
     let leader = cluster.leader().await;
     let last = names("last", 5);
     create(&cluster.nodes[leader], &last).await;
@@ -141,15 +142,16 @@ async fn a_leader_on_an_old_disk_swaps_no_keys() {
     let after = names("after", 5);
     create(&cluster.nodes[leader], &after).await;
     for names in [&new, &later, &last, &after] {
-        assert_agreed(&all(&cluster), names).await;
+        assert_agreed(&all_nodes(&cluster), names).await;
     }
 }
 
-/// Ordinary backups of volumes, made one node after the other while the cluster serves: the newest leads.
+/// Restores ordinary volume backups that were taken one node at a time while the cluster served. The node with the
+/// newest backup becomes leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backups_of_all_volumes_make_one_cluster_again() {
+async fn restored_volume_backups_form_one_cluster_again() {
     let mut cluster = Cluster::start(3).await;
-    let copies = Copies::new();
+    let copies = DiskCopies::new();
     let mut saved = Vec::new();
     for index in 0..3 {
         let batch = names(&format!("before-{index}"), 10);
@@ -160,31 +162,31 @@ async fn backups_of_all_volumes_make_one_cluster_again() {
         cluster.nodes[index].start();
         cluster.until_all_ready().await;
     }
-    let before = assert_agreed(&all(&cluster), &saved).await;
+    let before = assert_agreed(&all_nodes(&cluster), &saved).await;
     create(&cluster.nodes[0], &names("lost", 10)).await;
     kill_all(&mut cluster);
     for node in &cluster.nodes {
         copies.restore(node);
     }
-    // The newest first: two others are a majority, too.
+    // Start the newest backup first, because the two older ones could form a majority without it.
     for node in cluster.nodes.iter_mut().rev() {
         node.start();
     }
     cluster.until_all_ready().await;
-    assert_eq!(assert_agreed(&all(&cluster), &saved).await, before);
+    assert_eq!(assert_agreed(&all_nodes(&cluster), &saved).await, before);
     let new = names("lost", 10);
     create(&cluster.nodes[1], &new).await;
-    assert_agreed(&all(&cluster), &new).await;
+    assert_agreed(&all_nodes(&cluster), &new).await;
 }
 
-/// Two machines are rolled back under the leader, which has all that they have forgotten.
+/// Both followers are rolled back while the leader, which has all the entries that they lost, keeps running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_brings_a_majority_of_old_disks_up_to_date() {
     let mut cluster = Cluster::start(3).await;
     create(&cluster.nodes[0], &names("old", 5)).await;
     let leader = cluster.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    let copies = Copies::new();
+    let copies = DiskCopies::new();
     for index in others {
         cluster.nodes[index].stop();
         copies.take(&cluster.nodes[index]);
@@ -193,7 +195,7 @@ async fn a_leader_brings_a_majority_of_old_disks_up_to_date() {
     }
     let new = names("new", 20);
     create(&cluster.nodes[others[0]], &new).await;
-    let before = assert_agreed(&all(&cluster), &new).await;
+    let before = assert_agreed(&all_nodes(&cluster), &new).await;
     for index in others {
         cluster.nodes[index].kill();
         copies.restore(&cluster.nodes[index]);
@@ -202,7 +204,7 @@ async fn a_leader_brings_a_majority_of_old_disks_up_to_date() {
         cluster.nodes[index].start();
     }
     cluster.until_all_ready().await;
-    assert_eq!(assert_agreed(&all(&cluster), &new).await, before);
+    assert_eq!(assert_agreed(&all_nodes(&cluster), &new).await, before);
     create(&cluster.nodes[others[1]], &names("after", 3)).await;
 }
 
@@ -211,9 +213,9 @@ fn refuses_its_leader(node: &mut Node) -> bool {
     told.contains("this node rejects the leader")
 }
 
-/// Waits until a node says that it refuses its leader, and checks that it serves nothing.
+/// Waits until the node logs that it rejects its leader, and checks that it serves nothing.
 async fn assert_refuses(node: &mut Node, names: &[String]) {
-    wait_for("a refusal", LIMIT, || {
+    wait_for("a refusal", WAIT_TIMEOUT, || {
         refuses_its_leader(node).then_some(())
     });
     for name in names {
@@ -225,9 +227,9 @@ async fn assert_refuses(node: &mut Node, names: &[String]) {
     node.assert_no_panic();
 }
 
-/// Gives all others copies of what this node has, as the documents tell, and starts them.
-async fn replace_all_by(cluster: &mut Cluster, newest: usize) {
-    let copies = Copies::new();
+/// Copies the data of the node `newest` to all other nodes, as documented, and starts the cluster.
+async fn copy_data_to_all_nodes(cluster: &mut Cluster, newest: usize) {
+    let copies = DiskCopies::new();
     for node in &mut cluster.nodes {
         if node.is_running() {
             node.stop();
@@ -249,34 +251,36 @@ async fn replace_all_by(cluster: &mut Cluster, newest: usize) {
     cluster.until_all_ready().await;
 }
 
-/// The only current disk meets two old ones, which have a leader already: it gives up nothing.
+/// The only node with a current disk joins two nodes with old disks that already have a leader. It must not discard any
+/// data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_current_disk_survives_two_old_ones() {
     let mut cluster = Cluster::start(3).await;
     let old = names("old", 5);
     create(&cluster.nodes[0], &old).await;
-    let copies = Copies::of_two(&mut cluster).await;
+    let copies = DiskCopies::copy_first_two(&mut cluster).await;
     let new = names("new", 40);
     create(&cluster.nodes[2], &new).await;
-    let before = assert_agreed(&all(&cluster), &new).await;
+    let before = assert_agreed(&all_nodes(&cluster), &new).await;
     cluster.nodes.iter_mut().for_each(Node::stop);
-    copies.restart_two(&mut cluster).await;
-    // Another key under a name that the third has, too.
+    copies.restore_and_start_first_two(&mut cluster).await;
+    // Create a different key under a name that the third node also has.
     create(&cluster.nodes[0], &new[..1]).await;
     for _ in 0..2 {
         cluster.nodes[2].start();
         assert_refuses(&mut cluster.nodes[2], &[&old[..1], &new[..3]].concat()).await;
         cluster.nodes[2].stop();
     }
-    // The others are not disturbed.
+    // The other two nodes keep working.
     create(&cluster.nodes[1], &names("more", 3)).await;
-    replace_all_by(&mut cluster, 2).await;
-    assert_eq!(assert_agreed(&all(&cluster), &new).await, before);
+    copy_data_to_all_nodes(&mut cluster, 2).await;
+    assert_eq!(assert_agreed(&all_nodes(&cluster), &new).await, before);
     create(&cluster.nodes[0], &names("after", 3)).await;
-    assert_agreed(&all(&cluster), &names("after", 3)).await;
+    assert_agreed(&all_nodes(&cluster), &names("after", 3)).await;
 }
 
-/// The keys are elsewhere, where the node could still read them. But it hears of no deletion and of no policy any more.
+/// A node that rejects its leader could still read keys from the external keystore, but it would miss deletions and
+/// policy changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_refuses_its_leader_serves_nothing_of_a_shared_keystore_either() {
     let mut cluster = Cluster::prepare(3);
@@ -285,18 +289,18 @@ async fn a_node_that_refuses_its_leader_serves_nothing_of_a_shared_keystore_eith
     cluster.until_all_ready().await;
     let keys = names("key", 3);
     create(&cluster.nodes[0], &keys).await;
-    let copies = Copies::of_two(&mut cluster).await;
+    let copies = DiskCopies::copy_first_two(&mut cluster).await;
     create(&cluster.nodes[2], &names("new", 20)).await;
     cluster.nodes.iter_mut().for_each(Node::stop);
-    copies.restart_two(&mut cluster).await;
+    copies.restore_and_start_first_two(&mut cluster).await;
     let allow = Request::new("POST", "/v1/policy/write/late").body(r#"{"allow":["/v1/key/*"]}"#);
     let written = cluster.nodes[0].dial().request(&allow).await;
     assert_eq!(written.expect("an answer").status, 200);
 
     let node = &mut cluster.nodes[2];
     node.start();
-    // Before it meets its leader it may read, and cache, what is in the keystore.
-    let deadline = Instant::now() + LIMIT;
+    // Until the node hears from the leader, it may read and cache keys from the keystore.
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !refuses_its_leader(node) {
         assert!(Instant::now() < deadline, "no refusal");
         hmac(node, &keys[0]).await;
@@ -318,47 +322,100 @@ async fn a_node_that_refuses_its_leader_serves_nothing_of_a_shared_keystore_eith
         let answer = node.call("GET", path).await;
         assert_eq!(answer.status, 503, "{path}: {}", answer.text());
     }
-    // The others may have given a right to this client.
-    let stranger = Dial::named(node.server().port, "unknown");
+    // Expect 503, not 403: the other nodes may have granted this client access.
+    let stranger = ClientSettings::named(node.server().port, "unknown");
     let answer = stranger.get("/v1/key/describe/key-0").await;
     assert_eq!(answer.expect("an answer").status, 503);
     let ready = node.call("GET", "/v1/ready").await;
     assert_eq!(ready.status, 503, "{}", ready.text());
 }
 
-/// One node is elected in the same term twice, since it and those who elected it have forgotten the first time.
+/// A node is elected twice in the same term, because it and its voters have lost the record of the first election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_term_that_is_led_twice_swaps_no_keys() {
+async fn a_second_election_in_the_same_term_replaces_no_keys() {
     let mut cluster = Cluster::prepare(3);
-    // The first node leads whenever it can.
+    // Give the first node a shorter election timeout, so that it leads whenever it can.
     for (index, node) in cluster.nodes.iter_mut().enumerate() {
         let election = if index == 0 { "600ms" } else { "3s" };
         let name = format!("  name: {}\n", node.name);
         let timing = format!("{name}  timing: {{ election: {election} }}\n");
-        node.replace(&name, &timing);
+        node.replace_in_config(&name, &timing);
     }
     cluster.start_all();
     cluster.until_all_ready().await;
     create(&cluster.nodes[0], &names("old", 5)).await;
-    let copies = Copies::of_two(&mut cluster).await;
+    let copies = DiskCopies::copy_first_two(&mut cluster).await;
     let new = names("new", 30);
     create(&cluster.nodes[0], &new).await;
-    assert_agreed(&all(&cluster), &new).await;
+    assert_agreed(&all_nodes(&cluster), &new).await;
     kill_all(&mut cluster);
-    copies.restart_two(&mut cluster).await;
-    // As many again, so that they have the same positions.
+    copies.restore_and_start_first_two(&mut cluster).await;
+    // Create the same number of keys again, so that they get the same log indexes.
     create(&cluster.nodes[0], &new).await;
     cluster.nodes[2].start();
     assert_refuses(&mut cluster.nodes[2], &new[..3]).await;
     assert_agreed(&[&cluster.nodes[0], &cluster.nodes[1]], &new).await;
 }
 
-/// The others answer late, so that the leader has to find out how far they are: until then it must not take the
-/// position that it remembers for the last one.
+/// The leader runs on an old disk and reuses log indexes that the node with the current disk has already applied. That
+/// node can send requests to the leader, but receives no heartbeats, so it doesn't reject the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_killed_and_started_at_once_misses_nothing() {
+async fn a_node_trusts_no_result_from_a_leader_on_an_old_disk() {
     let mut cluster = Cluster::prepare(3);
-    let network = cluster.through_proxies(&mut Rng::new(5));
+    // The third node must not campaign when its leader is silent.
+    let name = "  name: node3\n";
+    cluster.nodes[2].replace_in_config(name, &format!("{name}  timing: {{ election: 10m }}\n"));
+    cluster.start_all();
+    cluster.until_all_ready().await;
+    let copies = DiskCopies::copy_first_two(&mut cluster).await;
+    create(&cluster.nodes[2], &names("new", 40)).await;
+    let leader = transfer_leadership(&mut cluster, &[0, 1]).await;
+    create(&cluster.nodes[2], &names("last", 1)).await;
+    let third = cluster.nodes[2].cluster_address();
+    for node in &mut cluster.nodes[..2] {
+        node.kill();
+        let name = format!("  name: {}\n", node.name);
+        let route = format!("  routes: {{ '{third}': '127.0.0.1:{}' }}\n", free_port());
+        node.replace_in_config(&name, &format!("{name}{route}"));
+    }
+    copies.restore_and_start_first_two(&mut cluster).await;
+    transfer_leadership(&mut cluster, &[leader]).await;
+    create(&cluster.nodes[0], &names("other", 1)).await;
+
+    let node = &mut cluster.nodes[2];
+    let write = Request::new("POST", "/v1/policy/write/late").body(r#"{"allow":["/v1/key/*"]}"#);
+    for request in [write, Request::new("GET", "/v1/key/describe/other-0")] {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let log_start = node.server().stderr().len();
+        // The first requests may fail because the connection to the leader is not restored yet.
+        while !node.server().stderr()[log_start..].contains("is an older copy") {
+            let response = node.dial().request(&request).await.expect("a response");
+            assert_eq!(response.status, 503, "{}", response.text());
+            assert!(Instant::now() < deadline, "{}", response.text());
+            pace(Duration::from_millis(100)).await;
+        }
+    }
+}
+
+/// Restarts leaders until one of the `wanted` nodes leads. Returns that node.
+async fn transfer_leadership(cluster: &mut Cluster, wanted: &[usize]) -> usize {
+    loop {
+        let leader = cluster.leader().await;
+        if wanted.contains(&leader) {
+            return leader;
+        }
+        cluster.nodes[leader].stop();
+        cluster.nodes[leader].start();
+        cluster.nodes[leader].until_ready().await;
+    }
+}
+
+/// The followers respond slowly, so the restarted leader needs time to learn their progress. Until then, it must not
+/// treat the log position that it remembers as the latest one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_immediately_restarted_leader_misses_no_acknowledged_change() {
+    let mut cluster = Cluster::prepare(3);
+    let network = cluster.route_through_proxies(&mut Rng::new(5));
     cluster.start_all();
     cluster.until_all_ready().await;
     for round in 0..3 {
@@ -366,12 +423,12 @@ async fn a_leader_that_is_killed_and_started_at_once_misses_nothing() {
         let batch = names(&format!("round-{round}"), 3);
         create(&cluster.nodes[leader], &batch).await;
         cluster.nodes[leader].kill();
-        network.set_all(Way::Delay {
+        network.set_all(LinkMode::Delay {
             mean: Duration::from_millis(40),
             jitter: Duration::ZERO,
         });
         cluster.nodes[leader].start();
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         for name in batch.iter().rev() {
             loop {
                 let path = format!("/v1/key/describe/{name}");
@@ -384,7 +441,7 @@ async fn a_leader_that_is_killed_and_started_at_once_misses_nothing() {
                 pace(Duration::from_millis(2)).await;
             }
         }
-        network.set_all(Way::Pass);
+        network.set_all(LinkMode::Pass);
         cluster.until_all_ready().await;
     }
 }

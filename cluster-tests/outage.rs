@@ -1,17 +1,16 @@
-//! `kes server` whose keystore is taken away and comes back: what is served, for how long, and what it
-//! says about it.
+//! Tests `kes server` during and after a keystore outage: what it serves, for how long, and what it reports.
 
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use crate::harness::certs::api_key;
-use crate::harness::http::{Dial, Request};
-use crate::harness::load::Witness;
-use crate::harness::server::{Run, Server, recorded_config};
-use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::harness::http::{ClientSettings, Request};
+use crate::harness::load::BackgroundClient;
+use crate::harness::server::{Server, TestDirectory, recorded_config};
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
-/// For how long the node is to serve without its keystore.
+/// How long the server is configured to serve cached keys without its keystore.
 const OFFLINE: Duration = Duration::from_secs(25);
 
 fn config() -> String {
@@ -21,25 +20,25 @@ fn config() -> String {
         .replace("offline: 0s", "offline: 25s")
 }
 
-async fn status(admin: &Dial) -> Value {
+async fn status(admin: &ClientSettings) -> Value {
     let answer = admin.get("/v1/status").await.expect("status");
     assert_eq!(answer.status, 200);
     answer.json()
 }
 
-async fn until_status(admin: &Dial, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+async fn until_status(admin: &ClientSettings, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
     let began = Instant::now();
     loop {
         let status = status(admin).await;
         if is_so(&status) {
             return status;
         }
-        assert!(began.elapsed() < LIMIT, "{what} is not so: {status}");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "{what} is not so: {status}");
         pace(Duration::from_millis(50)).await;
     }
 }
 
-pub(crate) async fn metric(admin: &Dial, name: &str) -> f64 {
+pub(crate) async fn metric(admin: &ClientSettings, name: &str) -> f64 {
     let text = admin.get("/v1/metrics").await.expect("metrics").text();
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let value = line.map(|value| value.trim().parse().expect("a number"));
@@ -51,31 +50,33 @@ fn generate(key: &str) -> Request {
 }
 
 /// Waits until `line` is in the error log.
-fn until_told(server: &Server, line: &str) {
-    wait_for(line, LIMIT, || server.stderr().contains(line).then_some(()));
+fn until_error_logged(server: &Server, line: &str) {
+    wait_for(line, WAIT_TIMEOUT, || {
+        server.stderr().contains(line).then_some(())
+    });
 }
 
-async fn code(admin: &Dial, request: &Request) -> u16 {
+async fn status_code(admin: &ClientSettings, request: &Request) -> u16 {
     admin.request(request).await.expect("an answer").status
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_serves_for_the_configured_time_without_its_store_and_says_so() {
-    let run = Run::new();
+async fn a_keystore_outage_is_reported_and_cached_keys_serve_for_the_configured_time() {
+    let run = TestDirectory::new();
     let server = Server::with_config(&run, "server.yml", &config());
-    let admin = Dial::named(server.port, "admin");
+    let admin = ClientSettings::named(server.port, "admin");
     let (known, cold) = (generate("predefined-key"), generate("cold"));
     assert_eq!(
-        code(&admin, &Request::new("PUT", "/v1/key/create/cold")).await,
+        status_code(&admin, &Request::new("PUT", "/v1/key/create/cold")).await,
         200
     );
-    assert_eq!(code(&admin, &known).await, 200);
+    assert_eq!(status_code(&admin, &known).await, 200);
     let before = status(&admin).await;
     assert_eq!(before["keystore"]["state"], "ok", "{before}");
     assert_eq!(before["keystore"]["kind"], "Filesystem", "{before}");
     assert!(before["cache"]["offline_since"].is_null(), "{before}");
 
-    let witness = Witness::start(admin.clone(), known.clone());
+    let witness = BackgroundClient::start(admin.clone(), known.clone());
     std::fs::rename(run.path("hkeys"), run.path("away")).expect("rename");
     let taken = Instant::now();
     let away = until_status(&admin, "offline", |status| {
@@ -98,7 +99,7 @@ async fn a_node_serves_for_the_configured_time_without_its_store_and_says_so() {
         assert!(shown.contains(part), "{part}: {shown}");
     }
 
-    // What is not cached fails, many times, and the log stays readable.
+    // Many requests for an uncached key fail without flooding the log.
     let mut connection = admin.connect().await.expect("connect");
     for _ in 0..200 {
         let answer = connection.exchange(&cold).await.expect("an answer");
@@ -106,13 +107,13 @@ async fn a_node_serves_for_the_configured_time_without_its_store_and_says_so() {
     }
     let served = witness.finish().await;
     assert_eq!(served.failures, Vec::<String>::new(), "{served:?}");
-    while code(&admin, &known).await == 200 {
-        assert!(taken.elapsed() < OFFLINE + LIMIT, "served for ever");
+    while status_code(&admin, &known).await == 200 {
+        assert!(taken.elapsed() < OFFLINE + WAIT_TIMEOUT, "served for ever");
         pace(Duration::from_millis(50)).await;
     }
     assert!(taken.elapsed() >= OFFLINE, "{:?}", taken.elapsed());
     assert_eq!(status(&admin).await["cache"]["keys"], 0);
-    until_told(
+    until_error_logged(
         &server,
         "further requests failed because of keystore errors",
     );
@@ -122,8 +123,8 @@ async fn a_node_serves_for_the_configured_time_without_its_store_and_says_so() {
 
     std::fs::rename(run.path("away"), run.path("hkeys")).expect("rename");
     let back = Instant::now();
-    while code(&admin, &known).await != 200 || code(&admin, &cold).await != 200 {
-        assert!(back.elapsed() < LIMIT, "not served again");
+    while status_code(&admin, &known).await != 200 || status_code(&admin, &cold).await != 200 {
+        assert!(back.elapsed() < WAIT_TIMEOUT, "not served again");
     }
     let well = until_status(&admin, "online", |status| {
         status["keystore"]["state"] == "ok" && status["cache"]["offline_since"].is_null()
@@ -135,16 +136,16 @@ async fn a_node_serves_for_the_configured_time_without_its_store_and_says_so() {
         "only a probe noticed"
     );
     assert_eq!(metric(&admin, "kes_cache_offline").await, 0.0);
-    until_told(&server, "keystore is online again");
+    until_error_logged(&server, "keystore is online again");
 }
 
-/// By the node's own count; `cache::handle::tests` has the store's.
+/// Counts fetches with the server's own metric. `cache::handle::tests` counts them at the keystore.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_requests_for_a_cold_key_cause_one_fetch() {
     const FETCHES: &str = "kes_keystore_fetches";
     let config = recorded_config("http.yml").replace("unused: 20s", "unused: 10m");
-    let server = Server::with_config(&Run::new(), "server.yml", &config);
-    let admin = Dial::named(server.port, "admin");
+    let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
+    let admin = ClientSettings::named(server.port, "admin");
     let before = metric(&admin, FETCHES).await;
     let mut clients = tokio::task::JoinSet::new();
     for _ in 0..50 {

@@ -1,4 +1,4 @@
-//! Policies and identities that are changed while a cluster serves.
+//! Tests changes to policies and identities while a cluster serves.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use tokio::time::Instant;
 
 use crate::harness::certs::{Credentials, api_key, identity, identity_of_key};
 use crate::harness::cluster::Cluster;
-use crate::harness::http::{Connection, Dial, Request, Response};
-use crate::harness::lone::lone_cluster;
+use crate::harness::http::{ClientSettings, Connection, Request, Response};
 use crate::harness::pty::Terminal;
-use crate::harness::server::{Run, Server};
-use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::harness::server::{Server, TestDirectory};
+use crate::harness::single_node::single_node_config;
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
-/// A client that the configuration does not know.
-struct Stranger {
+/// A client that doesn't appear in the configuration.
+struct UnconfiguredClient {
     credentials: Arc<Credentials>,
     identity: String,
 }
 
-impl Stranger {
+impl UnconfiguredClient {
     fn new() -> Self {
         let key = KeyPair::generate_for(&PKCS_ED25519).expect("a key");
         Self {
@@ -31,15 +31,15 @@ impl Stranger {
         }
     }
 
-    fn dial(&self, port: u16) -> Dial {
-        Dial::with(port, Arc::clone(&self.credentials))
+    fn dial(&self, port: u16) -> ClientSettings {
+        ClientSettings::with(port, Arc::clone(&self.credentials))
     }
 
     async fn connect(&self, server: &Server) -> Connection {
         self.dial(server.port).connect().await.expect("connect")
     }
 
-    /// Asks for a key that does not exist; the status.
+    /// Describes a key that doesn't exist, and returns the status code.
     async fn describe(&self, port: u16) -> u16 {
         let answer = self.dial(port).get("/v1/key/describe/absent").await;
         answer.expect("an answer").status
@@ -47,7 +47,7 @@ impl Stranger {
 }
 
 async fn admin(server: &Server) -> Connection {
-    let dial = Dial::named(server.port, "admin");
+    let dial = ClientSettings::named(server.port, "admin");
     dial.connect().await.expect("connect")
 }
 
@@ -59,7 +59,7 @@ async fn get(client: &mut Connection, path: &str) -> Response {
     send(client, &Request::new("GET", path)).await
 }
 
-fn write(name: &str, body: impl ToString) -> Request {
+fn write_policy_request(name: &str, body: impl ToString) -> Request {
     Request::new("POST", &format!("/v1/policy/write/{name}")).body(body.to_string())
 }
 
@@ -77,7 +77,7 @@ fn delete_identity(identity: &str) -> Request {
 }
 
 #[track_caller]
-fn assert_done(answer: &Response) {
+fn assert_succeeded(answer: &Response) {
     assert_eq!(
         (answer.status, answer.text().as_str()),
         (200, ""),
@@ -91,52 +91,62 @@ fn assert_refused(answer: &Response, status: u16, message: &str) {
     assert_eq!(answer.json()["message"], message);
 }
 
-/// Creates a key as `client`; the status.
+/// Creates a key as `client` and returns the status code.
 async fn create(client: &mut Connection, name: &str) -> u16 {
     let request = Request::new("PUT", &format!("/v1/key/create/{name}"));
     send(client, &request).await.status
 }
 
-/// A policy that was written for a server without routes that write policies allows them in a cluster: the log
-/// says so at the start, after a reload and when such a policy is written, whoever holds it.
+/// A wildcard rule that was written for a server without a cluster also allows the cluster's routes for changing
+/// policies. The server warns about such a rule at startup, after a reload and when the policy is written.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rights_that_only_a_wildcard_gives_are_told() {
+async fn permissions_granted_only_by_a_wildcard_cause_a_warning() {
     const RULE: &str = "the rule '/v1/policy/*' also allows '/v1/policy/write/*', '/v1/policy/assign/*', \
                         '/v1/policy/delete/*'";
-    let run = Run::new();
+    let run = TestDirectory::new();
     let auditor = format!(
         "policy:\n  auditor:\n    allow: [ /v1/policy/* ]\n    identities: [ {} ]\n",
         identity("unknown")
     );
-    let config = lone_cluster(&run).replace("policy:\n", &auditor);
+    let config = single_node_config(&run).replace("policy:\n", &auditor);
     let server = Server::with_config(&run, "server.yml", &config);
     let told = |name: &str| {
         let text = format!("policy '{name}': {RULE}");
         server.stderr().matches(&text).count()
     };
-    wait_for("the warning", LIMIT, || {
+    wait_for("the warning", WAIT_TIMEOUT, || {
         (told("auditor") == 1).then_some(())
     });
-    // The right stays: configurations may rely on it.
-    let mut client = Dial::named(server.port, "unknown").connect().await;
+    // The rule still grants access, because existing configurations may rely on it.
+    let mut client = ClientSettings::named(server.port, "unknown")
+        .connect()
+        .await;
     let client = client.as_mut().expect("connect");
-    assert_done(&send(client, &write("late", json!({"allow": ["/v1/policy/*"]}))).await);
-    wait_for("the other", LIMIT, || (told("late") == 1).then_some(()));
+    assert_succeeded(
+        &send(
+            client,
+            &write_policy_request("late", json!({"allow": ["/v1/policy/*"]})),
+        )
+        .await,
+    );
+    wait_for("the other", WAIT_TIMEOUT, || {
+        (told("late") == 1).then_some(())
+    });
     let denied = config.replace(
         "allow: [ /v1/policy/* ]",
         "allow: [ /v1/policy/* ]\n    deny: [ /v1/policy/write/*, /v1/policy/assign/*, /v1/policy/delete/* ]",
     );
-    run.write("server.yml", run.fill(&denied, server.port));
+    run.write("server.yml", run.fill_placeholders(&denied, server.port));
     server.reload();
     assert_eq!(told("auditor"), 1, "{}", server.stderr());
-    let refused = send(client, &write("late", json!({"allow": []}))).await;
+    let refused = send(client, &write_policy_request("late", json!({"allow": []}))).await;
     assert_eq!(refused.status, 403, "{}", refused.text());
-    run.write("server.yml", run.fill(&config, server.port));
+    run.write("server.yml", run.fill_placeholders(&config, server.port));
     server.reload();
-    wait_for("the warning again", LIMIT, || {
+    wait_for("the warning again", WAIT_TIMEOUT, || {
         (told("auditor") == 2).then_some(())
     });
-    // What the cluster holds may have been written before anybody was told.
+    // Policies stored in the cluster are also checked at startup, because they may predate the warning.
     drop(server);
     let server = Server::with_config(&run, "server.yml", &config);
     for name in ["auditor", "late"] {
@@ -144,49 +154,49 @@ async fn rights_that_only_a_wildcard_gives_are_told() {
     }
 }
 
-/// Every change holds for the next request, on connections that were open before.
+/// Every change applies to the next request, even on connections that were already open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_holds_at_once() {
-    let run = Run::new();
-    let server = Server::with_config(&run, "server.yml", &lone_cluster(&run));
-    let (mut admin, stranger) = (admin(&server).await, Stranger::new());
+async fn a_policy_change_applies_immediately() {
+    let run = TestDirectory::new();
+    let server = Server::with_config(&run, "server.yml", &single_node_config(&run));
+    let (mut admin, stranger) = (admin(&server).await, UnconfiguredClient::new());
     let mut client = stranger.connect(&server).await;
     assert_eq!(create(&mut client, "a1").await, 403);
 
     let rules = json!({"allow": ["/v1/key/create/a*"], "deny": ["/v1/key/create/ab*"]});
-    assert_done(&send(&mut admin, &write("creators", rules)).await);
+    assert_succeeded(&send(&mut admin, &write_policy_request("creators", rules)).await);
     assert_eq!(create(&mut client, "a1").await, 403, "not assigned yet");
-    assert_done(&send(&mut admin, &assign("creators", &stranger.identity)).await);
+    assert_succeeded(&send(&mut admin, &assign("creators", &stranger.identity)).await);
     assert_eq!(create(&mut client, "a1").await, 200);
     assert_eq!(create(&mut client, "ab").await, 403);
     assert_eq!(create(&mut client, "b1").await, 403);
 
-    // As an older client writes it, over what was there.
+    // Overwrite the policy, using the format of older clients.
     let older = json!({
         "Allow": ["/v1/key/create/b*"],
         "Deny": null,
         "Info": {"name": "", "created_at": "0001-01-01T00:00:00Z"},
     });
-    assert_done(&send(&mut admin, &write("creators", older)).await);
+    assert_succeeded(&send(&mut admin, &write_policy_request("creators", older)).await);
     assert_eq!(create(&mut client, "a2").await, 403);
     assert_eq!(create(&mut client, "b1").await, 200);
 
-    // Under another policy, as newer clients write it, and then under none.
+    // Assign another policy, written in the format of newer clients, and then remove the assignment.
     let newer = json!({"allow": {"/v1/key/create/c*": {}}});
-    assert_done(&send(&mut admin, &write("others", newer)).await);
+    assert_succeeded(&send(&mut admin, &write_policy_request("others", newer)).await);
     let upper = stranger.identity.to_uppercase();
-    assert_done(&send(&mut admin, &assign("others", &upper)).await);
+    assert_succeeded(&send(&mut admin, &assign("others", &upper)).await);
     assert_eq!(create(&mut client, "b2").await, 403);
     assert_eq!(create(&mut client, "c1").await, 200);
-    assert_done(&send(&mut admin, &delete_policy("creators")).await);
+    assert_succeeded(&send(&mut admin, &delete_policy("creators")).await);
     assert_eq!(create(&mut client, "c2").await, 200);
-    assert_done(&send(&mut admin, &delete_identity(&upper)).await);
+    assert_succeeded(&send(&mut admin, &delete_identity(&upper)).await);
     assert_eq!(create(&mut client, "c3").await, 403);
 
-    // What deletes a policy takes it from everybody.
-    assert_done(&send(&mut admin, &assign("others", &stranger.identity)).await);
+    // Deleting a policy unassigns it from all identities.
+    assert_succeeded(&send(&mut admin, &assign("others", &stranger.identity)).await);
     assert_eq!(create(&mut client, "c3").await, 200);
-    assert_done(&send(&mut admin, &delete_policy("others")).await);
+    assert_succeeded(&send(&mut admin, &delete_policy("others")).await);
     assert_eq!(create(&mut client, "c4").await, 403);
     let gone = delete_identity(&stranger.identity);
     assert_refused(
@@ -196,7 +206,7 @@ async fn a_change_holds_at_once() {
     );
 }
 
-async fn listed(client: &mut Connection, path: &str, member: &str) -> Vec<String> {
+async fn list_names(client: &mut Connection, path: &str, member: &str) -> Vec<String> {
     let answer = get(client, path).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
     let names = answer.json()[member].as_array().expect("a list").clone();
@@ -204,27 +214,30 @@ async fn listed(client: &mut Connection, path: &str, member: &str) -> Vec<String
     names.into_iter().map(text).collect()
 }
 
-/// Descriptions and listings show both kinds, and who made what.
+/// Descriptions and listings include policies from both the configuration and the cluster, and show who created them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_kinds_are_shown() {
-    let run = Run::new();
-    let server = Server::with_config(&run, "server.yml", &lone_cluster(&run));
-    let (mut admin, stranger) = (admin(&server).await, Stranger::new());
-    // By somebody whom a policy of the configuration allows it: it is not for the admin alone.
-    let dial = Dial::named(server.port, "allowall");
+async fn configured_and_cluster_policies_are_both_listed() {
+    let run = TestDirectory::new();
+    let server = Server::with_config(&run, "server.yml", &single_node_config(&run));
+    let (mut admin, stranger) = (admin(&server).await, UnconfiguredClient::new());
+    // Any client whose policy allows it can write policies, not just the admin.
+    let dial = ClientSettings::named(server.port, "allowall");
     let mut allowed = dial.connect().await.expect("connect");
     let rules = json!({"allow": ["/v1/status", "/v1/a<b"]});
-    assert_done(&send(&mut allowed, &write("late", rules)).await);
-    assert_done(&send(&mut allowed, &assign("late", &stranger.identity)).await);
+    assert_succeeded(&send(&mut allowed, &write_policy_request("late", rules)).await);
+    assert_succeeded(&send(&mut allowed, &assign("late", &stranger.identity)).await);
     server.until_logged(&["policy 'late': the rule '/v1/a<b' matches no path of the API"]);
-    let dial = Dial::named(server.port, "app");
-    let denied = dial.request(&write("mine", "{}")).await.expect("an answer");
+    let dial = ClientSettings::named(server.port, "app");
+    let denied = dial
+        .request(&write_policy_request("mine", "{}"))
+        .await
+        .expect("an answer");
     assert_eq!(denied.status, 403, "{}", denied.text());
 
-    let names = listed(&mut admin, "/v1/policy/list/*", "names").await;
+    let names = list_names(&mut admin, "/v1/policy/list/*", "names").await;
     let expected = ["all", "late", "my-app", "my-ops", "no-rules", "unassigned"];
     assert_eq!(names, expected);
-    let identities = listed(&mut admin, "/v1/identity/list/*", "identities").await;
+    let identities = list_names(&mut admin, "/v1/identity/list/*", "identities").await;
     assert!(identities.contains(&stranger.identity), "{identities:?}");
     assert!(identities.contains(&identity("app")), "{identities:?}");
 
@@ -256,20 +269,20 @@ async fn both_kinds_are_shown() {
     }
 }
 
-/// What was answered survives a kill, and holds from the first request on.
+/// Acknowledged changes survive a kill and apply from the first request after the restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_kill_loses_nothing() {
-    let run = Run::new();
-    let config = lone_cluster(&run);
+async fn policy_changes_survive_a_kill() {
+    let run = TestDirectory::new();
+    let config = single_node_config(&run);
     let mut server = Server::with_config(&run, "server.yml", &config);
     let mut connection = admin(&server).await;
-    let (kept, dropped) = (Stranger::new(), Stranger::new());
+    let (kept, dropped) = (UnconfiguredClient::new(), UnconfiguredClient::new());
     let rules = json!({"allow": ["/v1/key/create/a*"]});
-    assert_done(&send(&mut connection, &write("creators", rules)).await);
+    assert_succeeded(&send(&mut connection, &write_policy_request("creators", rules)).await);
     for stranger in [&kept, &dropped] {
-        assert_done(&send(&mut connection, &assign("creators", &stranger.identity)).await);
+        assert_succeeded(&send(&mut connection, &assign("creators", &stranger.identity)).await);
     }
-    assert_done(&send(&mut connection, &delete_identity(&dropped.identity)).await);
+    assert_succeeded(&send(&mut connection, &delete_identity(&dropped.identity)).await);
     server.kill();
 
     let server = Server::with_config(&run, "server.yml", &config);
@@ -279,22 +292,22 @@ async fn a_kill_loses_nothing() {
     assert_eq!(create(&mut client, "a1").await, 200);
 }
 
-/// What the configuration says is changed there alone.
+/// Policies and identities from the configuration file can't be changed through the API.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_configuration_is_protected() {
-    let run = Run::new();
-    let server = Server::with_config(&run, "server.yml", &lone_cluster(&run));
-    let (mut admin, stranger) = (admin(&server).await, Stranger::new());
+async fn configured_policies_cannot_be_changed_through_the_api() {
+    let run = TestDirectory::new();
+    let server = Server::with_config(&run, "server.yml", &single_node_config(&run));
+    let (mut admin, stranger) = (admin(&server).await, UnconfiguredClient::new());
     let policy =
         "policy 'my-app' is defined in the configuration file and can be changed only there";
     for request in [
-        write("my-app", "{}"),
+        write_policy_request("my-app", "{}"),
         assign("my-app", &stranger.identity),
         delete_policy("my-app"),
     ] {
         assert_refused(&send(&mut admin, &request).await, 409, policy);
     }
-    assert_done(&send(&mut admin, &write("late", "{}")).await);
+    assert_succeeded(&send(&mut admin, &write_policy_request("late", "{}")).await);
     let app = identity("app");
     let assigned = format!(
         "identity '{app}' is assigned in the configuration file and can be changed only there"
@@ -302,7 +315,7 @@ async fn the_configuration_is_protected() {
     for request in [assign("late", &app), delete_identity(&app)] {
         assert_refused(&send(&mut admin, &request).await, 409, &assigned);
     }
-    let dial = Dial::named(server.port, "allowall");
+    let dial = ClientSettings::named(server.port, "allowall");
     let mut allowed = dial.connect().await.expect("connect");
     let root = identity("admin");
     assert_refused(
@@ -320,7 +333,7 @@ async fn the_configuration_is_protected() {
         400,
         "cannot delete system admin",
     );
-    let mut client = Dial::named(server.port, "app")
+    let mut client = ClientSettings::named(server.port, "app")
         .connect()
         .await
         .expect("connect");
@@ -328,10 +341,10 @@ async fn the_configuration_is_protected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_requests_change_nothing() {
-    let run = Run::new();
-    let server = Server::with_config(&run, "server.yml", &lone_cluster(&run));
-    let (mut admin, stranger) = (admin(&server).await, Stranger::new());
+async fn invalid_requests_change_no_policy() {
+    let run = TestDirectory::new();
+    let server = Server::with_config(&run, "server.yml", &single_node_config(&run));
+    let (mut admin, stranger) = (admin(&server).await, UnconfiguredClient::new());
     let id = &stranger.identity;
     let path = |name| format!("/v1/policy/assign/{name}");
     let to_nobody = |body: &str| Request::new("POST", &path("late")).body(body);
@@ -340,17 +353,29 @@ async fn wrong_requests_change_nothing() {
     let bad_identity = "identity 'a.b' is empty, too long or contains invalid characters";
     let rules = json!({"allow": ["/v1/x".repeat(4000)]});
     for (request, status, message) in [
-        (write("late", ""), 400, invalid),
-        (write("late", "[]"), 400, invalid),
-        (write("late", "{\"allow\":[1]}"), 400, invalid),
-        (write("late", "{\"allow\":\"/v1/x\"}"), 400, invalid),
-        (write("late", rules), 413, "policy is too large"),
+        (write_policy_request("late", ""), 400, invalid),
+        (write_policy_request("late", "[]"), 400, invalid),
         (
-            write("late", json!({"allow": [], "deny": ["/v1/a\u{1b}[1A"]})),
+            write_policy_request("late", "{\"allow\":[1]}"),
+            400,
+            invalid,
+        ),
+        (
+            write_policy_request("late", "{\"allow\":\"/v1/x\"}"),
+            400,
+            invalid,
+        ),
+        (
+            write_policy_request("late", rules),
+            413,
+            "policy is too large",
+        ),
+        (
+            write_policy_request("late", json!({"allow": [], "deny": ["/v1/a\u{1b}[1A"]})),
             400,
             "pattern '/v1/a\\u{1b}[1A' contains control characters or invisible characters",
         ),
-        (write("a.b", "{}"), 400, bad_name),
+        (write_policy_request("a.b", "{}"), 400, bad_name),
         (assign("a.b", id), 400, bad_name),
         (assign("none", id), 404, "policy does not exist"),
         (assign("late", "a.b"), 400, bad_identity),
@@ -370,36 +395,36 @@ async fn wrong_requests_change_nothing() {
     ] {
         assert_refused(&send(&mut admin, &request).await, status, message);
     }
-    // What is over a limit is not read to its end, and ends the connection.
+    // The server stops reading an oversized body and closes the connection, so use a new one each time.
     for request in [
-        write("late", " ".repeat((1 << 20) + 1)),
+        write_policy_request("late", " ".repeat((1 << 20) + 1)),
         to_nobody(&" ".repeat((1 << 10) + 1)),
     ] {
-        let dial = Dial::named(server.port, "admin");
+        let dial = ClientSettings::named(server.port, "admin");
         let answer = dial.request(&request).await.expect("an answer");
         assert_refused(&answer, 400, invalid);
     }
-    let names = listed(&mut admin, "/v1/policy/list/late*", "names").await;
+    let names = list_names(&mut admin, "/v1/policy/list/late*", "names").await;
     assert!(names.is_empty(), "{names:?}");
 }
 
 fn reload(server: &Server, config: &str) {
     let run = &server.run;
-    run.write("server.yml", run.fill(config, server.port));
+    run.write("server.yml", run.fill_placeholders(config, server.port));
     server.reload();
 }
 
-/// A reload changes the policies of the configuration and no other; where both have a name, the
-/// configuration's is in force, for its own identities only.
+/// A reload changes only the policies from the configuration. If a cluster policy has the same name, the configured
+/// policy wins, and applies only to its configured identities.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reload_keeps_the_policies_of_the_cluster() {
-    let run = Run::new();
-    let config = lone_cluster(&run);
+    let run = TestDirectory::new();
+    let config = single_node_config(&run);
     let server = Server::with_config(&run, "server.yml", &config);
-    let (mut admin, stranger) = (admin(&server).await, Stranger::new());
+    let (mut admin, stranger) = (admin(&server).await, UnconfiguredClient::new());
     let rules = json!({"allow": ["/v1/key/create/a*"]});
-    assert_done(&send(&mut admin, &write("late", rules)).await);
-    assert_done(&send(&mut admin, &assign("late", &stranger.identity)).await);
+    assert_succeeded(&send(&mut admin, &write_policy_request("late", rules)).await);
+    assert_succeeded(&send(&mut admin, &assign("late", &stranger.identity)).await);
     let mut client = stranger.connect(&server).await;
     assert_eq!(create(&mut client, "a1").await, 200);
 
@@ -408,7 +433,7 @@ async fn a_reload_keeps_the_policies_of_the_cluster() {
         "  early:\n    allow: [/v1/x]\n  unassigned:",
     );
     reload(&server, &more);
-    let names = listed(&mut admin, "/v1/policy/list/*", "names").await;
+    let names = list_names(&mut admin, "/v1/policy/list/*", "names").await;
     assert!(names.contains(&"early".to_owned()), "{names:?}");
     assert_eq!(create(&mut client, "a2").await, 200);
 
@@ -429,19 +454,19 @@ async fn a_reload_keeps_the_policies_of_the_cluster() {
     assert_eq!(create(&mut client, "a3").await, 200);
 }
 
-/// On several nodes: at once where it was asked for, soon everywhere, and on a node that was away
-/// from its first answer on.
+/// A policy change applies immediately on the node that handled it, and soon on the other nodes. A node that was down
+/// applies it before its first response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_nodes_follow() {
+async fn policy_changes_reach_all_nodes() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let (near, far) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (kept, dropped) = (Stranger::new(), Stranger::new());
+    let (kept, dropped) = (UnconfiguredClient::new(), UnconfiguredClient::new());
     let rules = json!({"allow": ["/v1/key/describe/*"]});
     let mut admin = cluster.nodes[near].dial().connect().await.expect("connect");
-    assert_done(&send(&mut admin, &write("readers", rules)).await);
+    assert_succeeded(&send(&mut admin, &write_policy_request("readers", rules)).await);
     for stranger in [&kept, &dropped] {
-        assert_done(&send(&mut admin, &assign("readers", &stranger.identity)).await);
+        assert_succeeded(&send(&mut admin, &assign("readers", &stranger.identity)).await);
         let port = cluster.nodes[near].port;
         assert_eq!(stranger.describe(port).await, 404, "allowed at once");
     }
@@ -449,11 +474,11 @@ async fn all_nodes_follow() {
         until_describe(&kept, cluster.nodes[index].port, 404).await;
     }
 
-    // Without the node that led.
+    // Make the next change while the former leader is down.
     cluster.nodes[leader].kill();
     let path = format!("/v1/identity/delete/{}", dropped.identity);
     let deleted = cluster.nodes[near].call("DELETE", &path).await;
-    assert_done(&deleted);
+    assert_succeeded(&deleted);
     assert_eq!(dropped.describe(cluster.nodes[near].port).await, 403);
     until_describe(&dropped, cluster.nodes[far].port, 403).await;
     cluster.nodes[leader].start();
@@ -462,21 +487,21 @@ async fn all_nodes_follow() {
     until_describe(&kept, port, 404).await;
 }
 
-/// Waits until `stranger` gets that status when it asks for a key that does not exist.
-async fn until_describe(stranger: &Stranger, port: u16, status: u16) {
-    let deadline = Instant::now() + LIMIT;
+/// Waits until `stranger` gets `status` when it describes a key that doesn't exist.
+async fn until_describe(stranger: &UnconfiguredClient, port: u16, status: u16) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while stranger.describe(port).await != status {
         assert!(Instant::now() < deadline, "not {status} on {port}");
         pace(Duration::from_millis(20)).await;
     }
 }
 
-/// The same on the command line, from a file and from standard input.
+/// Changes policies with the command line, reading them from a file and from standard input.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policies_are_changed_on_the_command_line() {
-    let run = Run::new();
-    let server = Server::with_config(&run, "server.yml", &lone_cluster(&run));
-    let (one, other) = (Stranger::new(), Stranger::new());
+    let run = TestDirectory::new();
+    let server = Server::with_config(&run, "server.yml", &single_node_config(&run));
+    let (one, other) = (UnconfiguredClient::new(), UnconfiguredClient::new());
     let kes = |args: &[&str]| {
         let output = run.kes(server.port, &api_key("admin"), args);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -486,7 +511,7 @@ async fn policies_are_changed_on_the_command_line() {
     let done = (Some(0), String::new(), String::new());
     run.write("late.json", r#"{"allow": ["/v1/key/create/a*"]}"#);
     assert_eq!(kes(&["policy", "create", "-k", "late", "late.json"]), done);
-    // As it comes out of a configuration.
+    // Identities copied from a configuration file may include quotes and spaces.
     let quoted = format!(" \"{}\" ", other.identity);
     let assigned = kes(&["policy", "assign", "-k", "late", &one.identity, &quoted]);
     assert_eq!(assigned, done);
@@ -495,7 +520,7 @@ async fn policies_are_changed_on_the_command_line() {
     let mut client = other.connect(&server).await;
     assert_eq!(create(&mut client, "a1").await, 200);
 
-    // An API key by mistake: logs keep what commands print.
+    // An API key passed by mistake must be redacted, because command output ends up in logs.
     let secret = api_key("app");
     let (code, stdout, stderr) = kes(&["policy", "assign", "-k", "late", &secret]);
     assert_eq!((code, &*stdout), (Some(1), ""), "{stderr}");
@@ -522,7 +547,7 @@ async fn policies_are_changed_on_the_command_line() {
     assert_eq!(kes(&["identity", "rm", "-k", &quoted]), done);
     let refusal = |message: &str| (Some(1), String::new(), format!("Error: {message}\n"));
     let whose = format!("1 identity: {}", other.identity);
-    // Whoever sits at a terminal may not know of them.
+    // On a terminal, removing an assigned policy is refused: the user may not know that identities depend on it.
     let mut by_hand = run.command(&["policy", "rm", "-k", "late"]);
     by_hand
         .env("MINIO_KES_SERVER", format!("127.0.0.1:{}", server.port))
@@ -539,7 +564,7 @@ async fn policies_are_changed_on_the_command_line() {
     assert_eq!(kes(&["policy", "rm", "-k", "late", "copy"]), done);
     assert_eq!(create(&mut client, "a3").await, 403);
     let record = format!("policy 'late' deleted, and unassigned from {whose}");
-    wait_for(&record, LIMIT, || {
+    wait_for(&record, WAIT_TIMEOUT, || {
         server.stdout().contains(&record).then_some(())
     });
     assert_eq!(
@@ -560,13 +585,13 @@ async fn policies_are_changed_on_the_command_line() {
     );
 }
 
-/// A server without a cluster has no such routes.
+/// A server without a cluster has no routes for changing policies or identities.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn they_are_routes_of_a_cluster() {
-    let plain = Server::recorded("http.yml");
+async fn policy_changes_require_a_cluster() {
+    let plain = Server::with_recorded_config("http.yml");
     let mut connection = admin(&plain).await;
     for request in [
-        write("late", "{}"),
+        write_policy_request("late", "{}"),
         assign("late", "ab"),
         delete_policy("late"),
         delete_identity("ab"),
@@ -600,26 +625,26 @@ async fn they_are_routes_of_a_cluster() {
         assert!(stderr.contains(reason), "{stderr}");
     }
 
-    let run = Run::new();
-    let server = Server::with_config(&run, "server.yml", &lone_cluster(&run));
+    let run = TestDirectory::new();
+    let server = Server::with_config(&run, "server.yml", &single_node_config(&run));
     let routes = get(&mut admin(&server).await, "/v1/api").await.text();
     assert!(paths.iter().all(|path| routes.contains(path)), "{routes}");
 }
 
-/// In front of a keystore, clients of the configuration are served without a quorum. Rights from the cluster end, since they
-/// may have been revoked.
+/// With an external keystore, clients from the configuration are served without a quorum. Permissions stored in the
+/// cluster expire, because they may have been revoked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rights_from_the_cluster_end_on_a_node_that_is_removed_or_alone() {
+async fn cluster_permissions_expire_on_a_removed_or_isolated_node() {
     let mut cluster = Cluster::prepare(3);
-    cluster.set("stale_reads: 2s");
+    cluster.add_cluster_setting("stale_reads: 2s");
     cluster.share_directory();
     cluster.start_all();
     cluster.until_all_ready().await;
-    let (assigned, stranger) = (Stranger::new(), Stranger::new());
+    let (assigned, stranger) = (UnconfiguredClient::new(), UnconfiguredClient::new());
     let mut client = cluster.nodes[0].dial().connect().await.expect("connect");
     let rules = json!({ "allow": ["/v1/key/describe/*"] });
-    assert_done(&send(&mut client, &write("app", rules)).await);
-    assert_done(&send(&mut client, &assign("app", &assigned.identity)).await);
+    assert_succeeded(&send(&mut client, &write_policy_request("app", rules)).await);
+    assert_succeeded(&send(&mut client, &assign("app", &assigned.identity)).await);
 
     let removed = cluster.nodes[0].kes(&["cluster", "remove", "-k", "node3"]);
     assert!(removed.status.success(), "{removed:?}");
@@ -628,8 +653,8 @@ async fn rights_from_the_cluster_end_on_a_node_that_is_removed_or_alone() {
             cluster.nodes[1].kill();
         }
         let port = cluster.nodes[node].port;
-        let admin = Dial::named(port, "admin");
-        let deadline = Instant::now() + LIMIT;
+        let admin = ClientSettings::named(port, "admin");
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let status = assigned.describe(port).await;
             let is_ready = admin.get("/v1/ready").await.expect("an answer").status;

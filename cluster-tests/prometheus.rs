@@ -1,6 +1,7 @@
-//! The dashboard and the alert rules under a real Prometheus, which scrapes a cluster, and a server in
-//! front of one of its nodes, over mTLS as in the example. Left out unless the environment names the
-//! program; `scripts/prometheus.sh` gets and runs it.
+//! Tests the dashboard and the alert rules with a real Prometheus. As in the example configuration, it scrapes over
+//! mTLS: a cluster, and an edge server that uses one of the nodes.
+//!
+//! Skipped unless `KES_TEST_PROMETHEUS` is set. `scripts/prometheus.sh` downloads Prometheus and runs the test.
 
 use std::collections::BTreeSet;
 use std::net::TcpStream;
@@ -16,12 +17,12 @@ use tokio::time::Instant;
 
 use crate::audit::config_at;
 use crate::central::edge_config;
-use crate::cluster::half_sealed_cluster;
-use crate::harness::certs::{api_key, client_pem, server_pem_until};
+use crate::cluster::cluster_with_sealed_member;
+use crate::harness::certs::{api_key, client_pem, server_pem_with_lifetime};
 use crate::harness::cluster::Cluster;
-use crate::harness::http::{Dial, Request};
+use crate::harness::http::{ClientSettings, Request};
 use crate::harness::prometheus::Prometheus;
-use crate::harness::server::{Run, Server};
+use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::pace;
 
 const RULES: &str = include_str!("../scripts/prometheus/alerts.yml");
@@ -29,11 +30,11 @@ const EXAMPLE: &str = include_str!("../scripts/prometheus/prometheus.yml");
 const DASHBOARD: &str = include_str!("../scripts/grafana/keswick.json");
 const RUNBOOKS: &str = include_str!("../src/docs/alerts.md");
 
-/// Time for something to show in Prometheus, also on a busy machine.
+/// Timeout for a change to show in Prometheus, even on a busy machine.
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// More than may follow a log of a server.
-const FOLLOWERS: usize = 300;
+/// Number of log subscribers, chosen to exceed the server's limit.
+const LOG_SUBSCRIBERS: usize = 300;
 
 #[test]
 fn every_alert_has_its_runbook() {
@@ -50,23 +51,23 @@ fn every_alert_has_its_runbook() {
     assert_eq!(count, RULES.matches("summary: ").count());
 }
 
-/// Everything that runs.
-struct Stage {
+/// All processes and tasks of the test.
+struct MonitoredSetup {
     cluster: Cluster,
-    /// In front of the node that leads.
+    /// An edge server that uses the leader as its keystore.
     edge: Server,
-    /// A server of its own, with a durable audit log.
+    /// A standalone server with an audit log.
     audited: Server,
     leader: usize,
     prometheus: Prometheus,
-    /// Ends the load.
+    /// Set to stop the load.
     is_over: Arc<AtomicBool>,
     load: JoinSet<()>,
     seen: BTreeSet<String>,
 }
 
-/// A request again and again, whatever comes of it.
-async fn repeat(dial: Dial, request: Request, is_over: Arc<AtomicBool>) {
+/// Sends `request` repeatedly until `is_over` is set, ignoring the results.
+async fn repeat(dial: ClientSettings, request: Request, is_over: Arc<AtomicBool>) {
     while !is_over.load(Ordering::Relaxed) {
         if let Ok(mut connection) = dial.connect().await {
             while !is_over.load(Ordering::Relaxed) && connection.exchange(&request).await.is_ok() {
@@ -77,18 +78,19 @@ async fn repeat(dial: Dial, request: Request, is_over: Arc<AtomicBool>) {
     }
 }
 
-fn uses(name: &str) -> Request {
+fn encrypt_request(name: &str) -> Request {
     let body = json!({"plaintext": "aGVsbG8="}).to_string();
     Request::new("PUT", &format!("/v1/key/encrypt/{name}")).body(body)
 }
 
-/// The rules with times in which a test can wait.
-fn shortened(rules: &str) -> String {
+/// Returns the alert rules with durations that are short enough for a test.
+fn shorten_alert_durations(rules: &str) -> String {
     let lines = rules
         .lines()
         .map(|line| match line.trim().starts_with("for: ") {
             true => "        for: 1s".to_owned(),
-            // A slow machine cannot take more clients before the node gives up.
+            // Lower the audit queue threshold too: a slow machine can't accept 512 clients before their requests time
+            // out.
             false => line
                 .replace("[5m]", "[15s]")
                 .replace("[15m]", "[2m]")
@@ -97,7 +99,7 @@ fn shortened(rules: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// The example for the servers at `ports`.
+/// Returns the example Prometheus configuration, with the servers at `ports` as targets.
 fn configuration(ports: &[u16]) -> String {
     let targets: String = ports
         .iter()
@@ -107,20 +109,21 @@ fn configuration(ports: &[u16]) -> String {
     format!("{before}{targets}").replace("interval: 15s", "interval: 1s")
 }
 
-/// Lets the identity that scrapes read metrics and nothing else.
+/// Default policy rules of the identity that scrapes metrics. The test replaces them with `SCRAPER`, which only allows
+/// reading metrics.
 const OPS: &str = "    - /v1/metrics\n    - /v1/ready\n    - /v1/log/*\n";
 const SCRAPER: &str = "    - /v1/metrics\n";
 
-impl Stage {
-    async fn set() -> Self {
+impl MonitoredSetup {
+    async fn set_up() -> Self {
         let mut cluster = Cluster::prepare(3);
         let disk = std::env::var("KES_TEST_SMALL_DISK").expect("KES_TEST_SMALL_DISK");
         for node in &mut cluster.nodes {
-            node.replace(OPS, SCRAPER);
+            node.replace_in_config(OPS, SCRAPER);
         }
         for (index, node) in cluster.nodes.iter_mut().enumerate() {
-            // Whichever follows when the disk shall be full: all have a place on it.
-            node.replace("path: {RUN}/data", &format!("path: {disk}/node{index}"));
+            // Put all nodes on the small disk, because any of them may be the follower when it fills up.
+            node.replace_in_config("path: {RUN}/data", &format!("path: {disk}/node{index}"));
         }
         cluster.start_all();
         cluster.until_all_ready().await;
@@ -132,10 +135,14 @@ impl Stage {
             ca.to_str().expect("text"),
             &api_key("allowall"),
         );
-        let edge = Server::with_config(&Run::new(), "edge.yml", &config.replace(OPS, SCRAPER));
+        let edge = Server::with_config(
+            &TestDirectory::new(),
+            "edge.yml",
+            &config.replace(OPS, SCRAPER),
+        );
         let config = config_at("best-effort", "{RUN}/audit.jsonl");
-        let audited = Server::with_config(&Run::new(), "server.yml", &config);
-        let ops = Run::new();
+        let audited = Server::with_config(&TestDirectory::new(), "server.yml", &config);
+        let ops = TestDirectory::new();
         let mut ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
         ports.extend([edge.port, audited.port]);
         let mut authorities: String = cluster
@@ -146,7 +153,7 @@ impl Stage {
         for server in [&edge, &audited] {
             authorities.push_str(&server.run.read("server.crt"));
         }
-        let (certificate, key) = server_pem_until(Duration::from_secs(3600));
+        let (certificate, key) = server_pem_with_lifetime(Duration::from_secs(3600));
         edge.run.write("soon.crt", &certificate);
         edge.run.write("soon.key", &key);
         authorities.push_str(&certificate);
@@ -154,7 +161,7 @@ impl Stage {
         let (certificate, key) = client_pem("ops");
         ops.write("prometheus.crt", certificate);
         ops.write("prometheus.key", key);
-        ops.write("alerts.yml", shortened(RULES));
+        ops.write("alerts.yml", shorten_alert_durations(RULES));
         ops.write("prometheus.yml", configuration(&ports));
         let prometheus = Prometheus::start(&ops);
         Self {
@@ -169,23 +176,27 @@ impl Stage {
         }
     }
 
-    /// The nodes that do not lead.
+    /// Returns the indexes of the two followers.
     fn followers(&self) -> [usize; 2] {
         [(self.leader + 1) % 3, (self.leader + 2) % 3]
     }
 
     fn start_load(&mut self) {
-        let mut requests: Vec<(Dial, Request)> = Vec::new();
+        let mut requests: Vec<(ClientSettings, Request)> = Vec::new();
         for dial in self.cluster.dials() {
-            requests.push((dial.clone(), uses("predefined-key")));
-            // Few: changes that wait together share an entry of the log, and a snapshot comes after so many entries.
+            requests.push((dial.clone(), encrypt_request("predefined-key")));
+            // Use few clients: concurrent changes share a log entry, and a Raft snapshot needs a certain number of
+            // entries.
             for number in 0..2 {
                 let path = format!("/v1/key/delete/absent-{}-{number}", dial.port);
                 requests.push((dial.clone(), Request::new("DELETE", &path)));
             }
         }
         for port in [self.edge.port, self.audited.port] {
-            requests.push((Dial::named(port, "admin"), uses("predefined-key")));
+            requests.push((
+                ClientSettings::named(port, "admin"),
+                encrypt_request("predefined-key"),
+            ));
         }
         for (dial, request) in requests {
             self.load
@@ -193,12 +204,10 @@ impl Stage {
         }
     }
 
-    /// Until Prometheus has seen that the node is up for so many seconds.
-    async fn until_up_for(&self, node: usize, seconds: &str) {
-        let port = self.cluster.nodes[node].port;
-        let query = format!("kes_system_up_time{{instance=\"127.0.0.1:{port}\"}} {seconds}");
+    /// Waits until Prometheus returns a result for `query`.
+    async fn until_query_has_result(&self, query: &str) {
         let deadline = Instant::now() + LIMIT;
-        while self.prometheus.query(&query).is_empty() {
+        while self.prometheus.query(query).is_empty() {
             assert!(Instant::now() < deadline, "never: {query}");
             pace(Duration::from_millis(100)).await;
         }
@@ -207,7 +216,7 @@ impl Stage {
     async fn until_firing(&mut self, names: &[&str]) {
         let began = Instant::now();
         loop {
-            self.seen.append(&mut self.prometheus.firing());
+            self.seen.append(&mut self.prometheus.firing_alerts());
             let missing: Vec<_> = names
                 .iter()
                 .filter(|name| !self.seen.contains(**name))
@@ -226,7 +235,7 @@ impl Stage {
     }
 }
 
-/// Every query of the dashboard with its panel.
+/// Returns every dashboard query with the title of its panel.
 fn queries() -> Vec<(String, String)> {
     let dashboard: Value = serde_json::from_str(DASHBOARD).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels").iter();
@@ -255,7 +264,7 @@ fn has_value(result: &[Value]) -> bool {
 async fn assert_dashboard_has_data(prometheus: &Prometheus) {
     let mut open = queries();
     assert!(open.len() > 40, "{}", open.len());
-    // There is a snapshot after so many changes; how long they take is up to the machine.
+    // Allow extra time: a Raft snapshot needs a fixed number of changes, which take longer on a slow machine.
     let deadline = Instant::now() + 4 * LIMIT;
     while !open.is_empty() {
         assert!(Instant::now() < deadline, "no data: {open:#?}");
@@ -264,7 +273,7 @@ async fn assert_dashboard_has_data(prometheus: &Prometheus) {
     }
 }
 
-fn draw(prometheus: &Prometheus, since: Instant) {
+fn render_dashboard_picture(prometheus: &Prometheus, since: Instant) {
     let picture = std::env::var("KES_TEST_PICTURE").unwrap_or_default();
     if picture.is_empty() {
         return;
@@ -280,18 +289,18 @@ fn draw(prometheus: &Prometheus, since: Instant) {
     assert!(drawn.expect("python3").success());
 }
 
-/// A process that is ended with this.
-struct Ended(Child);
+/// A child process that is killed when dropped.
+struct KillOnDrop(Child);
 
-impl Drop for Ended {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Makes the fsyncs of a process slow.
-fn slow_fsyncs(pid: u32) -> Ended {
+/// Delays the fsyncs of a process with strace, until the result is dropped.
+fn slow_fsyncs(pid: u32) -> KillOnDrop {
     let strace = Command::new("strace")
         .args([
             "-f",
@@ -309,16 +318,16 @@ fn slow_fsyncs(pid: u32) -> Ended {
         ])
         .stdin(Stdio::null())
         .spawn();
-    Ended(strace.expect("strace"))
+    KillOnDrop(strace.expect("strace"))
 }
 
-/// What an attacker, or a health check that does not speak TLS, would do.
-async fn knock(stage: &mut Stage) {
+/// Causes denied requests and failed handshakes, as an attacker or a health check without TLS would.
+async fn cause_denials_and_failed_handshakes(stage: &mut MonitoredSetup) {
     let (follower, is_over) = (stage.followers()[0], Arc::new(AtomicBool::new(false)));
     let port = stage.cluster.nodes[follower].port;
     let denied = repeat(
-        Dial::named(port, "empty"),
-        uses("predefined-key"),
+        ClientSettings::named(port, "empty"),
+        encrypt_request("predefined-key"),
         Arc::clone(&is_over),
     );
     stage.load.spawn(denied);
@@ -335,8 +344,8 @@ async fn knock(stage: &mut Stage) {
     is_over.store(true, Ordering::Relaxed);
 }
 
-/// The edge gets a certificate that expires soon, and its central server answers late.
-async fn trouble_the_edge(stage: &mut Stage) {
+/// Gives the edge server a certificate that expires soon, and makes its central server respond slowly.
+async fn trigger_edge_alerts(stage: &mut MonitoredSetup) {
     let run = &stage.edge.run;
     run.write("server.key", run.read("soon.key"));
     run.write("server.crt", run.read("soon.crt"));
@@ -346,10 +355,10 @@ async fn trouble_the_edge(stage: &mut Stage) {
     for _ in 0..60 {
         stage.cluster.nodes[leader].server().signal(Signal::STOP);
         pace(Duration::from_millis(400)).await;
-        stage.cluster.go_on();
-        // Hardly anything is answered in between: more than 1 % is late.
+        stage.cluster.resume_all();
+        // Resume the central server only briefly, so that more than 1 % of the requests are slow.
         pace(Duration::from_millis(30)).await;
-        stage.seen.append(&mut stage.prometheus.firing());
+        stage.seen.append(&mut stage.prometheus.firing_alerts());
         if stage.seen.contains("KesSlow") {
             break;
         }
@@ -357,7 +366,7 @@ async fn trouble_the_edge(stage: &mut Stage) {
     stage.until_firing(&["KesSlow"]).await;
 }
 
-async fn trouble_the_disk(stage: &mut Stage) {
+async fn trigger_disk_alerts(stage: &mut MonitoredSetup) {
     let follower = stage.followers()[0];
     let slow = slow_fsyncs(stage.cluster.nodes[follower].server().pid());
     stage.until_firing(&["KesFsyncSlow"]).await;
@@ -374,23 +383,23 @@ async fn trouble_the_disk(stage: &mut Stage) {
     std::fs::remove_file(ballast).expect("remove");
 }
 
-/// Something else has the name of the audit log, and more is asked than there is room for in memory.
-async fn trouble_the_audit_log(stage: &mut Stage) {
+/// Replaces the audit log with a directory, and sends more requests than the in-memory queue can hold.
+async fn trigger_audit_log_alerts(stage: &mut MonitoredSetup) {
     let run = &stage.audited.run;
     let log = run.path("audit.jsonl");
     for number in 0.. {
         std::fs::rename(&log, run.path(&format!("moved-{number}"))).expect("moved");
-        // The server may have begun another one meanwhile.
+        // Retry if the server has already created a new log file.
         if std::fs::create_dir(&log).is_ok() {
             break;
         }
     }
     let is_over = Arc::new(AtomicBool::new(false));
-    // Records have the path, each of these bytes as six characters: they fill the room sooner.
+    // Audit records escape each of these path bytes as six characters, so the queue fills sooner.
     let path = format!("/v1/key/list/{}", "%01".repeat(500));
     for _ in 0..128 {
         let denied = Request::new("GET", &path);
-        let dial = Dial::named(stage.audited.port, "empty");
+        let dial = ClientSettings::named(stage.audited.port, "empty");
         stage.load.spawn(repeat(dial, denied, Arc::clone(&is_over)));
     }
     stage
@@ -399,11 +408,11 @@ async fn trouble_the_audit_log(stage: &mut Stage) {
     is_over.store(true, Ordering::Relaxed);
 }
 
-/// In the place of the server with an audit log comes a node that lacks the root key of its cluster.
-async fn seal(stage: &mut Stage) {
+/// Replaces the server that has an audit log with a sealed node, which lacks the root key of its cluster.
+async fn start_sealed_node(stage: &mut MonitoredSetup) {
     stage.audited.kill();
     let former = &stage.audited;
-    let _cluster = half_sealed_cluster(|node| {
+    let _cluster = cluster_with_sealed_member(|node| {
         node.port = former.port;
         for name in ["server.crt", "server.key"] {
             node.run.write(name, former.run.read(name));
@@ -413,8 +422,8 @@ async fn seal(stage: &mut Stage) {
     stage.until_firing(&["KesSealed"]).await;
 }
 
-/// A node has its root key in memory only, for a while.
-async fn lose_a_root_key(stage: &mut Stage) {
+/// Temporarily removes a node's root key file, so that the key exists only in its memory.
+async fn lose_a_root_key(stage: &mut MonitoredSetup) {
     let run = Arc::clone(&stage.cluster.nodes[stage.followers()[0]].run);
     let key = run.read("root.key");
     std::fs::remove_file(run.path("root.key")).expect("removed");
@@ -422,24 +431,39 @@ async fn lose_a_root_key(stage: &mut Stage) {
     run.write("root.key", key);
 }
 
-async fn lose_nodes(stage: &mut Stage) {
+async fn lose_nodes(stage: &mut MonitoredSetup) {
     let [restarted, _] = stage.followers();
-    for _ in 0..3 {
-        // A start is seen by the up time that falls.
-        stage.until_up_for(restarted, "> 3").await;
+    let port = stage.cluster.nodes[restarted].port;
+    let up_time = format!("kes_system_up_time{{instance=\"127.0.0.1:{port}\"}}");
+    // Prometheus detects a restart only if the uptime decreases between two scrapes. Retry, because it can miss a
+    // restart on a busy machine.
+    for _ in 0..10 {
+        let restarts = format!("resets({up_time}[100s]) > 2");
+        if !stage.prometheus.query(&restarts).is_empty() {
+            break;
+        }
+        stage
+            .until_query_has_result(&format!("{up_time} > 3"))
+            .await;
         let node = &mut stage.cluster.nodes[restarted];
         node.kill();
+        let killed_at = std::time::UNIX_EPOCH
+            .elapsed()
+            .expect("a time after 1970")
+            .as_secs_f64();
         node.start();
-        stage.until_up_for(restarted, "< 3").await;
+        stage
+            .until_query_has_result(&format!("timestamp({up_time}) > {killed_at}"))
+            .await;
     }
     stage.until_firing(&["KesCrashLooping"]).await;
     stage.cluster.nodes[restarted].kill();
     stage.until_firing(&["KesDown", "KesFollowerLagging"]).await;
     let leader = stage.cluster.leader().await;
     stage.cluster.nodes[leader].kill();
-    // Of the one that is left, whichever that is: it may have to be paused next.
+    // Wait for these alerts now, because the remaining node may have to be paused next.
     stage.until_firing(&["KesNoLeader", "KesNoQuorum"]).await;
-    // The edge asks the node that led at first.
+    // The edge server uses the original leader, so pause that node if it is still running.
     if leader != stage.leader && stage.cluster.nodes[stage.leader].is_running() {
         stage.cluster.nodes[stage.leader]
             .server()
@@ -453,17 +477,18 @@ async fn lose_nodes(stage: &mut Stage) {
             "KesCacheOffline",
         ])
         .await;
-    stage.cluster.go_on();
+    stage.cluster.resume_all();
 }
 
-/// Creates what cannot be created, and follows the log more often at a time than there is room for.
-async fn overload(stage: &mut Stage) {
+/// Sends creates that can't complete, and opens more log subscriptions than the server allows.
+async fn overload(stage: &mut MonitoredSetup) {
     let survivor = (0..3).find(|index| stage.cluster.nodes[*index].is_running());
     let node = &mut stage.cluster.nodes[survivor.expect("a node")];
-    // It does not know yet that there is no quorum, so changes wait for a leader, and their records for them.
+    // Restart the node with a long election timeout, so that it doesn't yet know that there is no quorum. Changes then
+    // wait for a leader, and their audit records wait for the changes.
     node.kill();
     let name = format!("  name: {}\n", node.name);
-    node.replace(&name, &format!("{name}  timing: {{ election: 5s }}\n"));
+    node.replace_in_config(&name, &format!("{name}  timing: {{ election: 5s }}\n"));
     node.start();
     let dial = node.dial();
     let is_over = Arc::new(AtomicBool::new(false));
@@ -474,7 +499,7 @@ async fn overload(stage: &mut Stage) {
             .spawn(repeat(dial.clone(), create, Arc::clone(&is_over)));
     }
     stage.until_firing(&["KesAuditQueueFillingUp"]).await;
-    for _ in 0..FOLLOWERS {
+    for _ in 0..LOG_SUBSCRIBERS {
         let follow = Request::new("GET", "/v1/log/error");
         stage
             .load
@@ -486,32 +511,32 @@ async fn overload(stage: &mut Stage) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn every_query_has_data_and_every_alert_fires() {
-    if !Prometheus::is_there() {
+    if !Prometheus::is_installed() {
         eprintln!("left out: KES_TEST_PROMETHEUS is not set");
         return;
     }
     let began = Instant::now();
-    let mut stage = Stage::set().await;
+    let mut stage = MonitoredSetup::set_up().await;
     stage.start_load();
     assert_dashboard_has_data(&stage.prometheus).await;
     eprintln!("all queries have data after {:?}", began.elapsed());
-    // On a busy machine it was slow to begin with.
+    // On a busy machine, alerts may fire because of the slow start. Wait for them to clear.
     let deadline = Instant::now() + LIMIT;
-    while !stage.prometheus.firing().is_empty() && Instant::now() < deadline {
+    while !stage.prometheus.firing_alerts().is_empty() && Instant::now() < deadline {
         pace(Duration::from_millis(100)).await;
     }
-    let quiet = stage.prometheus.firing();
+    let quiet = stage.prometheus.firing_alerts();
     assert_eq!(quiet, BTreeSet::new(), "of a cluster that is well");
-    knock(&mut stage).await;
-    trouble_the_edge(&mut stage).await;
-    trouble_the_disk(&mut stage).await;
-    trouble_the_audit_log(&mut stage).await;
+    cause_denials_and_failed_handshakes(&mut stage).await;
+    trigger_edge_alerts(&mut stage).await;
+    trigger_disk_alerts(&mut stage).await;
+    trigger_audit_log_alerts(&mut stage).await;
     lose_a_root_key(&mut stage).await;
     lose_nodes(&mut stage).await;
     overload(&mut stage).await;
-    seal(&mut stage).await;
+    start_sealed_node(&mut stage).await;
     assert_eq!(stage.seen, stage.prometheus.rules());
-    draw(&stage.prometheus, began);
+    render_dashboard_picture(&stage.prometheus, began);
     eprintln!("{} alerts fired in {:?}", stage.seen.len(), began.elapsed());
     stage.is_over.store(true, Ordering::Relaxed);
     stage.load.abort_all();

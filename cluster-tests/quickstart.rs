@@ -1,5 +1,4 @@
-//! The original's first steps, word for word: a development server, two variables, three commands,
-//! and no `-k`.
+//! Runs the quick start of MinIO KES verbatim: a development server, two variables and three commands, without `-k`.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -12,11 +11,11 @@ use tokio::io::AsyncReadExt as _;
 use tokio_rustls::TlsAcceptor;
 
 use crate::harness::certs::{Credentials, server_pem};
-use crate::harness::http::Dial;
-use crate::harness::server::{Run, Server, output_within};
-use crate::harness::wait::{LIMIT, wait_for};
+use crate::harness::http::ClientSettings;
+use crate::harness::server::{Server, TestDirectory, output_within};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
-/// What `awk '/API Key/{print $3}'` prints.
+/// Extracts the API key from the server's output, like `awk '/API Key/{print $3}'`.
 fn api_key_of(server: &Server) -> String {
     let key = || {
         let text = server.stdout();
@@ -27,10 +26,10 @@ fn api_key_of(server: &Server) -> String {
             .filter(|_| complete)
             .map(str::to_owned)
     };
-    wait_for("the API key on stdout", LIMIT, key)
+    wait_for("the API key on stdout", WAIT_TIMEOUT, key)
 }
 
-fn client(run: &Run, port: u16, api_key: &str, args: &[&str]) -> Command {
+fn client(run: &TestDirectory, port: u16, api_key: &str, args: &[&str]) -> Command {
     let mut command = run.command(args);
     command
         .env("KES_SERVER", format!("https://127.0.0.1:{port}"))
@@ -40,11 +39,11 @@ fn client(run: &Run, port: u16, api_key: &str, args: &[&str]) -> Command {
 
 #[test]
 fn the_quick_start_works_word_for_word() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let server = Server::dev(&run);
     let api_key = api_key_of(&server);
     let kes = |args: &[&str]| {
-        let output = output_within(&mut client(&run, server.port, &api_key, args), LIMIT);
+        let output = output_within(&mut client(&run, server.port, &api_key, args), WAIT_TIMEOUT);
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(output.status.success(), "kes {args:?}: {stderr}");
         String::from_utf8(output.stdout).expect("UTF-8")
@@ -61,27 +60,27 @@ fn the_quick_start_works_word_for_word() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_printed_key_is_admin() {
-    let server = Server::dev(&Run::new());
-    let own = Dial::with(server.port, Credentials::of_api_key(&api_key_of(&server)));
+    let server = Server::dev(&TestDirectory::new());
+    let own = ClientSettings::with(server.port, Credentials::of_api_key(&api_key_of(&server)));
     assert_eq!(own.get("/v1/status").await.expect("own").status, 200);
-    let other = Dial::named(server.port, "admin")
+    let other = ClientSettings::named(server.port, "admin")
         .get("/v1/status")
         .await
         .expect("other");
     assert_eq!(other.status, 403);
 }
 
-/// A server with another certificate takes the port of the stopped development server. The client
-/// must notice and must not say a word to it.
+/// A server with a different certificate takes over the port of the stopped development server. The client must detect
+/// this and send it no data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_certificate_on_the_same_port_is_refused() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let mut server = Server::dev(&run);
     let (port, api_key) = (server.port, api_key_of(&server));
     let mut create = client(&run, port, &api_key, &["key", "create", "my-key"]);
-    assert!(output_within(&mut create, LIMIT).status.success());
+    assert!(output_within(&mut create, WAIT_TIMEOUT).status.success());
 
-    // Once while the right server may still be known, killed; once after an orderly stop.
+    // Test after a kill, when the client may still know the original server, and after a graceful shutdown.
     for orderly in [false, true] {
         if orderly {
             server = Server::start(&run, |port| {
@@ -96,25 +95,29 @@ async fn another_certificate_on_the_same_port_is_refused() {
         }
         let (port, api_key) = (server.port, api_key_of(&server));
         server.signal(if orderly { Signal::TERM } else { Signal::KILL });
-        server.wait_end(LIMIT);
-        let impostor = Impostor::start(port).await;
+        server.wait_for_exit(WAIT_TIMEOUT);
+        let impostor = ImpostorTlsServer::start(port).await;
         let mut create = client(&run, port, &api_key, &["key", "create", "my-key"]);
-        let output = tokio::task::spawn_blocking(move || output_within(&mut create, LIMIT));
+        let output = tokio::task::spawn_blocking(move || output_within(&mut create, WAIT_TIMEOUT));
         let output = output.await.expect("command");
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(1), "{stderr}");
         assert!(stderr.to_lowercase().contains("certificate"), "{stderr}");
-        assert_eq!(impostor.heard(), 0, "the client talked to an impostor");
+        assert_eq!(
+            impostor.received_bytes(),
+            0,
+            "the client talked to an impostor"
+        );
     }
 }
 
-/// A TLS server with a certificate of its own that counts what it is told.
-struct Impostor {
+/// A TLS server with its own certificate that counts the bytes it receives.
+struct ImpostorTlsServer {
     heard: Arc<std::sync::atomic::AtomicUsize>,
     task: tokio::task::JoinHandle<()>,
 }
 
-impl Impostor {
+impl ImpostorTlsServer {
     async fn start(port: u16) -> Self {
         let (certificate, key) = server_pem();
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).expect("PEM");
@@ -146,12 +149,12 @@ impl Impostor {
         Self { heard, task }
     }
 
-    fn heard(&self) -> usize {
+    fn received_bytes(&self) -> usize {
         self.heard.load(std::sync::atomic::Ordering::Relaxed)
     }
 }
 
-impl Drop for Impostor {
+impl Drop for ImpostorTlsServer {
     fn drop(&mut self) {
         self.task.abort();
     }

@@ -1,19 +1,19 @@
-//! Many clients, one name.
+//! Tests many clients that race to change the same key name.
 
 use std::sync::Arc;
 
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
-use crate::harness::http::{Dial, Request};
+use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::Server;
 
 const CLIENTS: usize = 64;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn of_64_clients_that_create_one_name_exactly_one_succeeds() {
-    let server = Server::recorded("http.yml");
-    let dial = Dial::named(server.port, "admin");
+    let server = Server::with_recorded_config("http.yml");
+    let dial = ClientSettings::named(server.port, "admin");
     for round in 0..5 {
         let path = format!("/v1/key/create/contested-{round}");
         let start = Arc::new(Barrier::new(CLIENTS));
@@ -42,9 +42,9 @@ async fn of_64_clients_that_create_one_name_exactly_one_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn create_and_delete_of_one_name_leave_it_either_there_or_not() {
-    let server = Server::recorded("http.yml");
-    let dial = Dial::named(server.port, "admin");
+async fn racing_creates_and_deletes_leave_a_consistent_key() {
+    let server = Server::with_recorded_config("http.yml");
+    let dial = ClientSettings::named(server.port, "admin");
     let mut clients = JoinSet::new();
     for number in 0..8 {
         let dial = dial.clone();

@@ -1,15 +1,16 @@
-//! Clusters that have lost a majority of their disks, and go on with what is left.
+//! Tests the recovery of clusters that have lost a majority of their disks.
 
 use std::process::Output;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::disk::{create_on, hmac};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::server::free_port;
 use crate::harness::volume::DiskCopy;
-use crate::harness::wait::{LIMIT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::rotation::{assert_decrypts, decrypt, encrypt, rotate};
 
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
 
@@ -36,8 +37,8 @@ async fn values(node: &Node, names: &[String]) -> Vec<(u16, Value)> {
     values
 }
 
-/// Starts a node without data, and admits it.
-fn begin_anew(cluster: &mut Cluster, index: usize, at: usize) {
+/// Restarts the node `index` with an empty disk, and joins it through the node `at`.
+fn rejoin_with_empty_disk(cluster: &mut Cluster, index: usize, at: usize) {
     let node = &mut cluster.nodes[index];
     std::fs::remove_dir_all(node.run.path("data")).expect("remove");
     node.start();
@@ -47,7 +48,7 @@ fn begin_anew(cluster: &mut Cluster, index: usize, at: usize) {
 }
 
 async fn until_excluded(node: &mut Node) {
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !node
         .server()
         .stderr()
@@ -68,7 +69,7 @@ async fn until_excluded(node: &mut Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_node_goes_on_alone_and_former_members_do_no_harm() {
+async fn the_last_node_is_recovered_and_former_members_are_excluded() {
     let mut cluster = Cluster::prepare(3);
     cluster.remove_predefined_keys();
     cluster.start_all();
@@ -97,7 +98,7 @@ async fn the_last_node_goes_on_alone_and_former_members_do_no_harm() {
         cluster.nodes[index].kill();
         former.push(DiskCopy::of(&cluster.nodes[index].run.path("data")));
     }
-    // Looking changes nothing, however often.
+    // Without flags, the command only inspects the data and can be repeated.
     for _ in 0..2 {
         let found = report(&recover(&cluster.nodes[2], &[]));
         assert_eq!(
@@ -116,7 +117,7 @@ async fn the_last_node_goes_on_alone_and_former_members_do_no_harm() {
     assert_eq!(values(&cluster.nodes[2], &keys).await, before);
 
     for index in 0..2 {
-        begin_anew(&mut cluster, index, 2);
+        rejoin_with_empty_disk(&mut cluster, index, 2);
     }
     cluster.until_all_ready().await;
     let later = names("later", 10);
@@ -125,14 +126,14 @@ async fn the_last_node_goes_on_alone_and_former_members_do_no_harm() {
         assert_eq!(values(node, &keys).await, before, "{}", node.name);
     }
 
-    // Both former members come back, a majority among themselves.
+    // Both former members return with their old disks, which form a majority of the old cluster.
     let mut new = Vec::new();
     for (index, former) in former.iter().enumerate() {
         let node = &mut cluster.nodes[index];
         node.stop();
         let data = node.run.path("data");
         new.push(DiskCopy::of(&data));
-        former.put_back(&data);
+        former.restore_over(&data);
     }
     for index in 0..2 {
         cluster.nodes[index].start();
@@ -143,7 +144,7 @@ async fn the_last_node_goes_on_alone_and_former_members_do_no_harm() {
     for (index, new) in new.iter().enumerate() {
         let node = &mut cluster.nodes[index];
         node.stop();
-        new.put_back(&node.run.path("data"));
+        new.restore_over(&node.run.path("data"));
         node.start();
     }
     cluster.until_all_ready().await;
@@ -155,7 +156,7 @@ async fn the_last_node_goes_on_alone_and_former_members_do_no_harm() {
     }
 }
 
-/// What one node has is restored elsewhere, without the cluster that it was part of.
+/// A snapshot file saved from one stopped node can be restored into a different cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopped_node_can_be_backed_up() {
     let mut cluster = Cluster::start(3).await;
@@ -183,7 +184,7 @@ fn snapshot(node: &Node, args: &[&str]) -> Output {
     node.kes(&[&["cluster", "snapshot"], args, &["-k"]].concat())
 }
 
-/// The node that goes on alone was behind another one, whose directory is found later.
+/// The cluster is recovered from a node that lagged behind another node, whose data directory is found later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_that_only_a_former_member_has_are_merged() {
     let mut cluster = Cluster::prepare(3);
@@ -204,7 +205,7 @@ async fn keys_that_only_a_former_member_has_are_merged() {
     let run = std::sync::Arc::clone(&cluster.nodes[1].run);
     std::fs::rename(run.path("data"), run.path("former")).expect("renamed");
     std::fs::create_dir(run.path("data")).expect("a directory");
-    begin_anew(&mut cluster, 1, 2);
+    rejoin_with_empty_disk(&mut cluster, 1, 2);
     cluster.nodes[1].until_ready().await;
     create_on(&cluster.nodes[1], late.iter().take(1).cloned()).await;
     let again = values(&cluster.nodes[1], &late[..1]).await;
@@ -227,8 +228,8 @@ async fn keys_that_only_a_former_member_has_are_merged() {
         assert_eq!(merged.status.code(), Some(3), "{merged:?}");
         let merged: Value = serde_json::from_slice(&merged.stdout).expect("JSON");
         assert_eq!(merged["missing"]["count"], missing, "{merged}");
-        assert_eq!(merged["deleted"]["names"], serde_json::json!(["early-0"]));
-        assert_eq!(merged["conflicts"]["names"], serde_json::json!(["late-0"]));
+        assert_eq!(merged["deleted"]["names"], json!(["early-0"]));
+        assert_eq!(merged["conflicts"]["names"], json!(["late-0"]));
         assert_eq!(merged["same"], 8 - missing);
     }
     for node in &cluster.nodes[1..] {
@@ -238,8 +239,80 @@ async fn keys_that_only_a_former_member_has_are_merged() {
     }
 }
 
+/// Keys in every state exist only on the disk of a former member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_a_quorum_saves_what_it_has() {
+async fn merged_keys_keep_their_states_and_their_added_keys() {
+    let mut cluster = Cluster::prepare(3);
+    cluster.remove_predefined_keys();
+    cluster.start_all();
+    cluster.until_all_ready().await;
+    let dials = cluster.dials();
+    let key = |node: &Node, line: &str| {
+        let args: Vec<&str> = ["key"].into_iter().chain(line.split(' ')).collect();
+        let output = node.kes(&[&args[..], &["-k"]].concat());
+        assert!(output.status.success(), "{line}: {output:?}");
+    };
+    key(&cluster.nodes[0], "create purged");
+    rotate(&dials[0], "purged").await;
+    cluster.nodes[2].until_ready().await;
+    cluster.nodes[2].stop();
+
+    let node = &cluster.nodes[0];
+    key(node, "create added disabled first-disabled removed");
+    let mut data = Vec::new();
+    for name in ["added", "disabled", "first-disabled", "removed"] {
+        data.push((name, encrypt(&dials[0], name).await));
+    }
+    for line in [
+        "rm --force added removed",
+        "create added",
+        "restore --add --hmac added",
+        "disable disabled",
+        "rotate first-disabled purged",
+        "version disable first-disabled 1",
+        "version disable purged 1",
+        "version rm purged 1",
+        "version purge purged 1 --skip-member-check",
+    ] {
+        key(node, line);
+    }
+    data.push(("purged", encrypt(&dials[0], "purged").await));
+    let sum = hmac(node, "added").await;
+
+    cluster.nodes.iter_mut().take(2).for_each(Node::kill);
+    report(&recover(&cluster.nodes[2], &["--alone"]));
+    cluster.nodes[2].start();
+    cluster.nodes[2].until_ready().await;
+    report(&recover(&cluster.nodes[0], &["--save", "former.kes"]));
+    let former = cluster.nodes[0].run.path("former.kes");
+    let node = &cluster.nodes[2];
+    let merge = || {
+        report(&snapshot(
+            node,
+            &["merge", former.to_str().expect("a path")],
+        ))
+    };
+    let merged = merge();
+    let missing = json!(["added", "disabled", "first-disabled", "purged"]);
+    assert_eq!(merged["missing"]["names"], missing, "{merged}");
+    assert_eq!(merged["removed"]["names"], json!(["removed"]), "{merged}");
+    assert_eq!(hmac(node, "added").await, sum);
+    for (name, ciphertext) in &data {
+        let is_usable = decrypt(&dials[2], name, ciphertext).await.status == 200;
+        assert_eq!(is_usable, ["added", "purged"].contains(name), "{name}");
+    }
+    key(node, "enable disabled");
+    key(node, "version enable first-disabled 1");
+    key(node, "restore removed");
+    let merged = merge();
+    assert_eq!(merged["missing"]["count"], 0, "{merged}");
+    for (name, ciphertext) in &data {
+        assert_decrypts(&dials[2], name, ciphertext).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_quorum_saves_its_local_state() {
     let mut cluster = Cluster::start(3).await;
     create_on(&cluster.nodes[0], names("key", 3).into_iter()).await;
     let saved = snapshot(&cluster.nodes[2], &["save", "backup.kes"]);
@@ -259,9 +332,9 @@ async fn a_node_without_a_quorum_saves_what_it_has() {
     assert!(merged["same"].as_u64() >= Some(3), "{merged}");
 }
 
-/// Two of three voters are a majority, however many learners there are.
+/// Two of three voters are a majority, regardless of the number of learners.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_does_not_go_on_without_a_majority_of_the_voters() {
+async fn a_learner_is_not_recovered_while_a_majority_of_voters_responds() {
     let mut cluster = Cluster::start(3).await;
     cluster.add("node4", free_port(), "");
     cluster.nodes[3].start();
@@ -280,9 +353,10 @@ async fn a_learner_does_not_go_on_without_a_majority_of_the_voters() {
     );
 }
 
-/// The second one cannot know what the first has created since.
+/// Only one node may be recovered as a single-node cluster: a second one would lack the keys that the first has created
+/// since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_one_node_continues_alone() {
+async fn only_one_node_of_a_cluster_can_be_recovered() {
     let mut cluster = Cluster::start(3).await;
     create_on(&cluster.nodes[0], names("key", 3).into_iter()).await;
     cluster.nodes.iter_mut().for_each(Node::kill);
@@ -297,9 +371,10 @@ async fn only_one_node_continues_alone() {
     }
 }
 
-/// Waits until the node says of a second cluster that `member` belongs to it, or that there is none.
+/// Waits until the node reports that `member` was also recovered as a separate cluster. With `None`, waits until the
+/// cluster is healthy.
 async fn until_duplicate(node: &Node, member: Option<&str>) {
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let status = node.status().await.unwrap_or_default();
         let problem = status["problem"].as_str().unwrap_or_default();
@@ -316,7 +391,7 @@ async fn until_duplicate(node: &Node, member: Option<&str>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_continued_alone_create_no_keys_until_one_is_stopped() {
+async fn two_recovered_nodes_create_no_keys_until_one_is_stopped() {
     let mut cluster = Cluster::prepare(3);
     cluster.remove_predefined_keys();
     cluster.start_all();
@@ -334,10 +409,10 @@ async fn two_nodes_that_continued_alone_create_no_keys_until_one_is_stopped() {
     create_on(&cluster.nodes[1], later.iter().cloned()).await;
     let later_values = values(&cluster.nodes[1], &later).await;
 
-    // One of the clusters grows. The new member is unknown to the other one.
+    // One of the two clusters gains a member that the other cluster doesn't know.
     cluster.nodes[0].start();
     cluster.nodes[0].until_ready().await;
-    begin_anew(&mut cluster, 2, 0);
+    rejoin_with_empty_disk(&mut cluster, 2, 0);
     cluster.nodes[2].until_ready().await;
     for (index, other) in [(0, "node2"), (1, "node1"), (2, "node2")] {
         let node = &mut cluster.nodes[index];
@@ -353,11 +428,11 @@ async fn two_nodes_that_continued_alone_create_no_keys_until_one_is_stopped() {
     let (status, absent) = hmac(&cluster.nodes[0], &later[0]).await;
     assert_eq!(status, 503, "the other cluster has the key: {absent}");
 
-    // As the manual says.
+    // Resolve the split as the manual describes.
     let saved = snapshot(&cluster.nodes[1], &["save", "other.snapshot"]);
     assert!(saved.status.success(), "{saved:?}");
     cluster.nodes[1].stop();
-    begin_anew(&mut cluster, 1, 0);
+    rejoin_with_empty_disk(&mut cluster, 1, 0);
     cluster.nodes[1].until_ready().await;
     for node in &cluster.nodes {
         until_duplicate(node, None).await;

@@ -1,5 +1,5 @@
-//! SIGHUP under load: a good file takes effect, a bad or half-bad one changes nothing, and no
-//! request fails meanwhile.
+//! Tests SIGHUP under load: a valid configuration takes effect, a fully or partly invalid one changes nothing, and no
+//! request fails.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
@@ -11,12 +11,12 @@ use tokio::time::Instant;
 
 use crate::harness::certs::{expired_server_pem, identity, server_pem};
 use crate::harness::cluster::Cluster;
-use crate::harness::http::{Connection, Dial, Lines, Request};
-use crate::harness::load::Witness;
-use crate::harness::server::{Run, Server, free_port, recorded_config};
-use crate::harness::wait::{LIMIT, pace, poll};
+use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, Request};
+use crate::harness::load::BackgroundClient;
+use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
+use crate::harness::wait::{WAIT_TIMEOUT, pace, poll};
 
-/// Policies under which the identity `unknown` may read the status.
+/// Returns `config` with a policy that lets the identity `unknown` read the status.
 fn with_unknown_allowed(config: &str) -> String {
     let policy = format!(
         "policy:\n  newcomer:\n    allow: [ /v1/status ]\n    identities: [ {} ]\n",
@@ -26,16 +26,16 @@ fn with_unknown_allowed(config: &str) -> String {
 }
 
 async fn status_as(server: &Server, name: &str) -> u16 {
-    Dial::named(server.port, name)
+    ClientSettings::named(server.port, name)
         .get("/v1/status")
         .await
         .expect("status")
         .status
 }
 
-/// Polls until `/v1/status` answers `name` with `wanted`.
+/// Polls `/v1/status` as the client `name` until the status code is `wanted`.
 async fn wait_for_status(server: &Server, name: &str, wanted: u16) {
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while status_as(server, name).await != wanted {
         assert!(
             Instant::now() < deadline,
@@ -46,7 +46,7 @@ async fn wait_for_status(server: &Server, name: &str, wanted: u16) {
     }
 }
 
-/// Sends SIGHUP and waits until the server says that it refused the file.
+/// Sends SIGHUP, waits until the server reports that the reload failed, and returns its error output.
 fn reload_refused(server: &Server) -> String {
     let before = server.stderr().matches("Failed to ").count();
     server.signal(Signal::HUP);
@@ -54,28 +54,29 @@ fn reload_refused(server: &Server) -> String {
         let text = server.stderr();
         (text.matches("Failed to ").count() > before).then_some(text)
     };
-    poll(LIMIT, refused).unwrap_or_else(|| panic!("no refusal on stderr:\n{}", server.stderr()))
+    poll(WAIT_TIMEOUT, refused)
+        .unwrap_or_else(|| panic!("no refusal on stderr:\n{}", server.stderr()))
 }
 
-fn load(server: &Server) -> Vec<Witness> {
+fn load(server: &Server) -> Vec<BackgroundClient> {
     (0..4)
         .map(|number| {
             let request = match number % 2 {
                 0 => Request::new("PUT", "/v1/key/generate/predefined-key").body("{}"),
                 _ => Request::new("GET", "/v1/key/describe/predefined-key"),
             };
-            Witness::start(Dial::named(server.port, "admin"), request)
+            BackgroundClient::start(ClientSettings::named(server.port, "admin"), request)
         })
         .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn good_bad_and_half_bad_files_under_load() {
-    let run = Run::new();
+async fn only_fully_valid_configurations_are_applied_under_load() {
+    let run = TestDirectory::new();
     let config = recorded_config("http.yml");
     let server = Server::with_config(&run, "server.yml", config);
-    let rewrite = |text: &str| run.write("server.yml", run.fill(text, server.port));
-    let describe = Dial::named(server.port, "admin");
+    let rewrite = |text: &str| run.write("server.yml", run.fill_placeholders(text, server.port));
+    let describe = ClientSettings::named(server.port, "admin");
     let created_at = || async {
         describe
             .get("/v1/policy/describe/my-app")
@@ -88,13 +89,13 @@ async fn good_bad_and_half_bad_files_under_load() {
     assert_eq!(status_as(&server, "unknown").await, 403);
     let load = load(&server);
 
-    // Bad: not a configuration at all.
+    // Invalid: not even valid YAML.
     rewrite("version: v1\naddress: [");
     reload_refused(&server);
     assert_eq!(status_as(&server, "unknown").await, 403);
     assert_eq!(status_as(&server, "app").await, 200);
 
-    // Half-bad: a good new policy, and an identity in two policies.
+    // Partly invalid: a valid new policy, but one identity is in two policies.
     let twice = with_unknown_allowed(config).replace(&identity("ops"), &identity("app"));
     rewrite(&twice);
     let refusal = reload_refused(&server);
@@ -105,7 +106,7 @@ async fn good_bad_and_half_bad_files_under_load() {
         "half of a bad file took effect"
     );
 
-    // Half-bad: a good new policy, and a certificate that does not belong to the key.
+    // Partly invalid: a valid new policy, but the certificate doesn't match the key.
     rewrite(&with_unknown_allowed(config).replace("{RUN}/server.key", "{RUN}/admin.key"));
     reload_refused(&server);
     assert_eq!(
@@ -114,7 +115,7 @@ async fn good_bad_and_half_bad_files_under_load() {
         "half of a bad file took effect"
     );
 
-    // Half-bad: a good new policy, and a key store that cannot be opened.
+    // Partly invalid: a valid new policy, but the keystore can't be opened.
     run.write("a-file", "x");
     rewrite(&with_unknown_allowed(config).replace("{RUN}/hkeys", "{RUN}/a-file"));
     reload_refused(&server);
@@ -124,7 +125,7 @@ async fn good_bad_and_half_bad_files_under_load() {
         "half of a bad file took effect"
     );
 
-    // Good, and back again.
+    // Load a valid change, and then revert it.
     rewrite(&with_unknown_allowed(config));
     server.signal(Signal::HUP);
     wait_for_status(&server, "unknown", 200).await;
@@ -144,8 +145,8 @@ async fn good_bad_and_half_bad_files_under_load() {
     }
 }
 
-/// The certificate that the server has shown on `connection`.
-fn peer(connection: &Connection) -> Vec<u8> {
+/// Returns the certificate that the server presented on `connection`.
+fn peer_certificate(connection: &Connection) -> Vec<u8> {
     let certificates = connection.stream.get_ref().1.peer_certificates();
     certificates
         .and_then(|list| list.first())
@@ -153,11 +154,11 @@ fn peer(connection: &Connection) -> Vec<u8> {
         .expect("certificate")
 }
 
-/// Clients would refuse an expired certificate. It takes the place of none that is valid, and a valid one takes its
-/// place.
+/// A reload never replaces a valid certificate with an expired one, which clients would reject. It does replace an
+/// expired certificate with a valid one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_expired_server_certificate_replaces_no_valid_one() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let config = recorded_config("http.yml");
     let put = |(certificate, key): (String, String)| {
         run.write("server.crt", certificate);
@@ -166,8 +167,8 @@ async fn an_expired_server_certificate_replaces_no_valid_one() {
     put(expired_server_pem());
     let server = Server::with_config(&run, "server.yml", config);
     let shown = async || {
-        let connection = Dial::named(server.port, "admin").connect().await;
-        peer(&connection.expect("connect"))
+        let connection = ClientSettings::named(server.port, "admin").connect().await;
+        peer_certificate(&connection.expect("connect"))
     };
     let first = shown().await;
     put(expired_server_pem());
@@ -182,7 +183,7 @@ async fn an_expired_server_certificate_replaces_no_valid_one() {
     put(expired_server_pem());
     run.write(
         "server.yml",
-        run.fill(&with_unknown_allowed(config), server.port),
+        run.fill_placeholders(&with_unknown_allowed(config), server.port),
     );
     let refusal = reload_refused(&server);
     let reason =
@@ -192,33 +193,33 @@ async fn an_expired_server_certificate_replaces_no_valid_one() {
     assert_eq!(status_as(&server, "unknown").await, 403, "and all the rest");
 }
 
-/// What the server says of itself has to wait then, and nothing else has.
+/// If stdout or stderr is blocked, only the server's own messages wait. Requests, reloads and shutdown continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_console_that_nobody_reads_holds_nobody_up() {
+async fn a_blocked_console_does_not_block_the_server() {
     for console in ["1", "2"] {
-        let run = Run::new();
+        let run = TestDirectory::new();
         let _unread = full_pipe(&run.path("console"));
         let (config, port) = (recorded_config("http.yml"), free_port());
-        run.write("server.yml", run.fill(config, port));
+        run.write("server.yml", run.fill_placeholders(config, port));
         let address = format!("127.0.0.1:{port}");
         let args = ["server", "--config", "server.yml", "--addr", &address].map(str::to_owned);
-        // What a start is known by, as the server may not get to say it.
+        // Print the startup message that the harness waits for, because the server may be unable to.
         let first = format!("echo up and running; exec {console}<>console");
         let command = run.shell_command(&first, &args);
         let mut server = Server::try_command(&run, port, command).expect("a server");
         let changed = with_unknown_allowed(config);
         for (config, status) in [(&*changed, 200), (config, 403), (&*changed, 200)] {
-            run.write("server.yml", run.fill(config, port));
+            run.write("server.yml", run.fill_placeholders(config, port));
             server.signal(Signal::HUP);
             wait_for_status(&server, "unknown", status).await;
         }
         server.signal(Signal::TERM);
-        let status = server.wait_end(LIMIT);
+        let status = server.wait_for_exit(WAIT_TIMEOUT);
         assert_eq!(status.code(), Some(0), "console {console}: {status:?}");
     }
 }
 
-/// A pipe at `path` that takes no more, as long as the result is kept.
+/// Creates a named pipe at `path` and fills it. It stays full while the returned file is open.
 fn full_pipe(path: &Path) -> File {
     use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat, open};
     let mode = Mode::from_raw_mode(0o600);
@@ -236,17 +237,17 @@ fn full_pipe(path: &Path) -> File {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_server_certificate_is_used_for_new_connections_only() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let server = Server::with_config(&run, "server.yml", recorded_config("http.yml"));
-    let dial = Dial::named(server.port, "admin");
+    let dial = ClientSettings::named(server.port, "admin");
     let mut old = dial.connect().await.expect("connect");
-    let before = peer(&old);
+    let before = peer_certificate(&old);
     let (certificate, key) = server_pem();
     run.write("server.crt", certificate);
     run.write("server.key", key);
     server.signal(Signal::HUP);
-    let deadline = Instant::now() + LIMIT;
-    while peer(&dial.connect().await.expect("connect")) == before {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while peer_certificate(&dial.connect().await.expect("connect")) == before {
         assert!(
             Instant::now() < deadline,
             "the old certificate is still served"
@@ -262,16 +263,16 @@ async fn a_new_server_certificate_is_used_for_new_connections_only() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_subscribers_stay_and_missing_predefined_keys_are_created() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let config = recorded_config("http.yml");
     let server = Server::with_config(&run, "server.yml", config);
-    let dial = Dial::named(server.port, "admin");
+    let dial = ClientSettings::named(server.port, "admin");
     let mut stream = dial.connect().await.expect("connect");
     stream
         .send(b"GET /v1/log/audit HTTP/1.1\r\nHost: x\r\n\r\n")
         .await;
     let head = stream
-        .read_head(Instant::now() + LIMIT)
+        .read_head(Instant::now() + WAIT_TIMEOUT)
         .await
         .expect("head");
     assert_eq!(head.status, 200);
@@ -280,9 +281,9 @@ async fn log_subscribers_stay_and_missing_predefined_keys_are_created() {
         "- name: predefined-key",
         "- name: predefined-key\n  - name: late",
     );
-    run.write("server.yml", run.fill(&more, server.port));
+    run.write("server.yml", run.fill_placeholders(&more, server.port));
     server.signal(Signal::HUP);
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while dial
         .get("/v1/key/describe/late")
         .await
@@ -298,26 +299,26 @@ async fn log_subscribers_stay_and_missing_predefined_keys_are_created() {
     }
     let create = Request::new("PUT", "/v1/key/create/after-reload");
     assert_eq!(dial.request(&create).await.expect("create").status, 200);
-    let mut lines = Lines::default();
+    let mut lines = ChunkedLineBuffer::default();
     let line = stream
-        .next_line(&mut lines, Instant::now() + LIMIT)
+        .next_line(&mut lines, Instant::now() + WAIT_TIMEOUT)
         .await
         .expect("event");
     assert!(line.contains("/v1/key/create/after-reload"), "{line}");
 }
 
-/// The cluster goes on as it began, and its operator hears that.
+/// A reload doesn't apply changes to the `cluster` section, and logs that they need a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_only_a_restart_changes_is_told() {
-    const TOLD: &str = "changes to 'cluster'";
+async fn settings_that_need_a_restart_are_logged() {
+    const RESTART_WARNING: &str = "changes to 'cluster'";
     let mut cluster = Cluster::prepare(1);
-    cluster.set("stale_reads: 4m");
+    cluster.add_cluster_setting("stale_reads: 4m");
     cluster.start_all();
     let node = &mut cluster.nodes[0];
     node.until_ready().await;
     node.reload();
-    assert!(!node.server().stderr().contains(TOLD));
-    node.replace("stale_reads: 4m", "stale_reads: 6m");
+    assert!(!node.server().stderr().contains(RESTART_WARNING));
+    node.replace_in_config("stale_reads: 4m", "stale_reads: 6m");
     node.reload();
-    node.server().until_logged(&[TOLD]);
+    node.server().until_logged(&[RESTART_WARNING]);
 }

@@ -1,4 +1,4 @@
-//! Removed, restored and disabled keys: the same on every node, and gone from every disk when they shall be.
+//! Tests removed, restored and disabled keys: all nodes agree on their state, and purged keys disappear from disk.
 
 use std::process::Output;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use tokio::time::Instant;
 
 use crate::harness::certs::api_key;
 use crate::harness::cluster::Cluster;
-use crate::harness::http::{Dial, Request, Response};
-use crate::harness::lone::lone_cluster;
-use crate::harness::proxy::Way;
+use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::proxy::LinkMode;
 use crate::harness::rng::Rng;
-use crate::harness::server::{Run, Server};
-use crate::harness::wait::{LIMIT, pace, until};
-use crate::lone_cluster::{files_with, sealed_parts};
-use crate::rotation::{assert_decrypts, decrypt, done, encrypt, hmac, rotate, send};
+use crate::harness::server::{Server, TestDirectory};
+use crate::harness::single_node::single_node_config;
+use crate::harness::wait::{WAIT_TIMEOUT, pace, until};
+use crate::rotation::{assert_decrypts, decrypt, encrypt, hmac, rotate, send, send_ok};
+use crate::single_node::{encrypted_record_samples, files_with};
 
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -26,9 +26,9 @@ fn succeeded(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).expect("text")
 }
 
-/// Asks until the answer is as `expected`: other nodes hear of a change a moment later.
+/// Repeats `ask` until the response has the status `expected`, because a change takes a moment to reach other nodes.
 async fn until_status(expected: u16, ask: impl AsyncFn() -> Response) {
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let answer = ask().await;
         if answer.status == expected {
@@ -45,11 +45,11 @@ async fn until_status(expected: u16, ask: impl AsyncFn() -> Response) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_key_can_be_restored_on_any_node_also_beside_its_successor() {
+async fn a_removed_key_can_be_restored_on_any_node_even_if_its_name_was_reused() {
     let mut cluster = Cluster::start(3).await;
     let dials = cluster.dials();
-    done(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
-    // From then on removed keys are kept.
+    send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
+    // Rotate the key to wait for the feature level at which removed keys can be restored.
     rotate(&dials[0], "k").await;
     let sum = hmac(&dials[0], "k").await;
     let old = encrypt(&dials[1], "k").await;
@@ -68,10 +68,10 @@ async fn a_removed_key_can_be_restored_on_any_node_also_beside_its_successor() {
         assert_eq!(hmac(dial, "k").await, sum);
     }
 
-    // Somebody creates another key of the name.
+    // Remove the key and create a new one with the same name.
     succeeded(&cluster.nodes[1].kes(&["key", "rm", "-k", "k"]));
-    done(&dials[2], "PUT", "/v1/key/create/k", &Value::Null).await;
-    // Nodes that had the removed key in use hear of the other one a moment later.
+    send_ok(&dials[2], "PUT", "/v1/key/create/k", &Value::Null).await;
+    // Nodes that used the removed key learn of the new key a moment later.
     for dial in &dials {
         until_status(400, async || decrypt(dial, "k", &old).await).await;
     }
@@ -101,10 +101,10 @@ async fn a_removed_key_can_be_restored_on_any_node_also_beside_its_successor() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_can_use_a_disabled_key_or_version_until_it_is_enabled() {
+async fn a_disabled_key_or_version_is_unusable_until_it_is_enabled() {
     let cluster = Cluster::start(3).await;
     let dials = cluster.dials();
-    done(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
+    send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
     let first = encrypt(&dials[0], "k").await;
     rotate(&dials[0], "k").await;
     let second = encrypt(&dials[0], "k").await;
@@ -144,22 +144,22 @@ async fn nobody_can_use_a_disabled_key_or_version_until_it_is_enabled() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_purged_key_is_gone_from_the_disk() {
-    let run = Run::new();
-    let config = lone_cluster(&run);
+    let run = TestDirectory::new();
+    let config = single_node_config(&run);
     let mut server = Server::with_config(&run, "server.yml", &config);
-    let dial = Dial::named(server.port, "admin");
+    let dial = ClientSettings::named(server.port, "admin");
     for key in ["secret", "kept"] {
-        done(&dial, "PUT", &format!("/v1/key/create/{key}"), &Value::Null).await;
+        send_ok(&dial, "PUT", &format!("/v1/key/create/{key}"), &Value::Null).await;
     }
     rotate(&dial, "kept").await;
     let kept = encrypt(&dial, "kept").await;
     let parts = || {
-        sealed_parts(
+        encrypted_record_samples(
             &std::fs::read(run.path("data/db/db")).expect("the database"),
             "secret",
         )
     };
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while parts().is_empty() {
         assert!(Instant::now() < deadline, "nothing sealed was found");
         pace(PAUSE).await;
@@ -172,7 +172,7 @@ async fn a_purged_key_is_gone_from_the_disk() {
         "it could not be restored"
     );
     succeeded(&kes(&server, &["key", "purge", "-k", "secret"]));
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !files_with(&run, &parts).is_empty() {
         assert!(Instant::now() < deadline, "{:?}", files_with(&run, &parts));
         pace(PAUSE).await;
@@ -181,26 +181,26 @@ async fn a_purged_key_is_gone_from_the_disk() {
     assert!(!refused.status.success(), "{refused:?}");
 
     server.signal(Signal::TERM);
-    assert_eq!(server.wait_end(LIMIT).code(), Some(0));
+    assert_eq!(server.wait_for_exit(WAIT_TIMEOUT).code(), Some(0));
     let server = Server::with_config(&run, "server.yml", &config);
-    let dial = Dial::named(server.port, "admin");
+    let dial = ClientSettings::named(server.port, "admin");
     until_status(200, async || decrypt(&dial, "kept", &kept).await).await;
 }
 
-/// A node that is cut off does not know that a key or a version was removed. Its clients still encrypt with it, and a purge
-/// would lose their data.
+/// A partitioned node doesn't know that a key or version was removed. Its clients still encrypt with that key, so a
+/// purge would lose their data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_purged_while_a_member_may_encrypt_with_it() {
     let mut cluster = Cluster::prepare(3);
-    let network = cluster.through_proxies(&mut Rng::new(3));
+    let network = cluster.route_through_proxies(&mut Rng::new(3));
     cluster.start_all();
     cluster.until_all_ready().await;
     let dials = cluster.dials();
     for key in ["other", "rotated", "removed"] {
         let path = format!("/v1/key/create/{key}");
-        done(&dials[0], "PUT", &path, &Value::Null).await;
+        send_ok(&dials[0], "PUT", &path, &Value::Null).await;
     }
-    // Waits for the feature level that keeps removed keys.
+    // Rotate a key to wait for the feature level at which removed keys can be restored.
     rotate(&dials[0], "other").await;
     let leader = cluster.leader().await;
     let isolated = (leader + 1) % 3;
@@ -210,13 +210,13 @@ async fn nothing_is_purged_while_a_member_may_encrypt_with_it() {
     }
 
     for other in (0..3).filter(|other| *other != isolated) {
-        network.set_both(isolated, other, Way::Reset);
+        network.set_both(isolated, other, LinkMode::Reset);
     }
     let first = json!({"version": 1});
     rotate(admin, "rotated").await;
-    done(admin, "PUT", "/v1/key/disable/rotated", &first).await;
-    done(admin, "PUT", "/v1/key/remove/rotated", &first).await;
-    done(admin, "DELETE", "/v1/key/delete/removed", &Value::Null).await;
+    send_ok(admin, "PUT", "/v1/key/disable/rotated", &first).await;
+    send_ok(admin, "PUT", "/v1/key/remove/rotated", &first).await;
+    send_ok(admin, "DELETE", "/v1/key/delete/removed", &Value::Null).await;
     let with_version = encrypt(client, "rotated").await;
     let with_key = encrypt(client, "removed").await;
 
@@ -234,7 +234,7 @@ async fn nothing_is_purged_while_a_member_may_encrypt_with_it() {
         "{complaint}"
     );
 
-    network.set_all(Way::Pass);
+    network.set_all(LinkMode::Pass);
     until_status(404, async || decrypt(client, "removed", &with_key).await).await;
     succeeded(&kes(&["restore", "removed"]));
     assert_decrypts(admin, "removed", &with_key).await;
@@ -242,7 +242,7 @@ async fn nothing_is_purged_while_a_member_may_encrypt_with_it() {
     succeeded(&kes(&["version", "enable", "rotated", "1"]));
     assert_decrypts(admin, "rotated", &with_version).await;
 
-    // All members know of these removals.
+    // The purge succeeds once all members know of the removal.
     succeeded(&kes(&["version", "disable", "rotated", "1"]));
     succeeded(&kes(&["version", "rm", "rotated", "1"]));
     succeeded(&kes(&["version", "purge", "rotated", "1"]));
@@ -250,28 +250,28 @@ async fn nothing_is_purged_while_a_member_may_encrypt_with_it() {
     let kes = |args: &[&str]| cluster.nodes[leader].kes(&[&["key"], args, &["-k"]].concat());
     succeeded(&kes(&["rm", "removed"]));
     succeeded(&kes(&["purge", "--skip-member-check", "removed"]));
-    let left = done(admin, "GET", "/v1/key/deleted/*", &Value::Null).await;
+    let left = send_ok(admin, "GET", "/v1/key/deleted/*", &Value::Null).await;
     assert_eq!(left["keys"], json!([]), "{left}");
 }
 
-/// With hours that are shorter than usual.
+/// `KES_TEST_HOUR_MS` shortens an hour to 300 ms.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_rotated_and_forgotten_when_their_time_has_come() {
-    let run = Run::new();
+async fn keys_are_rotated_and_purged_on_schedule() {
+    let run = TestDirectory::new();
     run.set_variable("KES_TEST_HOUR_MS", "300");
-    let config = lone_cluster(&run) + "  keep_deleted: 1h\n  rotate_keys: 2h\n";
+    let config = single_node_config(&run) + "  keep_deleted: 1h\n  rotate_keys: 2h\n";
     let server = Server::with_config(&run, "server.yml", &config);
-    let dial = Dial::named(server.port, "admin");
-    done(&dial, "PUT", "/v1/key/create/old", &Value::Null).await;
+    let dial = ClientSettings::named(server.port, "admin");
+    send_ok(&dial, "PUT", "/v1/key/create/old", &Value::Null).await;
     rotate(&dial, "old").await;
-    // New keys have a schedule since the feature level permits it.
-    done(&dial, "PUT", "/v1/key/create/k", &Value::Null).await;
+    // The rotation above waited for the feature level at which new keys get a rotation schedule.
+    send_ok(&dial, "PUT", "/v1/key/create/k", &Value::Null).await;
     let first = encrypt(&dial, "k").await;
-    done(&dial, "DELETE", "/v1/key/delete/old", &Value::Null).await;
-    let deadline = Instant::now() + LIMIT;
+    send_ok(&dial, "DELETE", "/v1/key/delete/old", &Value::Null).await;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let key = done(&dial, "GET", "/v1/key/describe/k?versions", &Value::Null).await;
-        let deleted = done(&dial, "GET", "/v1/key/deleted/*", &Value::Null).await;
+        let key = send_ok(&dial, "GET", "/v1/key/describe/k?versions", &Value::Null).await;
+        let deleted = send_ok(&dial, "GET", "/v1/key/deleted/*", &Value::Null).await;
         let is_rotated = key["versions"]
             .as_array()
             .is_some_and(|versions| versions.len() > 1);
@@ -286,12 +286,13 @@ async fn keys_are_rotated_and_forgotten_when_their_time_has_come() {
     assert_decrypts(&dial, "k", &first).await;
 }
 
-/// What a node knows is as old as its last contact, and it has to look at the clock before each use of a key.
+/// A node's state is only as fresh as its last contact with the cluster, so it must check the clock before each use of
+/// a key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_suspended_does_not_use_a_key_that_was_removed() {
     const STALE_READS: Duration = Duration::from_secs(1);
     let mut cluster = Cluster::prepare(3);
-    cluster.set("stale_reads: 1s");
+    cluster.add_cluster_setting("stale_reads: 1s");
     cluster.start_all();
     cluster.until_all_ready().await;
     let (leader, generate) = (
@@ -301,7 +302,7 @@ async fn a_node_that_was_suspended_does_not_use_a_key_that_was_removed() {
     let generate = generate.body("{}");
     for suspended in [(leader + 1) % 3, leader] {
         let other = cluster.nodes[(suspended + 1) % 3].dial();
-        done(&other, "PUT", "/v1/key/create/k", &Value::Null).await;
+        send_ok(&other, "PUT", "/v1/key/create/k", &Value::Null).await;
         let mut clients = Vec::new();
         for _ in 0..8 {
             let client = cluster.nodes[suspended].dial().connect().await;
@@ -312,7 +313,7 @@ async fn a_node_that_was_suspended_does_not_use_a_key_that_was_removed() {
         }
         cluster.nodes[suspended].server().signal(Signal::STOP);
         let suspended_at = Instant::now();
-        // Another node may have to become the leader first.
+        // Retry, because another node may have to become leader first.
         until_status(404, async || {
             send(&other, "DELETE", "/v1/key/delete/k", &Value::Null).await;
             other.request(&generate).await.expect("an answer")
@@ -332,13 +333,13 @@ async fn a_node_that_was_suspended_does_not_use_a_key_that_was_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_may_not_be_stale_asks_a_quorum_before_each_use_of_a_key() {
+async fn without_stale_reads_each_use_of_a_key_needs_a_quorum() {
     let mut cluster = Cluster::prepare(3);
-    cluster.set("stale_reads: 0s");
+    cluster.add_cluster_setting("stale_reads: 0s");
     cluster.start_all();
     cluster.until_all_ready().await;
     let dials = cluster.dials();
-    done(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
+    send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
     for dial in dials.iter().chain(&dials) {
         encrypt(dial, "k").await;
     }

@@ -1,4 +1,4 @@
-//! Rotated keys: everything that was encrypted can be decrypted, on every node, whoever was away.
+//! Tests key rotation: every node decrypts every ciphertext, even if it was unreachable during a rotation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,14 +11,19 @@ use tokio::time::Instant;
 use crate::central::{EDGE, central_config, edge_config};
 use crate::harness::certs::{api_key, decode_base64, identity};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::http::{Dial, Request, Response};
-use crate::harness::lone::lone_cluster;
-use crate::harness::server::{Run, Server};
-use crate::harness::wait::{LIMIT, pace};
+use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::server::{Server, TestDirectory};
+use crate::harness::single_node::single_node_config;
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
 
 const PAUSE: Duration = Duration::from_millis(20);
 
-pub(crate) async fn send(dial: &Dial, method: &str, path: &str, body: &Value) -> Response {
+pub(crate) async fn send(
+    dial: &ClientSettings,
+    method: &str,
+    path: &str,
+    body: &Value,
+) -> Response {
     let request = match body {
         Value::Null => Request::new(method, path),
         body => Request::new(method, path).body(body.to_string()),
@@ -26,16 +31,21 @@ pub(crate) async fn send(dial: &Dial, method: &str, path: &str, body: &Value) ->
     dial.request(&request).await.expect("an answer")
 }
 
-/// The answer, which must be a success.
-pub(crate) async fn done(dial: &Dial, method: &str, path: &str, body: &Value) -> Value {
+/// Sends a request, asserts status 200 and returns the JSON body.
+pub(crate) async fn send_ok(
+    dial: &ClientSettings,
+    method: &str,
+    path: &str,
+    body: &Value,
+) -> Value {
     let answer = send(dial, method, path, body).await;
     assert_eq!(answer.status, 200, "{method} {path}: {}", answer.text());
     answer.json()
 }
 
-/// Rotates `key`. A new cluster gets the feature level for it a moment after its start.
-pub(crate) async fn rotate(dial: &Dial, key: &str) -> u64 {
-    let deadline = Instant::now() + LIMIT;
+/// Rotates `key` and returns the new version. Retries until a new cluster has reached the required feature level.
+pub(crate) async fn rotate(dial: &ClientSettings, key: &str) -> u64 {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let path = format!("/v1/key/rotate/{key}");
     loop {
         let answer = send(dial, "PUT", &path, &Value::Null).await;
@@ -48,30 +58,30 @@ pub(crate) async fn rotate(dial: &Dial, key: &str) -> u64 {
     }
 }
 
-pub(crate) async fn encrypt(dial: &Dial, key: &str) -> Value {
+pub(crate) async fn encrypt(dial: &ClientSettings, key: &str) -> Value {
     let path = format!("/v1/key/encrypt/{key}");
     let body = json!({"plaintext": "aGVsbG8=", "context": "Y29udGV4dA=="});
-    done(dial, "PUT", &path, &body).await["ciphertext"].clone()
+    send_ok(dial, "PUT", &path, &body).await["ciphertext"].clone()
 }
 
-pub(crate) async fn decrypt(dial: &Dial, key: &str, ciphertext: &Value) -> Response {
+pub(crate) async fn decrypt(dial: &ClientSettings, key: &str, ciphertext: &Value) -> Response {
     let path = format!("/v1/key/decrypt/{key}");
     let body = json!({"ciphertext": ciphertext, "context": "Y29udGV4dA=="});
     send(dial, "PUT", &path, &body).await
 }
 
-pub(crate) async fn assert_decrypts(dial: &Dial, key: &str, ciphertext: &Value) {
+pub(crate) async fn assert_decrypts(dial: &ClientSettings, key: &str, ciphertext: &Value) {
     let answer = decrypt(dial, key, ciphertext).await;
     assert_eq!(answer.json()["plaintext"], "aGVsbG8=", "{}", answer.text());
 }
 
-pub(crate) async fn hmac(dial: &Dial, key: &str) -> Value {
+pub(crate) async fn hmac(dial: &ClientSettings, key: &str) -> Value {
     let path = format!("/v1/key/hmac/{key}");
     let body = json!({"message": "cm9vdA=="});
-    done(dial, "PUT", &path, &body).await["hmac"].clone()
+    send_ok(dial, "PUT", &path, &body).await["hmac"].clone()
 }
 
-/// The version that a ciphertext names.
+/// Returns the key version that is encoded in a ciphertext.
 fn version_of(ciphertext: &Value) -> u32 {
     let bytes = decode_base64(ciphertext.as_str().expect("base64"));
     let (rest, number) = bytes.split_last_chunk::<4>().expect("a nonce");
@@ -85,9 +95,9 @@ fn version_of(ciphertext: &Value) -> u32 {
 async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
     let mut cluster = Cluster::start(3).await;
     let dials = cluster.dials();
-    done(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
+    send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
     let sum = hmac(&dials[0], "k").await;
-    let before = done(&dials[0], "GET", "/v1/key/describe/k", &Value::Null).await;
+    let before = send_ok(&dials[0], "GET", "/v1/key/describe/k", &Value::Null).await;
     let mut ciphertexts = Vec::new();
     for dial in &dials {
         ciphertexts.push(encrypt(dial, "k").await);
@@ -96,7 +106,7 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
     for version in 2..5 {
         let rotating = &dials[version % 3];
         assert_eq!(rotate(rotating, "k").await, version as u64);
-        // At once, by any node.
+        // The rotating node encrypts with the new version immediately, and every node can decrypt.
         let ciphertext = encrypt(rotating, "k").await;
         assert_eq!(version_of(&ciphertext) as usize, version);
         assert_eq!(ciphertext.as_str().map(str::len), length);
@@ -105,7 +115,7 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
         }
         ciphertexts.push(ciphertext);
         for dial in &dials {
-            let deadline = Instant::now() + LIMIT;
+            let deadline = Instant::now() + WAIT_TIMEOUT;
             while version_of(&encrypt(dial, "k").await) as usize != version {
                 assert!(Instant::now() < deadline, "it encrypts with an old version");
             }
@@ -124,15 +134,15 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
             for ciphertext in &ciphertexts {
                 assert_decrypts(dial, "k", ciphertext).await;
                 let body = json!({"ciphertext": ciphertext, "context": "Y29udGV4dA=="});
-                let rewrapped = done(dial, "POST", "/v1/key/rewrap/k", &body).await;
+                let rewrapped = send_ok(dial, "POST", "/v1/key/rewrap/k", &body).await;
                 assert_eq!(version_of(&rewrapped["ciphertext"]), 4);
                 assert_decrypts(dial, "k", &rewrapped["ciphertext"]).await;
             }
             let wrong = decrypt(dial, "k", &garbage).await;
             assert_eq!(wrong.status, 400, "{}", wrong.text());
-            let known = done(dial, "GET", "/v1/key/describe/k", &Value::Null).await;
+            let known = send_ok(dial, "GET", "/v1/key/describe/k", &Value::Null).await;
             assert_eq!(known, before);
-            let known = done(dial, "GET", "/v1/key/describe/k?versions", &Value::Null).await;
+            let known = send_ok(dial, "GET", "/v1/key/describe/k?versions", &Value::Null).await;
             let versions = known["versions"].as_array().expect("versions");
             assert_eq!(versions.len(), 4, "{known}");
             assert_eq!(versions[0]["created_at"], before["created_at"]);
@@ -143,8 +153,9 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
     assert_eq!(info["versions"][3]["version"], 4);
 }
 
-/// Clients that encrypt with one node and decrypt with another. They do not ask the node that is paused.
-async fn use_key(dials: Vec<Dial>, all: Arc<AtomicBool>, ends: Arc<AtomicBool>) -> usize {
+/// Encrypts on one node and decrypts on another until `ends` is set. Skips the last node, which may be paused, unless
+/// `all` is set. Returns the number of rounds.
+async fn use_key(dials: Vec<ClientSettings>, all: Arc<AtomicBool>, ends: Arc<AtomicBool>) -> usize {
     let mut rounds = 0;
     while !ends.load(Ordering::Relaxed) {
         let count = match all.load(Ordering::Relaxed) {
@@ -156,7 +167,7 @@ async fn use_key(dials: Vec<Dial>, all: Arc<AtomicBool>, ends: Arc<AtomicBool>) 
         let body = json!({"plaintext": "aGVsbG8=", "context": "Y29udGV4dA=="});
         let encrypted = send(&dials[from], "PUT", path, &body).await;
         rounds += 1;
-        // Who was away may need a moment, and nobody else. Clients ask another node then.
+        // Only the node that was paused may respond with 503 while it catches up. Real clients then try another node.
         let was_away = dials.len() - 1;
         if from == was_away && encrypted.status == 503 {
             continue;
@@ -173,13 +184,13 @@ async fn use_key(dials: Vec<Dial>, all: Arc<AtomicBool>, ends: Arc<AtomicBool>) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_away_during_a_rotation_decrypts_nothing_wrongly() {
+async fn a_node_that_missed_a_rotation_never_decrypts_incorrectly() {
     let mut cluster = Cluster::start(3).await;
-    // The last one is paused, and is not to lead.
+    // The last node will be paused, so it must not be the leader.
     let leader = cluster.leader().await;
     cluster.nodes.swap(leader, 0);
     let dials = cluster.dials();
-    done(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
+    send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
     assert_eq!(rotate(&dials[0], "k").await, 2);
     for dial in &dials {
         encrypt(dial, "k").await;
@@ -201,7 +212,7 @@ async fn a_node_that_was_away_during_a_rotation_decrypts_nothing_wrongly() {
         let ciphertext = encrypt(&dials[version % 2], "k").await;
         assert_eq!(version_of(&ciphertext) as usize, version);
         cluster.nodes[2].server().signal(Signal::CONT);
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let answer = decrypt(&dials[2], "k", &ciphertext).await;
             match answer.status {
@@ -213,7 +224,7 @@ async fn a_node_that_was_away_during_a_rotation_decrypts_nothing_wrongly() {
         all.store(true, Ordering::Relaxed);
         pace(Duration::from_millis(300)).await;
         all.store(false, Ordering::Relaxed);
-        // Requests to that node end before it is paused again.
+        // Let requests to the last node finish before it is paused again.
         pace(Duration::from_millis(300)).await;
     }
     ends.store(true, Ordering::Relaxed);
@@ -224,11 +235,11 @@ async fn a_node_that_was_away_during_a_rotation_decrypts_nothing_wrongly() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_have_all_versions_and_old_keystores_reject_rotation() {
-    let run = Run::new();
-    let config = lone_cluster(&run).replace("keys:\n  - name: predefined-key\n", "");
+    let run = TestDirectory::new();
+    let config = single_node_config(&run).replace("keys:\n  - name: predefined-key\n", "");
     let server = Server::with_config(&run, "server.yml", &config);
-    let dial = Dial::named(server.port, "admin");
-    done(&dial, "PUT", "/v1/key/create/k", &Value::Null).await;
+    let dial = ClientSettings::named(server.port, "admin");
+    send_ok(&dial, "PUT", "/v1/key/create/k", &Value::Null).await;
     let old = encrypt(&dial, "k").await;
     assert_eq!(rotate(&dial, "k").await, 2);
     let new = encrypt(&dial, "k").await;
@@ -238,12 +249,12 @@ async fn snapshots_have_all_versions_and_old_keystores_reject_rotation() {
     assert!(saved.status.success(), "{saved:?}");
     drop(server);
 
-    let other = Run::new();
-    let config = lone_cluster(&other).replace("keys:\n  - name: predefined-key\n", "");
+    let other = TestDirectory::new();
+    let config = single_node_config(&other).replace("keys:\n  - name: predefined-key\n", "");
     other.write("root.key", run.read("root.key"));
     let server = Server::with_config(&other, "server.yml", &config);
-    let dial = Dial::named(server.port, "admin");
-    let deadline = Instant::now() + LIMIT;
+    let dial = ClientSettings::named(server.port, "admin");
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let restored = kes(
             &server,
@@ -266,9 +277,9 @@ async fn snapshots_have_all_versions_and_old_keystores_reject_rotation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_keystore_with_one_version_of_each_key_names_the_alternative() {
-    let server = Server::recorded("http.yml");
-    let dial = Dial::named(server.port, "admin");
+async fn rotation_in_an_unversioned_keystore_fails_and_suggests_a_migration() {
+    let server = Server::with_recorded_config("http.yml");
+    let dial = ClientSettings::named(server.port, "admin");
     let path = "/v1/key/rotate/predefined-key";
     let refused = send(&dial, "PUT", path, &Value::Null).await;
     assert_eq!(refused.status, 501, "{}", refused.text());
@@ -278,25 +289,25 @@ async fn a_keystore_with_one_version_of_each_key_names_the_alternative() {
     let refused = server.run.kes(server.port, &api_key("admin"), &args);
     let complaint = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success() && complaint.contains(alternative));
-    // The list of routes is that of MinIO KES.
+    // The route list stays identical to that of MinIO KES.
     let routes = dial.get("/v1/api").await.expect("routes").text();
     assert!(!routes.contains("rotate"), "{routes}");
     let ciphertext = encrypt(&dial, "predefined-key").await;
     let body = json!({"ciphertext": ciphertext, "context": "Y29udGV4dA=="});
-    let rewrapped = done(&dial, "POST", "/v1/key/rewrap/predefined-key", &body).await;
+    let rewrapped = send_ok(&dial, "POST", "/v1/key/rewrap/predefined-key", &body).await;
     assert_decrypts(&dial, "predefined-key", &rewrapped["ciphertext"]).await;
 }
 
-/// The policies of existing users were written before there was a rotation.
+/// Existing policies were written before key rotation existed, so their wildcards must not allow it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_rule_that_names_the_operation_allows_it() {
-    let run = Run::new();
-    let server = Server::with_config(&run, "server.yml", &lone_cluster(&run));
+async fn rotation_requires_an_explicit_policy_rule() {
+    let run = TestDirectory::new();
+    let server = Server::with_config(&run, "server.yml", &single_node_config(&run));
     let (admin, app) = (
-        Dial::named(server.port, "admin"),
-        Dial::named(server.port, "unknown"),
+        ClientSettings::named(server.port, "admin"),
+        ClientSettings::named(server.port, "unknown"),
     );
-    done(&admin, "PUT", "/v1/key/create/k", &Value::Null).await;
+    send_ok(&admin, "PUT", "/v1/key/create/k", &Value::Null).await;
     rotate(&admin, "k").await;
     let ciphertext = encrypt(&admin, "k").await;
     let rewrap = json!({"ciphertext": ciphertext, "context": "Y29udGV4dA=="});
@@ -314,9 +325,9 @@ async fn only_a_rule_that_names_the_operation_allows_it() {
         ),
     ] {
         let policy = json!({"allow": allow, "deny": deny});
-        done(&admin, "POST", "/v1/policy/write/p", &policy).await;
+        send_ok(&admin, "POST", "/v1/policy/write/p", &policy).await;
         let assign = json!({"identity": identity("unknown")});
-        done(&admin, "POST", "/v1/policy/assign/p", &assign).await;
+        send_ok(&admin, "POST", "/v1/policy/assign/p", &assign).await;
         for (method, path, body) in [
             ("PUT", "/v1/key/rotate/k", &Value::Null),
             ("POST", "/v1/key/rewrap/k", &rewrap),
@@ -333,33 +344,33 @@ async fn only_a_rule_that_names_the_operation_allows_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_edge_has_the_central_server_rotate() {
-    let run = Run::new();
-    let (own, with_policy) = (lone_cluster(&run), central_config());
+async fn an_edge_server_forwards_rotation_to_the_central_server() {
+    let run = TestDirectory::new();
+    let (own, with_policy) = (single_node_config(&run), central_config());
     let (policies, _) = with_policy.split_once("keystore:").expect("a keystore");
     let (_, cluster) = own.split_once("cluster:").expect("a cluster");
     let config = format!("{policies}cluster:{cluster}");
     let central = Server::with_config(&run, "central.yml", &config);
     let ca = run.path("server.crt");
     let config = edge_config(&[central.port], ca.to_str().expect("text"), &api_key(EDGE));
-    let edge = Server::with_config(&Run::new(), "edge.yml", &config);
+    let edge = Server::with_config(&TestDirectory::new(), "edge.yml", &config);
     let (dial, central_dial) = (
-        &Dial::named(edge.port, "admin"),
-        Dial::named(central.port, "admin"),
+        &ClientSettings::named(edge.port, "admin"),
+        ClientSettings::named(central.port, "admin"),
     );
-    done(dial, "PUT", "/v1/key/create/k", &Value::Null).await;
+    send_ok(dial, "PUT", "/v1/key/create/k", &Value::Null).await;
     let old = encrypt(dial, "k").await;
     assert_eq!(rotate(dial, "k").await, 2);
     let new = encrypt(dial, "k").await;
     assert_eq!((version_of(&old), version_of(&new)), (1, 2));
     let body = json!({"ciphertext": old, "context": "Y29udGV4dA=="});
-    let rewrapped = done(dial, "POST", "/v1/key/rewrap/k", &body).await["ciphertext"].clone();
+    let rewrapped = send_ok(dial, "POST", "/v1/key/rewrap/k", &body).await["ciphertext"].clone();
     for ciphertext in [&old, &new, &rewrapped] {
         assert_decrypts(dial, "k", ciphertext).await;
         assert_decrypts(&central_dial, "k", ciphertext).await;
     }
     let path = "/v1/key/describe/k?versions";
-    let known = done(dial, "GET", path, &Value::Null).await;
+    let known = send_ok(dial, "GET", path, &Value::Null).await;
     assert_eq!(
         known["versions"].as_array().map(Vec::len),
         Some(2),

@@ -1,5 +1,5 @@
-//! A server finds another keystore than it had: an empty directory where a volume was, another master key, or
-//! a directory that only this node sees.
+//! Tests servers that find a different keystore than before: an empty directory instead of a volume, another master
+//! key, or a directory that only one node sees.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::http::{Dial, Request};
-use crate::harness::server::{Run, Server, free_port, recorded_config};
-use crate::harness::wait::{LIMIT, pace, wait_for};
+use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
-/// The usual configuration with another section `keystore`.
+/// Returns the standard configuration with `section` as the body of `keystore`.
 fn with_keystore(section: &str) -> String {
     let (before, _) = recorded_config("http.yml")
         .split_once("keystore:")
@@ -32,24 +32,24 @@ fn encrypted_fs(master_key: &str, cipher: &str) -> String {
     ))
 }
 
-fn start(run: &std::sync::Arc<Run>, config: &str) -> Result<Server, String> {
+fn start(run: &std::sync::Arc<TestDirectory>, config: &str) -> Result<Server, String> {
     let port = free_port();
-    run.write("server.yml", run.fill(config, port));
+    run.write("server.yml", run.fill_placeholders(config, port));
     let args = ["server", "--config", "server.yml", "--addr"].map(str::to_owned);
     let address = format!("127.0.0.1:{port}");
     let args: Vec<String> = args.into_iter().chain([address]).collect();
     Server::try_start(run, port, &args)
 }
 
-/// Sends SIGHUP for `config`, and waits until the server says that it refused it.
+/// Reloads the server with `config`, waits until it reports that the reload failed, and returns its error output.
 #[track_caller]
 fn reload_refused(server: &Server, config: &str) -> String {
     let refusals = |stderr: &str| stderr.matches("Failed to ").count();
     let before = refusals(&server.stderr());
     let run = &server.run;
-    run.write("server.yml", run.fill(config, server.port));
+    run.write("server.yml", run.fill_placeholders(config, server.port));
     server.signal(Signal::HUP);
-    wait_for("the refusal", LIMIT, || {
+    wait_for("the refusal", WAIT_TIMEOUT, || {
         let text = server.stderr();
         assert!(
             !server.stdout().contains("SIGHUP signal completed"),
@@ -59,7 +59,7 @@ fn reload_refused(server: &Server, config: &str) -> String {
     })
 }
 
-async fn hmac(dial: &Dial, name: &str) -> (u16, Value) {
+async fn hmac(dial: &ClientSettings, name: &str) -> (u16, Value) {
     let request = Request::new("PUT", &format!("/v1/key/hmac/{name}")).body("{}");
     let answer = dial.request(&request).await.expect("an answer");
     (answer.status, answer.json()["hmac"].clone())
@@ -73,8 +73,8 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_new_empty_keystore_is_told_with_its_whole_path() {
-    let run = Run::new();
+fn a_new_empty_keystore_is_logged_with_its_absolute_path() {
+    let run = TestDirectory::new();
     let server = start(&run, &fs("./keys")).expect("a server");
     let path = run.path("keys").display().to_string();
     let stdout = server.stdout();
@@ -86,7 +86,7 @@ fn a_new_empty_keystore_is_told_with_its_whole_path() {
     let created = "the predefined key 'predefined-key' did not exist and was created";
     server.until_logged(&[&empty, created]);
     drop(server);
-    // The same once more: there is nothing to tell.
+    // A second start reports neither a new keystore nor the creation of the predefined key.
     let server = start(&run, &fs("./keys")).expect("a server");
     let stderr = server.stderr();
     assert!(
@@ -96,15 +96,15 @@ fn a_new_empty_keystore_is_told_with_its_whole_path() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reload_replaces_no_keys_by_an_empty_directory() {
-    let run = Run::new();
+async fn a_reload_does_not_switch_to_an_empty_keystore() {
+    let run = TestDirectory::new();
     let config = fs("{RUN}/keys");
     let server = start(&run, &config).expect("a server");
-    let dial = Dial::named(server.port, "admin");
+    let dial = ClientSettings::named(server.port, "admin");
     let before = hmac(&dial, "predefined-key").await;
     assert_eq!(before.0, 200);
 
-    // A typing mistake in the path, or another working directory.
+    // Simulate a typo in the path, or a different working directory.
     let elsewhere = fs("{RUN}/kyes");
     let refusal = reload_refused(&server, &elsewhere);
     let path = run.path("kyes").display().to_string();
@@ -115,39 +115,39 @@ async fn a_reload_replaces_no_keys_by_an_empty_directory() {
     assert_eq!(names(Path::new(&path)), [""; 0], "nothing was created");
     assert_eq!(hmac(&dial, "predefined-key").await, before);
 
-    // The volume is gone, and its mount point is empty.
+    // The volume is unmounted, and its mount point is empty.
     std::fs::rename(run.path("keys"), run.path("volume")).expect("renamed");
     std::fs::create_dir(run.path("keys")).expect("a directory");
     reload_refused(&server, &config);
     assert_eq!(names(&run.path("keys")), [""; 0], "nothing was created");
     std::fs::remove_dir(run.path("keys")).expect("empty");
     std::fs::rename(run.path("volume"), run.path("keys")).expect("renamed");
-    run.write("server.yml", run.fill(&config, server.port));
+    run.write("server.yml", run.fill_placeholders(&config, server.port));
     server.reload();
     assert_eq!(hmac(&dial, "predefined-key").await, before);
 
-    // On purpose.
+    // The switch succeeds if it is explicitly allowed.
     let permitted = with_keystore("  allow_missing_keys: true\n  fs:\n    path: {RUN}/kyes\n");
-    run.write("server.yml", run.fill(&permitted, server.port));
+    run.write("server.yml", run.fill_placeholders(&permitted, server.port));
     server.reload();
     let after = hmac(&dial, "predefined-key").await;
     assert!(after.0 == 200 && after != before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_that_do_not_open_are_no_fault_of_the_request() {
-    let run = Run::new();
+async fn undecryptable_stored_keys_are_not_client_errors() {
+    let run = TestDirectory::new();
     run.write("master", [7; 32]);
     run.write("other", [8; 32]);
     let config = encrypted_fs("master", "AES256");
     let server = start(&run, &config).expect("a server");
-    let dial = Dial::named(server.port, "admin");
+    let dial = ClientSettings::named(server.port, "admin");
     let generate = Request::new("PUT", "/v1/key/generate/predefined-key").body("{}");
     let data_key = dial.request(&generate).await.expect("an answer").json();
     let create = Request::new("PUT", "/v1/key/create/spoiled");
     assert_eq!(dial.request(&create).await.expect("an answer").status, 200);
 
-    // Another master key, another cipher, or `fs` on the same directory, are refused while it runs ...
+    // A reload with another master key, another cipher, or `fs` on the same directory is refused.
     let wrong = [
         (
             encrypted_fs("other", "AES256"),
@@ -163,7 +163,7 @@ async fn keys_that_do_not_open_are_no_fault_of_the_request() {
         let refusal = reload_refused(&server, config);
         assert!(refusal.contains(text), "{text}: {refusal}");
     }
-    // ... and one file that is damaged is the fault of the keystore, which serves the other keys all the same.
+    // A damaged file is a keystore error (502), and doesn't affect other keys.
     let file = run.path("sealed").join("spoiled");
     let mut content = std::fs::read(&file).expect("a file");
     content[0] ^= 1;
@@ -174,20 +174,20 @@ async fn keys_that_do_not_open_are_no_fault_of_the_request() {
     assert_eq!(answer.status, 502, "{}", answer.text());
     let named = format!("masterKeyPath '{}'", run.path("master").display());
     server.until_logged(&["'spoiled'", &named]);
-    // The wrong key of a good ciphertext is the fault of the request, as ever.
+    // A valid ciphertext with the wrong context is still a client error (400).
     let decrypt = Request::new("PUT", "/v1/key/decrypt/predefined-key")
         .body(json!({ "ciphertext": data_key["ciphertext"], "context": "eA==" }).to_string());
     let answer = dial.request(&decrypt).await.expect("an answer");
     assert_eq!(answer.status, 400, "{}", answer.text());
     drop(server);
 
-    // ... nor does a server start with them.
+    // The server doesn't start with the wrong configurations either.
     for (config, text) in &wrong {
         let output = start(&run, config).err().expect("it does not start");
         assert!(output.contains(text), "{text}: {output}");
     }
     let server = start(&run, &config).expect("a server");
-    let dial = Dial::named(server.port, "admin");
+    let dial = ClientSettings::named(server.port, "admin");
     let decrypt = Request::new("PUT", "/v1/key/decrypt/predefined-key")
         .body(json!({ "ciphertext": data_key["ciphertext"] }).to_string());
     let answer = dial.request(&decrypt).await.expect("an answer");
@@ -196,11 +196,11 @@ async fn keys_that_do_not_open_are_no_fault_of_the_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_another_server_replaced_is_not_used_any_more() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let servers = [(); 2].map(|()| start(&run, &fs("{RUN}/keys")).expect("a server"));
     let [first, second] = servers
         .each_ref()
-        .map(|server| Dial::named(server.port, "admin"));
+        .map(|server| ClientSettings::named(server.port, "admin"));
     let create = Request::new("PUT", "/v1/key/create/k");
     assert_eq!(first.request(&create).await.expect("created").status, 200);
     let before = hmac(&first, "k").await;
@@ -210,10 +210,10 @@ async fn a_key_that_another_server_replaced_is_not_used_any_more() {
     assert_eq!(first.request(&create).await.expect("created").status, 200);
     let after = hmac(&first, "k").await;
     assert_ne!(before, after);
-    // Much less than the time for which keys are cached.
+    // The deadline is much shorter than the cache lifetime of a key.
     let deadline = Instant::now() + Duration::from_secs(15);
     loop {
-        // What is not used leaves the cache by itself.
+        // Keep using the key, because an unused key would expire from the cache anyway.
         let seen = hmac(&second, "k").await;
         if seen == after {
             return;
@@ -223,8 +223,8 @@ async fn a_key_that_another_server_replaced_is_not_used_any_more() {
     }
 }
 
-/// Puts each node in front of the directory at its own `mnt`, as if that were a volume.
-fn in_front_of_mounts(cluster: &mut Cluster, migrate: bool) {
+/// Configures each node's own `mnt` directory as its keystore, to simulate a mounted volume.
+fn use_mounts_as_keystore(cluster: &mut Cluster, migrate: bool) {
     for node in &mut cluster.nodes {
         node.set_keystore("keystore:\n  fs:\n    path: {RUN}/mnt\n", migrate);
     }
@@ -234,8 +234,7 @@ fn mount(node: &Node, volume: &Path) {
     std::os::unix::fs::symlink(volume, node.run.path("mnt")).expect("a link");
 }
 
-/// Creates a key once the cluster answers anything else than that it cannot for now; the last answer if it
-/// never does.
+/// Tries to create a key, retrying on 503 for up to `limit`. Returns the status and body of the last response.
 async fn create(node: &Node, name: &str, limit: Duration) -> (u16, String) {
     let deadline = Instant::now() + limit;
     loop {
@@ -247,15 +246,15 @@ async fn create(node: &Node, name: &str, limit: Duration) -> (u16, String) {
     }
 }
 
-/// The same path on each node, which is a local disk on each.
+/// All nodes use the same path, but on each node it is a local directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_a_directory_of_their_own_create_no_keys() {
     let mut cluster = Cluster::prepare(3);
-    in_front_of_mounts(&mut cluster, false);
+    use_mounts_as_keystore(&mut cluster, false);
     cluster.start_all();
     for node in &mut cluster.nodes {
         let told = "this node does not see the same keystore as";
-        wait_for("the warning", LIMIT, || {
+        wait_for("the warning", WAIT_TIMEOUT, || {
             node.server().stderr().contains(told).then_some(())
         });
     }
@@ -266,37 +265,40 @@ async fn nodes_with_a_directory_of_their_own_create_no_keys() {
     }
 }
 
-/// One node is started without its volume.
+/// One node starts without its keystore volume.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_its_volume_serves_nothing() {
     let mut cluster = Cluster::prepare(3);
-    in_front_of_mounts(&mut cluster, false);
+    use_mounts_as_keystore(&mut cluster, false);
     let volume = cluster.nodes[0].run.path("volume");
     std::fs::create_dir(&volume).expect("a directory");
     cluster.nodes.iter().for_each(|node| mount(node, &volume));
     cluster.start_all();
     cluster.until_all_ready().await;
-    assert_eq!(create(&cluster.nodes[2], "k", LIMIT).await.0, 200);
+    assert_eq!(create(&cluster.nodes[2], "k", WAIT_TIMEOUT).await.0, 200);
     let before = hmac(&cluster.nodes[0].dial(), "k").await;
 
     let last = &mut cluster.nodes[2];
     last.stop();
     std::fs::remove_file(last.run.path("mnt")).expect("a link");
     last.start();
-    wait_for("the warning", LIMIT, || {
+    wait_for("the warning", WAIT_TIMEOUT, || {
         let stderr = last.server().stderr();
         let told = "this node does not see the same keystore as node1, node2";
         stderr.contains(told).then_some(())
     });
-    // It neither denies the key, nor creates it again.
+    // The node neither reports the key as missing nor creates it again.
     assert_eq!(hmac(&last.dial(), "k").await.0, 503);
     assert_eq!(create(last, "k", Duration::from_secs(1)).await.0, 503);
     assert_eq!(names(&last.run.path("mnt")), [""; 0]);
-    // The others go on.
-    assert_eq!(create(&cluster.nodes[0], "other", LIMIT).await.0, 200);
+    // The other nodes keep working.
+    assert_eq!(
+        create(&cluster.nodes[0], "other", WAIT_TIMEOUT).await.0,
+        200
+    );
     assert_eq!(hmac(&cluster.nodes[1].dial(), "k").await, before);
 
-    // Its volume is mounted again.
+    // Mount the volume again.
     let last = &mut cluster.nodes[2];
     std::fs::remove_dir_all(last.run.path("mnt")).expect("removed");
     mount(last, &volume);
@@ -304,25 +306,25 @@ async fn a_node_without_its_volume_serves_nothing() {
     last.until_ready().await;
     assert_eq!(hmac(&last.dial(), "k").await, before);
 
-    // A reload that would lead elsewhere is refused.
+    // A reload that would switch to a different directory is refused.
     std::fs::remove_file(last.run.path("mnt")).expect("a link");
     std::fs::create_dir(last.run.path("mnt")).expect("a directory");
     std::fs::copy(volume.join("k"), last.run.path("mnt").join("k")).expect("a copy");
     last.server().signal(Signal::HUP);
-    wait_for("the refusal", LIMIT, || {
+    wait_for("the refusal", WAIT_TIMEOUT, || {
         let stderr = last.server().stderr();
         let told = "server configuration: cluster: this node does not see the same keystore as";
         stderr.contains(told).then_some(())
     });
 }
 
-/// The replicated copies would be removed, and all keys would be on one disk.
+/// Migrating to a directory that only one node sees would delete the replicated copies and leave all keys on one disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_do_not_migrate_to_a_directory_that_one_node_sees() {
     let mut cluster = Cluster::start(3).await;
-    assert_eq!(create(&cluster.nodes[0], "k", LIMIT).await.0, 200);
+    assert_eq!(create(&cluster.nodes[0], "k", WAIT_TIMEOUT).await.0, 200);
     let before = hmac(&cluster.nodes[0].dial(), "k").await;
-    in_front_of_mounts(&mut cluster, true);
+    use_mounts_as_keystore(&mut cluster, true);
     cluster.nodes.iter_mut().for_each(Node::reload);
     let output = cluster.nodes[1].kes(&["cluster", "migrate", "to-keystore", "-k"]);
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -335,11 +337,11 @@ async fn keys_do_not_migrate_to_a_directory_that_one_node_sees() {
         assert_eq!(hmac(&node.dial(), "k").await, before);
     }
 
-    // With a volume it works; a node that loses that before the cut-over keeps it from happening.
+    // With a shared volume, the migration works. If a node loses the volume, the cut-over is refused.
     let volume = cluster.nodes[0].run.path("volume");
     std::fs::create_dir(&volume).expect("a directory");
     for node in &mut cluster.nodes {
-        // A node may just ask the others about it, which leaves a file there for that time.
+        // The directory may not be empty: a node briefly puts a file there to check that the other nodes see it.
         std::fs::remove_dir_all(node.run.path("mnt")).expect("removed");
         mount(node, &volume);
         node.reload();
@@ -347,7 +349,7 @@ async fn keys_do_not_migrate_to_a_directory_that_one_node_sees() {
     let output = cluster.nodes[1].kes(&["cluster", "migrate", "to-keystore", "-k"]);
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while cluster.nodes[0].status().await.expect("a status")["migration"]["step"] != "complete" {
         assert!(Instant::now() < deadline, "the migration does not complete");
         pace(Duration::from_millis(50)).await;

@@ -1,4 +1,4 @@
-//! Copies of the durable audit log: a syslog server gets what is in the file.
+//! Tests that a syslog server receives an exact copy of the audit log file.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::TcpListener;
@@ -8,18 +8,18 @@ use rustix::process::Signal;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use crate::harness::certs::server_tls;
-use crate::harness::http::{Dial, Request};
-use crate::harness::server::{Run, Server, recorded_config};
-use crate::harness::wait::{LIMIT, wait_for};
+use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::{Server, TestDirectory, recorded_config};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
-/// Takes the messages of one connection, and keeps what they have after their headers.
+/// Receives the syslog messages of one connection, and appends them to `lines` without their headers.
 fn receive(listener: &TcpListener, tls: ServerConfig, lines: &Mutex<String>) {
     let (stream, _) = listener.accept().expect("a connection");
     let session = ServerConnection::new(Arc::new(tls)).expect("a session");
     let mut stream = BufReader::new(StreamOwned::new(session, stream));
     loop {
         let mut length = Vec::new();
-        // A process that ends does not take leave of TLS.
+        // Treat an error like EOF: an exiting process sends no TLS `close_notify`.
         if !matches!(stream.read_until(b' ', &mut length), Ok(1..)) {
             return;
         }
@@ -36,8 +36,8 @@ fn receive(listener: &TcpListener, tls: ServerConfig, lines: &Mutex<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_syslog_server_gets_what_is_in_the_file() {
-    let run = Run::new();
+async fn a_syslog_server_receives_a_copy_of_the_audit_log() {
+    let run = TestDirectory::new();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a socket");
     let port = listener.local_addr().expect("an address").port();
     let tls = server_tls(&run.read("server.crt"), &run.read("server.key"));
@@ -54,7 +54,7 @@ async fn a_syslog_server_gets_what_is_in_the_file() {
     let config = format!("{}{audit}", recorded_config("http.yml"));
     let mut server = Server::with_config(&run, "server.yml", &config);
     for (who, status) in [("admin", 200), ("app", 403)] {
-        let dial = Dial::named(server.port, who);
+        let dial = ClientSettings::named(server.port, who);
         let mut connection = dial.connect().await.expect("connect");
         for number in 0..50 {
             let request = Request::new("PUT", &format!("/v1/key/create/{who}-{number}"));
@@ -62,16 +62,22 @@ async fn a_syslog_server_gets_what_is_in_the_file() {
             assert_eq!(answer.status, status, "{}", answer.text());
         }
     }
-    wait_for("all copies", LIMIT, || {
+    wait_for("all copies", WAIT_TIMEOUT, || {
         let file = run.read("audit.jsonl");
         (file.lines().count() > 100 && file == copied()).then_some(())
     });
-    let metrics = Dial::named(server.port, "admin").get("/v1/metrics").await;
+    let metrics = ClientSettings::named(server.port, "admin")
+        .get("/v1/metrics")
+        .await;
     let metrics = metrics.expect("metrics").text();
     assert!(metrics.contains("\nkes_audit_syslog_lost 0\n"), "{metrics}");
 
     server.signal(Signal::TERM);
-    assert!(server.wait_end(LIMIT).success(), "{}", server.stderr());
+    assert!(
+        server.wait_for_exit(WAIT_TIMEOUT).success(),
+        "{}",
+        server.stderr()
+    );
     receiver.join().expect("whole messages to the end");
     assert_eq!(run.read("audit.jsonl"), copied());
     let told = server.stderr();

@@ -1,4 +1,4 @@
-//! Traces, as a receiver of them gets them.
+//! Tests traces as an OTLP receiver sees them.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -9,24 +9,24 @@ use tokio::net::TcpSocket;
 use crate::central::{EDGE, central_config, edge_config};
 use crate::harness::certs::{api_key, server_tls};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::http::{Dial, Request};
+use crate::harness::http::{ClientSettings, Request};
 use crate::harness::otlp::{Receiver, Span};
-use crate::harness::server::{Run, Server, free_port, recorded_config};
-use crate::harness::wait::{LIMIT, pace};
+use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const CALLER: &str = "00f067aa0ba902b7";
 
-/// `SpanKind` of OpenTelemetry's format.
+/// Values of OpenTelemetry's `SpanKind`.
 const SERVER: i32 = 2;
 const CLIENT: i32 = 3;
 
-/// A configuration that sends traces to `endpoint`.
-fn section(endpoint: &str, more: &str) -> String {
+/// Returns a configuration section that sends traces to `endpoint`.
+fn tracing_config(endpoint: &str, more: &str) -> String {
     format!("telemetry:\n  traces:\n    endpoint: {endpoint}\n{more}")
 }
 
-async fn traced(node: &Node, method: &str, path: &str, flags: &str) -> u16 {
+async fn send_traced_request(node: &Node, method: &str, path: &str, flags: &str) -> u16 {
     let traceparent = format!("00-{TRACE}-{CALLER}-{flags}");
     let request = Request::new(method, path).header("traceparent", &traceparent);
     node.dial()
@@ -36,9 +36,10 @@ async fn traced(node: &Node, method: &str, path: &str, flags: &str) -> u16 {
         .status
 }
 
-/// Everything of a create is there that a follower with two others does. A slow node is sent an entry several times, and what one
-/// node tells of that can arrive before what the other does.
-fn is_whole(spans: &[Span]) -> bool {
+/// Returns whether `spans` contains the complete trace of a create through a follower in a three-node cluster.
+///
+/// A slow node may be sent an entry several times, and the spans of different nodes can arrive in any order.
+fn is_complete_trace(spans: &[Span]) -> bool {
     let count = |name: &str| spans.iter().filter(|span| span.name == name).count();
     let is_known = |id: &[u8]| spans.iter().any(|span| span.id == id);
     let is_orphan = |span: &&Span| span.parent != id_of(CALLER) && !is_known(&span.parent);
@@ -57,7 +58,7 @@ fn id_of(hex: &str) -> Vec<u8> {
         .collect()
 }
 
-/// The spans from the root of the trace down to `span`, by name and node.
+/// Returns the name and node of each span from the root of the trace down to `span`.
 fn path_to<'a>(spans: &'a [Span], mut span: &'a Span) -> Vec<(&'a str, &'a str)> {
     let mut path = vec![(span.name.as_str(), span.node.as_str())];
     while let Some(parent) = spans.iter().find(|other| other.id == span.parent) {
@@ -71,11 +72,14 @@ fn path_to<'a>(spans: &'a [Span], mut span: &'a Span) -> Vec<(&'a str, &'a str)>
 async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
     let receiver = Receiver::grpc().await;
     let mut cluster = Cluster::prepare(3);
-    // The roles are asked for once: a node that stands still for a moment keeps its own.
-    cluster.set("timing: { election: 5s }");
-    // Nothing but what the caller asks for.
+    // The test queries the roles only once. A long election timeout keeps them stable if a node stalls briefly.
+    cluster.add_cluster_setting("timing: { election: 5s }");
+    // With `sampling: 0`, only requests that the caller marks as sampled are traced.
     let endpoint = format!("http://127.0.0.1:{}", receiver.port);
-    cluster.configure(&section(&endpoint, "    protocol: grpc\n    sampling: 0\n"));
+    cluster.append_config_section(&tracing_config(
+        &endpoint,
+        "    protocol: grpc\n    sampling: 0\n",
+    ));
     cluster.start_all();
     cluster.until_all_ready().await;
     let leader = cluster.leader().await;
@@ -83,15 +87,15 @@ async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
     let (leader, follower) = (&cluster.nodes[leader], &cluster.nodes[follower]);
 
     assert_eq!(
-        traced(follower, "PUT", "/v1/key/create/unsampled", "00").await,
+        send_traced_request(follower, "PUT", "/v1/key/create/unsampled", "00").await,
         200
     );
     assert_eq!(
-        traced(follower, "PUT", "/v1/key/create/my-key", "01").await,
+        send_traced_request(follower, "PUT", "/v1/key/create/my-key", "01").await,
         200
     );
-    let spans = receiver.trace(TRACE, is_whole).await;
-    assert!(is_whole(&spans), "{spans:#?}");
+    let spans = receiver.trace(TRACE, is_complete_trace).await;
+    assert!(is_complete_trace(&spans), "{spans:#?}");
 
     let ids: HashSet<&[u8]> = spans.iter().map(|span| &span.id[..]).collect();
     assert_eq!(ids.len(), spans.len(), "an id is there twice");
@@ -172,13 +176,13 @@ async fn a_create_through_a_follower_is_one_tree_over_all_nodes() {
     assert!(!holds_name("unsampled"), "what the caller does not record");
 }
 
-/// An edge asks the central server in the place of its own request: one tree.
+/// An edge server passes its trace context to the central server, so both produce one trace.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_request_through_an_edge_is_one_tree_with_the_central_server() {
     let receiver = Receiver::grpc().await;
     let endpoint = format!("http://127.0.0.1:{}", receiver.port);
     let named = |service: &str| {
-        let section = section(&endpoint, "    protocol: grpc\n    sampling: 0\n");
+        let section = tracing_config(&endpoint, "    protocol: grpc\n    sampling: 0\n");
         section.replacen(
             "telemetry:\n",
             &format!("telemetry:\n  service: {service}\n"),
@@ -186,15 +190,17 @@ async fn a_request_through_an_edge_is_one_tree_with_the_central_server() {
         )
     };
     let config = format!("{}\n{}", central_config(), named("central"));
-    let central = Server::with_config(&Run::new(), "central.yml", &config);
+    let central = Server::with_config(&TestDirectory::new(), "central.yml", &config);
     let ca = central.run.path("server.crt");
     let edge = edge_config(&[central.port], ca.to_str().expect("text"), &api_key(EDGE));
     let config = format!("{edge}\n{}", named("edge"));
-    let edge = Server::with_config(&Run::new(), "edge.yml", &config);
+    let edge = Server::with_config(&TestDirectory::new(), "edge.yml", &config);
 
     let traceparent = format!("00-{TRACE}-{CALLER}-01");
     let create = Request::new("PUT", "/v1/key/create/my-key").header("traceparent", &traceparent);
-    let answer = Dial::named(edge.port, "admin").request(&create).await;
+    let answer = ClientSettings::named(edge.port, "admin")
+        .request(&create)
+        .await;
     assert_eq!(answer.expect("an answer").status, 200);
     let is_root = |span: &Span| span.service == "edge" && span.parent == id_of(CALLER);
     let is_whole = |spans: &[Span]| {
@@ -218,38 +224,38 @@ async fn a_request_through_an_edge_is_one_tree_with_the_central_server() {
     assert_eq!(path.get(1), Some(&"keystore create"), "{path:?}");
 }
 
-/// A server without a cluster, with traces of every request.
-struct Traced {
+/// A server without a cluster that traces every request.
+struct TracedServer {
     server: Server,
     port: u16,
 }
 
-impl Traced {
+impl TracedServer {
     fn start(endpoint: &str, more: &str) -> Self {
         let more = format!("    sampling: 1\n{more}");
-        Self::try_start(&section(endpoint, &more)).expect("a server")
+        Self::try_start(&tracing_config(endpoint, &more)).expect("a server")
     }
 
     fn try_start(section: &str) -> Result<Self, String> {
-        Self::try_start_in(&Run::new(), section)
+        Self::try_start_in(&TestDirectory::new(), section)
     }
 
-    fn try_start_in(run: &Arc<Run>, section: &str) -> Result<Self, String> {
+    fn try_start_in(run: &Arc<TestDirectory>, section: &str) -> Result<Self, String> {
         let port = free_port();
         let config = format!("{}{section}", recorded_config("http.yml"));
-        run.write("server.yml", run.fill(&config, port));
+        run.write("server.yml", run.fill_placeholders(&config, port));
         let address = format!("127.0.0.1:{port}");
         let args = ["server", "--config", "server.yml", "--addr", &address].map(str::to_owned);
         let server = Server::try_start(run, port, &args)?;
         Ok(Self { server, port })
     }
 
-    fn dial(&self) -> Dial {
-        Dial::named(self.port, "admin")
+    fn dial(&self) -> ClientSettings {
+        ClientSettings::named(self.port, "admin")
     }
 
-    /// The slowest of many requests.
-    async fn slowest(&self, requests: usize) -> Duration {
+    /// Sends `requests` requests and returns the highest latency.
+    async fn highest_latency(&self, requests: usize) -> Duration {
         let mut connection = self.dial().connect().await.expect("connect");
         let created = Request::new("PUT", "/v1/key/create/my-key");
         connection.exchange(&created).await.expect("an answer");
@@ -277,37 +283,37 @@ impl Traced {
     }
 
     async fn until_dropped(&self, spans: u64) {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.metric("kes_trace_spans_dropped").await < spans {
             assert!(Instant::now() < deadline, "nothing is dropped");
             pace(Duration::from_millis(50)).await;
         }
     }
 
-    /// Stops it; how long that took.
+    /// Stops the server and returns how long that took.
     fn stop(&mut self) -> Duration {
         let begun = Instant::now();
         self.server.signal(rustix::process::Signal::TERM);
-        let status = self.server.wait_end(LIMIT);
+        let status = self.server.wait_for_exit(WAIT_TIMEOUT);
         assert_eq!(status.code(), Some(0), "{}", self.server.stderr());
         begun.elapsed()
     }
 }
 
-/// No request may take longer than this, whatever the receiver does.
-const SLOW: Duration = Duration::from_secs(5);
+/// Maximum request latency, regardless of what the receiver does.
+const LATENCY_MAX: Duration = Duration::from_secs(5);
 
-/// What an export takes if the receiver is slow, or gets if it hangs: more than [`SLOW`], so that a request
-/// that waits for it is noticed, and a machine that stands still for a moment is not.
-const EXPORT: Duration = Duration::from_secs(8);
+/// Response delay of a slow receiver, and export timeout for a receiver that hangs. It exceeds [`LATENCY_MAX`], so a request
+/// that waits for an export fails the test.
+const EXPORT_DELAY: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn traces_go_over_http_too_and_end_with_the_server() {
+async fn traces_are_exported_over_http_and_flushed_at_shutdown() {
     let receiver = Receiver::http().await;
     let endpoint = format!("http://127.0.0.1:{}", receiver.port);
-    let mut traced = Traced::start(&endpoint, "    protocol: http\n");
-    traced.slowest(3).await;
-    // What has ended is flushed.
+    let mut traced = TracedServer::start(&endpoint, "    protocol: http\n");
+    traced.highest_latency(3).await;
+    // Shutdown flushes the finished spans.
     traced.stop();
     let spans = receiver.spans();
     let generated = |span: &&Span| span.name == "PUT /v1/key/generate/{name}";
@@ -319,17 +325,17 @@ async fn traces_go_over_http_too_and_end_with_the_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_with_a_certificate_of_its_own_is_trusted_if_that_is_wanted() {
+async fn a_self_signed_receiver_is_trusted_only_if_configured() {
     for protocol in ["grpc", "http"] {
-        let run = Run::new();
+        let run = TestDirectory::new();
         let tls = server_tls(&run.read("server.crt"), &run.read("server.key"));
         let receiver = Receiver::default().serve(protocol, Some(tls)).await;
         let endpoint = format!("https://127.0.0.1:{}", receiver.port);
         let more = format!("    sampling: 1\n    protocol: {protocol}\n");
         let trusting = format!("{more}    tls: {{ ca: '{{RUN}}/server.crt' }}\n");
-        let mut traced =
-            Traced::try_start_in(&run, &section(&endpoint, &trusting)).expect("a server");
-        traced.slowest(3).await;
+        let mut traced = TracedServer::try_start_in(&run, &tracing_config(&endpoint, &trusting))
+            .expect("a server");
+        traced.highest_latency(3).await;
         traced.stop();
         let generated = |span: &&Span| span.name == "PUT /v1/key/generate/{name}";
         assert_eq!(
@@ -339,8 +345,9 @@ async fn a_receiver_with_a_certificate_of_its_own_is_trusted_if_that_is_wanted()
         );
 
         let received = receiver.spans().len();
-        let mut traced = Traced::try_start_in(&run, &section(&endpoint, &more)).expect("a server");
-        traced.slowest(3).await;
+        let mut traced =
+            TracedServer::try_start_in(&run, &tracing_config(&endpoint, &more)).expect("a server");
+        traced.highest_latency(3).await;
         traced.until_dropped(3).await;
         traced.stop();
         assert_eq!(receiver.spans().len(), received, "nobody vouches for it");
@@ -348,14 +355,14 @@ async fn a_receiver_with_a_certificate_of_its_own_is_trusted_if_that_is_wanted()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_that_takes_its_time_slows_nobody() {
+async fn a_slow_receiver_does_not_delay_requests() {
     for protocol in ["grpc", "http"] {
-        let receiver = Receiver::slow(EXPORT).serve(protocol, None).await;
+        let receiver = Receiver::slow(EXPORT_DELAY).serve(protocol, None).await;
         let endpoint = format!("http://127.0.0.1:{}", receiver.port);
-        let mut traced = Traced::start(&endpoint, &format!("    protocol: {protocol}\n"));
-        let slowest = traced.slowest(3000).await;
-        assert!(slowest < SLOW, "{slowest:?}");
-        let deadline = Instant::now() + LIMIT;
+        let mut traced = TracedServer::start(&endpoint, &format!("    protocol: {protocol}\n"));
+        let slowest = traced.highest_latency(3000).await;
+        assert!(slowest < LATENCY_MAX, "{slowest:?}");
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while traced.metric("kes_trace_spans_exported").await == 0 {
             assert!(Instant::now() < deadline, "{}", traced.server.stderr());
             pace(Duration::from_millis(50)).await;
@@ -365,12 +372,12 @@ async fn a_receiver_that_takes_its_time_slows_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_that_is_away_costs_spans_and_nothing_else() {
+async fn an_unreachable_receiver_only_causes_dropped_spans() {
     let endpoint = format!("http://127.0.0.1:{}", free_port());
-    let more = format!("    protocol: grpc\n    timeout: {EXPORT:?}\n");
-    let mut traced = Traced::start(&endpoint, &more);
-    let slowest = traced.slowest(300).await;
-    assert!(slowest < SLOW, "{slowest:?}");
+    let more = format!("    protocol: grpc\n    timeout: {EXPORT_DELAY:?}\n");
+    let mut traced = TracedServer::start(&endpoint, &more);
+    let slowest = traced.highest_latency(300).await;
+    assert!(slowest < LATENCY_MAX, "{slowest:?}");
     traced.until_dropped(300).await;
     traced.server.until_logged(&["failed to export traces"]);
     let text = traced.server.stderr();
@@ -382,8 +389,8 @@ async fn a_receiver_that_is_away_costs_spans_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_that_hangs_costs_spans_and_nothing_else() {
-    // It accepts connections, and says nothing.
+async fn a_hanging_receiver_only_causes_dropped_spans() {
+    // This listener accepts connections but never responds.
     let socket = TcpSocket::new_v4().expect("a socket");
     socket
         .bind("127.0.0.1:0".parse().expect("an address"))
@@ -391,21 +398,21 @@ async fn a_receiver_that_hangs_costs_spans_and_nothing_else() {
     let listener = socket.listen(64).expect("listen");
     let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
     for protocol in ["grpc", "http"] {
-        let more = format!("    protocol: {protocol}\n    timeout: {EXPORT:?}\n");
-        let mut traced = Traced::start(&endpoint, &more);
-        let slowest = traced.slowest(5000).await;
-        assert!(slowest < SLOW, "{slowest:?}");
+        let more = format!("    protocol: {protocol}\n    timeout: {EXPORT_DELAY:?}\n");
+        let mut traced = TracedServer::start(&endpoint, &more);
+        let slowest = traced.highest_latency(5000).await;
+        assert!(slowest < LATENCY_MAX, "{slowest:?}");
         traced.until_dropped(1000).await;
         assert!(traced.stop() < Duration::from_secs(6), "{protocol}");
     }
 }
 
 #[test]
-fn what_cannot_be_a_receiver_is_refused_with_its_line() {
+fn an_invalid_receiver_setting_is_refused_with_its_line_number() {
     let refused = |text: &str| {
         let section = format!("telemetry:\n  traces:\n{text}");
         let lines = recorded_config("http.yml").lines().count();
-        let error = Traced::try_start(&section).err();
+        let error = TracedServer::try_start(&section).err();
         (error.unwrap_or_else(|| panic!("accepted: {text}")), lines)
     };
     for (text, line, problem) in [

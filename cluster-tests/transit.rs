@@ -1,4 +1,4 @@
-//! The Vault transit API, compared with a real OpenBao, and as real clients use it.
+//! Tests the Vault transit API against the responses of a real OpenBao, and with real clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,24 +9,24 @@ use serde_json::{Value, json};
 use crate::harness::bao::Bao;
 use crate::harness::certs::{api_key, encode_base64, identity};
 use crate::harness::cluster::Cluster;
-use crate::harness::http::{Dial, Request, Response};
-use crate::harness::lone::lone_cluster;
-use crate::harness::server::{Run, Server, free_port};
-use crate::harness::wait::{LIMIT, pace, wait_for};
-use crate::rotation::{done, rotate};
+use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::server::{Server, TestDirectory, free_port};
+use crate::harness::single_node::single_node_config;
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::rotation::{rotate, send_ok};
 
 const ENABLED: &str = "transit:\n  enabled: true\n";
 
-/// A client without a certificate.
+/// A transit client that authenticates with a token, by default without a certificate.
 struct Client {
-    dial: Dial,
+    dial: ClientSettings,
     token: String,
 }
 
 impl Client {
     fn admin(port: u16) -> Self {
         Self {
-            dial: Dial::anonymous(port),
+            dial: ClientSettings::anonymous(port),
             token: api_key("admin"),
         }
     }
@@ -42,25 +42,25 @@ impl Client {
         self.dial.request(&request).await.expect("an answer")
     }
 
-    /// The data of an answer that must be a success.
-    async fn done(&self, method: &str, path: &str, body: &Value) -> Value {
+    /// Sends a request, asserts status 200 and returns the `data` member of the response.
+    async fn send_ok(&self, method: &str, path: &str, body: &Value) -> Value {
         let answer = self.send(method, path, body).await;
         assert_eq!(answer.status, 200, "{method} {path}: {}", answer.text());
         answer.json()["data"].clone()
     }
 }
 
-fn lone_server(run: &Arc<Run>) -> Server {
-    let config = format!("{}{ENABLED}", lone_cluster(run));
-    // The list of keys is compared.
+fn single_node_server(run: &Arc<TestDirectory>) -> Server {
+    let config = format!("{}{ENABLED}", single_node_config(run));
+    // Remove the predefined key, because a test compares the list of keys.
     let config = config.replace("keys:\n  - name: predefined-key\n", "");
     Server::with_config(run, "server.yml", &config)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_prove_by_tokens_who_they_are() {
-    let run = Run::new();
-    let server = lone_server(&run);
+async fn clients_authenticate_with_tokens() {
+    let run = TestDirectory::new();
+    let server = single_node_server(&run);
     let encrypt = json!({"plaintext": "aGVsbG8="});
     let mut client = Client::admin(server.port);
     let token = std::mem::replace(&mut client.token, "wrong".to_owned());
@@ -68,21 +68,21 @@ async fn clients_prove_by_tokens_who_they_are() {
     assert_eq!(answer.status, 403, "{}", answer.text());
     server.until_logged(&["the token of the client is not an API key"]);
     client.token = token;
-    client.done("POST", "transit/keys/k", &json!({})).await;
-    let encrypted = client.done("PUT", "transit/encrypt/k", &encrypt).await;
+    client.send_ok("POST", "transit/keys/k", &json!({})).await;
+    let encrypted = client.send_ok("PUT", "transit/encrypt/k", &encrypt).await;
 
-    // The KES API still needs a certificate, and opens the same ciphertext.
+    // The KES API still requires a certificate, and decrypts the same ciphertext.
     let answer = client.dial.get("/v1/key/describe/k").await;
     let answer = answer.expect("an answer");
     assert_eq!(answer.status, 400, "{}", answer.text());
     let ciphertext = encrypted["ciphertext"].as_str().expect("a text");
     let ciphertext = ciphertext.strip_prefix("vault:v1:").expect("its prefix");
-    let admin = Dial::named(server.port, "admin");
+    let admin = ClientSettings::named(server.port, "admin");
     let body = json!({ "ciphertext": ciphertext });
-    let decrypted = done(&admin, "PUT", "/v1/key/decrypt/k", &body).await;
+    let decrypted = send_ok(&admin, "PUT", "/v1/key/decrypt/k", &body).await;
     assert_eq!(decrypted["plaintext"], "aGVsbG8=");
 
-    // A role is an identity, and its secret an API key.
+    // For AppRole, the role ID is an identity and the secret ID is its API key.
     let login = json!({"role_id": identity("admin"), "secret_id": api_key("admin")});
     client.token = String::new();
     let answer = client.send("POST", "auth/approle/login", &login).await;
@@ -102,42 +102,42 @@ async fn clients_prove_by_tokens_who_they_are() {
         assert_eq!(answer.await.status, 403);
     }
 
-    // A certificate will do, and has a token that stands for it.
+    // A client certificate works too. The token from a certificate login is only valid with that certificate.
     client.dial = admin;
     client.token = String::new();
-    client.done("PUT", "transit/encrypt/k", &encrypt).await;
+    client.send_ok("PUT", "transit/encrypt/k", &encrypt).await;
     let answer = client.send("PUT", "auth/cert/login", &json!({})).await;
     let token = answer.json()["auth"]["client_token"].clone();
     token
         .as_str()
         .expect("a token")
         .clone_into(&mut client.token);
-    client.done("PUT", "transit/encrypt/k", &encrypt).await;
-    client.dial = Dial::anonymous(server.port);
+    client.send_ok("PUT", "transit/encrypt/k", &encrypt).await;
+    client.dial = ClientSettings::anonymous(server.port);
     let answer = client.send("PUT", "transit/encrypt/k", &encrypt).await;
     assert_eq!(answer.status, 403, "{}", answer.text());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_port_of_its_own_leaves_that_of_the_kes_api_as_it_was() {
-    let run = Run::new();
+async fn a_separate_transit_port_leaves_the_kes_api_port_unchanged() {
+    let run = TestDirectory::new();
     let port = free_port();
     let config = format!(
         "{}{ENABLED}  address: 127.0.0.1:{port}\n",
-        lone_cluster(&run)
+        single_node_config(&run)
     );
     let server = Server::with_config(&run, "server.yml", &config);
     let client = Client::admin(port);
-    client.done("POST", "transit/keys/k", &json!({})).await;
-    // It shows the certificate that is in force.
+    client.send_ok("POST", "transit/keys/k", &json!({})).await;
+    // The transit port still presents the current certificate after a reload.
     server.reload();
-    client.done("GET", "transit/keys/k", &Value::Null).await;
-    let refused = Dial::anonymous(server.port).get("/version").await;
+    client.send_ok("GET", "transit/keys/k", &Value::Null).await;
+    let refused = ClientSettings::anonymous(server.port).get("/version").await;
     assert!(refused.is_err(), "{refused:?}");
 }
 
-/// What differs between any two answers.
-fn comparable(mut value: Value) -> Value {
+/// Removes the parts of a response that always differ.
+fn strip_volatile_fields(mut value: Value) -> Value {
     match &mut value {
         Value::Object(members) => {
             for (name, member) in members.iter_mut() {
@@ -146,18 +146,18 @@ fn comparable(mut value: Value) -> Value {
                         let text = member.as_str().expect("a text");
                         json!(text.rsplit_once(':').expect("three parts").0)
                     }
-                    // The times, and not for which versions there are some.
+                    // Keep the version numbers and drop their creation times.
                     "keys" if member.is_object() => {
                         let versions = member.as_object().expect("an object").keys();
                         json!(versions.collect::<Vec<_>>())
                     }
-                    _ => comparable(member.take()),
+                    _ => strip_volatile_fields(member.take()),
                 };
             }
         }
         Value::Array(items) => {
             for item in items {
-                *item = comparable(item.take());
+                *item = strip_volatile_fields(item.take());
             }
         }
         _ => {}
@@ -165,22 +165,25 @@ fn comparable(mut value: Value) -> Value {
     value
 }
 
-/// What clients look at in an answer.
-fn seen(status: u16, body: &str) -> (u16, Value) {
+/// Returns the parts of a response that clients rely on: status, `data` and `errors`.
+fn relevant_response_parts(status: u16, body: &str) -> (u16, Value) {
     let body: Value = serde_json::from_str(body).unwrap_or_default();
-    (status, comparable(json!([body["data"], body["errors"]])))
+    (
+        status,
+        strip_volatile_fields(json!([body["data"], body["errors"]])),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_are_those_of_openbao() {
-    let run = Run::new();
+async fn responses_match_those_of_openbao() {
+    let run = TestDirectory::new();
     let Some(bao) = Bao::start(&run) else {
         return;
     };
     bao.put("sys/mounts/transit", &json!({ "type": "transit" }));
-    // Elsewhere nobody creates a key by the wrong name.
+    // Disable upserts, because Keswick never creates a key on encryption.
     bao.put("transit/config/keys", &json!({ "disable_upsert": true }));
-    let server = lone_server(&run);
+    let server = single_node_server(&run);
     let client = Client::admin(server.port);
     rotate_once_possible(&client).await;
 
@@ -257,12 +260,14 @@ async fn answers_are_those_of_openbao() {
     ];
     for (method, path, body) in requests {
         if method == "DELETE" {
-            // Policies decide here.
+            // OpenBao requires `deletion_allowed` before a delete. In Keswick, only policies decide.
             bao.put("transit/keys/k/config", &json!({"deletion_allowed": true}));
         }
-        let (status, expected) = bao.try_ask(method, path, &body).expect("an answer");
-        let mut expected = seen(status, &expected);
-        // The same sentence, without a list around it.
+        let (status, expected) = bao
+            .try_root_request(method, path, &body)
+            .expect("an answer");
+        let mut expected = relevant_response_parts(status, &expected);
+        // Keswick returns the same message, without OpenBao's list formatting.
         if status == 405 {
             expected.1[1] = json!(["unsupported operation"]);
         }
@@ -271,22 +276,22 @@ async fn answers_are_those_of_openbao() {
         }
         let answer = client.send(method, path, &body).await;
         if path == "nope/x" {
-            // All that is not of the transit API is of the KES API.
+            // Paths outside the transit API belong to the KES API.
             assert_eq!(answer.status, 404);
             continue;
         }
-        let told = seen(answer.status, &answer.text());
+        let told = relevant_response_parts(answer.status, &answer.text());
         assert_eq!(told, expected, "{method} {path} {body}");
     }
     for bits in [128, 256, 512] {
         let body = json!({ "bits": bits, "context": "Y3R4" });
-        let key = client.done("POST", "transit/keys/d", &json!({})).await;
+        let key = client.send_ok("POST", "transit/keys/d", &json!({})).await;
         assert_eq!(key["name"], "d");
         let key = client
-            .done("POST", "transit/datakey/plaintext/d", &body)
+            .send_ok("POST", "transit/datakey/plaintext/d", &body)
             .await;
         let body = json!({ "ciphertext": key["ciphertext"], "context": "Y3R4" });
-        let opened = client.done("POST", "transit/decrypt/d", &body).await;
+        let opened = client.send_ok("POST", "transit/decrypt/d", &body).await;
         assert_eq!(opened["plaintext"], key["plaintext"]);
         let length = opened["plaintext"].as_str().map(str::len);
         assert_eq!(length, Some(encode_base64(&vec![0; bits / 8]).len()));
@@ -296,10 +301,12 @@ async fn answers_are_those_of_openbao() {
     }
 }
 
-/// A new cluster gets the feature level for it a moment after its start.
+/// Waits until keys can be rotated. A new cluster reaches the required feature level shortly after it starts.
 async fn rotate_once_possible(client: &Client) {
-    client.done("POST", "transit/keys/first", &json!({})).await;
-    let deadline = tokio::time::Instant::now() + LIMIT;
+    client
+        .send_ok("POST", "transit/keys/first", &json!({}))
+        .await;
+    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
     loop {
         let answer = client.send("PUT", "transit/keys/first/rotate", &Value::Null);
         let answer = answer.await;
@@ -313,16 +320,16 @@ async fn rotate_once_possible(client: &Client) {
     assert_eq!(answer.await.status, 204);
 }
 
-/// An OpenBao that has its root key here opens itself after the key was rotated, whatever node it asks.
+/// An OpenBao that uses the cluster as its transit seal can unseal through any node, even after the key was rotated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn openbao_unseals_itself() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let mut cluster = Cluster::prepare(3);
-    cluster.configure(ENABLED);
+    cluster.append_config_section(ENABLED);
     cluster.start_all();
     cluster.until_all_ready().await;
     let admin = cluster.nodes[0].dial();
-    done(&admin, "PUT", "/v1/key/create/unseal", &Value::Null).await;
+    send_ok(&admin, "PUT", "/v1/key/create/unseal", &Value::Null).await;
     let seal = |node: usize| {
         format!(
             r#"seal "transit" {{
@@ -338,7 +345,7 @@ async fn openbao_unseals_itself() {
         )
     };
     let seals = [seal(0), seal(1), seal(2)];
-    let Some(mut bao) = Bao::start_sealed_by(&run, &seals[0]) else {
+    let Some(mut bao) = Bao::start_with_auto_unseal(&run, &seals[0]) else {
         return;
     };
     bao.mount("kv", "2");
@@ -349,13 +356,13 @@ async fn openbao_unseals_itself() {
     for seal in &seals[1..] {
         bao.signal(Signal::TERM);
         bao.kill();
-        bao.seal_by(seal);
+        bao.set_seal_config(seal);
         bao.launch();
-        wait_for("OpenBao to unseal itself", LIMIT, || {
+        wait_for("OpenBao to unseal itself", WAIT_TIMEOUT, || {
             bao.is_active().then_some(())
         });
         assert_eq!(
-            bao.ask("GET", "kv/data/x", &Value::Null)["data"]["data"]["a"],
+            bao.root_request("GET", "kv/data/x", &Value::Null)["data"]["data"]["a"],
             "b"
         );
     }

@@ -1,33 +1,30 @@
-//! Clusters whose nodes run programs of several feature levels. Those of the level [`NEWER`] exist in tests only: they
-//! write entries and records that no other program reads.
+//! Tests clusters whose nodes run releases with different feature levels. The level [`NEWER_LEVEL`] exists only in tests: it
+//! writes log entries and records that no other release can read.
 
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::harness::cluster::{Cluster, Node};
+use crate::harness::cluster::{Cluster, FEATURE_LEVEL as OWN, Node};
 use crate::harness::http::Response;
 use crate::harness::rng::Rng;
 use crate::harness::server::free_port;
 use crate::harness::volume::DiskCopy;
-use crate::harness::wait::{LIMIT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::harness::workload::Load;
 
-/// The level of this program.
-const OWN: u32 = 2;
-
-/// The level of a program that exists in tests only.
-const NEWER: u32 = OWN + 1;
+/// A feature level that exists only in tests.
+const NEWER_LEVEL: u32 = OWN + 1;
 
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
 
-/// Has the node run a program of this level from its next start on.
+/// Makes the node act as a release with the feature level `level` from its next start.
 fn set_level(node: &Node, level: u32) {
     node.run.set_variable("KES_TEST_LEVEL", &level.to_string());
 }
 
-/// The status at a node, once it is as `is` wants it.
+/// Waits until the node's cluster status satisfies `is`, and returns the status.
 async fn until_status(node: &Node, what: &str, is: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let status = node.status().await.unwrap_or_default();
         if is(&status) {
@@ -44,10 +41,10 @@ async fn until_level(cluster: &Cluster, level: u32) {
     }
 }
 
-/// Nodes of `level` that raise the level as soon as all members support it.
+/// Starts a cluster whose nodes support `level`, and which raises its level as soon as all members support it.
 async fn start(count: usize, level: u32) -> Cluster {
     let mut cluster = Cluster::prepare(count);
-    cluster.set("raise_level_after: 0s");
+    cluster.add_cluster_setting("raise_level_after: 0s");
     cluster.nodes.iter().for_each(|node| set_level(node, level));
     cluster.start_all();
     cluster.until_all_ready().await;
@@ -66,12 +63,12 @@ async fn a_new_cluster_has_the_highest_level_and_older_programs_cannot_use_its_d
     cluster.until_all_ready().await;
     until_level(&cluster, OWN).await;
     let node = &mut cluster.nodes[0];
-    assert_eq!(version_of(node), "keswick 0.3.0 or newer");
+    assert_eq!(version_of(node), "keswick 0.4.0 or newer");
     node.stop();
     set_level(node, 0);
     let refusal = node.try_start().expect_err("it starts");
     assert!(
-        refusal.contains("requires 'keswick 0.3.0 or newer'"),
+        refusal.contains("requires 'keswick 0.4.0 or newer'"),
         "{refusal}"
     );
     assert!(
@@ -83,9 +80,10 @@ async fn a_new_cluster_has_the_highest_level_and_older_programs_cannot_use_its_d
     node.until_ready().await;
 }
 
-/// In each order; clients notice nothing, and the level waits for the last node.
+/// Nodes are upgraded in random order. Clients are not affected, and the feature level rises only after the last node
+/// is upgraded.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_are_updated_one_after_the_other_and_taken_back_until_the_last_one_is() {
+async fn a_rolling_upgrade_can_be_reverted_until_the_last_node_is_upgraded() {
     let mut cluster = start(3, OWN).await;
     until_level(&cluster, OWN).await;
     let mut rng = Rng::new(u64::from(free_port()));
@@ -95,16 +93,16 @@ async fn nodes_are_updated_one_after_the_other_and_taken_back_until_the_last_one
         true => [first, (first + 1) % 3, (first + 2) % 3],
         false => [first, (first + 2) % 3, (first + 1) % 3],
     };
-    // The second one is taken back, and updated again.
+    // The second node is downgraded and then upgraded again.
     let steps = [
-        (order[0], NEWER),
-        (order[1], NEWER),
+        (order[0], NEWER_LEVEL),
+        (order[1], NEWER_LEVEL),
         (order[1], OWN),
-        (order[1], NEWER),
-        (order[2], NEWER),
+        (order[1], NEWER_LEVEL),
+        (order[2], NEWER_LEVEL),
     ];
     for (number, (index, level)) in steps.into_iter().enumerate() {
-        load.until_created(5, LIMIT).await;
+        load.until_created(5, WAIT_TIMEOUT).await;
         let node = &mut cluster.nodes[index];
         set_level(node, level);
         node.stop();
@@ -119,14 +117,14 @@ async fn nodes_are_updated_one_after_the_other_and_taken_back_until_the_last_one
             let status = until_status(&cluster.nodes[order[0]], "who is waited for", waits).await;
             assert_eq!(
                 (&status["level"], &status["next_level"]["level"]),
-                (&OWN.into(), &NEWER.into())
+                (&OWN.into(), &NEWER_LEVEL.into())
             );
         }
     }
-    until_level(&cluster, NEWER).await;
-    load.until_created(5, LIMIT).await;
+    until_level(&cluster, NEWER_LEVEL).await;
+    load.until_created(5, WAIT_TIMEOUT).await;
     let outcome = load.stop().await;
-    outcome.check(&cluster.dials(), LIMIT).await;
+    outcome.check(&cluster.dials(), WAIT_TIMEOUT).await;
     for node in &mut cluster.nodes {
         assert_eq!(version_of(node), "keswick 999.0.0 or newer");
         node.assert_no_panic();
@@ -134,9 +132,9 @@ async fn nodes_are_updated_one_after_the_other_and_taken_back_until_the_last_one
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_does_not_support_the_level_cannot_join_and_a_newer_one_gets_everything() {
-    let mut cluster = start(1, NEWER).await;
-    until_level(&cluster, NEWER).await;
+async fn an_outdated_node_cannot_join_and_a_newer_node_receives_all_data() {
+    let mut cluster = start(1, NEWER_LEVEL).await;
+    until_level(&cluster, NEWER_LEVEL).await;
     cluster.nodes[0].call("PUT", "/v1/key/create/key").await;
     cluster.add("node2", free_port(), "");
     set_level(&cluster.nodes[1], OWN);
@@ -146,12 +144,12 @@ async fn a_node_that_does_not_support_the_level_cannot_join_and_a_newer_one_gets
     let refused = cluster.nodes[0].kes(&join);
     let complaint = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success());
-    for part in ["feature level 3", "release 999.0.0 or newer"] {
+    for part in ["feature level 4", "release 999.0.0 or newer"] {
         assert!(complaint.contains(part), "{complaint}");
     }
     let node = &mut cluster.nodes[1];
     node.stop();
-    set_level(node, NEWER);
+    set_level(node, NEWER_LEVEL);
     node.start();
     let joined = cluster.nodes[0].kes(&join);
     assert!(joined.status.success(), "{joined:?}");
@@ -161,13 +159,13 @@ async fn a_node_that_does_not_support_the_level_cannot_join_and_a_newer_one_gets
     assert_eq!(version_of(&cluster.nodes[1]), "keswick 999.0.0 or newer");
 }
 
-/// One machine is rolled back to before the upgrade, with its program. It takes part in consensus, so the others can
-/// still lose a node, but serves nothing that it cannot read.
+/// One machine is rolled back to its data and binary from before the upgrade. It still takes part in consensus, so the
+/// cluster tolerates losing a node, but it serves nothing that it can't read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_left_behind_serves_nothing_and_names_the_release() {
+async fn an_outdated_node_serves_nothing_and_reports_the_required_release() {
     let mut cluster = start(3, OWN).await;
     until_level(&cluster, OWN).await;
-    leave_behind(&mut cluster, 2).await;
+    upgrade_all_and_roll_back_one(&mut cluster, 2).await;
     let ready = cluster.nodes[2].call("GET", "/v1/ready").await;
     assert!(ready.text().contains("must be updated"), "{}", ready.text());
 
@@ -179,52 +177,52 @@ async fn a_node_that_was_left_behind_serves_nothing_and_names_the_release() {
     let created = cluster.nodes[other].call("PUT", "/v1/key/create/later");
     assert_eq!(created.await.status, 200);
     assert!(must_be_updated(&describe(&cluster.nodes[2]).await));
-    // It has stored what the cluster decided.
+    // The node has stored the feature level that the cluster committed.
     assert_eq!(version_of(&cluster.nodes[2]), "keswick 999.0.0 or newer");
 
     let node = &mut cluster.nodes[2];
     node.stop();
-    set_level(node, NEWER);
+    set_level(node, NEWER_LEVEL);
     node.start();
-    until_answer(node, |answer| answer.status == 200).await;
+    until_response(node, |answer| answer.status == 200).await;
     node.assert_no_panic();
 }
 
-/// Updates all nodes, and rolls the machine of one back to before that, with its program. Returns when that node has
-/// noticed it.
-async fn leave_behind(cluster: &mut Cluster, left: usize) {
+/// Upgrades all nodes, and then rolls the data and binary of the node `left` back. Returns once that node reports that
+/// it must be updated.
+async fn upgrade_all_and_roll_back_one(cluster: &mut Cluster, left: usize) {
     let data = cluster.nodes[left].run.path("data");
     cluster.nodes[left].stop();
     let old = DiskCopy::of(&data);
     for node in &mut cluster.nodes {
-        set_level(node, NEWER);
+        set_level(node, NEWER_LEVEL);
         if node.is_running() {
             node.stop();
         }
         node.start();
         node.until_ready().await;
     }
-    until_level(cluster, NEWER).await;
+    until_level(cluster, NEWER_LEVEL).await;
     let other = (left + 1) % 3;
     cluster.nodes[other].call("PUT", "/v1/key/create/key").await;
 
     cluster.nodes[left].kill();
-    old.put_back(&data);
-    // The leader knows what it has acknowledged: the next one sees a node that was away.
+    old.restore_over(&data);
+    // Restart the leader, which remembers what the node had acknowledged. The next leader just sees a lagging node.
     let leader = cluster.leader().await;
     cluster.nodes[leader].stop();
     cluster.nodes[leader].start();
     cluster.nodes[leader].until_ready().await;
     set_level(&cluster.nodes[left], OWN);
     cluster.nodes[left].start();
-    until_answer(&cluster.nodes[left], must_be_updated).await;
+    until_response(&cluster.nodes[left], must_be_updated).await;
 }
 
 fn must_be_updated(answer: &Response) -> bool {
     answer.status == 503 && answer.text().contains("999.0.0 or newer")
 }
 
-/// The node with the highest id: of several with the same log, it was the one that the leader chose.
+/// Returns the node with the highest ID. A stopping leader prefers this node as its successor if the logs are equal.
 async fn last_by_id(cluster: &Cluster) -> usize {
     let status = cluster.nodes[0].status().await.expect("a status");
     let members = status["members"].as_array().expect("members");
@@ -234,13 +232,13 @@ async fn last_by_id(cluster: &Cluster) -> usize {
     found.expect("a node")
 }
 
-/// It would accept changes that it cannot apply, and answer 503 to each.
+/// As leader, the outdated node would accept changes that it can't apply, and respond to each with 503.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_stops_transfers_leadership_to_no_node_that_was_left_behind() {
+async fn a_stopping_leader_does_not_transfer_leadership_to_an_outdated_node() {
     let mut cluster = start(3, OWN).await;
     until_level(&cluster, OWN).await;
     let left = last_by_id(&cluster).await;
-    leave_behind(&mut cluster, left).await;
+    upgrade_all_and_roll_back_one(&mut cluster, left).await;
     for number in 0..2 {
         let leader = cluster.leader().await;
         assert_ne!(leader, left);
@@ -261,8 +259,8 @@ async fn describe(node: &Node) -> Response {
     node.call("GET", "/v1/key/describe/key").await
 }
 
-async fn until_answer(node: &Node, is: impl Fn(&Response) -> bool) {
-    let deadline = Instant::now() + LIMIT;
+async fn until_response(node: &Node, is: impl Fn(&Response) -> bool) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let answer = describe(node).await;
         if is(&answer) {
@@ -275,9 +273,9 @@ async fn until_answer(node: &Node, is: impl Fn(&Response) -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_level_that_is_held_back_waits_for_its_command() {
+async fn a_held_feature_level_is_raised_only_by_the_upgrade_command() {
     let mut cluster = Cluster::prepare(2);
-    cluster.set("raise_level_after: never");
+    cluster.add_cluster_setting("raise_level_after: never");
     cluster.start_all();
     cluster.until_all_ready().await;
     let is_held = |status: &Value| status["next_level"]["held"] == true;
@@ -296,10 +294,11 @@ async fn a_level_that_is_held_back_waits_for_its_command() {
     until_level(&cluster, OWN).await;
 }
 
-/// Older programs could not read it. What is there before can be read by them.
+/// Older releases can't read rotated keys, so rotation waits for the feature level. Keys that were never rotated stay
+/// readable for them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_rotated_when_all_nodes_can_read_that() {
-    const OLDER: u32 = OWN - 1;
+async fn key_rotation_waits_until_all_nodes_support_it() {
+    const OLDER: u32 = 1;
     let mut cluster = start(3, OLDER).await;
     until_level(&cluster, OLDER).await;
     cluster.nodes[0].call("PUT", "/v1/key/create/key").await;

@@ -7,11 +7,12 @@
 #     scripts/bench.sh openbao [--rounds N] [--seconds S] [--failovers N]
 #     scripts/bench.sh soak [--minutes N]
 #
-# About six minutes after the build. `--seconds 1 --rounds 3` gives a first idea in one and a half.
-# `--against PROGRAM` compares with another build of the server instead: it shows what a change costs.
-# The second form measures a cluster of three nodes on this machine; about three minutes. The third compares it with
-# three nodes of OpenBao, which keep keys by Raft, too; about two minutes. The last loads one for a quarter of an hour, and
-# fails if a node grows, a request fails, a leader changes or an error is logged.
+# The first form takes about six minutes after the build; `--seconds 1 --rounds 3` gives a rough result in 90 s.
+# `--against PROGRAM` compares with another build of the server instead, to show the cost of a change.
+# `cluster` measures a three-node cluster on this machine (about three minutes).
+# `openbao` compares that cluster with three OpenBao nodes, which also use Raft (about two minutes).
+# `soak` puts a cluster under load for 15 minutes. It fails if a node's resource usage grows, a request fails, the
+# leader changes or an error is logged.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -30,5 +31,5 @@ echo "Machine: $(uname -sr), $(nproc) processors," \
     "load average $(cut -d ' ' -f 1 /proc/loadavg)"
 echo "Revision: $(git describe --always --dirty 2>/dev/null || echo unknown)"
 
-# The benchmark limits its own waiting; this is for the case that even that fails.
+# The benchmark has its own timeouts. This one is a fallback in case they fail.
 exec timeout --kill-after=10 3600 "$target/release/examples/bench-load" "$@"

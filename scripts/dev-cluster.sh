@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Three nodes on this machine, as one cluster: scripts/dev-cluster.sh [FOLDER]
+# Runs a three-node cluster on this machine until Ctrl-C: scripts/dev-cluster.sh [FOLDER]
 #
-# Keeps everything in FOLDER (default target/dev-cluster), so that a second run goes on with the same
-# cluster. DEV_CLUSTER_CONFIG has more sections for the configuration. Stops the nodes at Ctrl-C. Takes the binary from the variable KES, or builds it.
+# Keeps all files in FOLDER (default target/dev-cluster), so a second run resumes the same cluster.
+# DEV_CLUSTER_CONFIG is appended to the configuration of each node.
+# KES is the path of the binary. If KES is not set, the binary is built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 folder=${1:-${CARGO_TARGET_DIR:-target}/dev-cluster}
@@ -15,10 +16,10 @@ umask 077
 mkdir -p "$folder"
 cd "$folder"
 
-first=${DEV_CLUSTER_PORT:-7373} # node N: API at first + 10 (N - 1), the other nodes at the port after it
+first=${DEV_CLUSTER_PORT:-7373} # node N: API port is first + 10 * (N - 1), cluster port is the next one
 [ -f root.key ] || "$kes" cluster root-key new --out root.key >/dev/null
 [ -f server.key ] || "$kes" identity new --key server.key --cert server.crt --ip 127.0.0.1 --dns localhost \
-    --expiry 87600h >/dev/null # nothing renews it
+    --expiry 87600h >/dev/null # 10 years, because nothing renews the certificate
 [ -f admin-apikey.txt ] || "$kes" identity >admin-apikey.txt
 admin=$(cat admin-apikey.txt)
 

@@ -1,15 +1,15 @@
 #!/bin/sh
-# Makes what the cluster of docker-compose.yml must not have in common with any other: the root key, a
-# certificate, the identities of its clients, and the configuration that names them.
+# Generates the files that must be unique to each cluster started from docker-compose.yml: the root key, a server
+# certificate, the client identities, and the configuration that refers to them.
 #
-# Runs before the nodes, whenever they are started. What is there is kept: a new root key could not open
-# the keys that the nodes have. The folders are volumes, one for each kind of container that mounts it.
+# Runs before every start of the nodes. Existing secrets are kept, because a new root key couldn't decrypt the keys that
+# the nodes have stored. Each folder is a volume that one kind of container mounts.
 set -eu
 umask 077
 secrets=${KES_SECRETS:-/secrets}
 cd "$secrets"
 
-# 10 years: nothing renews these.
+# Creates a private key and a certificate unless both exist. The certificate lasts 10 years: nothing renews it.
 identity() { # NAME FOLDER [OPTION...]
     name=$1 folder=$2
     shift 2
@@ -31,7 +31,7 @@ if [ ! -f minio/config.env ]; then
     mv minio/config.env.new minio/config.env
 fi
 
-# The same for all nodes: compose tells each its name.
+# All nodes share one configuration file. Compose passes each node its name in KES_NODE.
 admin=$(kes identity of admin/admin.crt)
 health=$(kes identity of node/health.crt)
 minio=$(kes identity of minio/kes.crt)

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Runs a client suite on the official Go SDK (a folder with a Go program) against servers of ours.
+# Runs a test suite that uses the official Go SDK against Keswick servers.
 # Usage: scripts/interop.sh FOLDER [KES [STORE]]
-#   FOLDER: the suite; KES: the binary, default target/debug/kes
-#   STORE: fs (default), one server with key files; cluster: three nodes; outages: three nodes, one of
-#   which is killed and started again every five seconds
-# More arguments for the suite come from the variable INTEROP_ARGS.
+#   FOLDER  the suite, a Go program
+#   KES     the server binary (default: target/debug/kes)
+#   STORE   fs (default): one server that stores keys in files
+#           cluster: three nodes
+#           outages: three nodes; every five seconds, one is killed and restarted
+# INTEROP_ARGS holds additional arguments for the suite.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/isolate.sh" --caches bash "$0" "$@"
 suite=$(cd "$1" && pwd)
@@ -20,8 +22,8 @@ esac
 
 work=$(mktemp -d)
 killer=
-# What has ended has no directory any more, also if nobody has asked for its status.
-is_running() { # file with the process
+# Tests /proc/PID/cwd, which disappears when a process exits, even if the process remains as a zombie.
+is_running() { # PID_FILE
     [ -f "$1" ] && [ -e "/proc/$(cat "$1")/cwd" ]
 }
 cleanup() {
@@ -33,7 +35,7 @@ cleanup() {
         [ ! -f "$file" ] || kill "$(cat "$file")" 2>/dev/null || true
     done
     wait
-    # Nodes that were started again are no children of this shell, and may still write.
+    # Poll for restarted nodes: they are not children of this shell, so `wait` misses them, and they may still write.
     for attempt in $(seq 200); do
         for file in "$work"/node*.pid; do
             is_running "$file" && sleep 0.1 && continue 2
@@ -56,7 +58,7 @@ taken() { # port
     (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null
 }
 
-# Below the ports that the kernel gives to clients: any of those may be in use by the time the server binds.
+# Chooses ports below the ephemeral range, because a client could take an ephemeral port before the server binds it.
 choose_ports() {
     local ceiling port attempt
     read -r ceiling _ </proc/sys/net/ipv4/ip_local_port_range
@@ -136,6 +138,8 @@ kill_in_turn() {
             sleep 2
             start_node "$node"
             sleep 3
+            # Wait until the node responds. On a busy machine it can start slowly, and two nodes would be down at once.
+            until "$kes" ls -s "127.0.0.1:$((first + node))" >/dev/null 2>&1; do sleep 0.2; done
         done
     done
 }
@@ -150,8 +154,8 @@ run_suite() { # arguments
         tee outcome
 }
 
-# The suite repeats what got no answer, but not what got the head of one and lost the rest because the node
-# was killed while it sent it. Prints these checks as a pattern, or fails if another one has failed.
+# Prints a pattern of the checks that failed because a node was killed in the middle of a response. Fails if any check
+# failed for another reason. The suite itself retries only requests that got no response at all.
 cut_off() {
     [ "$store" = outages ] || return 1
     local lost='^FAIL \([^:]*\): .*\(connection reset by peer\|unexpected EOF\)$'

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs a command in its own mount namespace, in which everything is read-only except temporary directories and cargo's
-# target directory. A wrong path can then destroy nothing, and mounts end with the command.
+# target directory. A wrong path then can't destroy anything, and mounts disappear when the command exits.
 #
 #     scripts/isolate.sh [--tests-only] [--loopback] [--caches] [--write DIRECTORY]... COMMAND [ARGUMENT]...
 #
@@ -9,23 +9,23 @@
 #     --caches      Also lets cargo, Go and pip write to their caches.
 #     --write       Also lets the command write to DIRECTORY, which is created if it is missing.
 #
-# The command keeps the process id and the user, and has KES_ISOLATED=1 in its environment. If that variable is set
-# already, the command runs as it is. Needs root or user namespaces.
+# The command keeps the process ID and the user, and has KES_ISOLATED=1 in its environment. If that variable is
+# already set, the command runs without a new namespace. Needs root or user namespaces.
 set -euo pipefail
 self=$(realpath "$0")
 checkout=${self%/scripts/*}
 
-# Second stage, as root of the new namespace: --inside IP DIRECTORY... -- COMMAND...
+# Second stage, which runs as root in the new namespace: --inside IP DIRECTORY... -- COMMAND...
 # IP is the path of `ip` if the command has its own network, and empty otherwise.
 if [ "${1:-}" = --inside ]; then
     [ -z "$2" ] || "$2" link set lo up
     shift 2
-    # A mount of its own keeps the checkout read-only if it is below a temporary directory.
+    # Make the checkout a separate mount, so that it stays read-only even below a writable temporary directory.
     mount --rbind "$checkout" "$checkout"
     findmnt --noheadings --raw --output TARGET | sort -u | while read -r escaped; do
         printf -v place %b "$escaped"
         case $place/ in /dev/* | /proc/* | /sys/*) continue ;; esac
-        # The list also has mounts that are hidden, or that this user can't reach.
+        # Skip mounts that are hidden by other mounts, or that this user can't access.
         if mountpoint -q "$place"; then mount -o remount,bind,ro "$place"; fi
     done
     while [ "$1" != -- ]; do
@@ -34,7 +34,7 @@ if [ "${1:-}" = --inside ]; then
         shift
     done
     shift
-    # The working directory still refers to the mount that is now covered.
+    # Enter the working directory again, because it still refers to the mount that is now covered.
     cd "$PWD"
     KES_ISOLATED=1 exec "$@"
 fi
@@ -64,7 +64,7 @@ fi
 
 unshare=(unshare --mount ${ip:+--net})
 if [ "$EUID" != 0 ]; then
-    # Only root may mount. A second user namespace gives the command its user back.
+    # Only root may mount, so map the user to root. A nested user namespace restores the user for the command.
     unshare+=(--map-root-user)
     set -- unshare --map-user="$EUID" --map-group="$(id -g)" "$@"
 fi

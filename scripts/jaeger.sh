@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# A trace of a real cluster in a real Jaeger: scripts/jaeger.sh [KES] [JAEGER] [SVG]
+# Checks that a cluster exports complete traces to a real Jaeger: scripts/jaeger.sh [KES] [JAEGER] [SVG]
 #
-# Starts Jaeger (which scripts/jaeger/build.sh builds, if no binary is given) and a
-# cluster of three nodes, creates a key through a follower with a known `traceparent`, asks Jaeger's API for
-# that trace, and checks that it is one tree with spans of all nodes. Draws it as SVG, if told where.
+# Starts Jaeger and a three-node cluster, and creates a key through each node with a known `traceparent`. Then fetches
+# each trace from Jaeger's API, and checks that it is a single tree with spans from all nodes.
+# Without JAEGER, scripts/jaeger/build.sh builds the binary. With SVG, a trace is drawn into that file.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] ||
     exec "$(dirname "$0")/isolate.sh" --caches --write "$(cd "$(dirname "$0")/.." && dirname "$(realpath -m "${3:-/tmp/none}")")" bash "$0" "$@"
@@ -37,7 +37,7 @@ done
 export OTEL_EXPORTER_OTLP_ENDPOINT=http://127.0.0.1:4317 OTEL_METRICS_EXPORTER=none OTEL_TRACES_SAMPLER=parentbased_always_off
 first=$((20000 + $$ % 1000 * 10))
 mkdir "$work/cluster"
-# The admin's API key as a certificate, too: curl can set the header, `kes` cannot.
+# Create the admin identity as a certificate too, for curl: `kes` can't set the `traceparent` header.
 "$kes" identity new --key "$work/admin.key" --cert "$work/admin.crt" >/dev/null
 "$kes" identity "$work/admin.key" >"$work/cluster/admin-apikey.txt"
 DEV_CLUSTER_PORT=$first KES=$kes bash scripts/dev-cluster.sh "$work/cluster" >"$work/cluster.log" 2>&1 &
@@ -60,7 +60,7 @@ for node in 0 1 2; do
         "https://127.0.0.1:$((first + 10 * node))/v1/key/create/traced-$node"
 done
 
-# One of the three was the leader; the others forwarded the call.
+# Check the three traces. One request went to the leader, and the two followers must have forwarded theirs.
 python3 - "$trace" "$svg" "$top/scripts/trace-svg.py" <<'EOF'
 import json, subprocess, sys, time, urllib.request
 

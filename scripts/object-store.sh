@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# The object store of src/docs/object-storage.md against a cluster of three nodes: scripts/object-store.sh KES MINIO MC
+# Tests the object store from src/docs/object-storage.md against a three-node cluster.
+# Usage: scripts/object-store.sh KES MINIO MC
 #
-# Runs the commands of that page (an encrypted bucket, put, stat, get) without containers, reads the object while a node
-# is dead, and again after everything was stopped and started. Then sixteen clients put and get objects while nodes are
-# restarted and lose their quorum.
+# Runs the commands of that page (create an encrypted bucket, put, stat, get) without containers. Reads the object while
+# a node is down, and again after a restart of all servers. Then 16 clients put and get objects while nodes are
+# restarted and the cluster loses its quorum.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/.."
@@ -18,7 +19,7 @@ reads() { # WHEN
     echo "$1: read"
 }
 reads "three nodes"
-kill -9 "$(sed -n 's/^ *kill -9 //p' "$work/cluster.log")" # as that tells its user
+kill -9 "$(sed -n 's/^ *kill -9 //p' "$work/cluster.log")" # the command that dev-cluster.sh prints
 reads "one node is dead"
 stop "$store"
 stop "$cluster"
@@ -28,10 +29,10 @@ until_ready 1 2 3
 start_store
 reads "after a restart of everything"
 
-mc anonymous set public kes/bucket # so that a client need not sign
+mc anonymous set public kes/bucket # so that clients don't have to sign requests
 under_load() { # WHAT COMMAND...
     local bucket=http://127.0.0.1:$((first + 5))/bucket
-    # No failed operation, and none that takes more than 3 s.
+    # No operation may fail or take more than 3 s.
     python3 scripts/object-store/load.py "$bucket" 0 3 "$1" >"$work/load" 2>&1 &
     load=$!
     until_so "clients put and get" grep -q . "$work/load"
@@ -42,11 +43,11 @@ under_load() { # WHAT COMMAND...
     cat "$work/load"
 }
 requests() { # N
-    # The first line is enough; kes fails when nobody reads the next one.
+    # Only the first line is needed. Ignore the error: kes fails when it writes to the closed pipe.
     { KES_SERVER=$(server "$1") "$kes" metric --rate 100ms 2>/dev/null || true; } |
         sed -n 's/.*request_success":\([0-9]*\).*/\1/p;q'
 }
-find_used() { # sets `used` to a node that the store asks: one, or several after a failure
+find_used() { # sets `used` to a node that the object store calls (after a failure, it calls several)
     local before=() node
     for node in 1 2 3; do before[node]=$(requests "$node"); done
     for _ in $(seq 100); do
@@ -57,8 +58,8 @@ find_used() { # sets `used` to a node that the store asks: one, or several after
     echo "the object store asks no node" >&2
     exit 1
 }
-# After a request to a server has failed three times, the store does not use that server for 30 s. Its requests fail if that
-# is so for all servers but the one that is being restarted.
+# Waits until the object store uses all servers again. It avoids a server for 30 s after a request to it has failed
+# three times. Requests fail if it avoids all servers except the one that is being restarted.
 until_store_forgets() { sleep 31; }
 restart_all() {
     local node
@@ -73,7 +74,7 @@ restart_all() {
 cut_off_used() {
     local node
     find_used
-    # Nobody listens where it dials the others, nor do they reach it.
+    # Partition the node: change its cluster port, and route its connections to other nodes to a closed port.
     {
         sed "s/^  address: .*/  address: 127.0.0.1:$((first + 8))/" "$work/nodes/node$used.yml"
         echo "  routes:"
@@ -99,5 +100,10 @@ under_load "a node that the store asks is restarted, cut off from the others" cu
 stop "${nodes[$used]}"
 start_node "$used"
 until_ready "$used"
+# Restart the object store, so that it uses a single node again. For 30 s after the last failure it uses both other
+# nodes, so the next step would kill a node in use, which can fail requests (see object-storage.md).
+stop "$store"
+start_store
+until_so "the bucket is public" curl --fail "http://127.0.0.1:$((first + 5))/bucket/hello"
 under_load "all nodes but one that the store asks are killed" kill_unused
 [ "$promises" = kept ] || { echo "operations failed, or took longer than they may" >&2; exit 1; }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs the dashboard and the alert rules against a real Prometheus, Debian's, which scrapes a cluster over mTLS:
-# every query of the dashboard must give data, and every alert must fire.
-# Usage: scripts/prometheus.sh [PICTURE]    PICTURE: an SVG of the dashboard's panels is written to it
+# Tests the dashboard and the alert rules with Debian's Prometheus, which scrapes a cluster over mTLS.
+# Every dashboard query must return data, and every alert must fire.
+# Usage: scripts/prometheus.sh [PICTURE]    PICTURE: output file for an SVG of the dashboard's panels
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -9,7 +9,7 @@ step() { printf '\n== %s\n' "$*"; }
 need() { command -v "$1" >/dev/null 2>&1; }
 
 if [ -z "${KES_ISOLATED:-}" ]; then
-    # The package would start a server of its own where there is a service manager.
+    # Mask the service before installing Prometheus, or the package would start a server on a machine with systemd.
     if ! need prometheus || ! need promtool; then
         step "prometheus, from Debian"
         apt-get update
@@ -29,7 +29,7 @@ if [ -z "${KES_ISOLATED:-}" ]; then
     exec scripts/isolate.sh --loopback --caches --write "$(dirname "${1:-/tmp/none}")" bash scripts/prometheus.sh "$@"
 fi
 
-# A disk that can be filled.
+# Mount a small disk that the test can fill.
 disk=$(mktemp -d)
 mount -t tmpfs -o size=400m tmpfs "$disk" || { echo "a small disk for a node cannot be mounted: root is needed" >&2; exit 1; }
 trap 'umount "$disk" && rmdir "$disk"' EXIT
@@ -38,4 +38,4 @@ ulimit -n 8192 2>/dev/null || true
 step "a cluster under a real Prometheus"
 KES_TEST_PROMETHEUS=$(command -v prometheus)
 export KES_TEST_PROMETHEUS KES_TEST_SMALL_DISK=$disk KES_TEST_PICTURE=${1:+$(realpath "$1")}
-cargo test --locked --test cluster "prometheus::" -- --nocapture --test-threads=1
+scripts/test-filter.sh cluster prometheus:: --nocapture --test-threads=1

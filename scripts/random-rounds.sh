@@ -1,30 +1,30 @@
 #!/usr/bin/env bash
-# Plays the randomised tests in full, of which `cargo test` plays a few rounds, and prints their seeds and figures:
+# Runs many rounds of the randomised tests (`cargo test` runs only a few), and prints their seeds and statistics:
 #
-#     scripts/random-rounds.sh [SUITE]...     faults in-process rivals mishaps crashes races leaders migrations protocol power-cuts
+#     scripts/random-rounds.sh [SUITE]...
 #
-# Without a suite all of them. A failure prints the command that repeats it.
-# KES_FAULT_SEED plays the rounds of that seed.
+# Suites (default: all): faults in-process rivals mishaps crashes races leaders migrations protocol power-cuts
+# A failure prints the command that reproduces it. Set KES_FAULT_SEED to run the rounds of a specific seed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/store-servers.sh
 
-# play FILTER: the tests with this in their names, one after the other
+# play FILTER: runs the cluster tests whose names contain FILTER, one at a time.
 play() {
-    cargo test --locked --test cluster "$1" -- --nocapture --test-threads=1
+    scripts/test-filter.sh cluster "$1" --nocapture --test-threads=1
 }
 
 run() {
     case $1 in
     faults) KES_FAULT_ROUNDS=100 play faults::random_faults ;;
     in-process) KES_FAULT_ROUNDS=100 play in_process::random_faults ;;
-    rivals) KES_MISHAP_ROUNDS=30 play in_process::two_leaders ;;
+    rivals) KES_MISHAP_ROUNDS=30 play in_process::membership_changes_by_two_leaders ;;
     mishaps) KES_MISHAP_ROUNDS=35 play random_mishaps ;;
     crashes) KES_CRASH_ROUNDS=100 play crash ;;
     races) KES_RACE_NAMES=500 play azure_race ;;
     leaders) KES_MISHAP_ROUNDS=50 play openbao_leaders ;;
     migrations) KES_MIGRATION_KEYS=800 play migration:: ;;
-    protocol) PROPTEST_CASES=6000 cargo test --locked --lib every_order_of_calls ;;
+    protocol) PROPTEST_CASES=6000 scripts/test-filter.sh lib every_order_of_calls ;;
     power-cuts) bash scripts/crash/power-cut.sh 1000 "${KES_FAULT_SEED:-$RANDOM}" ;;
     *) echo "no such suite: $1" >&2; exit 2 ;;
     esac

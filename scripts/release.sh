@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
 # Builds a release of the commit that is checked out: scripts/release.sh [FOLDER]
 #
-# Writes to FOLDER (target/dist) the program, .deb and .rpm packages, a container image, lists of components (SBOM),
-# release notes and checksums. The same commit and the same rustc make the same files, wherever the checkout is.
+# Writes the program, .deb and .rpm packages, a container image, SBOMs, release notes and checksums to FOLDER (default
+# target/dist). The build is reproducible: the same commit and rustc give the same files in any checkout.
 #
-# Needs rustup, Go, Python with `venv`, and Debian or Ubuntu, whose apt gets the C library of the image. All other tools
-# are fetched in fixed versions. ARCHS=amd64 builds for that architecture alone; it must be the one of this machine.
+# Needs rustup, Go, Python with `venv`, and Debian or Ubuntu, because apt downloads the image's C library. All other
+# tools are downloaded in pinned versions. ARCHS=amd64 builds for a single architecture, which must be this machine's.
 set -euo pipefail
 dist=${1:+$(realpath -m "$1")}
-# Without symbolic links, as compilers name it.
+# Resolve symbolic links, so that $PWD matches the paths that the compilers see.
 cd -P "$(dirname "$0")/.."
 
-# The C library and the certificate authorities of the image. When Debian has replaced a version, apt does not find it:
-# write the new one here.
+# Pinned packages for the image's C library and CA certificates. When Debian replaces a version, apt no longer finds the
+# old one: update the version here.
 debian=trixie
 debian_version=13
 debian_packages=(libc6=2.41-12+deb13u5 libgcc-s1=14.2.0-19 gcc-14-base=14.2.0-19 ca-certificates=20250419+deb13u1)
@@ -28,14 +28,14 @@ fail() { echo "$*" >&2; exit 1; }
 [ -z "$(git status --porcelain)" ] || fail "there are changes without a commit: a release is built from a commit"
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 dist=${dist:-$target/dist}
-# The folder is replaced.
+# The contents of the output folder are deleted, so it must be empty or hold an earlier release.
 [ -z "$(ls -A "$dist" 2>/dev/null)" ] || [ -e "$dist/RELEASE-NOTES.md" ] || fail "there is something else in $dist"
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH LC_ALL=C TZ=UTC
 umask 022
 
-# What the caller has set for other builds must not change this one.
+# Unset variables from the caller's environment that would affect the build.
 unset KES_COMMIT CFLAGS CXXFLAGS "${!AWS_LC_@}" "${!CARGO_PROFILE_@}" "${!CARGO_BUILD_@}" "${!RUSTC_@}"
 cargo_home=$(realpath "${CARGO_HOME:-$HOME/.cargo}")
 RUSTFLAGS="--remap-path-prefix=$PWD=/keswick --remap-path-prefix=$target=/target --remap-path-prefix=$cargo_home=/cargo"
@@ -56,7 +56,7 @@ cargo install --quiet --locked --root "$tools" cargo-cyclonedx@0.5.9
 rustup --quiet target add "${triples[@]}"
 
 step "Debian packages of the image"
-# Apart from the packages of this machine, whose architecture may be another one.
+# Downloads the image's packages with a separate apt state, because this machine's architecture may differ.
 debian() { # ARCH
     local state=$work/apt/$1
     mkdir -p "$state/lists/partial" "$state/archives/partial"
@@ -72,7 +72,7 @@ debian() { # ARCH
 for arch in "${archs[@]}"; do debian "$arch"; done
 
 step "program"
-# For the glibc of 2012, which all later ones can stand in for.
+# Link against glibc 2.17 (2012), so that the program also runs with every later version.
 for triple in "${triples[@]}"; do
     RUSTFLAGS=$RUSTFLAGS CFLAGS=$CFLAGS cargo zigbuild --release --locked --bin kes --target "$triple.2.17"
 done
@@ -93,7 +93,7 @@ cp src/docs/*.md "$files/doc"
 "$isolate" rm "$files"/doc/{architecture,performance,testing}.md
 cargo metadata --locked --format-version 1 --filter-platform x86_64-unknown-linux-gnu |
     scripts/packages/licences.py >"$files/doc/third-party-licences.txt"
-# Whatever the umask of the checkout was.
+# Make the permissions independent of the umask of the checkout.
 chmod -R u=rwX,go=rX "$files"
 
 last=$(git describe --tags --abbrev=0 HEAD^ 2>/dev/null || true)
@@ -148,7 +148,7 @@ for arch in "${archs[@]}"; do
     for package in "$work/apt/$arch"/*.deb; do dpkg-deb -x "$package" "$work/image/$arch/debian"; done
     for package in "$work/apt/$arch"/*.deb; do
         name=$(dpkg-deb -f "$package" Package)
-        # Where scanners for vulnerabilities look.
+        # Vulnerability scanners read the package metadata from status.d.
         dpkg-deb -f "$package" >"$base/var/lib/dpkg/status.d/$name"
         install -D -m 0644 "$work/image/$arch/debian/usr/share/doc/$name/copyright" -t "$base/usr/share/doc/$name"
     done
@@ -157,7 +157,7 @@ for arch in "${archs[@]}"; do
     from=$work/image/$arch/debian/usr
     libraries=$from/lib/${cpus[$arch]}-linux-gnu
     install -D -t "$base/${libraries#"$work/image/$arch/debian/"}" "$libraries"/lib{c,dl,gcc_s,m,pthread,resolv,rt}.so.?
-    # Where programs look for the loader.
+    # Install the dynamic loader at the path where programs expect it.
     case $arch in
     amd64) install -D "$libraries/ld-linux-x86-64.so.2" -t "$base/lib64" ;;
     arm64) install -D "$libraries/ld-linux-aarch64.so.1" -t "$base/lib" ;;

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests of external keystores against the real servers, which it installs below the target folder.
-# Usage: scripts/stores.sh [FILTER]     FILTER: only tests with this in their name
-# KES_TEST_TOKEN_SECONDS and KES_TEST_SEALED_SECONDS make two of them longer.
+# Usage: scripts/stores.sh [FILTER]     FILTER: run only the tests whose names contain it
+# KES_TEST_TOKEN_SECONDS and KES_TEST_SEALED_SECONDS extend the tests of token renewal and of a sealed keystore.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 filter=${1:-}
@@ -9,7 +9,16 @@ filter=${1:-}
 
 step() { printf '\n== %s\n' "$*"; }
 
-step "stores against real servers"
-cargo test --locked --lib "live::$filter"
+# Number of test programs in which FILTER matched no test. It only has to match in one of the two.
+unmatched=0
+run() { # TARGET FILTER [ARGUMENT...]
+    local code=0
+    scripts/test-filter.sh "$@" || code=$?
+    if [ "$code" = 3 ] && [ -n "$filter" ] && [ $((unmatched += 1)) = 1 ]; then return; fi
+    return "$code"
+}
+
+step "keystores against real servers"
+run lib "live::$filter"
 step "kes in front of real servers"
-cargo test --locked --test cluster "stores::$filter" -- --test-threads=2
+run cluster "external_stores::$filter" --test-threads=2

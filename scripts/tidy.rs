@@ -1,5 +1,5 @@
-//! The rules of the source tree that the compiler cannot hold: layers, who may use which library,
-//! file headers, hot paths, and honest tests. All violations are reported at once.
+//! Checks rules of the source tree that the compiler can't enforce: layering, where libraries may be used, file
+//! headers, hot paths, and test hygiene. All violations are reported at once.
 
 #![expect(clippy::expect_used, reason = "all of this is test code")]
 
@@ -10,6 +10,7 @@ mod proto_digest;
 #[path = "tidy/wrappers.rs"]
 mod wrappers;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -17,7 +18,7 @@ use proc_macro2::{Span, TokenStream, TokenTree};
 use syn::spanned::Spanned as _;
 use syn::visit::Visit;
 
-/// The layers, lowest first; modules of one row never import each other.
+/// Module layers, lowest first. Modules in the same layer never import each other.
 const LAYERS: &[&[&str]] = &[
     &["base"],
     &["crypto", "wire", "telemetry"],
@@ -35,7 +36,7 @@ const LAYERS: &[&[&str]] = &[
     &["cli"],
 ];
 
-/// What may stand at the top of the repository besides dotfiles.
+/// Entries that are allowed in the repository root, in addition to dotfiles.
 const TOP_LEVEL: &[&str] = &[
     "Cargo.toml",
     "Cargo.lock",
@@ -48,8 +49,8 @@ const TOP_LEVEL: &[&str] = &[
     "README.md",
 ];
 
-/// Test code that may sleep, and why.
-const SLEEPERS: &[(&str, &str)] = &[
+/// Test files that may sleep, each with the reason.
+const MAY_SLEEP: &[(&str, &str)] = &[
     (
         "cluster-tests/harness/wait.rs",
         "bounded polling and paced load, for all other tests",
@@ -64,7 +65,7 @@ const SLEEPERS: &[(&str, &str)] = &[
         "time is paused: a sleep only moves the clock",
     ),
     (
-        "src/cluster/fronted_keystore/tests.rs",
+        "src/cluster/coordinated_keystore/tests.rs",
         "time is paused: a sleep only moves the clock",
     ),
     (
@@ -72,19 +73,19 @@ const SLEEPERS: &[(&str, &str)] = &[
         "time is paused: a sleep only moves the clock",
     ),
     (
-        "src/cluster/fronted_keystore/tests/migration.rs",
+        "src/cluster/coordinated_keystore/tests/migration.rs",
         "time is paused: a sleep only moves the clock",
     ),
 ];
 
-/// A library and where it may be used: folders of `src/`, or file names.
-struct Library {
+/// A library and the places where it may be used: directories of `src/`, or file names.
+struct LibraryUsageRule {
     names: &'static [&'static str],
     places: &'static [&'static str],
 }
 
-const LIBRARIES: &[Library] = &[
-    Library {
+const LIBRARIES: &[LibraryUsageRule] = &[
+    LibraryUsageRule {
         names: &["actix"],
         places: &[
             "actor.rs",
@@ -95,27 +96,27 @@ const LIBRARIES: &[Library] = &[
             "node/",
         ],
     },
-    Library {
+    LibraryUsageRule {
         names: &["actix_web", "actix_http", "actix_server"],
         places: &["api/", "ingress/"],
     },
-    Library {
+    LibraryUsageRule {
         names: &["sled"],
         places: &["storage/"],
     },
-    Library {
+    LibraryUsageRule {
         names: &["openraft"],
         places: &["storage/", "raft/"],
     },
-    Library {
+    LibraryUsageRule {
         names: &["bincode"],
         places: &["machine/codec.rs"],
     },
-    Library {
+    LibraryUsageRule {
         names: &["tonic", "tonic_prost"],
         places: &["raft/transport/", "telemetry/otlp/", "kubernetes_kms/"],
     },
-    Library {
+    LibraryUsageRule {
         names: &[
             "opentelemetry",
             "opentelemetry_sdk",
@@ -125,23 +126,23 @@ const LIBRARIES: &[Library] = &[
         ],
         places: &["telemetry/"],
     },
-    Library {
+    LibraryUsageRule {
         names: &["reqwest"],
         places: &["client/", "keystore/", "telemetry/otlp/"],
     },
 ];
 
-/// Where nothing may depend on the time of day, which jumps, and what may all the same: certificates
-/// have dates.
-const TIMELESS: &[&str] = &["machine/", "storage/", "raft/", "cache/"];
-const TIMELESS_BUT: &[&str] = &[
+/// Directories that must not use the wall clock, because it can jump. `WALL_CLOCK_EXCEPTIONS` lists exceptions, such as
+/// certificates, which have dates.
+const NO_WALL_CLOCK: &[&str] = &["machine/", "storage/", "raft/", "cache/"];
+const WALL_CLOCK_EXCEPTIONS: &[&str] = &[
     "raft/transport/tls/",
     "raft/transport/tls.rs",
-    // The first term after a start only has to be later than those before.
+    // The wall clock is safe here: the first term after a start only has to be greater than earlier terms.
     "raft/elections.rs",
 ];
 
-/// The only readers of the environment.
+/// The only places that may read environment variables.
 const ENVIRONMENT: &[&str] = &[
     "config/env.rs",
     "cli/",
@@ -150,10 +151,10 @@ const ENVIRONMENT: &[&str] = &[
     "crypto/system_roots.rs",
 ];
 
-/// The only file with `unsafe` code: it replaces a function of the C library.
+/// The only file with `unsafe` code. It replaces a function of the C library.
 const UNSAFE: &str = "src/storage/db/engine_sync.rs";
 
-/// Black-box tests, and those of them that call the crate all the same.
+/// Directory of the black-box tests. Only the paths in `WHITE_BOX` may use the crate.
 const BLACK_BOX: &str = "cluster-tests/";
 const WHITE_BOX: &[&str] = &["cluster-tests/in_process.rs", "cluster-tests/in_process/"];
 
@@ -161,17 +162,19 @@ fn layer_of(module: &str) -> Option<usize> {
     LAYERS.iter().position(|row| row.contains(&module))
 }
 
-/// One file and what is wrong with it.
+/// A source file and the violations found in it.
 struct Source {
-    /// Path from the top of the repository.
+    /// Path relative to the repository root.
     path: String,
-    /// Path below `src/`, empty for other files.
+    /// Path relative to `src/`, or empty for files outside it.
     below_src: String,
-    /// The module path of the file, for files below `src/`.
+    /// Module path of the file, for files below `src/`.
     module: Vec<String>,
-    /// How many items around the current one are test code.
+    /// Number of enclosing items that are test code.
     test_depth: usize,
     hot: bool,
+    /// Direct children of this file's top-level module that its non-test code imports.
+    siblings: BTreeSet<String>,
     violations: Vec<String>,
 }
 
@@ -196,6 +199,7 @@ impl Source {
             module,
             test_depth: usize::from(test_file),
             hot: text.lines().any(|line| line.starts_with("//! Hot path")),
+            siblings: BTreeSet::new(),
             violations: Vec::new(),
         }
     }
@@ -212,10 +216,13 @@ impl Source {
         })
     }
 
-    /// Judges one path as written, from a `use`, an expression, a type or a macro.
-    fn judge(&mut self, segments: &[String], span: Span) {
+    /// Checks one path as written in a `use`, an expression, a type or a macro.
+    fn check_path(&mut self, segments: &[String], span: Span) {
         if let Some(target) = self.module_at_top(segments) {
-            self.judge_layer(&target, span);
+            self.check_layer(&target, span);
+        }
+        if self.test_depth == 0 {
+            self.siblings.extend(self.sibling(segments));
         }
         let first = segments.first().map(String::as_str).unwrap_or_default();
         for library in LIBRARIES {
@@ -237,12 +244,12 @@ impl Source {
             self.violation(span, &format!("the environment is read only in {places}"));
         }
         let tells_time = matches!(tail[..], ["now", "SystemTime" | "Timestamp" | "UnixTime"]);
-        let is_timeless = self.lies_in(TIMELESS) && !self.lies_in(TIMELESS_BUT);
+        let is_timeless = self.lies_in(NO_WALL_CLOCK) && !self.lies_in(WALL_CLOCK_EXCEPTIONS);
         if tells_time && self.test_depth == 0 && is_timeless {
             self.violation(span, "the time of day jumps: use `Instant`");
         }
         let sleeps = matches!(tail[..], ["sleep", "thread" | "time"]);
-        let allowed = SLEEPERS.iter().any(|(path, _)| *path == self.path);
+        let allowed = MAY_SLEEP.iter().any(|(path, _)| *path == self.path);
         if sleeps && self.test_depth > 0 && !allowed {
             self.violation(span, "a test must not sleep: wait for a condition");
         }
@@ -255,7 +262,7 @@ impl Source {
         }
     }
 
-    /// The top-level module that a path of this crate leads to.
+    /// Returns the top-level module of this crate that a path refers to, if any.
     fn module_at_top(&self, segments: &[String]) -> Option<String> {
         let climbed = segments.iter().take_while(|name| *name == "super").count();
         match segments.first()?.as_str() {
@@ -265,7 +272,21 @@ impl Source {
         }
     }
 
-    fn judge_layer(&mut self, target: &str, span: Span) {
+    /// Returns the direct child of this file's top-level module that a path refers to, unless that child contains this
+    /// file.
+    fn sibling(&self, segments: &[String]) -> Option<String> {
+        let climbed = segments.iter().take_while(|name| *name == "super").count();
+        let target = match segments {
+            [first, top, target, ..] if first == "crate" && Some(top) == self.module.first() => {
+                target
+            }
+            _ if climbed > 0 && climbed + 1 == self.module.len() => segments.get(climbed)?,
+            _ => return None,
+        };
+        (Some(target) != self.module.get(1)).then(|| target.clone())
+    }
+
+    fn check_layer(&mut self, target: &str, span: Span) {
         let Some(own) = self.module.first().cloned() else {
             return;
         };
@@ -292,26 +313,26 @@ impl Source {
                     self.visit_use_tree(tree, prefix);
                 }
             }
-            syn::UseTree::Name(name) => self.judge_with(prefix, name.ident.to_string(), tree),
-            syn::UseTree::Rename(name) => self.judge_with(prefix, name.ident.to_string(), tree),
-            syn::UseTree::Glob(_) => self.judge_with(prefix, "*".to_owned(), tree),
+            syn::UseTree::Name(name) => self.check_use_path(prefix, name.ident.to_string(), tree),
+            syn::UseTree::Rename(name) => self.check_use_path(prefix, name.ident.to_string(), tree),
+            syn::UseTree::Glob(_) => self.check_use_path(prefix, "*".to_owned(), tree),
         }
     }
 
-    fn judge_with(&mut self, prefix: &[String], last: String, tree: &syn::UseTree) {
+    fn check_use_path(&mut self, prefix: &[String], last: String, tree: &syn::UseTree) {
         let mut segments = prefix.to_vec();
         segments.push(last);
-        self.judge(&segments, tree.span());
+        self.check_path(&segments, tree.span());
     }
 
-    /// Judges the paths inside the tokens of a macro.
+    /// Checks the paths in the tokens of a macro call.
     fn visit_tokens(&mut self, tokens: TokenStream) {
         let mut path: Vec<String> = Vec::new();
         let mut start = Span::call_site();
         let mut colons = 0;
         let ended = |source: &mut Self, path: &mut Vec<String>, span| {
             if path.len() > 1 {
-                source.judge(path, span);
+                source.check_path(path, span);
             }
             path.clear();
         };
@@ -338,6 +359,15 @@ impl Source {
             }
         }
         ended(self, &mut path, start);
+    }
+
+    /// Reports `..` in a struct pattern or literal, for types whose fields must all be listed so that a new field can't
+    /// be overlooked.
+    fn check_all_fields(&mut self, path: &syn::Path) {
+        let types = ["NamedKeys", "RemovedKey", "WholeKey"];
+        if types.iter().any(|name| path.is_ident(name)) {
+            self.violation(path.span(), "name all fields of a key, without `..`");
+        }
     }
 
     fn in_item(&mut self, attributes: &[syn::Attribute], visit: impl FnOnce(&mut Self)) {
@@ -380,7 +410,7 @@ impl<'ast> Visit<'ast> for Source {
             .iter()
             .map(|segment| segment.ident.to_string())
             .collect();
-        self.judge(&segments, path.span());
+        self.check_path(&segments, path.span());
         syn::visit::visit_path(self, path);
     }
 
@@ -410,6 +440,20 @@ impl<'ast> Visit<'ast> for Source {
         syn::visit::visit_expr_method_call(self, call);
     }
 
+    fn visit_pat_struct(&mut self, pattern: &'ast syn::PatStruct) {
+        if pattern.rest.is_some() {
+            self.check_all_fields(&pattern.path);
+        }
+        syn::visit::visit_pat_struct(self, pattern);
+    }
+
+    fn visit_expr_struct(&mut self, literal: &'ast syn::ExprStruct) {
+        if literal.rest.is_some() {
+            self.check_all_fields(&literal.path);
+        }
+        syn::visit::visit_expr_struct(self, literal);
+    }
+
     fn visit_item_mod(&mut self, item: &'ast syn::ItemMod) {
         self.in_item(&item.attrs, |source| {
             source.module.push(item.ident.to_string());
@@ -431,7 +475,7 @@ impl<'ast> Visit<'ast> for Source {
     }
 }
 
-/// What is wrong with one file.
+/// Returns the violations in one file.
 fn inspect(path: &str, text: &str) -> Vec<String> {
     let mut source = Source::new(path, text);
     if !text.starts_with("//!") {
@@ -452,7 +496,7 @@ fn inspect(path: &str, text: &str) -> Vec<String> {
     source.violations
 }
 
-/// The files below `folder` whose names end with one of `extensions`.
+/// Adds the files below `folder` that have one of `extensions` to `found`.
 fn files_with(extensions: &[&str], folder: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(folder).expect("folder") {
         let path = entry.expect("entry").path();
@@ -494,7 +538,38 @@ fn the_source_tree_keeps_its_rules() {
 }
 
 #[test]
-fn the_generated_code_belongs_to_the_proto_files() {
+fn the_files_of_the_api_form_no_cycle_and_only_one_imports_the_front_ends() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut files = Vec::new();
+    files_with(&["rs"], &root.join("src/api"), &mut files);
+    let mut imports = BTreeMap::<String, BTreeSet<String>>::new();
+    for file in files {
+        let text = std::fs::read_to_string(&file).expect("source");
+        let path = file.strip_prefix(root).expect("below the root");
+        let mut source = Source::new(&path.to_string_lossy(), &text);
+        source.visit_file(&syn::parse_file(&text).expect("Rust"));
+        if let Some(name) = source.module.get(1).filter(|name| *name != "tests") {
+            imports
+                .entry(name.clone())
+                .or_default()
+                .extend(source.siblings);
+        }
+    }
+    for front_end in ["aws", "kes", "transit"] {
+        let users = imports.iter().filter(|(_, used)| used.contains(front_end));
+        let users: Vec<_> = users.map(|(name, _)| name).collect();
+        assert_eq!(users, ["front_ends"], "{front_end}");
+    }
+    // Repeatedly remove files that import none of the remaining files. Only cycles, and files that import them, remain.
+    for _ in 0..imports.len() {
+        let left: BTreeSet<String> = imports.keys().cloned().collect();
+        imports.retain(|_, used| !used.is_disjoint(&left));
+    }
+    assert!(imports.is_empty(), "a cycle is among: {imports:#?}");
+}
+
+#[test]
+fn the_generated_code_matches_the_proto_files() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let recorded = std::fs::read_to_string(root.join(proto_digest::FILE)).expect("digest");
     assert!(
@@ -503,9 +578,9 @@ fn the_generated_code_belongs_to_the_proto_files() {
     );
 }
 
-/// A script that is only sourced has no `#!`.
+/// Scripts that are only sourced have no `#!` line and are not executable.
 #[test]
-fn scripts_that_name_their_interpreter_are_executable_and_no_others() {
+fn only_scripts_with_a_shebang_are_executable() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
     let mut files = Vec::new();
     files_with(&["sh", "py"], &scripts, &mut files);
@@ -519,7 +594,7 @@ fn scripts_that_name_their_interpreter_are_executable_and_no_others() {
 }
 
 #[test]
-fn the_top_of_the_repository_holds_only_what_belongs_there() {
+fn the_repository_root_has_only_allowed_entries() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut strangers = Vec::new();
     for entry in std::fs::read_dir(root).expect("root") {
@@ -528,7 +603,7 @@ fn the_top_of_the_repository_holds_only_what_belongs_there() {
             .file_name()
             .to_string_lossy()
             .into_owned();
-        // `target` is what cargo makes where no other place is set; git ignores it.
+        // `target` is cargo's default output directory, which git ignores.
         let known = name.starts_with('.') || name == "target" || TOP_LEVEL.contains(&&*name);
         if !known {
             strangers.push(name);
@@ -581,6 +656,8 @@ fn violations_are_found() {
             0,
         ),
         ("src/base/a.rs", "use std::fmt;", 1),
+        ("src/cli/a.rs", "//! x\nfn f(WholeKey { a, .. }: K) {}", 1),
+        ("src/cli/a.rs", "//! x\nfn f() { RemovedKey { ..a }; }", 1),
         (
             "src/cache/a.rs",
             "//! x\n//! Hot path: y\nuse std::sync::Mutex;",

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Draws a trace, as Jaeger's query API gives it (/api/traces/ID, standard input), as SVG."""
+"""Draws a trace as SVG. Reads the response of Jaeger's query API (/api/traces/ID) from standard input."""
 
 import html
 import json

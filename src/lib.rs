@@ -1,7 +1,6 @@
 //! Keswick: a clustered key management server that speaks the KES API.
 //!
-//! The modules are layers; each imports only from those above it in this list. `scripts/tidy.rs`
-//! enforces it.
+//! The modules form layers: each imports only from modules declared before it. `scripts/tidy.rs` enforces this.
 
 #![warn(missing_docs)]
 

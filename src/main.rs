@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use mimalloc::MiMalloc;
 
-/// Memory stays flat under load: `src/docs/adr/0005-allocator.md`.
+/// mimalloc keeps memory usage flat under load, see `src/docs/adr/0005-allocator.md`.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

@@ -1,56 +1,62 @@
-//! What can happen to some nodes and the network between them.
+//! Faults of nodes and of the network between them.
 
 use std::time::Duration;
 
-use super::stage::{DiskFault, NODES, Stage};
-use crate::harness::proxy::Way;
+use super::test_cluster::{DiskFault, NODES, TestCluster};
+use crate::harness::proxy::LinkMode;
 use crate::harness::rng::Rng;
 
 const MEAN: Duration = Duration::from_millis(75);
 const JITTER: Duration = Duration::from_millis(50);
 
-/// One fault. Nodes are indexes.
+/// A fault to inject. Nodes are identified by index.
 #[derive(Clone, Debug)]
 pub(super) enum Fault {
-    /// kill -9.
+    /// Kills the nodes with SIGKILL.
     Kill(Vec<usize>),
-    /// kill -9, and started again at once.
+    /// Kills the nodes with SIGKILL and restarts them immediately.
     Crash(Vec<usize>),
-    /// SIGTERM, waited for.
+    /// Sends SIGTERM and waits for the node to exit.
     Stop(usize),
-    /// SIGSTOP.
+    /// Pauses the nodes with SIGSTOP.
     Pause(Vec<usize>),
-    /// Its disk is slow, full or fails.
+    /// Makes the node's disk slow, full or failing.
     Disk(usize, DiskFault),
-    /// The node and the others do not hear each other.
-    Isolate(usize, Way),
-    /// Nobody hears the node.
-    Mute(usize, Way),
-    /// The node hears nobody.
-    Deafen(usize, Way),
-    /// The others are two parts that do not hear each other; both hear the node.
-    Bridge(usize, Way),
-    /// One node does not hear one other: what it is asked it does, and is asked again.
-    OneWay(usize, usize, Way),
-    /// Some pairs do not hear each other.
-    Links(Vec<(usize, usize)>, Way),
-    /// Nobody hears anybody.
-    Shatter(Way),
-    /// All is slow, or lost now and then.
-    Everywhere(Way),
+    /// Cuts the node off from all other nodes, in both directions.
+    Isolate(usize, LinkMode),
+    /// Cuts the links from the node to all other nodes.
+    Mute(usize, LinkMode),
+    /// Cuts the links from all other nodes to the node.
+    CutIncoming(usize, LinkMode),
+    /// Splits the other nodes into two partitions, both of which can still reach this node.
+    Bridge(usize, LinkMode),
+    /// Cuts the link from the first node to the second. The first node still executes the second node's requests, but
+    /// the responses don't arrive, so the requests are retried.
+    OneWay(usize, usize, LinkMode),
+    /// Cuts the links between the given pairs, in both directions.
+    Links(Vec<(usize, usize)>, LinkMode),
+    /// Cuts all links.
+    CutAllLinks(LinkMode),
+    /// Makes all links slow or lossy.
+    Everywhere(LinkMode),
 }
 
 impl Fault {
-    /// Some fault; the leader is its victim as often as not.
-    pub(super) fn draw(rng: &mut Rng, leader: usize, size: usize) -> Self {
+    /// Picks a random fault. At least half of the time, the victim is the leader.
+    pub(super) fn pick_random(rng: &mut Rng, leader: usize, size: usize) -> Self {
         let victim = match rng.chance(50) {
             true => leader,
             false => rng.below(size),
         };
         let other = (victim + 1 + rng.below(size - 1)) % size;
-        let way = *rng.pick(&[Way::Drop, Way::Drop, Way::Hold, Way::Reset]);
+        let way = *rng.pick(&[
+            LinkMode::Drop,
+            LinkMode::Drop,
+            LinkMode::Hold,
+            LinkMode::Reset,
+        ]);
         if size > NODES && rng.chance(40) {
-            return Self::Links(some_pairs(rng, size), way);
+            return Self::Links(random_node_pairs(rng, size), way);
         }
         match rng.below(20) {
             0 | 1 => Self::Kill(vec![victim]),
@@ -63,20 +69,20 @@ impl Fault {
             9 => Self::Pause((0..size).collect()),
             10..13 => Self::Isolate(victim, way),
             13 => Self::Mute(victim, way),
-            14 => Self::Deafen(victim, way),
+            14 => Self::CutIncoming(victim, way),
             15 => Self::Bridge(victim, way),
             16 => Self::OneWay(victim, other, way),
-            17 if rng.chance(30) => Self::Shatter(way),
-            17 | 18 => Self::Everywhere(Way::Lossy(10)),
-            _ => Self::Everywhere(Way::Delay {
+            17 if rng.chance(30) => Self::CutAllLinks(way),
+            17 | 18 => Self::Everywhere(LinkMode::Lossy(10)),
+            _ => Self::Everywhere(LinkMode::Delay {
                 mean: MEAN,
                 jitter: JITTER,
             }),
         }
     }
 
-    /// Some fault of a disk; the leader has it as often as not.
-    pub(super) fn draw_of_disk(rng: &mut Rng, leader: usize, size: usize) -> Self {
+    /// Picks a random disk fault. At least half of the time, the victim is the leader.
+    pub(super) fn pick_random_disk_fault(rng: &mut Rng, leader: usize, size: usize) -> Self {
         let victim = match rng.chance(50) {
             true => leader,
             false => rng.below(size),
@@ -90,8 +96,8 @@ impl Fault {
         Self::Disk(victim, fault)
     }
 
-    /// Makes it happen. Nodes that are down stay so.
-    pub(super) fn begin(&self, stage: &mut impl Stage, rng: &mut Rng) {
+    /// Injects the fault. Nodes that are down stay down, unless the fault is `Crash`.
+    pub(super) fn inject(&self, stage: &mut impl TestCluster, rng: &mut Rng) {
         let size = stage.size();
         let others = |node: usize| (0..size).filter(move |other| *other != node);
         let network = stage.network();
@@ -107,14 +113,14 @@ impl Fault {
             }
             Self::Stop(node) => stage.stop(*node),
             Self::Pause(nodes) => nodes.iter().for_each(|node| stage.pause(*node)),
-            Self::Disk(node, fault) => stage.disturb_disk(*node, *fault),
+            Self::Disk(node, fault) => stage.inject_disk_fault(*node, *fault),
             Self::Isolate(node, way) => {
                 others(*node).for_each(|other| network.set_both(*node, other, *way));
             }
             Self::Mute(node, way) => {
                 others(*node).for_each(|other| network.set(*node, other, *way));
             }
-            Self::Deafen(node, way) => {
+            Self::CutIncoming(node, way) => {
                 others(*node).for_each(|other| network.set(other, *node, *way));
             }
             Self::Bridge(node, way) => {
@@ -132,11 +138,12 @@ impl Fault {
                     .iter()
                     .for_each(|(one, other)| network.set_both(*one, *other, *way));
             }
-            Self::Shatter(way) | Self::Everywhere(way) => network.set_all(*way),
+            Self::CutAllLinks(way) | Self::Everywhere(way) => network.set_all(*way),
         }
     }
 
-    /// Whether more than half of the nodes all hear each other, so that they can go on without the others.
+    /// Returns whether this is a `Links` fault that leaves a fully connected majority, which can continue without the
+    /// other nodes.
     pub(super) fn leaves_a_majority(&self, size: usize) -> bool {
         let Self::Links(pairs, _) = self else {
             return false;
@@ -149,7 +156,7 @@ impl Fault {
     }
 }
 
-fn some_pairs(rng: &mut Rng, size: usize) -> Vec<(usize, usize)> {
+fn random_node_pairs(rng: &mut Rng, size: usize) -> Vec<(usize, usize)> {
     let pairs = (0..size).flat_map(|one| (0..one).map(move |other| (one, other)));
     pairs.filter(|_| rng.chance(40)).collect()
 }
@@ -159,11 +166,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_is_left_if_all_of_it_hear_each_other() {
-        let leaves =
-            |pairs: &[(usize, usize)]| Fault::Links(pairs.to_vec(), Way::Drop).leaves_a_majority(5);
+    fn a_remaining_majority_must_be_fully_connected() {
+        let leaves = |pairs: &[(usize, usize)]| {
+            Fault::Links(pairs.to_vec(), LinkMode::Drop).leaves_a_majority(5)
+        };
         assert!(leaves(&[]));
-        // 0, 1 and 2 are left; then nobody hears 0, and 1 does not hear 2.
+        // In the first case, nodes 0, 1 and 2 stay connected. In the second, node 0 is isolated and the links 1-2 and
+        // 3-4 are cut.
         assert!(leaves(&[(3, 0), (4, 1), (4, 3)]));
         assert!(!leaves(&[(1, 0), (2, 0), (3, 0), (4, 0), (2, 1), (4, 3)]));
     }

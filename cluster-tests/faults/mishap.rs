@@ -1,68 +1,69 @@
-//! What can happen to the disks and to the membership of three nodes.
+//! Mishaps: operational accidents that affect the disks or the membership of a three-node cluster.
 
-use super::stage::NODES;
+use super::test_cluster::NODES;
 use crate::harness::rng::Rng;
 
-/// Nodes are indexes.
+/// An accident that affects disks or membership. Nodes are identified by index.
 #[derive(Clone, Debug)]
-pub(super) enum Mishap {
-    /// Nodes go on with earlier copies of their own data directories.
+pub(super) enum DiskOrMembershipFault {
+    /// Some nodes restart with earlier copies of their own data directories.
     OldDisks(OldDisks),
-    /// All nodes do: with copies that were made one after the other while clients changed keys.
+    /// All nodes restart with earlier copies of their data directories, taken one after the other while clients changed
+    /// keys.
     Backups,
-    /// Nodes are started without the volumes of their data directories, which come back later.
+    /// Nodes start without their data volumes, which are mounted again later.
     MissingVolumes {
         nodes: Vec<usize>,
-        /// An empty directory is there instead.
+        /// Whether an empty directory replaces the data directory.
         is_empty: bool,
     },
-    /// Nodes are started without the volume of the keystore, which comes back later.
+    /// Nodes start without the keystore volume, which is mounted again later.
     MissingKeystore {
         nodes: Vec<usize>,
-        /// An empty directory is there instead.
+        /// Whether an empty directory replaces the keystore directory.
         is_empty: bool,
     },
-    /// A disk is lost for good.
+    /// A disk is lost permanently.
     LostDisk(usize),
-    /// One more node joins, and one of the four goes.
-    Exchange { goes: usize, how: Exit },
-    /// A member gets another address.
+    /// A fourth node joins, and one of the four leaves the cluster.
+    Exchange { goes: usize, how: MemberDeparture },
+    /// A member moves to a new address.
     Relocation(usize),
-    /// Orders with names and addresses that do not belong together.
+    /// The operator runs membership commands with mismatched names and addresses.
     WrongNames,
-    /// A node is down, and another one is removed.
+    /// One node is down, and the operator removes a different one.
     WrongRemoval { down: usize, removed: usize },
-    /// The disks of the others are away, and this node goes on alone. They are found later.
+    /// The other nodes lose their disks, and this node is recovered as the only member. The lost disks are found later.
     Recovery(usize),
-    /// Nodes run a newer program, and some of them the old one again.
+    /// Some nodes are upgraded to a newer release and then downgraded again.
     Releases,
 }
 
-/// How a member goes.
+/// How a member leaves the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Exit {
+pub(super) enum MemberDeparture {
     Leaves,
     IsRemoved,
-    /// It is removed after it was killed.
+    /// The member is killed and then removed.
     Dies,
 }
 
-/// Which nodes go on with earlier copies, and how.
+/// Which nodes restart with earlier copies of their data directories, and how.
 #[derive(Clone, Debug)]
 pub(super) struct OldDisks {
     pub(super) nodes: Vec<usize>,
-    /// All nodes are down meanwhile.
+    /// Whether all nodes are down while the copies are restored.
     pub(super) all_down: bool,
-    /// They are told to stop. Else they are killed.
+    /// Whether the nodes are shut down gracefully instead of killed.
     pub(super) in_order: bool,
-    /// They start before the others have gone on without them.
+    /// Whether the nodes restart without waiting for the other nodes to make progress.
     pub(super) at_once: bool,
-    /// They are a majority, and serve before the node with the newest disk is there.
+    /// Whether the restored nodes form a majority and serve before the node with the newest disk starts.
     pub(super) newest_is_late: bool,
 }
 
-impl Mishap {
-    /// The names of all kinds.
+impl DiskOrMembershipFault {
+    /// Names of all kinds of mishaps.
     pub(super) const KINDS: [&'static str; 11] = [
         "old-disks",
         "backups",
@@ -72,15 +73,15 @@ impl Mishap {
         "relocation",
         "wrong-names",
         "wrong-removal",
-        // These need processes.
+        // These kinds require nodes that are processes.
         "recovery",
         "releases",
-        // This one a keystore.
+        // This kind requires an external keystore.
         "missing-keystore",
     ];
 
-    /// Some mishap of one of these kinds; the leader is its victim as often as not.
-    pub(super) fn draw(rng: &mut Rng, kinds: &[&str], leader: usize) -> Self {
+    /// Picks a random mishap of one of `kinds`. At least half of the time, the victim is the leader.
+    pub(super) fn pick_random(rng: &mut Rng, kinds: &[&str], leader: usize) -> Self {
         let victim = match rng.chance(50) {
             true => leader,
             false => rng.below(NODES),
@@ -101,7 +102,7 @@ impl Mishap {
                     at_once: rng.chance(50),
                 })
             }
-            // Always that one.
+            // The variant of "old-disks" in which the node with the newest disk always starts late.
             "late-newest" => Self::OldDisks(OldDisks {
                 nodes: vec![victim, other],
                 all_down: true,
@@ -132,7 +133,11 @@ impl Mishap {
                     true => NODES,
                     false => victim,
                 },
-                how: *rng.pick(&[Exit::Leaves, Exit::IsRemoved, Exit::Dies]),
+                how: *rng.pick(&[
+                    MemberDeparture::Leaves,
+                    MemberDeparture::IsRemoved,
+                    MemberDeparture::Dies,
+                ]),
             },
             "relocation" => Self::Relocation(victim),
             "wrong-names" => Self::WrongNames,
@@ -146,8 +151,8 @@ impl Mishap {
         }
     }
 
-    /// What is played unless somebody asks for others.
-    pub(super) fn usual_kinds(has_processes: bool, is_fronted: bool) -> &'static [&'static str] {
+    /// Returns the kinds of mishaps that run unless `KES_MISHAPS` selects others.
+    pub(super) fn default_kinds(has_processes: bool, is_fronted: bool) -> &'static [&'static str] {
         match (has_processes, is_fronted) {
             (_, true) => &Self::KINDS,
             (true, false) => &Self::KINDS[..10],

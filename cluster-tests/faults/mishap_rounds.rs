@@ -1,105 +1,108 @@
-//! Rounds in which something happens to disks or members while clients create, read and delete keys.
+//! Test rounds in which accidents happen to disks or members while clients create, read and delete keys.
 //!
-//! What must hold depends on the disks that are left. One that was put back from a copy is *old*; any other
-//! is *current*, also if its node was down.
+//! The guarantees depend on the remaining disks. A disk that was restored from a copy is *old*; any other disk is
+//! *current*, even if its node was down.
 //!
-//! * As long as one member has a current disk, everything holds that holds under other faults: what was
-//!   acknowledged stays, one order explains all answers (`crate::harness::history`). A node that was given an
-//!   old disk may be late again, like one that has told nothing yet.
-//! * When all disks are old, all holds that was acknowledged before the first copy was begun. What was changed
-//!   later may be undone, but a key that is there is the one that was created under its name.
-//! * In each case the nodes that serve agree on every key. Who does not serve says why, and is replaced by
-//!   `kes cluster remove` and `join`; afterwards the cluster is whole: three voters that serve.
+//! * While at least one member has a current disk, the usual guarantees hold: acknowledged changes persist, and one
+//!   order of operations explains all responses (`crate::harness::history`). A node with an old disk may serve stale
+//!   reads again, like a node that has not responded yet.
+//! * If all disks are old, everything that was acknowledged before the first copy began persists. Later changes may be
+//!   undone, but an existing key is always the one that was created under its name.
+//! * In every case, the serving nodes agree on every key. A node that doesn't serve reports why, and is replaced with
+//!   `kes cluster remove` and `join`. Afterwards the cluster has three serving voters again.
 //!
-//! One node with a current disk may refuse to serve, too: if nodes with old disks were a majority before it was
-//! there. Then what it has is restored ([`Site::rescue`]), and nothing is lost that was acknowledged before.
+//! A node with a current disk may also refuse to serve, if nodes with old disks formed a majority before it started.
+//! Its data is then restored ([`OperatedCluster::recover_newest_disk`]), and nothing that was acknowledged earlier is lost.
 
 use super::fault::Fault;
-use super::mishap::{Exit, Mishap, OldDisks};
+use super::mishap::{DiskOrMembershipFault, MemberDeparture, OldDisks};
+use super::operator::{OperatedCluster, RoundStatistics};
 use super::rounds::heal;
-use super::stage::{NODES, Order, Stage};
-use super::upkeep::{Site, Tally};
-use crate::harness::history::{Answer, Call};
+use super::test_cluster::{MembershipCommand, NODES, TestCluster};
+use crate::harness::cluster::FEATURE_LEVEL;
+use crate::harness::history::{Call, CallResponse};
 use crate::harness::rng::Rng;
 use crate::harness::server::free_port;
-use crate::harness::volume::{DiskCopy, Unmounted};
-use crate::harness::wait::{LIMIT, pace};
+use crate::harness::volume::{DiskCopy, UnmountedVolume};
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::harness::workload::Client;
 
-/// Keys that have to be created before and after each mishap.
+/// Number of keys that must be created before and after each mishap.
 const CREATES: usize = 5;
 
-/// One round, on a cluster of its own.
-pub(super) async fn play<S: Stage>(
+/// Runs one round on a new cluster.
+pub(super) async fn run_round<S: TestCluster>(
     kinds: &[&str],
     rng: &mut Rng,
     story: &mut Vec<String>,
-) -> Tally {
-    let mut site = Site::<S>::open("k", NODES, rng).await;
+) -> RoundStatistics {
+    let mut site = OperatedCluster::<S>::open("k", NODES, rng).await;
     for _ in 0..1 + rng.below(2) {
         site.until_created(CREATES + rng.below(20)).await;
         if rng.chance(30) {
-            // So that logs have more than one term.
-            let fault = Fault::draw(rng, site.stage.likely_leader().await, NODES);
+            // Inject a fault so that the Raft logs span more than one term.
+            let fault = Fault::pick_random(rng, site.stage.likely_leader().await, NODES);
             story.push(format!("{fault:?}"));
-            fault.begin(&mut site.stage, rng);
-            pace(rng.millis(S::HOLD_MILLIS)).await;
+            fault.inject(&mut site.stage, rng);
+            pace(rng.millis(S::FAULT_DURATION_MILLIS)).await;
             heal(&mut site.stage);
-            site.make_whole(&[]).await;
+            site.repair_cluster(&[]).await;
         }
         let leader = site.stage.likely_leader().await;
-        let mishap = Mishap::draw(rng, kinds, leader);
+        let mishap = DiskOrMembershipFault::pick_random(rng, kinds, leader);
         story.push(format!("{mishap:?} (leader {leader})"));
         site.tally.count(mishap.kind());
-        site.suffer(mishap, rng).await;
-        // It serves again.
+        site.inject_mishap(mishap, rng).await;
+        // Check that the cluster serves again.
         site.until_created(CREATES).await;
     }
-    site.close().await
+    site.finish_and_check().await
 }
 
-impl<S: Stage> Site<S> {
-    async fn suffer(&mut self, mishap: Mishap, rng: &mut Rng) {
+impl<S: TestCluster> OperatedCluster<S> {
+    async fn inject_mishap(&mut self, mishap: DiskOrMembershipFault, rng: &mut Rng) {
         match mishap {
-            Mishap::OldDisks(old) => self.put_old_disks_back(&old, rng).await,
-            Mishap::Backups => self.restore_backups(rng).await,
-            Mishap::MissingVolumes { nodes, is_empty } if nodes.len() == NODES => {
+            DiskOrMembershipFault::OldDisks(old) => self.restore_old_disks(&old, rng).await,
+            DiskOrMembershipFault::Backups => self.restore_backups(rng).await,
+            DiskOrMembershipFault::MissingVolumes { nodes, is_empty } if nodes.len() == NODES => {
                 self.start_without_any_volume(is_empty, rng).await;
             }
-            Mishap::MissingVolumes { nodes, is_empty } => {
+            DiskOrMembershipFault::MissingVolumes { nodes, is_empty } => {
                 self.start_without_volumes(&nodes, is_empty, rng).await;
             }
-            Mishap::MissingKeystore { nodes, is_empty } => {
+            DiskOrMembershipFault::MissingKeystore { nodes, is_empty } => {
                 self.start_without_keystore(&nodes, is_empty, rng).await;
             }
-            Mishap::LostDisk(node) => self.replace(node).await,
-            Mishap::Exchange { goes, how } => self.exchange(goes, how).await,
-            Mishap::Relocation(node) => self.relocate(node, rng).await,
-            Mishap::WrongNames => self.give_wrong_names(rng).await,
-            Mishap::WrongRemoval { down, removed } => {
-                self.remove_the_wrong_one(down, removed).await;
+            DiskOrMembershipFault::LostDisk(node) => self.replace(node).await,
+            DiskOrMembershipFault::Exchange { goes, how } => self.exchange_member(goes, how).await,
+            DiskOrMembershipFault::Relocation(node) => self.relocate(node, rng).await,
+            DiskOrMembershipFault::WrongNames => {
+                self.send_mismatched_membership_commands(rng).await;
             }
-            Mishap::Recovery(node) => self.recover(node, rng).await,
-            Mishap::Releases => self.change_releases(rng).await,
+            DiskOrMembershipFault::WrongRemoval { down, removed } => {
+                self.remove_wrong_member(down, removed).await;
+            }
+            DiskOrMembershipFault::Recovery(node) => self.recover(node, rng).await,
+            DiskOrMembershipFault::Releases => self.change_releases(rng).await,
         }
     }
 
-    async fn put_old_disks_back(&mut self, old: &OldDisks, rng: &mut Rng) {
+    async fn restore_old_disks(&mut self, old: &OldDisks, rng: &mut Rng) {
         let mut copies = Vec::new();
         for node in &old.nodes {
             copies.push((*node, self.stage.copy_data(*node).await));
         }
         self.until_created(CREATES + rng.below(20)).await;
-        let certain = self.load.kept();
-        self.until_others_have_all(&old.nodes).await;
-        // These first, so that they cannot acknowledge anything without the others.
-        self.end(&old.nodes, old.in_order);
+        let certain = self.load.existing_keys();
+        self.until_other_nodes_catch_up(&old.nodes).await;
+        // Stop the nodes to be restored first, so that they can't acknowledge changes that the other nodes lack.
+        self.stop_nodes(&old.nodes, old.in_order);
         if old.all_down {
-            self.end(&[0, 1, 2], old.in_order);
+            self.stop_nodes(&[0, 1, 2], old.in_order);
         }
         for (node, copy) in &copies {
-            copy.put_back(&self.stage.data(*node));
-            self.load.history.forget(*node);
+            copy.restore_over(&self.stage.data_directory(*node));
+            self.load.history.record_disk_replacement(*node);
         }
         if !old.all_down && !old.at_once && old.nodes.len() == 1 {
             self.until_created(CREATES).await;
@@ -108,26 +111,28 @@ impl<S: Stage> Site<S> {
             self.start(&old.nodes);
             self.until_created(CREATES).await;
         }
-        if let Some(newest) = self.settle(&old.nodes).await {
-            self.rescue(newest, &copies, &certain, rng).await;
+        if let Some(newest) = self.try_repair_cluster(&old.nodes).await {
+            self.recover_newest_disk(newest, &copies, &certain, rng)
+                .await;
         }
     }
 
-    /// Waits until the nodes that keep their disks have what is acknowledged by now. Without that, the last keys can be on
-    /// the disks alone that are replaced: two nodes are a majority.
-    async fn until_others_have_all(&self, replaced: &[usize]) {
+    /// Waits until the nodes that keep their disks have all acknowledged changes. Two nodes are a majority, so the
+    /// latest keys could otherwise exist only on the disks that are replaced.
+    async fn until_other_nodes_catch_up(&self, replaced: &[usize]) {
         let mut client = Client::new(&self.stage.endpoints(), &self.load.history);
         for node in (0..NODES).filter(|node| !replaced.contains(node)) {
-            // Who says that a key does not exist has applied all that was acknowledged before.
-            let absent = client.ask_for_certain(node, Call::Read, "nobody", LIMIT);
-            assert_eq!(absent.await, Answer::Absent, "node {node} is late");
+            // A node reports a key as absent only after it has applied all acknowledged changes.
+            let absent = client.retry_until_definite(node, Call::Read, "nobody", WAIT_TIMEOUT);
+            assert_eq!(absent.await, CallResponse::Absent, "node {node} is late");
         }
     }
 
-    /// Nodes with old disks have formed a majority before the newest one was there, which refuses to follow
-    /// them. What it has is to count: so they are put back once more, and meet it. That undoes what they
-    /// acknowledged by themselves.
-    async fn rescue(
+    /// Recovers the data of the node `newest`, which rejects the leader that nodes with old disks elected without it.
+    ///
+    /// Restores the old disks again and starts those nodes together with `newest`. This undoes the changes that they
+    /// acknowledged on their own.
+    async fn recover_newest_disk(
         &mut self,
         newest: usize,
         copies: &[(usize, DiskCopy)],
@@ -135,20 +140,20 @@ impl<S: Stage> Site<S> {
         rng: &mut Rng,
     ) {
         self.tally.rescues += 1;
-        self.end(&[0, 1, 2], true);
+        self.stop_nodes(&[0, 1, 2], true);
         for (node, copy) in copies {
-            copy.put_back(&self.stage.data(*node));
+            copy.restore_over(&self.stage.data_directory(*node));
         }
         let mut outcome = self.change_clients(rng, true).await;
-        // The others were created, or created again, by the nodes with old disks.
+        // Keep only the keys that predate the disk copies. Nodes with old disks created or recreated the others.
         outcome.kept.retain(|name| certain.contains(name));
         self.start(&[newest]);
-        self.make_whole(&[]).await;
-        self.check_kept(&outcome, certain).await;
+        self.repair_cluster(&[]).await;
+        self.check_undeleted_keys(&outcome, certain).await;
     }
 
     async fn restore_backups(&mut self, rng: &mut Rng) {
-        let certain = self.load.kept();
+        let certain = self.load.existing_keys();
         let first = rng.below(NODES);
         let mut copies = Vec::new();
         for index in 0..NODES {
@@ -156,23 +161,23 @@ impl<S: Stage> Site<S> {
             copies.push((node, self.stage.copy_data(node).await));
             self.until_created(rng.below(10)).await;
         }
-        self.end(&[0, 1, 2], rng.chance(50));
+        self.stop_nodes(&[0, 1, 2], rng.chance(50));
         for (node, copy) in copies {
-            copy.put_back(&self.stage.data(node));
+            copy.restore_over(&self.stage.data_directory(node));
         }
         let outcome = self.change_clients(rng, true).await;
-        outcome.history.assert_sound();
-        self.make_whole(&[0, 1, 2]).await;
-        self.check_kept(&outcome, &certain).await;
+        outcome.history.assert_no_violations();
+        self.repair_cluster(&[0, 1, 2]).await;
+        self.check_undeleted_keys(&outcome, &certain).await;
     }
 
-    /// Some nodes, but not all.
+    /// Starts `nodes`, which must not be all nodes, without their data volumes.
     async fn start_without_volumes(&mut self, nodes: &[usize], is_empty: bool, rng: &mut Rng) {
-        self.end(nodes, rng.chance(50));
-        let volumes = self.take_volumes(nodes, is_empty);
+        self.stop_nodes(nodes, rng.chance(50));
+        let volumes = self.unmount_volumes(nodes, is_empty);
         nodes
             .iter()
-            .for_each(|node| self.load.history.forget(*node));
+            .for_each(|node| self.load.history.record_disk_replacement(*node));
         let refused = tokio::task::block_in_place(|| self.stage.start(nodes));
         match nodes.len() {
             1 => self.until_created(CREATES).await,
@@ -182,39 +187,39 @@ impl<S: Stage> Site<S> {
             assert!(!complaint.is_empty(), "node {node} does not say why");
         }
         for node in nodes {
-            let complaint = self.stage.complaint(*node).await;
+            let complaint = self.stage.unavailability_reason(*node).await;
             assert!(complaint.is_some(), "node {node} serves without its disk");
         }
-        self.end(nodes, rng.chance(50));
-        volumes.into_iter().for_each(Unmounted::bring_back);
+        self.stop_nodes(nodes, rng.chance(50));
+        volumes.into_iter().for_each(UnmountedVolume::remount);
         nodes
             .iter()
-            .for_each(|node| self.load.history.forget(*node));
-        self.make_whole(&[]).await;
+            .for_each(|node| self.load.history.record_disk_replacement(*node));
+        self.repair_cluster(&[]).await;
     }
 
-    /// Nobody is left who could know that there was a cluster. Another one may begin, for as long as the
-    /// volumes are away.
+    /// Starts all nodes without their data volumes. No node knows that a cluster existed, so a new one may form until
+    /// the volumes are back.
     async fn start_without_any_volume(&mut self, is_empty: bool, rng: &mut Rng) {
-        self.end(&[0, 1, 2], rng.chance(50));
-        let volumes = self.take_volumes(&[0, 1, 2], is_empty);
+        self.stop_nodes(&[0, 1, 2], rng.chance(50));
+        let volumes = self.unmount_volumes(&[0, 1, 2], is_empty);
         let outcome = self.change_clients(rng, false).await;
-        // They may refuse, if the keystore knows better.
+        // The nodes may refuse to start if the external keystore shows that a cluster existed.
         drop(tokio::task::block_in_place(|| self.stage.start(&[0, 1, 2])));
         pace(rng.millis(1000..4000)).await;
-        self.end(&[0, 1, 2], rng.chance(50));
-        volumes.into_iter().for_each(Unmounted::bring_back);
-        // What they created is on the other disks.
+        self.stop_nodes(&[0, 1, 2], rng.chance(50));
+        volumes.into_iter().for_each(UnmountedVolume::remount);
+        // Discard the outcome: the keys of these clients were stored on the temporary disks.
         drop(self.change_clients(rng, false).await);
-        self.make_whole(&[]).await;
-        outcome.check(&self.stage.endpoints(), LIMIT).await;
+        self.repair_cluster(&[]).await;
+        outcome.check(&self.stage.endpoints(), WAIT_TIMEOUT).await;
     }
 
     async fn start_without_keystore(&mut self, nodes: &[usize], is_empty: bool, rng: &mut Rng) {
-        self.end(nodes, rng.chance(50));
+        self.stop_nodes(nodes, rng.chance(50));
         let mounts = nodes.iter().map(|node| self.stage.keystore(*node));
         let mounts: Vec<_> = mounts
-            .map(|mount| Unmounted::take(mount, is_empty))
+            .map(|mount| UnmountedVolume::unmount(mount, is_empty))
             .collect();
         let refused = tokio::task::block_in_place(|| self.stage.start(nodes));
         if nodes.len() == 1 {
@@ -222,96 +227,103 @@ impl<S: Stage> Site<S> {
         }
         for node in nodes {
             let refusal = refused.iter().find(|(refusing, _)| refusing == node);
-            let complaint = self.stage.complaint(*node).await;
+            let complaint = self.stage.unavailability_reason(*node).await;
             assert!(
                 refusal.is_some() || complaint.is_some(),
                 "node {node} serves without its keystore"
             );
         }
-        self.end(nodes, rng.chance(50));
-        mounts.into_iter().for_each(Unmounted::bring_back);
-        self.make_whole(&[]).await;
+        self.stop_nodes(nodes, rng.chance(50));
+        mounts.into_iter().for_each(UnmountedVolume::remount);
+        self.repair_cluster(&[]).await;
     }
 
-    fn take_volumes(&self, nodes: &[usize], is_empty: bool) -> Vec<Unmounted> {
-        let data = nodes.iter().map(|node| self.stage.data(*node));
-        data.map(|data| Unmounted::take(data, is_empty)).collect()
+    fn unmount_volumes(&self, nodes: &[usize], is_empty: bool) -> Vec<UnmountedVolume> {
+        let data = nodes.iter().map(|node| self.stage.data_directory(*node));
+        data.map(|data| UnmountedVolume::unmount(data, is_empty))
+            .collect()
     }
 
-    async fn exchange(&mut self, goes: usize, how: Exit) {
-        if how == Exit::Dies && goes < NODES {
+    async fn exchange_member(&mut self, goes: usize, how: MemberDeparture) {
+        if how == MemberDeparture::Dies && goes < NODES {
             self.stage.kill(goes);
         }
-        let added = self.stage.add();
+        let added = self.stage.add_extra_node();
         self.join(added).await;
         self.until_created(CREATES).await;
         match how {
-            Exit::Leaves => {
-                let left = self.stage.tell(goes, Order::Leave).await;
+            MemberDeparture::Leaves => {
+                let left = self
+                    .stage
+                    .send_membership_command(goes, MembershipCommand::Leave)
+                    .await;
                 assert_eq!(left, Ok(()), "node {goes} cannot leave");
             }
-            Exit::Dies => self.stage.kill(goes),
-            Exit::IsRemoved => {}
+            MemberDeparture::Dies => self.stage.kill(goes),
+            MemberDeparture::IsRemoved => {}
         }
         self.remove(goes).await;
         if goes < NODES {
             self.until_created(CREATES).await;
-            // It comes back in the place of the fourth.
+            // The removed node rejoins and replaces the fourth node.
             self.replace(goes).await;
             self.remove(added).await;
         }
         self.stage.kill(added);
-        self.stage.discard();
-        self.make_whole(&[]).await;
+        self.stage.discard_extra_node();
+        self.repair_cluster(&[]).await;
     }
 
     async fn relocate(&mut self, node: usize, rng: &mut Rng) {
-        self.end(&[node], rng.chance(50));
+        self.stop_nodes(&[node], rng.chance(50));
         self.stage.relocate(node);
         self.start(&[node]);
         self.join(node).await;
-        self.make_whole(&[]).await;
+        self.repair_cluster(&[]).await;
     }
 
-    async fn give_wrong_names(&mut self, rng: &mut Rng) {
+    async fn send_mismatched_membership_commands(&mut self, rng: &mut Rng) {
         let at = rng.below(NODES);
         let (one, other) = ((at + 1) % NODES, (at + 2) % NODES);
-        let (name, _) = self.stage.who(one);
-        let (_, address) = self.stage.who(other);
+        let (name, _) = self.stage.name_and_address(one);
+        let (_, address) = self.stage.name_and_address(other);
         let nobody = format!("127.0.0.1:{}", free_port());
         let orders = [
-            Order::Remove("node9".to_owned()),
-            Order::Join("node9".to_owned(), address.clone()),
-            Order::Join(name.clone(), address),
-            Order::Join(name, nobody.clone()),
-            Order::Join("node9".to_owned(), nobody),
+            MembershipCommand::Remove("node9".to_owned()),
+            MembershipCommand::Join("node9".to_owned(), address.clone()),
+            MembershipCommand::Join(name.clone(), address),
+            MembershipCommand::Join(name, nobody.clone()),
+            MembershipCommand::Join("node9".to_owned(), nobody),
         ];
         let order = rng.pick(&orders).clone();
         self.expect_refusal(at, order).await;
-        self.make_whole(&[]).await;
+        self.repair_cluster(&[]).await;
     }
 
-    /// Whatever is made of the order: the nodes that run go on.
-    async fn remove_the_wrong_one(&mut self, down: usize, removed: usize) {
+    /// Tries to remove a running member while `down` is down. The cluster must keep serving whether or not the removal
+    /// is refused.
+    async fn remove_wrong_member(&mut self, down: usize, removed: usize) {
         self.stage.kill(down);
         let at = NODES - down - removed;
-        // The leader may have been the one that is down.
+        // The killed node may have been the leader, so wait until the cluster serves again.
         self.until_created(CREATES).await;
-        let (name, _) = self.stage.who(removed);
-        let is_refused = self.try_order(at, Order::Remove(name)).await;
+        let (name, _) = self.stage.name_and_address(removed);
+        let is_refused = self
+            .is_command_refused(at, MembershipCommand::Remove(name))
+            .await;
         self.until_created(CREATES).await;
         self.start(&[down]);
         if !is_refused {
             self.replace(removed).await;
         }
-        self.make_whole(&[]).await;
+        self.repair_cluster(&[]).await;
     }
 
-    /// With the keys of the other disks, which are found later, nothing is lost.
+    /// Recovers the cluster from `node` alone. No key is lost once the keys from the other disks are merged in.
     async fn recover(&mut self, node: usize, rng: &mut Rng) {
-        self.end(&[0, 1, 2], rng.chance(50));
+        self.stop_nodes(&[0, 1, 2], rng.chance(50));
         let others = [(node + 1) % NODES, (node + 2) % NODES];
-        let disks = others.map(|other| DiskCopy::of(&self.stage.data(other)));
+        let disks = others.map(|other| DiskCopy::of(&self.stage.data_directory(other)));
         tokio::task::block_in_place(|| self.stage.recover(node));
         others.iter().for_each(|other| self.lose_disk(*other));
         let outcome = self.change_clients(rng, true).await;
@@ -320,31 +332,32 @@ impl<S: Stage> Site<S> {
             self.start(&[other]);
             self.join(other).await;
         }
-        if !S::IS_FRONTED {
+        if !S::HAS_EXTERNAL_KEYSTORE {
             for disk in &disks {
-                self.load.may_have_former_keys();
+                self.load.record_possible_former_keys();
                 tokio::task::block_in_place(|| self.stage.merge(node, disk));
             }
         }
-        self.make_whole(&[]).await;
-        self.check_kept(&outcome, &outcome.kept).await;
+        self.repair_cluster(&[]).await;
+        self.check_undeleted_keys(&outcome, &outcome.kept).await;
     }
 
-    /// The level stays what it is for a day: so long each can go back.
+    /// Upgrades some nodes and then downgrades them again. The downgrade works because the cluster waits a day before
+    /// it raises its feature level.
     async fn change_releases(&mut self, rng: &mut Rng) {
         let first = rng.below(NODES);
-        for level in [3, 2] {
+        for level in [FEATURE_LEVEL + 1, FEATURE_LEVEL] {
             for index in 0..NODES {
                 let node = (first + index) % NODES;
-                if level == 3 && rng.chance(30) {
+                if level > FEATURE_LEVEL && rng.chance(30) {
                     continue;
                 }
-                self.end(&[node], rng.chance(50));
-                self.stage.install(node, level);
+                self.stop_nodes(&[node], rng.chance(50));
+                self.stage.install_release(node, level);
                 self.start(&[node]);
                 self.until_created(CREATES).await;
             }
         }
-        self.make_whole(&[]).await;
+        self.repair_cluster(&[]).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The stage on which each node is a process.
+//! A `TestCluster` (cluster under test) in which each node is a process.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -8,55 +8,55 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::stage::{DiskFault, NODES, Order, Stage};
+use super::test_cluster::{DiskFault, MembershipCommand, NODES, TestCluster};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::http::Dial;
+use crate::harness::http::ClientSettings;
 use crate::harness::proxy::Network;
 use crate::harness::rng::Rng;
 use crate::harness::server::free_port;
 use crate::harness::volume::DiskCopy;
 
-/// For an answer about the state of a node. It may ask others before.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for querying the state of a node, which may have to query other nodes first.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The cluster keeps keys itself, or is in front of a directory.
-pub(super) struct Processes<const FRONTED: bool = false> {
+/// A cluster of processes. If `FRONTED`, it uses a directory as its external keystore.
+pub(super) struct ProcessCluster<const FRONTED: bool = false> {
     cluster: Cluster,
     network: Network,
     size: usize,
 }
 
-impl<const FRONTED: bool> Processes<FRONTED> {
+impl<const FRONTED: bool> ProcessCluster<FRONTED> {
     fn running(&mut self, node: usize) -> Option<&mut Node> {
         Some(&mut self.cluster.nodes[node]).filter(|node| node.is_running())
     }
 
-    /// What `kes cluster status` tells; nothing if the node does not answer.
+    /// Returns the node's `kes cluster status`, or `Null` if the node doesn't respond.
     async fn status(&self, node: usize) -> Value {
-        let status = timeout(PATIENCE, self.cluster.nodes[node].status()).await;
+        let status = timeout(STATUS_TIMEOUT, self.cluster.nodes[node].status()).await;
         status.ok().flatten().unwrap_or_default()
     }
 }
 
-impl<const FRONTED: bool> Stage for Processes<FRONTED> {
-    type Endpoints = Vec<Dial>;
+impl<const FRONTED: bool> TestCluster for ProcessCluster<FRONTED> {
+    type Endpoints = Vec<ClientSettings>;
 
-    /// They have the real one: see `crate::disk`.
+    /// Processes use the real disk. `crate::disk` tests disk faults with processes.
     const FAULTY_DISKS: bool = false;
 
-    const IS_FRONTED: bool = FRONTED;
+    const HAS_EXTERNAL_KEYSTORE: bool = FRONTED;
 
-    /// More are left to `crate::in_process`, which needs less for each.
+    /// Only `crate::in_process` tests larger clusters, because its nodes need fewer resources.
     const SIZES: &'static [usize] = &[NODES];
 
-    const HOLD_MILLIS: Range<u64> = 200..2500;
+    const FAULT_DURATION_MILLIS: Range<u64> = 200..2500;
 
     async fn build(rng: &mut Rng, size: usize, stale_reads: Option<Duration>) -> Self {
         let mut cluster = Cluster::prepare(size);
         if let Some(at_most) = stale_reads {
-            cluster.set(&format!("stale_reads: {}ms", at_most.as_millis()));
+            cluster.add_cluster_setting(&format!("stale_reads: {}ms", at_most.as_millis()));
         }
-        let network = cluster.through_proxies(rng);
+        let network = cluster.route_through_proxies(rng);
         if FRONTED {
             cluster.mount_directory();
         }
@@ -73,11 +73,11 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
         self.size
     }
 
-    async fn applied(&self, node: usize) -> u64 {
+    async fn applied_index(&self, node: usize) -> u64 {
         self.status(node).await["applied"].as_u64().unwrap_or(0)
     }
 
-    fn endpoints(&self) -> Vec<Dial> {
+    fn endpoints(&self) -> Vec<ClientSettings> {
         self.cluster.dials().into_iter().take(self.size).collect()
     }
 
@@ -89,7 +89,7 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
         self.cluster.likely_leader().await
     }
 
-    async fn leads(&self, node: usize) -> bool {
+    async fn is_leader(&self, node: usize) -> bool {
         self.status(node).await["leader"] == *self.cluster.nodes[node].name
     }
 
@@ -101,7 +101,7 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
 
     fn stop(&mut self, node: usize) {
         if let Some(node) = self.running(node) {
-            // It could not stop if it were paused.
+            // A paused process can't shut down.
             node.server().signal(Signal::CONT);
             node.stop();
         }
@@ -113,7 +113,7 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
         }
     }
 
-    fn disturb_disk(&mut self, _: usize, fault: DiskFault) {
+    fn inject_disk_fault(&mut self, _: usize, fault: DiskFault) {
         panic!("the disk of a process cannot be made {fault:?}");
     }
 
@@ -122,7 +122,7 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
     }
 
     fn heal(&mut self) {
-        self.cluster.go_on();
+        self.cluster.resume_all();
         self.cluster.start_all();
     }
 
@@ -130,7 +130,7 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
         self.cluster.until_all_ready().await;
     }
 
-    fn who(&self, node: usize) -> (String, String) {
+    fn name_and_address(&self, node: usize) -> (String, String) {
         let node = &self.cluster.nodes[node];
         (
             node.name.clone(),
@@ -138,7 +138,7 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
         )
     }
 
-    fn data(&self, node: usize) -> PathBuf {
+    fn data_directory(&self, node: usize) -> PathBuf {
         self.cluster.nodes[node].run.path("data")
     }
 
@@ -147,10 +147,10 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
     }
 
     async fn copy_data(&mut self, node: usize) -> DiskCopy {
-        let data = self.data(node);
+        let data = self.data_directory(node);
         match self.running(node) {
             Some(node) => {
-                // Nothing is written meanwhile: what is copied is of one moment.
+                // Pause the node so that the copy is consistent.
                 node.server().pause();
                 let copy = DiskCopy::of(&data);
                 node.server().signal(Signal::CONT);
@@ -179,11 +179,11 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
         })
     }
 
-    async fn complaint(&mut self, node: usize) -> Option<String> {
+    async fn unavailability_reason(&mut self, node: usize) -> Option<String> {
         let Some(node) = self.running(node) else {
             return Some("it does not run".to_owned());
         };
-        match timeout(PATIENCE, node.dial().get("/v1/ready")).await {
+        match timeout(STATUS_TIMEOUT, node.dial().get("/v1/ready")).await {
             Ok(Ok(answer)) if answer.status == 200 => None,
             Ok(Ok(answer)) => Some(answer.text()),
             Ok(Err(end)) => Some(format!("no answer: {end}")),
@@ -191,14 +191,14 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
         }
     }
 
-    fn explanation(&mut self, node: usize) -> Option<String> {
+    fn logged_explanation(&mut self, node: usize) -> Option<String> {
         let name = self.cluster.nodes[node].name.clone();
         let running = self.cluster.nodes.iter_mut().enumerate();
         let running = running.filter(|(_, node)| node.is_running());
         let mut said = running.flat_map(|(index, other)| {
             let stderr = other.server().stderr();
             let lines = stderr.lines().filter(|line| {
-                // Errors of requests tell that something is wrong, but not what.
+                // Only Raft errors name the cause. Request errors just show that something is wrong.
                 let is_reason = line.contains("level=ERROR") && line.contains("module=raft");
                 is_reason && (index == node || line.contains(&name))
             });
@@ -207,15 +207,23 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
         said.next_back()
     }
 
-    async fn tell(&self, node: usize, order: Order) -> Result<(), String> {
+    async fn send_membership_command(
+        &self,
+        node: usize,
+        order: MembershipCommand,
+    ) -> Result<(), String> {
         let mut args = vec!["cluster"];
         match &order {
-            Order::Join(name, address) => args.extend(["join", "-k", name, address]),
-            Order::Learn(name, address) => args.extend(["join", "-k", "--learner", name, address]),
-            Order::Promote(name) => args.extend(["promote", "-k", "--force", name]),
-            Order::ForcedRemoval(name) => args.extend(["remove", "-k", "--force", name]),
-            Order::Remove(name) => args.extend(["remove", "-k", name]),
-            Order::Leave => args.extend(["leave", "-k"]),
+            MembershipCommand::Join(name, address) => args.extend(["join", "-k", name, address]),
+            MembershipCommand::Learn(name, address) => {
+                args.extend(["join", "-k", "--learner", name, address]);
+            }
+            MembershipCommand::Promote(name) => args.extend(["promote", "-k", "--force", name]),
+            MembershipCommand::ForcedRemoval(name) => {
+                args.extend(["remove", "-k", "--force", name]);
+            }
+            MembershipCommand::Remove(name) => args.extend(["remove", "-k", name]),
+            MembershipCommand::Leave => args.extend(["leave", "-k"]),
         }
         let output = tokio::task::block_in_place(|| self.cluster.nodes[node].kes(&args));
         match output.status.success() {
@@ -236,7 +244,7 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
         self.cluster.nodes[node].relocate(free_port());
     }
 
-    fn install(&mut self, node: usize, level: u32) {
+    fn install_release(&mut self, node: usize, level: u32) {
         let run = &self.cluster.nodes[node].run;
         run.set_variable("KES_TEST_LEVEL", &level.to_string());
     }
@@ -250,14 +258,14 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
     fn merge(&mut self, node: usize, data: &DiskCopy) {
         let node = &self.cluster.nodes[node];
         let former = node.run.path("former");
-        data.put_at(&former);
+        data.restore_to(&former);
         for command in [
             "recover --config server.yml --data former --save former.kes",
             "snapshot merge -k former.kes",
         ] {
             let args: Vec<&str> = ["cluster"].into_iter().chain(command.split(' ')).collect();
             let done = node.kes(&args);
-            // 3: what was deleted and created again has another value now.
+            // Exit code 3 means that a key was deleted and recreated with a different value.
             let is_done = matches!(done.status.code(), Some(0 | 3));
             assert!(is_done, "{command}: {done:?}");
         }
@@ -265,7 +273,7 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
         std::fs::remove_dir_all(former).expect("removed");
     }
 
-    fn add(&mut self) -> usize {
+    fn add_extra_node(&mut self) -> usize {
         let number = self.cluster.nodes.len();
         let name = format!("node{}", number + 1);
         self.cluster.add(&name, free_port(), "");
@@ -273,7 +281,7 @@ impl<const FRONTED: bool> Stage for Processes<FRONTED> {
         number
     }
 
-    fn discard(&mut self) {
+    fn discard_extra_node(&mut self) {
         drop(self.cluster.nodes.pop());
     }
 

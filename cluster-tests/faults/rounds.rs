@@ -1,35 +1,36 @@
-//! Rounds of random faults, the same for whatever a stage is made of.
+//! Runs rounds of random faults against any `TestCluster` (cluster under test).
 
 use super::fault::Fault;
-use super::mishap::Mishap;
-use super::stage::Stage;
-use super::upkeep::Tally;
-use super::{mishap_rounds, rivals, setting};
-use crate::harness::history::{Answer, Call, Figures};
-use crate::harness::proxy::Way;
+use super::mishap::DiskOrMembershipFault;
+use super::operator::RoundStatistics;
+use super::test_cluster::TestCluster;
+use super::{mishap_rounds, number_from_env, rivals};
+use crate::harness::history::{Call, CallResponse, OperationCounts};
+use crate::harness::proxy::LinkMode;
 use crate::harness::rng::Rng;
-use crate::harness::wait::{LIMIT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::harness::workload::{Client, Load};
 
-/// Rounds after which a new cluster is founded.
+/// Number of rounds after which a new cluster is created.
 const ROUNDS_PER_CLUSTER: u64 = 20;
 const CLIENTS: usize = 8;
-/// Keys that have to be created before, between and after the faults.
+/// Number of keys that must be created before, between and after the faults.
 const CREATES: usize = 5;
-/// Whoever misses so many entries needs a snapshot: debug builds make one after 500, and keep 100 entries before it.
-const MISSED: u64 = 700;
+/// Number of missed log entries after which a node needs a Raft snapshot. Debug builds take a snapshot after 500
+/// entries and keep the 100 entries before it.
+const ENTRIES_TO_FORCE_SNAPSHOT: u64 = 700;
 
-/// Tells how to see a failure again.
-struct Replay {
+/// Guard that prints the command to reproduce a failure if it is dropped during a panic.
+struct ReproductionCommandGuard {
     test: &'static str,
-    /// Of the environment: how many rounds there are.
+    /// Name of the environment variable that sets the number of rounds.
     rounds: &'static str,
     seed: u64,
     round: u64,
     story: Vec<String>,
 }
 
-impl Drop for Replay {
+impl Drop for ReproductionCommandGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let Self {
@@ -48,21 +49,21 @@ impl Drop for Replay {
     }
 }
 
-/// Plays as many rounds as the environment says, or `rounds`. `test` is the name of the caller.
-pub(crate) async fn play_all<S: Stage>(test: &'static str, rounds: u64) {
-    let seed = setting("KES_FAULT_SEED").unwrap_or_else(Rng::any_seed);
-    let rounds = setting("KES_FAULT_ROUNDS").unwrap_or(rounds);
-    let mut replay = Replay {
+/// Runs `KES_FAULT_ROUNDS` rounds of faults, or `rounds` by default. `test` is the name of the calling test.
+pub(crate) async fn run_fault_rounds<S: TestCluster>(test: &'static str, rounds: u64) {
+    let seed = number_from_env("KES_FAULT_SEED").unwrap_or_else(Rng::random_seed);
+    let rounds = number_from_env("KES_FAULT_ROUNDS").unwrap_or(rounds);
+    let mut replay = ReproductionCommandGuard {
         test,
         rounds: "KES_FAULT_ROUNDS",
         seed,
         round: 0,
         story: Vec::new(),
     };
-    let mut total = Figures::default();
+    let mut total = OperationCounts::default();
     let mut stage = None;
     for round in 0..rounds {
-        // Each round has its own numbers, whatever the others used.
+        // Seed each round separately, so that it doesn't depend on how many random numbers earlier rounds used.
         let mut rng = Rng::new(seed.wrapping_add(round.wrapping_mul(0x1000_0000_01b3)));
         replay.round = round;
         replay.story.clear();
@@ -76,21 +77,24 @@ pub(crate) async fn play_all<S: Stage>(test: &'static str, rounds: u64) {
                 stage.insert(S::build(&mut rng, size, None).await)
             }
         };
-        let figures = play(stage, round, &mut rng, &mut replay.story).await;
+        let figures = run_round(stage, round, &mut rng, &mut replay.story).await;
         eprintln!("round {round}: {} {figures:?}", replay.story.join(", "));
         total.add(figures);
     }
     eprintln!("seed {seed}: {rounds} rounds without a violation: {total:?}");
 }
 
-/// Rounds of mishaps that are always played: old disks of a majority, and restored backups.
+/// Seeds of the mishap rounds that run by default: old disks on a majority, and restored backups.
 const MISHAP_SEEDS: [u64; 2] = [1000, 1007];
 
-/// Plays rounds of mishaps: as many as the environment says, or those of [`MISHAP_SEEDS`] and another one.
-/// Each has a seed of its own, one more than that of the round before. `test` is the name of the caller.
-pub(crate) async fn play_mishaps<S: Stage>(test: &'static str) {
-    let (first, rounds) = (setting("KES_FAULT_SEED"), setting("KES_MISHAP_ROUNDS"));
-    let seed = first.unwrap_or_else(Rng::any_seed);
+/// Runs `KES_MISHAP_ROUNDS` rounds of mishaps with consecutive seeds. By default, runs [`MISHAP_SEEDS`] and one random
+/// seed. `test` is the name of the calling test.
+pub(crate) async fn run_mishap_rounds<S: TestCluster>(test: &'static str) {
+    let (first, rounds) = (
+        number_from_env("KES_FAULT_SEED"),
+        number_from_env("KES_MISHAP_ROUNDS"),
+    );
+    let seed = first.unwrap_or_else(Rng::random_seed);
     let seeds: Vec<u64> = match first.or(rounds) {
         Some(_) => (0..rounds.unwrap_or(1))
             .map(|round| seed.wrapping_add(round))
@@ -99,33 +103,34 @@ pub(crate) async fn play_mishaps<S: Stage>(test: &'static str) {
     };
     let kinds = std::env::var("KES_MISHAPS").unwrap_or_default();
     let kinds: Vec<&str> = match kinds.is_empty() {
-        true => Mishap::usual_kinds(!S::FAULTY_DISKS, S::IS_FRONTED).to_vec(),
+        true => DiskOrMembershipFault::default_kinds(!S::FAULTY_DISKS, S::HAS_EXTERNAL_KEYSTORE)
+            .to_vec(),
         false => kinds.split(',').collect(),
     };
-    play_seeds(test, &seeds, async |rng, story| {
-        mishap_rounds::play::<S>(&kinds, rng, story).await
+    run_seeded_rounds(test, &seeds, async |rng, story| {
+        mishap_rounds::run_round::<S>(&kinds, rng, story).await
     })
     .await;
 }
 
-/// Plays rounds in which two leaders change the members: as many as the environment says, or one. `test` is the name of
-/// the caller.
-pub(crate) async fn play_rivals<S: Stage>(test: &'static str) {
-    let seed = setting("KES_FAULT_SEED").unwrap_or_else(Rng::any_seed);
-    let rounds = setting("KES_MISHAP_ROUNDS").unwrap_or(1);
+/// Runs `KES_MISHAP_ROUNDS` rounds (default: one) in which two leaders change the membership. `test` is the name of the
+/// calling test.
+pub(crate) async fn run_rival_leader_rounds<S: TestCluster>(test: &'static str) {
+    let seed = number_from_env("KES_FAULT_SEED").unwrap_or_else(Rng::random_seed);
+    let rounds = number_from_env("KES_MISHAP_ROUNDS").unwrap_or(1);
     let seeds: Vec<u64> = (0..rounds).map(|round| seed.wrapping_add(round)).collect();
-    play_seeds(test, &seeds, rivals::play::<S>).await;
+    run_seeded_rounds(test, &seeds, rivals::run_round::<S>).await;
 }
 
-/// Plays a round for each seed, on a cluster of its own.
-async fn play_seeds(
+/// Runs one round per seed, each on a new cluster.
+async fn run_seeded_rounds(
     test: &'static str,
     seeds: &[u64],
-    play: impl AsyncFn(&mut Rng, &mut Vec<String>) -> Tally,
+    play: impl AsyncFn(&mut Rng, &mut Vec<String>) -> RoundStatistics,
 ) {
-    let mut total = Tally::default();
+    let mut total = RoundStatistics::default();
     for (round, seed) in seeds.iter().enumerate() {
-        let mut replay = Replay {
+        let mut replay = ReproductionCommandGuard {
             test,
             rounds: "KES_MISHAP_ROUNDS",
             seed: *seed,
@@ -142,40 +147,40 @@ async fn play_seeds(
     eprintln!("{} rounds without a violation: {total:?}", seeds.len());
 }
 
-/// One round: load, faults, healing, checks.
-async fn play<S: Stage>(
+/// Runs one round: starts the load, injects faults, ends them and checks the history.
+async fn run_round<S: TestCluster>(
     stage: &mut S,
     round: u64,
     rng: &mut Rng,
     story: &mut Vec<String>,
-) -> Figures {
+) -> OperationCounts {
     let endpoints = stage.endpoints();
     let load = Load::start(&endpoints, &format!("r{round}"), CLIENTS, rng);
-    load.until_created(CREATES, LIMIT).await;
+    load.until_created(CREATES, WAIT_TIMEOUT).await;
     let is_quiet = rng.chance(25);
     if is_quiet {
         story.push("quiet".to_owned());
-        load.rest(true);
+        load.set_paused(true);
         if rng.chance(50) {
-            pace(rng.millis(S::HOLD_MILLIS)).await;
+            pace(rng.millis(S::FAULT_DURATION_MILLIS)).await;
         }
     } else if rng.chance(15) {
-        leave_behind(stage, &load, rng, story).await;
+        make_node_need_snapshot(stage, &load, rng, story).await;
     }
     let size = stage.size();
     let mut is_whole = true;
     for _ in 0..1 + rng.below(3) {
         let leader = stage.likely_leader().await;
         let fault = match S::FAULTY_DISKS && rng.chance(25) {
-            true => Fault::draw_of_disk(rng, leader, size),
-            false => Fault::draw(rng, leader, size),
+            true => Fault::pick_random_disk_fault(rng, leader, size),
+            false => Fault::pick_random(rng, leader, size),
         };
-        let hold = rng.millis(S::HOLD_MILLIS);
+        let hold = rng.millis(S::FAULT_DURATION_MILLIS);
         story.push(format!("{fault:?} for {hold:?} (leader {leader})"));
-        fault.begin(stage, rng);
+        fault.inject(stage, rng);
         if is_whole && !is_quiet && fault.leaves_a_majority(size) {
-            // It goes on while the others are away, and does not wait for them.
-            load.until_created(CREATES, LIMIT).await;
+            // The majority must make progress without waiting for the unreachable nodes.
+            load.until_created(CREATES, WAIT_TIMEOUT).await;
         }
         pace(hold).await;
         is_whole = rng.chance(70);
@@ -185,39 +190,44 @@ async fn play<S: Stage>(
     }
     heal(stage);
     stage.until_all_ready().await;
-    load.rest(false);
-    // It serves again.
-    load.until_created(CREATES, LIMIT).await;
+    load.set_paused(false);
+    // Check that the cluster serves again.
+    load.until_created(CREATES, WAIT_TIMEOUT).await;
     let outcome = load.stop().await;
-    outcome.check(&endpoints, LIMIT).await;
+    outcome.check(&endpoints, WAIT_TIMEOUT).await;
     stage.assert_no_panic();
-    outcome.history.figures()
+    outcome.history.operation_counts()
 }
 
-/// One node misses so much that it needs a snapshot.
-async fn leave_behind(stage: &mut impl Stage, load: &Load, rng: &mut Rng, story: &mut Vec<String>) {
+/// Makes one node miss so many log entries that it needs a Raft snapshot.
+async fn make_node_need_snapshot(
+    stage: &mut impl TestCluster,
+    load: &Load,
+    rng: &mut Rng,
+    story: &mut Vec<String>,
+) {
     let (leader, size) = (stage.likely_leader().await, stage.size());
     let victim = match rng.chance(50) {
         true => leader,
         false => rng.below(size),
     };
     let fault = match rng.below(3) {
-        0 => Fault::Isolate(victim, Way::Drop),
+        0 => Fault::Isolate(victim, LinkMode::Drop),
         1 => Fault::Kill(vec![victim]),
         _ => Fault::Pause(vec![victim]),
     };
     story.push(format!("{fault:?} until it is far behind"));
-    let before = stage.applied(victim).await;
-    fault.begin(stage, rng);
+    let before = stage.applied_index(victim).await;
+    fault.inject(stage, rng);
     let mut client = Client::new(&stage.endpoints(), &load.history);
     let (mut created, other) = (0, (victim + 1) % size);
     let prefix = format!("missed-{:x}", rng.next());
-    while stage.applied(other).await < before + MISSED {
-        // The clients of the load lose much time at the victim.
+    while stage.applied_index(other).await < before + ENTRIES_TO_FORCE_SNAPSHOT {
+        // Create keys directly, because the background clients spend much time waiting for the lagging node.
         for _ in 0..20 {
             let name = format!("{prefix}-{created}");
-            let done = client.ask_for_certain(other, Call::Create, &name, LIMIT);
-            assert_ne!(done.await, Answer::Unknown, "the others do not go on");
+            let done = client.retry_until_definite(other, Call::Create, &name, WAIT_TIMEOUT);
+            assert_ne!(done.await, CallResponse::Unknown, "the others do not go on");
             created += 1;
         }
     }
@@ -226,7 +236,7 @@ async fn leave_behind(stage: &mut impl Stage, load: &Load, rng: &mut Rng, story:
 }
 
 /// Ends all faults.
-pub(super) fn heal(stage: &mut impl Stage) {
-    stage.network().set_all(Way::Pass);
+pub(super) fn heal(stage: &mut impl TestCluster) {
+    stage.network().set_all(LinkMode::Pass);
     stage.heal();
 }

@@ -1,38 +1,46 @@
-//! Faults with a story, the same for whatever a stage is made of.
+//! Scripted fault scenarios for any `TestCluster` (cluster under test).
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::stage::{NODES, Stage};
-use crate::harness::access::{Access, Endpoints, Told};
-use crate::harness::history::{Answer, Call};
-use crate::harness::proxy::Way;
+use super::test_cluster::{NODES, TestCluster};
+use crate::harness::access::{Access, CallOutcome, Endpoints};
+use crate::harness::history::{Call, CallResponse};
+use crate::harness::proxy::LinkMode;
 use crate::harness::rng::Rng;
-use crate::harness::wait::{LIMIT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
 
-const DONE: Told<Answer> = Told::Answer(Answer::Done);
+const DONE: CallOutcome<CallResponse> = CallOutcome::Answer(CallResponse::Done);
 
-/// What one node says; it must answer.
-async fn ask(stage: &impl Stage, node: usize, call: Call, name: &str) -> Told<Answer> {
-    let mut access = stage.endpoints().open();
-    assert!(access.reach(node, LIMIT).await, "node {node} is there");
-    let told = access.ask(node, call, name, LIMIT).await;
-    assert_ne!(told, Told::Nothing, "{call:?} at {node}");
-    told
-}
-
-/// Asks a node until it does not say that it cannot know now.
-async fn ask_until_it_knows(
-    stage: &impl Stage,
+/// Sends one call to `node` and returns the response. Panics if there is none.
+async fn send_call(
+    stage: &impl TestCluster,
     node: usize,
     call: Call,
     name: &str,
-) -> Told<Answer> {
-    let deadline = Instant::now() + LIMIT;
+) -> CallOutcome<CallResponse> {
+    let mut access = stage.endpoints().open();
+    assert!(
+        access.ensure_connected(node, WAIT_TIMEOUT).await,
+        "node {node} is there"
+    );
+    let told = access.send_call(node, call, name, WAIT_TIMEOUT).await;
+    assert_ne!(told, CallOutcome::Nothing, "{call:?} at {node}");
+    told
+}
+
+/// Retries a call until the node no longer responds with `Unavailable`.
+async fn retry_until_available(
+    stage: &impl TestCluster,
+    node: usize,
+    call: Call,
+    name: &str,
+) -> CallOutcome<CallResponse> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        match ask(stage, node, call, name).await {
-            Told::Unavailable => assert!(Instant::now() < deadline, "nobody leads"),
+        match send_call(stage, node, call, name).await {
+            CallOutcome::Unavailable => assert!(Instant::now() < deadline, "nobody leads"),
             told => return told,
         }
     }
@@ -42,82 +50,97 @@ fn others(node: usize) -> [usize; 2] {
     [(node + 1) % 3, (node + 2) % 3]
 }
 
-/// A leader on the wrong side does not know that it is none any more, and must not answer as one.
-pub(crate) async fn a_leader_that_is_cut_off_claims_nothing<S: Stage>() {
+/// A partitioned leader doesn't know that it has been replaced, and must not respond as the leader.
+pub(crate) async fn a_partitioned_leader_does_not_respond_as_leader<S: TestCluster>() {
     let stage = S::build(&mut Rng::new(1), NODES, None).await;
     let old = stage.likely_leader().await;
     let [one, other] = others(old);
-    stage.network().set_both(old, one, Way::Drop);
-    stage.network().set_both(old, other, Way::Drop);
-    // The others wait for the end of its term, and go on.
-    let created = ask_until_it_knows(&stage, one, Call::Create, "k").await;
+    stage.network().set_both(old, one, LinkMode::Drop);
+    stage.network().set_both(old, other, LinkMode::Drop);
+    // The other nodes wait for the old leader to time out, and then continue.
+    let created = retry_until_available(&stage, one, Call::Create, "k").await;
     assert!(
-        matches!(created, Told::Answer(Answer::Done | Answer::Exists)),
+        matches!(
+            created,
+            CallOutcome::Answer(CallResponse::Done | CallResponse::Exists)
+        ),
         "{created:?}"
     );
     let (absent, create) = tokio::join!(
-        ask(&stage, old, Call::Read, "k"),
-        ask(&stage, old, Call::Create, "x")
+        send_call(&stage, old, Call::Read, "k"),
+        send_call(&stage, old, Call::Create, "x")
     );
-    assert_eq!((absent, create), (Told::Unavailable, Told::Unavailable));
-    stage.network().set_all(Way::Pass);
+    assert_eq!(
+        (absent, create),
+        (CallOutcome::Unavailable, CallOutcome::Unavailable)
+    );
+    stage.network().set_all(LinkMode::Pass);
     stage.until_all_ready().await;
-    let there = ask(&stage, old, Call::Read, "k").await;
-    assert!(matches!(there, Told::Answer(Answer::Sum(_))), "{there:?}");
+    let there = send_call(&stage, old, Call::Read, "k").await;
+    assert!(
+        matches!(there, CallOutcome::Answer(CallResponse::Sum(_))),
+        "{there:?}"
+    );
 }
 
-/// Two nodes that do not hear each other, and both hear the third, are one cluster all the same.
-pub(crate) async fn a_bridge_carries_the_cluster<S: Stage>() {
+/// The cluster keeps working if two nodes can't reach each other but both reach the third.
+pub(crate) async fn the_cluster_survives_a_partial_partition<S: TestCluster>() {
     let stage = S::build(&mut Rng::new(1), NODES, None).await;
     let leader = stage.likely_leader().await;
     for bridge in [leader, (leader + 1) % 3] {
         let [one, other] = others(bridge);
-        stage.network().set_both(one, other, Way::Drop);
+        stage.network().set_both(one, other, LinkMode::Drop);
         let name = format!("over-{bridge}");
-        let created = ask_until_it_knows(&stage, bridge, Call::Create, &name).await;
+        let created = retry_until_available(&stage, bridge, Call::Create, &name).await;
         assert!(
-            matches!(created, Told::Answer(Answer::Done | Answer::Exists)),
+            matches!(
+                created,
+                CallOutcome::Answer(CallResponse::Done | CallResponse::Exists)
+            ),
             "{created:?}"
         );
-        stage.network().set_all(Way::Pass);
+        stage.network().set_all(LinkMode::Pass);
         stage.until_all_ready().await;
     }
 }
 
-/// A node that is cut off serves a key that others have deleted for `cluster.stale_reads` at most; then
-/// it says that it does not know. The same if it leads, or believes so.
-pub(crate) async fn a_deleted_key_is_not_served_for_longer_than_allowed<S: Stage>() {
+/// After the other nodes delete a key, a partitioned node serves it for at most `cluster.stale_reads` and then reports
+/// that it is unavailable. This also holds if the node believes that it is the leader.
+pub(crate) async fn a_deleted_key_is_not_served_for_longer_than_allowed<S: TestCluster>() {
     let stage = S::build(&mut Rng::new(1), NODES, Some(Duration::from_secs(2))).await;
     let network = stage.network();
     for who in 0..2 {
         let victim = (stage.likely_leader().await + who) % 3;
         let [one, other] = others(victim);
         let name = format!("k{who}");
-        assert_eq!(ask(&stage, victim, Call::Create, &name).await, DONE);
-        let there = ask(&stage, victim, Call::Read, &name).await;
-        assert!(matches!(there, Told::Answer(Answer::Sum(_))), "{there:?}");
-        network.set_both(victim, one, Way::Drop);
-        network.set_both(victim, other, Way::Drop);
+        assert_eq!(send_call(&stage, victim, Call::Create, &name).await, DONE);
+        let there = send_call(&stage, victim, Call::Read, &name).await;
+        assert!(
+            matches!(there, CallOutcome::Answer(CallResponse::Sum(_))),
+            "{there:?}"
+        );
+        network.set_both(victim, one, LinkMode::Drop);
+        network.set_both(victim, other, LinkMode::Drop);
         let cut_at = Instant::now();
-        // After one that nobody knows of there may be nothing to delete.
-        ask_until_it_knows(&stage, one, Call::Delete, &name).await;
+        // Ignore the result: an attempt with unknown outcome may already have deleted the key.
+        retry_until_available(&stage, one, Call::Delete, &name).await;
         loop {
             let asked = cut_at.elapsed();
-            match ask(&stage, victim, Call::Read, &name).await {
-                Told::Unavailable => break,
+            match send_call(&stage, victim, Call::Read, &name).await {
+                CallOutcome::Unavailable => break,
                 told => {
                     assert_eq!(told, there);
-                    // The bound, and some time for a busy machine to notice.
+                    // The configured bound plus a margin for busy machines.
                     assert!(asked < Duration::from_secs(8), "served after {asked:?}");
                 }
             }
             pace(Duration::from_millis(20)).await;
         }
-        let told = ask(&stage, victim, Call::Read, &name).await;
-        assert_eq!(told, Told::Unavailable);
-        network.set_all(Way::Pass);
+        let told = send_call(&stage, victim, Call::Read, &name).await;
+        assert_eq!(told, CallOutcome::Unavailable);
+        network.set_all(LinkMode::Pass);
         stage.until_all_ready().await;
-        let told = ask(&stage, victim, Call::Read, &name).await;
-        assert_eq!(told, Told::Answer(Answer::Absent));
+        let told = send_call(&stage, victim, Call::Read, &name).await;
+        assert_eq!(told, CallOutcome::Answer(CallResponse::Absent));
     }
 }

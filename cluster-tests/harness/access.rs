@@ -1,63 +1,69 @@
-//! How clients reach the nodes of a cluster under test, whatever these are.
+//! Client access to a cluster under test, independent of how its nodes run.
 
 use std::future::Future;
 use std::time::Duration;
 
-use super::history::{Answer, Call};
+use super::history::{Call, CallResponse};
 
-/// What a node said.
+/// Outcome of a request to a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Told<T> {
-    /// Something definite.
+pub(crate) enum CallOutcome<T> {
+    /// A definite response.
     Answer(T),
-    /// That it cannot know now.
+    /// The node reported that it is temporarily unavailable.
     Unavailable,
-    /// Nothing, in time.
+    /// The request timed out or the connection failed.
     Nothing,
-    /// What must never be said.
+    /// A response that a correct node never gives.
     Impossible(String),
 }
 
-/// Nodes that clients can be led to.
+/// The nodes that clients can connect to.
 pub(crate) trait Endpoints {
-    /// What one client holds.
+    /// Connections of one client.
     type Access: Access;
 
-    /// How many there are.
+    /// Returns the number of nodes.
     fn nodes(&self) -> usize;
 
-    /// Another client's access.
+    /// Creates the connection state for a new client.
     fn open(&self) -> Self::Access;
 }
 
-/// One client's way to the nodes. Nothing waits for longer than `patience`; what was begun may go on.
+/// One client's connections to the nodes.
+///
+/// Every method gives up after `wait_limit`. An operation that timed out may still take effect.
 pub(crate) trait Access: Send + 'static {
-    /// Whether `node` can be asked now. Who cannot reach a node has asked nothing.
-    fn reach(&mut self, node: usize, patience: Duration) -> impl Future<Output = bool> + Send;
+    /// Connects to `node` and returns whether that succeeded. No request is sent.
+    fn ensure_connected(
+        &mut self,
+        node: usize,
+        wait_limit: Duration,
+    ) -> impl Future<Output = bool> + Send;
 
-    /// Asks `node`.
-    fn ask(
+    /// Sends `call` for the key `name` to `node`.
+    fn send_call(
         &mut self,
         node: usize,
         call: Call,
         name: &str,
-        patience: Duration,
-    ) -> impl Future<Output = Told<Answer>> + Send;
+        wait_limit: Duration,
+    ) -> impl Future<Output = CallOutcome<CallResponse>> + Send;
 
-    /// Writes a policy with this one rule, over the one of that name.
+    /// Creates or overwrites the policy `name` with a single rule.
     fn write_policy(
         &mut self,
         node: usize,
         name: &str,
         rule: &str,
-        patience: Duration,
-    ) -> impl Future<Output = Told<()>> + Send;
+        wait_limit: Duration,
+    ) -> impl Future<Output = CallOutcome<()>> + Send;
 
-    /// A text that has the rules of a policy in it; `None` if there is no such policy.
+    /// Returns text that contains the rules of the policy `name`, or `None` if the policy doesn't exist.
     fn read_policy(
         &mut self,
         node: usize,
         name: &str,
-        patience: Duration,
-    ) -> impl Future<Output = Told<Option<String>>> + Send;
+        wait_limit: Duration,
+    ) -> impl Future<Output = CallOutcome<Option<String>>> + Send;
 }

@@ -1,4 +1,4 @@
-//! A real OpenBao, which the environment names: `KES_TEST_OPENBAO` is the path of its program.
+//! Runs a real OpenBao server. `KES_TEST_OPENBAO` is the path of its binary.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -8,14 +8,14 @@ use std::sync::Arc;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use super::server::{Run, free_port};
-use super::wait::{LIMIT, wait_for};
+use super::server::{TestDirectory, free_port};
+use super::wait::{WAIT_TIMEOUT, wait_for};
 
-/// A server with storage on disk. Killed when dropped.
+/// An OpenBao server with on-disk storage. Killed when dropped.
 pub(crate) struct Bao {
     program: String,
-    run: Arc<Run>,
-    /// Also the name of its directory.
+    run: Arc<TestDirectory>,
+    /// Raft node ID, which is also the name of the server's directory.
     node: String,
     child: Option<Child>,
     port: u16,
@@ -24,8 +24,8 @@ pub(crate) struct Bao {
 }
 
 impl Bao {
-    /// A new server, unsealed, with its files in `run`; `None` if the environment names no program.
-    pub(crate) fn start(run: &Arc<Run>) -> Option<Self> {
+    /// Starts and unseals a new server with its files in `run`. Returns `None` if `KES_TEST_OPENBAO` is not set.
+    pub(crate) fn start(run: &Arc<TestDirectory>) -> Option<Self> {
         let mut bao = Self::prepare(Self::program()?, run, "bao");
         bao.launch();
         let init = bao.put(
@@ -38,22 +38,23 @@ impl Bao {
         Some(bao)
     }
 
-    /// As [`Self::start`], but it opens its root key by itself: see [`Self::seal_by`].
-    pub(crate) fn start_sealed_by(run: &Arc<Run>, seal: &str) -> Option<Self> {
+    /// Starts a new server that unseals itself with the `seal` configuration block. Returns `None` if
+    /// `KES_TEST_OPENBAO` is not set.
+    pub(crate) fn start_with_auto_unseal(run: &Arc<TestDirectory>, seal: &str) -> Option<Self> {
         let mut bao = Self::prepare(Self::program()?, run, "bao");
-        bao.seal_by(seal);
+        bao.set_seal_config(seal);
         bao.launch();
         let shares = json!({ "recovery_shares": 1, "recovery_threshold": 1 });
         let init = bao.put("sys/init", &shares);
         bao.token = init["root_token"].as_str().expect("a token").to_owned();
-        wait_for("OpenBao to be active", LIMIT, || {
+        wait_for("OpenBao to be active", WAIT_TIMEOUT, || {
             bao.is_active().then_some(())
         });
         Some(bao)
     }
 
-    /// Has it open its root key as the section `seal` says, from its next start on.
-    pub(crate) fn seal_by(&self, seal: &str) {
+    /// Sets the server's `seal` (auto-unseal) configuration block, effective from the next start.
+    pub(crate) fn set_seal_config(&self, seal: &str) {
         let file = format!("{}.hcl", self.node);
         let config = self.run.read(&file);
         let (before, _) = config.split_once("seal \"").unwrap_or((&config, ""));
@@ -69,8 +70,8 @@ impl Bao {
         program
     }
 
-    /// Another server of the same cluster: a standby, which answers reads itself.
-    pub(crate) fn standby(&self, node: &str) -> Self {
+    /// Adds a standby server to the cluster. A standby serves reads itself.
+    pub(crate) fn add_standby(&self, node: &str) -> Self {
         let mut bao = Self::prepare(self.program.clone(), &self.run, node);
         bao.unseal_key.clone_from(&self.unseal_key);
         bao.token.clone_from(&self.token);
@@ -81,7 +82,7 @@ impl Bao {
         bao
     }
 
-    fn prepare(program: String, run: &Arc<Run>, node: &str) -> Self {
+    fn prepare(program: String, run: &Arc<TestDirectory>, node: &str) -> Self {
         let (port, cluster) = (free_port(), free_port());
         std::fs::create_dir(run.path(node)).expect("directory");
         let path = run.path(node).display().to_string();
@@ -114,7 +115,7 @@ cluster_addr = "http://127.0.0.1:{cluster}"
         }
     }
 
-    /// Starts the process, again after [`Self::kill`]. It is sealed then.
+    /// Starts the process, or restarts it after [`Self::kill`]. The server starts sealed.
     pub(crate) fn launch(&mut self) {
         let child = Command::new(&self.program)
             .arg("server")
@@ -127,12 +128,12 @@ cluster_addr = "http://127.0.0.1:{cluster}"
             .spawn()
             .unwrap_or_else(|error| panic!("{}: {error}", self.program));
         self.child = Some(child);
-        wait_for("OpenBao to answer", LIMIT, || {
-            self.try_ask("GET", "sys/seal-status", &json!(null))
+        wait_for("OpenBao to answer", WAIT_TIMEOUT, || {
+            self.try_root_request("GET", "sys/seal-status", &json!(null))
         });
     }
 
-    /// Ends the process at once.
+    /// Kills the process.
     pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -150,51 +151,52 @@ cluster_addr = "http://127.0.0.1:{cluster}"
         self.put("sys/seal", &json!({}));
     }
 
-    /// Unseals, and waits until it can be used.
+    /// Unseals the server and waits until it is active.
     pub(crate) fn unseal(&self) {
         self.put("sys/unseal", &json!({ "key": self.unseal_key }));
-        wait_for("OpenBao to be active", LIMIT, || {
-            let (status, _) = self.try_ask("GET", "sys/health", &json!(null))?;
+        wait_for("OpenBao to be active", WAIT_TIMEOUT, || {
+            let (status, _) = self.try_root_request("GET", "sys/health", &json!(null))?;
             (status == 200).then_some(())
         });
     }
 
-    /// Unseals one of several, and waits until it can be used, active or not.
+    /// Unseals a member of a cluster and waits until it serves, as the active server or as a standby.
     pub(crate) fn unseal_member(&self) {
         self.put("sys/unseal", &json!({ "key": self.unseal_key }));
-        // It knows the token when it has all data.
-        wait_for("the member to be ready", LIMIT, || {
-            let (status, _) = self.try_ask("GET", "sys/mounts", &json!(null))?;
+        // The member accepts the token only after it has replicated the data.
+        wait_for("the member to be ready", WAIT_TIMEOUT, || {
+            let (status, _) = self.try_root_request("GET", "sys/mounts", &json!(null))?;
             (status == 200).then_some(())
         });
     }
 
-    /// Waits until so many members have a vote. By default a new one has none for 10 s.
+    /// Waits until the cluster has `count` voters. Shortens the default delay of 10 s before a new member becomes a
+    /// voter.
     pub(crate) fn wait_for_voters(&self, count: usize) {
         let settings = json!({ "server_stabilization_time": "1s" });
         self.put("sys/storage/raft/autopilot/configuration", &settings);
-        wait_for("the members to have votes", LIMIT, || {
+        wait_for("the members to have votes", WAIT_TIMEOUT, || {
             let path = "sys/storage/raft/configuration";
-            let members = self.ask("GET", path, &json!(null));
+            let members = self.root_request("GET", path, &json!(null));
             let members = members["data"]["config"]["servers"].as_array()?;
             let voters = members.iter().filter(|member| member["voter"] == true);
             (voters.count() == count).then_some(())
         });
     }
 
-    /// Whether it is the active one of several.
+    /// Returns whether this server is the active one of its cluster.
     pub(crate) fn is_active(&self) -> bool {
-        let answer = self.try_ask("GET", "sys/leader", &json!(null));
+        let answer = self.try_root_request("GET", "sys/leader", &json!(null));
         let leader = answer.and_then(|(_, body)| serde_json::from_str::<Value>(&body).ok());
         leader.is_some_and(|leader| leader["is_self"] == true)
     }
 
-    /// Where it listens.
+    /// Returns the server's base URL.
     pub(crate) fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 
-    /// A K/V engine of `version` at `path`, ready to be used.
+    /// Mounts a KV engine of `version` at `path` and waits until it is usable.
     pub(crate) fn mount(&self, path: &str, version: &str) {
         let options = json!({ "type": "kv", "options": { "version": version } });
         self.put(&format!("sys/mounts/{path}"), &options);
@@ -203,53 +205,64 @@ cluster_addr = "http://127.0.0.1:{cluster}"
         } else {
             path.to_owned()
         };
-        // The engine of version 2 is made ready in the background.
-        wait_for("the engine", LIMIT, || {
-            let (status, _) = self.try_ask("GET", &format!("{listed}?list=true"), &json!(null))?;
+        // Version 2 of the engine initializes in the background.
+        wait_for("the engine", WAIT_TIMEOUT, || {
+            let (status, _) =
+                self.try_root_request("GET", &format!("{listed}?list=true"), &json!(null))?;
             (status == 404).then_some(())
         });
     }
 
-    /// A role with `policy` and its settings; its id and a secret.
+    /// Creates an AppRole with `policy` and the settings `role`. Returns its role ID and a secret ID.
     pub(crate) fn app_role(&self, policy: &str, role: &Value) -> (String, String) {
         self.put("sys/policies/acl/kes", &json!({ "policy": policy }));
-        let _ = self.try_ask("PUT", "sys/auth/approle", &json!({ "type": "approle" }));
+        let _ = self.try_root_request("PUT", "sys/auth/approle", &json!({ "type": "approle" }));
         self.put("auth/approle/role/kes", role);
-        let id = self.ask("GET", "auth/approle/role/kes/role-id", &json!(null));
+        let id = self.root_request("GET", "auth/approle/role/kes/role-id", &json!(null));
         let secret = self.put("auth/approle/role/kes/secret-id", &json!({}));
         let text =
             |answer: &Value, key: &str| answer["data"][key].as_str().expect("text").to_owned();
         (text(&id, "role_id"), text(&secret, "secret_id"))
     }
 
-    /// Waits until this server knows a role that was just made. It does not log in before: rejected logins lock the role.
+    /// Waits until this server knows a newly created role, and then logs in. Polling with logins would lock the role.
     pub(crate) fn wait_for_role(&self, (id, secret): &(String, String)) {
-        wait_for("the role's secret to be known", LIMIT, || {
+        wait_for("the role's secret to be known", WAIT_TIMEOUT, || {
             let path = "auth/approle/role/kes/secret-id?list=true";
-            let (status, _) = self.try_ask("GET", path, &json!(null))?;
+            let (status, _) = self.try_root_request("GET", path, &json!(null))?;
             (status == 200).then_some(())
         });
         let login = json!({ "role_id": id, "secret_id": secret });
         self.put("auth/approle/login", &login);
     }
 
-    /// Calls the API as root with `PUT`; the answer must be a success.
+    /// Sends a `PUT` request with the root token. Panics unless it succeeds.
     pub(crate) fn put(&self, path: &str, body: &Value) -> Value {
-        self.ask("PUT", path, body)
+        self.root_request("PUT", path, body)
     }
 
-    /// Calls the API as root; the answer must be a success.
-    pub(crate) fn ask(&self, method: &str, path: &str, body: &Value) -> Value {
-        let (status, answer) = self.try_ask(method, path, body).expect("an answer");
+    /// Sends a request with the root token. Panics unless it succeeds.
+    pub(crate) fn root_request(&self, method: &str, path: &str, body: &Value) -> Value {
+        let (status, answer) = self
+            .try_root_request(method, path, body)
+            .expect("an answer");
         assert!(status < 300, "{method} {path}: {status} {answer}");
         serde_json::from_str(&answer).unwrap_or_default()
     }
 
-    /// Status and body; `None` if there is no answer. HTTP/1.0, so that it ends with the connection.
-    pub(crate) fn try_ask(&self, method: &str, path: &str, body: &Value) -> Option<(u16, String)> {
+    /// Sends a request and returns the status and body, or `None` if there is no response. Uses HTTP/1.0, so that the
+    /// body ends with the connection.
+    pub(crate) fn try_root_request(
+        &self,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> Option<(u16, String)> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
-        let mut stream = TcpStream::connect_timeout(&address, LIMIT).ok()?;
-        stream.set_read_timeout(Some(LIMIT)).expect("time-out");
+        let mut stream = TcpStream::connect_timeout(&address, WAIT_TIMEOUT).ok()?;
+        stream
+            .set_read_timeout(Some(WAIT_TIMEOUT))
+            .expect("time-out");
         let body = if body.is_null() {
             String::new()
         } else {

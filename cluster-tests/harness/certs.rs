@@ -1,4 +1,4 @@
-//! Certificates of the recorded identities and their hostile variants.
+//! Certificates for the identities used in the recorded transcripts, including hostile variants.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 pub(crate) static IDS: LazyLock<Value> =
     LazyLock::new(|| serde_json::from_str(include_str!("../data/ids.json")).expect("ids.json"));
 
-/// What a client presents in the handshake: certificates, and the key of the first one.
+/// A client's certificate chain and the private key of its first certificate.
 #[derive(Debug)]
 pub(crate) struct Credentials {
     pub(crate) chain: Vec<CertificateDer<'static>>,
@@ -26,15 +26,15 @@ pub(crate) struct Credentials {
     pub(crate) identity: String,
 }
 
-/// How a certificate departs from the usual client certificate.
+/// How a certificate differs from a normal client certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum CertificateVariant {
     Usual,
     Authority,
     Expired,
 }
 
-/// The API key of a recorded identity.
+/// Returns the API key of the identity `name` in `IDS`.
 pub(crate) fn api_key(name: &str) -> String {
     IDS[name]["api_key"]
         .as_str()
@@ -42,7 +42,7 @@ pub(crate) fn api_key(name: &str) -> String {
         .to_owned()
 }
 
-/// The identity (hex) of a recorded identity.
+/// Returns the identity (hex) of `name` in `IDS`.
 pub(crate) fn identity(name: &str) -> String {
     IDS[name]["identity"]
         .as_str()
@@ -50,7 +50,7 @@ pub(crate) fn identity(name: &str) -> String {
         .to_owned()
 }
 
-/// The Ed25519 key pair behind an API key (`kes:v1:` + base64 of a zero byte and the seed).
+/// Returns the Ed25519 key pair of an API key (`kes:v1:` + base64 of a zero byte and the seed).
 pub(crate) fn key_of_api_key(api_key: &str) -> KeyPair {
     let bytes = decode_base64(api_key.trim_start_matches("kes:v1:"));
     assert_eq!(bytes.len(), 33, "API key of 33 bytes");
@@ -64,23 +64,23 @@ pub(crate) fn key_of_api_key(api_key: &str) -> KeyPair {
         .expect("Ed25519 key")
 }
 
-/// The identity of a key: hex SHA-256 of its SubjectPublicKeyInfo.
+/// Returns the identity of a key: the hex SHA-256 of its SubjectPublicKeyInfo.
 pub(crate) fn identity_of_key(key: &KeyPair) -> String {
     hex(&Sha256::digest(key.subject_public_key_info()))
 }
 
-/// Lower-case hex.
+/// Encodes `bytes` as lower-case hex.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Standard padded base64.
+/// Encodes `bytes` as standard padded base64.
 pub(crate) fn encode_base64(bytes: &[u8]) -> String {
     use base64::Engine as _;
     base64::engine::general_purpose::STANDARD.encode(bytes)
 }
 
-/// Standard padded base64.
+/// Decodes standard padded base64.
 pub(crate) fn decode_base64(text: &str) -> Vec<u8> {
     use base64::Engine as _;
     base64::engine::general_purpose::STANDARD
@@ -88,8 +88,8 @@ pub(crate) fn decode_base64(text: &str) -> Vec<u8> {
         .unwrap_or_else(|error| panic!("base64 {text:?}: {error}"))
 }
 
-/// A self-signed client certificate for `key`.
-pub(crate) fn certificate(key: &KeyPair, shape: Shape) -> Certificate {
+/// Creates a self-signed client certificate for `key`.
+pub(crate) fn certificate(key: &KeyPair, shape: CertificateVariant) -> Certificate {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params
@@ -99,9 +99,9 @@ pub(crate) fn certificate(key: &KeyPair, shape: Shape) -> Certificate {
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params.is_ca = IsCa::ExplicitNoCa;
     match shape {
-        Shape::Usual => {}
-        Shape::Authority => params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
-        Shape::Expired => {
+        CertificateVariant::Usual => {}
+        CertificateVariant::Authority => params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
+        CertificateVariant::Expired => {
             params.not_before = rcgen::date_time_ymd(2001, 1, 1);
             params.not_after = rcgen::date_time_ymd(2002, 1, 1);
         }
@@ -110,7 +110,7 @@ pub(crate) fn certificate(key: &KeyPair, shape: Shape) -> Certificate {
 }
 
 impl Credentials {
-    /// `chain` as it stands, with the key of its first certificate.
+    /// Creates credentials from an unvalidated `chain` and the key of its first certificate.
     pub(crate) fn new(key: &KeyPair, chain: Vec<CertificateDer<'static>>) -> Arc<Self> {
         // aws-lc-rs writes PKCS#8 for every key type that is generated here.
         let key_der = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
@@ -121,26 +121,31 @@ impl Credentials {
         })
     }
 
-    /// The usual client certificate of a key.
+    /// Creates credentials with a normal client certificate for `key`.
     pub(crate) fn of_key(key: &KeyPair) -> Arc<Self> {
-        Self::new(key, vec![certificate(key, Shape::Usual).der().clone()])
+        Self::new(
+            key,
+            vec![certificate(key, CertificateVariant::Usual).der().clone()],
+        )
     }
 
-    /// A new client of the given key type.
+    /// Creates credentials with a new key of the given type.
     pub(crate) fn generate(algorithm: &'static SignatureAlgorithm) -> Arc<Self> {
         Self::of_key(&KeyPair::generate_for(algorithm).expect("key pair"))
     }
 
-    /// The client that an API key makes.
+    /// Creates the credentials that an API key stands for.
     pub(crate) fn of_api_key(api_key: &str) -> Arc<Self> {
         Self::of_key(&key_of_api_key(api_key))
     }
 
-    /// The client that the recordings call `name`; see the head of the recordings' description:
-    /// `two` is a chain of two client certificates, `chain` a client certificate and a CA, `old`
-    /// expired, `adminca` a CA, `forged` a CA of `unknown` followed by the certificate of admin.
+    /// Returns the credentials of the client that the recorded transcripts call `name`.
+    ///
+    /// Some names are special: `two` is a chain of two client certificates, `chain` a client certificate and a CA,
+    /// `old` an expired certificate, `adminca` a CA, and `forged` a CA of `unknown` followed by the admin's
+    /// certificate.
     pub(crate) fn named(name: &str) -> Arc<Self> {
-        // Most requests are the admin's, and a new certificate costs as much as a request.
+        // Cache the admin's credentials: most requests use them, and creating a certificate costs as much as a request.
         static ADMIN: LazyLock<Arc<Credentials>> =
             LazyLock::new(|| Credentials::of_api_key(&api_key("admin")));
         let key = |id: &str| key_of_api_key(&api_key(id));
@@ -149,17 +154,32 @@ impl Credentials {
             "admin" => Arc::clone(&ADMIN),
             "two" => Self::new(
                 &key("admin"),
-                vec![der("admin", Shape::Usual), der("app", Shape::Usual)],
+                vec![
+                    der("admin", CertificateVariant::Usual),
+                    der("app", CertificateVariant::Usual),
+                ],
             ),
             "chain" => Self::new(
                 &key("admin"),
-                vec![der("admin", Shape::Usual), der("unknown", Shape::Authority)],
+                vec![
+                    der("admin", CertificateVariant::Usual),
+                    der("unknown", CertificateVariant::Authority),
+                ],
             ),
-            "old" => Self::new(&key("admin"), vec![der("admin", Shape::Expired)]),
-            "adminca" => Self::new(&key("admin"), vec![der("admin", Shape::Authority)]),
+            "old" => Self::new(
+                &key("admin"),
+                vec![der("admin", CertificateVariant::Expired)],
+            ),
+            "adminca" => Self::new(
+                &key("admin"),
+                vec![der("admin", CertificateVariant::Authority)],
+            ),
             "forged" => Self::new(
                 &key("unknown"),
-                vec![der("unknown", Shape::Authority), der("admin", Shape::Usual)],
+                vec![
+                    der("unknown", CertificateVariant::Authority),
+                    der("admin", CertificateVariant::Usual),
+                ],
             ),
             "rsa" => Self::generate(&PKCS_RSA_SHA256),
             "ec" => Self::generate(&PKCS_ECDSA_P256_SHA256),
@@ -170,18 +190,18 @@ impl Credentials {
     }
 }
 
-/// The PEM of a server certificate and its key, for `localhost` and 127.0.0.1.
+/// Returns a new server certificate for `localhost` and 127.0.0.1 and its key, as PEM.
 pub(crate) fn server_pem() -> (String, String) {
     server_pem_with(|_| ())
 }
 
-/// The same of a certificate that expires after `lifetime`.
-pub(crate) fn server_pem_until(lifetime: Duration) -> (String, String) {
+/// Returns a PEM certificate and key for a server. The certificate expires after `lifetime`.
+pub(crate) fn server_pem_with_lifetime(lifetime: Duration) -> (String, String) {
     let end = std::time::SystemTime::now() + lifetime;
     server_pem_with(|params| params.not_after = end.into())
 }
 
-/// The same of a certificate that expired long ago.
+/// Returns an expired server certificate and its key, as PEM.
 pub(crate) fn expired_server_pem() -> (String, String) {
     server_pem_with(|params| {
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);
@@ -202,7 +222,7 @@ fn server_pem_with(change: impl FnOnce(&mut CertificateParams)) -> (String, Stri
     (certificate.pem(), key.serialize_pem())
 }
 
-/// What a server needs to present the certificate and key of [`server_pem`].
+/// Builds a TLS server configuration from the certificate and key that [`server_pem`] returns.
 pub(crate) fn server_tls(certificate: &str, key: &str) -> rustls::ServerConfig {
     let certificate = CertificateDer::from_pem_slice(certificate.as_bytes());
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
@@ -218,17 +238,20 @@ pub(crate) fn server_tls(certificate: &str, key: &str) -> rustls::ServerConfig {
         .expect("a certificate and its key")
 }
 
-/// The PEM of a client certificate and its key.
+/// Returns a client certificate for the identity `name` and its key, as PEM.
 pub(crate) fn client_pem(name: &str) -> (String, String) {
     let key = key_of_api_key(&api_key(name));
-    (certificate(&key, Shape::Usual).pem(), key.serialize_pem())
+    (
+        certificate(&key, CertificateVariant::Usual).pem(),
+        key.serialize_pem(),
+    )
 }
 
-/// How long a handshake or an answer may take before a test gives up on it.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for a TLS handshake or a response.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
-fn recorded_api_keys_make_the_recorded_identities() {
+fn recorded_api_keys_yield_the_recorded_identities() {
     for (name, id) in IDS.as_object().expect("object") {
         let key = key_of_api_key(id["api_key"].as_str().expect("api key"));
         assert_eq!(

@@ -9,21 +9,24 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::certs::api_key;
-use super::http::{Dial, Request, Response};
-use super::lone::draw_root_key;
+use super::cluster_limit::ClusterPermit;
+use super::http::{ClientSettings, Request, Response};
 use super::proxy::Network;
 use super::rng::Rng;
-use super::server::{Run, Server, free_port, output_within, recorded_config};
-use super::tap::Tap;
-use super::turns::Turn;
-use super::wait::{LIMIT, pace};
+use super::server::{Server, TestDirectory, free_port, output_within, recorded_config};
+use super::single_node::generate_root_key;
+use super::tap::RecordingRelay;
+use super::wait::{WAIT_TIMEOUT, pace};
 
-/// One node: its place on the disk, and its process while there is one.
+/// The feature level of this program.
+pub(crate) const FEATURE_LEVEL: u32 = 3;
+
+/// A node's files and configuration, and its process while it runs.
 pub(crate) struct Node {
     pub(crate) name: String,
-    pub(crate) run: Arc<Run>,
+    pub(crate) run: Arc<TestDirectory>,
     config: String,
-    /// Where clients reach it; the same after a restart.
+    /// Client API port. It stays the same across restarts.
     pub(crate) port: u16,
     pub(crate) cluster_port: u16,
     server: Option<Server>,
@@ -33,24 +36,26 @@ pub(crate) struct Node {
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) root_key: String,
-    // The last field: it ends after the nodes have.
-    _turn: Turn,
+    // Must be the last field, so that it is dropped after the nodes.
+    _turn: ClusterPermit,
 }
 
 impl Node {
-    /// Starts the process, or starts it again.
+    /// Starts or restarts the process.
     pub(crate) fn start(&mut self) {
-        self.try_start().expect("a node");
+        if let Err(output) = self.try_start() {
+            panic!("{} did not start: {output}", self.name);
+        }
     }
 
-    /// As [`Self::start`]; what the process said if it ended.
+    /// Starts the process. Returns its output as the error if it exits instead.
     pub(crate) fn try_start(&mut self) -> Result<(), String> {
         self.server = Some(self.start_with(&self.config)?);
         Ok(())
     }
 
-    /// Starts a process with the configuration as it would be without `keystore:`; what it says when
-    /// it refuses.
+    /// Starts a process without the `keystore:` section of the configuration. Returns its output as the error if it
+    /// refuses to start.
     pub(crate) fn start_without_keystore(&self) -> Result<Server, String> {
         let (config, _) = self.config.split_once("keystore:").expect("a keystore");
         self.start_with(config)
@@ -66,44 +71,46 @@ impl Node {
 
     fn write_config(&self, config: &str) {
         self.run
-            .write("server.yml", self.run.fill(config, self.port));
+            .write("server.yml", self.run.fill_placeholders(config, self.port));
     }
 
-    /// Runs `kes cluster root-key` with `command` for its configuration and a service of that, and gives what it prints.
+    /// Runs `kes cluster root-key COMMAND` for the unseal service `service` of this node's configuration, and returns
+    /// its standard output.
     pub(crate) fn wrapped_root_key(&self, command: &str, service: &str) -> String {
         let wrapped = self.try_root_key(command, service);
         assert!(wrapped.status.success(), "{wrapped:?}");
         String::from_utf8(wrapped.stdout).expect("text")
     }
 
-    /// The same, which may fail.
+    /// Runs `kes cluster root-key COMMAND` for the unseal service `service`, without checking for success.
     pub(crate) fn try_root_key(&self, command: &str, service: &str) -> std::process::Output {
         self.write_config(&self.config);
         let args = ["cluster", "root-key", command, "--config", "server.yml"];
         let args = [&args[..], &["--service", service]].concat();
-        output_within(&mut self.run.command(&args), LIMIT)
+        output_within(&mut self.run.command(&args), WAIT_TIMEOUT)
     }
 
-    /// Changes its configuration, which holds `from`; before the next start.
+    /// Replaces `from`, which must be present, with `to` in the configuration. Takes effect at the next start or
+    /// reload.
     #[track_caller]
-    pub(crate) fn replace(&mut self, from: &str, to: &str) {
+    pub(crate) fn replace_in_config(&mut self, from: &str, to: &str) {
         assert!(self.config.contains(from), "{from}: {}", self.config);
         self.config = self.config.replace(from, to);
     }
 
-    /// Where the other nodes reach it.
+    /// Returns the address at which the other nodes reach this node.
     pub(crate) fn cluster_address(&self) -> String {
         format!("127.0.0.1:{}", self.cluster_port)
     }
 
-    /// Has it listen for the other nodes on another port from its next start on.
+    /// Changes the node's cluster port, effective from the next start.
     pub(crate) fn relocate(&mut self, cluster_port: u16) {
         let address = |port: u16| format!("127.0.0.1:{port}\n");
-        self.replace(&address(self.cluster_port), &address(cluster_port));
+        self.replace_in_config(&address(self.cluster_port), &address(cluster_port));
         self.cluster_port = cluster_port;
     }
 
-    /// Puts it in front of the keystore of this section, or of none; ready to have its keys moved or not.
+    /// Replaces the `keystore:` section with `section` (empty for none), and sets `cluster.migrate`.
     pub(crate) fn set_keystore(&mut self, section: &str, migrate: bool) {
         const MIGRATE: &str = "  migrate: true\n";
         let (cluster, _) = self
@@ -115,7 +122,7 @@ impl Node {
         self.config = format!("{cluster}{migrate}{section}");
     }
 
-    /// Has it read its configuration again.
+    /// Writes the configuration file and makes the node reload it.
     pub(crate) fn reload(&mut self) {
         self.write_config(&self.config);
         self.server().reload();
@@ -131,10 +138,10 @@ impl Node {
         self.server = None;
     }
 
-    /// Stops it in an orderly way.
+    /// Shuts the node down gracefully and checks that it exits cleanly.
     pub(crate) fn stop(&mut self) {
         self.server().signal(Signal::TERM);
-        let status = self.server().wait_end(LIMIT);
+        let status = self.server().wait_for_exit(WAIT_TIMEOUT);
         let stderr = self.server().stderr();
         assert_eq!(status.code(), Some(0), "{stderr}");
         assert!(!stderr.contains("of this node failed"), "{stderr}");
@@ -142,7 +149,7 @@ impl Node {
         self.server = None;
     }
 
-    /// A task that panics need not end the process, and must not happen all the same.
+    /// Asserts that no task has panicked. A panicking task doesn't necessarily terminate the process.
     #[track_caller]
     pub(crate) fn assert_no_panic(&mut self) {
         let stderr = self.server().stderr();
@@ -153,9 +160,9 @@ impl Node {
         self.server.is_some()
     }
 
-    /// HTTP/1.1 as the admin.
-    pub(crate) fn dial(&self) -> Dial {
-        Dial::named(self.port, "admin")
+    /// Returns the settings for connecting as the admin over HTTP/1.1.
+    pub(crate) fn dial(&self) -> ClientSettings {
+        ClientSettings::named(self.port, "admin")
     }
 
     pub(crate) async fn call(&self, method: &str, path: &str) -> Response {
@@ -168,7 +175,7 @@ impl Node {
         self.dial().request(&request).await.expect("an answer")
     }
 
-    /// What `kes cluster status` tells.
+    /// Returns the cluster status as this node reports it, or `None` if the request fails.
     pub(crate) async fn status(&self) -> Option<Value> {
         let answer = self.dial().get("/v1/cluster/status").await.ok()?;
         (answer.status == 200).then(|| answer.json())
@@ -179,9 +186,9 @@ impl Node {
         self.run.kes(self.port, &api_key("admin"), args)
     }
 
-    /// Waits until the node answers `/v1/ready` with 200.
+    /// Waits until `/v1/ready` returns 200.
     pub(crate) async fn until_ready(&self) {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let answer = self.dial().get("/v1/ready").await;
             match answer {
@@ -198,11 +205,11 @@ impl Node {
 }
 
 impl Cluster {
-    /// `count` founders, none of them running.
+    /// Configures `count` founding members without starting them.
     pub(crate) fn prepare(count: usize) -> Self {
-        let turn = Turn::wait();
-        let first = Run::new();
-        draw_root_key(&first, "root.key");
+        let turn = ClusterPermit::acquire();
+        let first = TestDirectory::new();
+        generate_root_key(&first, "root.key");
         let root_key = first.read("root.key");
         let ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
         let members: String = ports
@@ -221,34 +228,34 @@ impl Cluster {
         cluster
     }
 
-    /// Has all nodes listen for each other on other ports from their next start on, and know that of each other.
+    /// Moves all nodes to new cluster ports and updates their member lists, effective from the next start.
     pub(crate) fn relocate_all(&mut self) {
         let address = |port: u16| format!("127.0.0.1:{port}\n");
         for moved in 0..self.nodes.len() {
             let (from, to) = (self.nodes[moved].cluster_port, free_port());
             for node in &mut self.nodes {
-                node.replace(&address(from), &address(to));
+                node.replace_in_config(&address(from), &address(to));
             }
             self.nodes[moved].cluster_port = to;
         }
     }
 
-    /// Adds a line to the section `cluster` of all nodes; before the first start.
-    pub(crate) fn set(&mut self, line: &str) {
+    /// Adds a line to the `cluster` section of all nodes. Call this before the first start.
+    pub(crate) fn add_cluster_setting(&mut self, line: &str) {
         for node in &mut self.nodes {
             node.config.push_str(&format!("  {line}\n"));
         }
     }
 
-    /// Adds a section to the configuration of all nodes; before the first start, and after the cluster is set.
-    pub(crate) fn configure(&mut self, section: &str) {
+    /// Appends a section to the configuration of all nodes. Call this before the first start and after any `set`.
+    pub(crate) fn append_config_section(&mut self, section: &str) {
         for node in &mut self.nodes {
             node.config.push_str(section);
         }
     }
 
-    /// Leads the nodes to each other through proxies; before the first start.
-    pub(crate) fn through_proxies(&mut self, rng: &mut Rng) -> Network {
+    /// Routes all traffic between the nodes through proxies. Call this before the first start.
+    pub(crate) fn route_through_proxies(&mut self, rng: &mut Rng) -> Network {
         let ports: Vec<u16> = self.nodes.iter().map(|node| node.cluster_port).collect();
         let network = Network::start(&ports, rng);
         for (from, node) in self.nodes.iter_mut().enumerate() {
@@ -262,7 +269,7 @@ impl Cluster {
         network
     }
 
-    /// Starts those nodes that do not run, at the same time.
+    /// Starts all stopped nodes concurrently.
     pub(crate) fn start_all(&mut self) {
         std::thread::scope(|scope| {
             for node in self.nodes.iter_mut().filter(|node| !node.is_running()) {
@@ -277,14 +284,14 @@ impl Cluster {
         }
     }
 
-    /// Wakes all nodes that were paused.
-    pub(crate) fn go_on(&mut self) {
+    /// Resumes all paused nodes.
+    pub(crate) fn resume_all(&mut self) {
         for node in self.nodes.iter_mut().filter(|node| node.is_running()) {
             node.server().signal(Signal::CONT);
         }
     }
 
-    /// The node that leads by what the first says that answers at once; some node if none does.
+    /// Returns the leader according to the first node that responds promptly, or node 0 if none does.
     pub(crate) async fn likely_leader(&self) -> usize {
         for node in self.nodes.iter().filter(|node| node.is_running()) {
             let asked = tokio::time::timeout(Duration::from_millis(500), node.status()).await;
@@ -297,16 +304,16 @@ impl Cluster {
         0
     }
 
-    pub(crate) fn dials(&self) -> Vec<Dial> {
+    pub(crate) fn dials(&self) -> Vec<ClientSettings> {
         self.nodes.iter().map(Node::dial).collect()
     }
 
-    /// Lets the nodes reach each other through wire taps only. Before any of them is started.
-    pub(crate) fn tap(&mut self) -> Vec<Tap> {
-        let taps: Vec<Tap> = self
+    /// Routes all traffic between the nodes through recording TCP relays. Call this before the first start.
+    pub(crate) fn record_traffic(&mut self) -> Vec<RecordingRelay> {
+        let taps: Vec<RecordingRelay> = self
             .nodes
             .iter()
-            .map(|node| Tap::before(node.cluster_port))
+            .map(|node| RecordingRelay::relay_to(node.cluster_port))
             .collect();
         let ports: Vec<u16> = self.nodes.iter().map(|node| node.cluster_port).collect();
         for node in &mut self.nodes {
@@ -323,15 +330,15 @@ impl Cluster {
         taps
     }
 
-    /// Has the nodes log everything that they can.
-    pub(crate) fn log_all(&mut self) {
+    /// Enables debug logging on all nodes.
+    pub(crate) fn enable_debug_logs(&mut self) {
         for node in &mut self.nodes {
             node.config = node.config.replace("error: on", "error: debug");
         }
     }
 
-    /// Has the nodes log in JSON.
-    pub(crate) fn log_json(&mut self) {
+    /// Enables JSON logging on all nodes.
+    pub(crate) fn enable_json_logs(&mut self) {
         for node in &mut self.nodes {
             node.config = node
                 .config
@@ -339,14 +346,15 @@ impl Cluster {
         }
     }
 
-    /// Nothing is created by itself: a backup can be restored.
+    /// Removes the predefined keys from the configuration, so that the cluster stays empty and a snapshot file can be
+    /// restored.
     pub(crate) fn remove_predefined_keys(&mut self) {
         for node in &mut self.nodes {
             node.config = node.config.replace("keys:\n  - name: predefined-key\n", "");
         }
     }
 
-    /// In front of a directory that all nodes share, and whose path this returns.
+    /// Configures one shared directory as the external keystore of all nodes, and returns its path.
     pub(crate) fn share_directory(&mut self) -> PathBuf {
         let path = self.nodes[0].run.path("keys");
         let keystore = format!("keystore:\n  fs:\n    path: {}\n", path.display());
@@ -356,7 +364,8 @@ impl Cluster {
         path
     }
 
-    /// In front of a directory that all nodes share, each by a mount of its own: its `keys`.
+    /// Configures one shared directory as the external keystore. Each node reaches it through its own `keys` symlink,
+    /// which simulates a mount.
     pub(crate) fn mount_directory(&mut self) {
         let volume = self.nodes[0].run.path("volume");
         std::fs::create_dir(&volume).expect("directory");
@@ -368,9 +377,9 @@ impl Cluster {
         }
     }
 
-    /// One more node with this list of founders; not started.
+    /// Adds a node whose list of founding members is `members`, without starting it.
     pub(crate) fn add(&mut self, name: &str, cluster_port: u16, members: &str) {
-        let run = Run::new();
+        let run = TestDirectory::new();
         run.write("root.key", &self.root_key);
         let (before, _) = recorded_config("http.yml")
             .split_once("keystore:")
@@ -395,7 +404,7 @@ impl Cluster {
         });
     }
 
-    /// `count` nodes, all running and ready.
+    /// Starts a cluster of `count` nodes and waits until all are ready.
     pub(crate) async fn start(count: usize) -> Self {
         let mut cluster = Self::prepare(count);
         cluster.start_all();
@@ -403,9 +412,9 @@ impl Cluster {
         cluster
     }
 
-    /// The index of the node that leads, by what a running one says.
+    /// Waits until a running node reports a running leader, and returns the leader's index.
     pub(crate) async fn leader(&self) -> usize {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             for node in self.nodes.iter().filter(|node| node.is_running()) {
                 let leader = node.status().await.map(|status| status["leader"].clone());

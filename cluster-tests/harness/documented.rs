@@ -1,9 +1,8 @@
-//! What the documentation shows, to be used as it stands there.
+//! Extracts examples from the documentation, so that tests use them verbatim.
 
 const KEYSTORES: &str = include_str!("../../src/docs/keystores.md");
 
-/// The first block of code of `language` in the section of `keystores.md` whose heading starts with
-/// `heading`.
+/// Returns the first `language` code block in the section of `keystores.md` whose heading starts with `heading`.
 pub(crate) fn keystore_block(heading: &str, language: &str) -> &'static str {
     let section = KEYSTORES
         .split("\n## ")

@@ -1,17 +1,18 @@
-//! Looks for text and secrets in files, also in those of a running server.
+//! Searches files for text and secrets, including the files of a running server.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-/// Path and content of every file below `directory`. A server may remove or rename some meanwhile: what is gone
-/// before it has been read is left out.
+/// Returns the path and content of every file below `directory`. Skips files that a running server removes or renames
+/// before they are read.
 pub(crate) fn files_below(directory: &Path) -> Vec<(String, Vec<u8>)> {
     let found = named_files_below(directory, |_| true, |_| true);
     assert!(!found.is_empty(), "no file is in {}", directory.display());
     found
 }
 
-/// As [`files_below`], for files whose name `is_wanted`, in directories whose name `is_open`.
+/// Returns the path and content of the files below `directory` whose name passes `is_wanted`. Enters only directories
+/// whose name passes `is_open`.
 pub(crate) fn named_files_below(
     directory: &Path,
     is_open: impl Fn(&str) -> bool,
@@ -27,10 +28,10 @@ pub(crate) fn named_files_below(
             }
             let entries =
                 std::fs::read_dir(&path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-            let entries = if_there(entries, &path).unwrap_or_default();
+            let entries = none_if_not_found(entries, &path).unwrap_or_default();
             open.extend(entries.iter().map(std::fs::DirEntry::path));
         } else if is_wanted(&name)
-            && let Some(content) = if_there(std::fs::read(&path), &path)
+            && let Some(content) = none_if_not_found(std::fs::read(&path), &path)
         {
             found.push((path.display().to_string(), content));
         }
@@ -38,15 +39,15 @@ pub(crate) fn named_files_below(
     found
 }
 
-fn if_there<T>(result: io::Result<T>, path: &Path) -> Option<T> {
+fn none_if_not_found<T>(result: io::Result<T>, path: &Path) -> Option<T> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         other => Some(other.unwrap_or_else(|error| panic!("{}: {error}", path.display()))),
     }
 }
 
-/// Whether `part` is somewhere in `content`.
-pub(crate) fn holds(content: &[u8], part: &[u8]) -> bool {
+/// Returns whether `content` contains `part`.
+pub(crate) fn contains_bytes(content: &[u8], part: &[u8]) -> bool {
     let starts = content
         .iter()
         .enumerate()
@@ -56,9 +57,9 @@ pub(crate) fn holds(content: &[u8], part: &[u8]) -> bool {
         .any(|rest| rest.starts_with(part))
 }
 
-/// Files come and go as fast as possible while they are read.
+/// Reads a directory while another thread creates and removes files as fast as it can.
 #[test]
-fn files_that_vanish_are_left_out() {
+fn concurrently_removed_files_are_skipped() {
     let directory = tempfile::tempdir().expect("directory");
     std::fs::write(directory.path().join("stays"), "here").expect("write");
     let (one, other) = (directory.path().join("one"), directory.path().join("other"));
@@ -74,7 +75,11 @@ fn files_that_vanish_are_left_out() {
         });
         for _ in 0..2000 {
             let found = files_below(directory.path());
-            assert!(found.iter().any(|(_, content)| holds(content, b"here")));
+            assert!(
+                found
+                    .iter()
+                    .any(|(_, content)| contains_bytes(content, b"here"))
+            );
         }
         is_over.store(true, std::sync::atomic::Ordering::Relaxed);
     });

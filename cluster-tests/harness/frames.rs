@@ -1,11 +1,11 @@
-//! HTTP/2 by hand: frames that no honest client sends.
+//! Raw HTTP/2 frames, for sending what no well-behaved client sends.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::client::TlsStream;
 
-use super::http::{Dial, End};
+use super::http::{ClientSettings, ConnectionEnd};
 
 pub(crate) const DATA: u8 = 0;
 pub(crate) const HEADERS: u8 = 1;
@@ -17,12 +17,12 @@ pub(crate) const CONTINUATION: u8 = 9;
 
 pub(crate) const END_STREAM: u8 = 1;
 pub(crate) const END_HEADERS: u8 = 4;
-/// On SETTINGS and PING.
+/// Flag of SETTINGS and PING frames.
 pub(crate) const ACK: u8 = 1;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The bytes of one frame (RFC 9113, 4.1).
+/// Encodes one frame (RFC 9113, 4.1).
 pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len())
         .expect("payload of a frame")
@@ -33,21 +33,21 @@ pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
     bytes
 }
 
-/// A header block of literal fields without indexing and without Huffman (RFC 7541, 6.2.2).
+/// Encodes a header block as literal fields, without indexing or Huffman coding (RFC 7541, 6.2.2).
 pub(crate) fn header_block(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in fields {
         block.push(0);
         for text in [name, value] {
-            string_length(&mut block, text.len());
+            append_string_length(&mut block, text.len());
             block.extend_from_slice(text.as_bytes());
         }
     }
     block
 }
 
-/// An integer with a prefix of seven bits (RFC 7541, 5.1).
-fn string_length(block: &mut Vec<u8>, mut length: usize) {
+/// Appends `length` as an integer with a seven-bit prefix (RFC 7541, 5.1).
+fn append_string_length(block: &mut Vec<u8>, mut length: usize) {
     if length < 127 {
         block.push(u8::try_from(length).expect("fits"));
         return;
@@ -61,7 +61,7 @@ fn string_length(block: &mut Vec<u8>, mut length: usize) {
     block.push(u8::try_from(length).expect("fits"));
 }
 
-/// The header block of a request.
+/// Encodes the header block of a request.
 pub(crate) fn request_block(method: &str, path: &str) -> Vec<u8> {
     header_block(&[
         (":method", method),
@@ -71,7 +71,7 @@ pub(crate) fn request_block(method: &str, path: &str) -> Vec<u8> {
     ])
 }
 
-/// A frame as received.
+/// A received frame.
 #[derive(Debug)]
 pub(crate) struct Frame {
     pub(crate) kind: u8,
@@ -88,8 +88,8 @@ pub(crate) struct RawH2 {
 }
 
 impl RawH2 {
-    /// Connects as `dial` says, with ALPN `h2`, and starts HTTP/2.
-    pub(crate) async fn connect(dial: &Dial) -> Result<Self, End> {
+    /// Connects with the settings of `dial` and ALPN `h2`, and starts HTTP/2.
+    pub(crate) async fn connect(dial: &ClientSettings) -> Result<Self, ConnectionEnd> {
         let connection = dial.clone().alpn(&["h2"]).connect().await?;
         assert_eq!(
             connection.stream.get_ref().1.alpn_protocol(),
@@ -107,30 +107,30 @@ impl RawH2 {
         Ok(raw)
     }
 
-    /// Sends bytes as they are.
-    pub(crate) async fn send(&mut self, bytes: &[u8]) -> Result<(), End> {
+    /// Sends raw bytes.
+    pub(crate) async fn send(&mut self, bytes: &[u8]) -> Result<(), ConnectionEnd> {
         self.writer.write_all(bytes).await?;
         self.writer.flush().await?;
         Ok(())
     }
 
-    /// The next frame.
-    pub(crate) async fn next(&mut self, deadline: Instant) -> Result<Frame, End> {
+    /// Reads the next frame.
+    pub(crate) async fn next(&mut self, deadline: Instant) -> Result<Frame, ConnectionEnd> {
         loop {
             if let Some(frame) = parse(&mut self.unread) {
                 return Ok(frame);
             }
             match timeout_at(deadline, self.reader.read_buf(&mut self.unread)).await {
-                Err(_) => return Err(End::Open),
-                Ok(Ok(0)) => return Err(End::Closed),
+                Err(_) => return Err(ConnectionEnd::Open),
+                Ok(Ok(0)) => return Err(ConnectionEnd::Closed),
                 Ok(Ok(_)) => {}
-                Ok(Err(error)) => return Err(End::from(error)),
+                Ok(Err(error)) => return Err(ConnectionEnd::from(error)),
             }
         }
     }
 
-    /// Sends what `next` gives until it gives nothing, the deadline passes or the peer has had
-    /// enough, while everything that comes back is thrown away.
+    /// Sends the bytes that `next` returns until it returns `None`, the deadline passes or the peer closes the
+    /// connection. Discards everything received.
     pub(crate) async fn flood(
         &mut self,
         mut next: impl FnMut() -> Option<Vec<u8>>,
@@ -148,7 +148,7 @@ impl RawH2 {
                 }
             }
         };
-        // Whoever ends first ends the flood: time over, or the peer hung up.
+        // Stop as soon as reading or writing ends, or at the deadline.
         let _ = timeout_at(deadline, async {
             tokio::select! {
                 () = drain => {}
@@ -186,8 +186,8 @@ fn frames_are_written_as_they_are_read() {
 
 #[test]
 fn long_strings_have_a_continued_length() {
-    // RFC 7541, C.1.2: 1337 with a prefix of five bits; here with seven: 127, then 1210.
+    // RFC 7541, C.1.2 encodes 1337 with a five-bit prefix. With seven bits, it is 127 followed by 1210.
     let mut block = Vec::new();
-    string_length(&mut block, 1337);
+    append_string_length(&mut block, 1337);
     assert_eq!(block, [127, 0xba, 0x09]);
 }

@@ -1,56 +1,56 @@
-//! Clients of real processes: HTTP over TLS, and what its answers mean.
+//! Implements `Access` for real processes over HTTPS, and interprets their responses.
 
 use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::access::{Access, Endpoints, Told};
+use super::access::{Access, CallOutcome, Endpoints};
 use super::certs::encode_base64;
-use super::history::{Answer, Call};
-use super::http::{Connection, Dial, Request, Response};
+use super::history::{Call, CallResponse};
+use super::http::{ClientSettings, Connection, Request, Response};
 use super::rng::Rng;
 
 /// Keeps one connection open to each node.
-pub(crate) struct HttpAccess {
-    dials: Vec<Dial>,
+pub(crate) struct NodeHttpConnections {
+    dials: Vec<ClientSettings>,
     connections: Vec<Option<Connection>>,
 }
 
-impl Endpoints for Vec<Dial> {
-    type Access = HttpAccess;
+impl Endpoints for Vec<ClientSettings> {
+    type Access = NodeHttpConnections;
 
     fn nodes(&self) -> usize {
         self.len()
     }
 
-    fn open(&self) -> HttpAccess {
-        HttpAccess {
+    fn open(&self) -> NodeHttpConnections {
+        NodeHttpConnections {
             dials: self.clone(),
             connections: self.iter().map(|_| None).collect(),
         }
     }
 }
 
-impl Access for HttpAccess {
-    async fn reach(&mut self, node: usize, patience: Duration) -> bool {
+impl Access for NodeHttpConnections {
+    async fn ensure_connected(&mut self, node: usize, wait_limit: Duration) -> bool {
         if self.connections[node].is_none() {
-            let connected = timeout(patience, self.dials[node].connect()).await;
+            let connected = timeout(wait_limit, self.dials[node].connect()).await;
             self.connections[node] = connected.ok().and_then(Result::ok);
         }
         self.connections[node].is_some()
     }
 
-    async fn ask(
+    async fn send_call(
         &mut self,
         node: usize,
         call: Call,
         name: &str,
-        patience: Duration,
-    ) -> Told<Answer> {
-        match self.exchange(node, &request(call, name), patience).await {
-            Some(response) => understand(call, &response),
-            None => Told::Nothing,
+        wait_limit: Duration,
+    ) -> CallOutcome<CallResponse> {
+        match self.exchange(node, &request(call, name), wait_limit).await {
+            Some(response) => interpret_response(call, &response),
+            None => CallOutcome::Nothing,
         }
     }
 
@@ -59,17 +59,17 @@ impl Access for HttpAccess {
         node: usize,
         name: &str,
         rule: &str,
-        patience: Duration,
-    ) -> Told<()> {
+        wait_limit: Duration,
+    ) -> CallOutcome<()> {
         let body = json!({ "allow": [rule] }).to_string();
         let request = Request::new("POST", &format!("/v1/policy/write/{name}")).body(body);
-        let Some(answer) = self.exchange(node, &request, patience).await else {
-            return Told::Nothing;
+        let Some(answer) = self.exchange(node, &request, wait_limit).await else {
+            return CallOutcome::Nothing;
         };
         match answer.status {
-            200 => Told::Answer(()),
-            503 => Told::Unavailable,
-            status => Told::Impossible(format!("{status} {}", answer.text())),
+            200 => CallOutcome::Answer(()),
+            503 => CallOutcome::Unavailable,
+            status => CallOutcome::Impossible(format!("{status} {}", answer.text())),
         }
     }
 
@@ -77,52 +77,52 @@ impl Access for HttpAccess {
         &mut self,
         node: usize,
         name: &str,
-        patience: Duration,
-    ) -> Told<Option<String>> {
+        wait_limit: Duration,
+    ) -> CallOutcome<Option<String>> {
         let request = Request::new("GET", &format!("/v1/policy/read/{name}"));
-        let Some(answer) = self.exchange(node, &request, patience).await else {
-            return Told::Nothing;
+        let Some(answer) = self.exchange(node, &request, wait_limit).await else {
+            return CallOutcome::Nothing;
         };
         match answer.status {
-            200 => Told::Answer(Some(answer.text())),
-            404 => Told::Answer(None),
-            503 => Told::Unavailable,
-            status => Told::Impossible(format!("{status} {}", answer.text())),
+            200 => CallOutcome::Answer(Some(answer.text())),
+            404 => CallOutcome::Answer(None),
+            503 => CallOutcome::Unavailable,
+            status => CallOutcome::Impossible(format!("{status} {}", answer.text())),
         }
     }
 }
 
-impl HttpAccess {
+impl NodeHttpConnections {
     pub(crate) fn nodes(&self) -> usize {
         self.dials.len()
     }
 
-    /// What `node` answers, if it does in time.
+    /// Sends `request` to `node`. Returns `None` if the request fails or times out.
     pub(crate) async fn exchange(
         &mut self,
         node: usize,
         request: &Request,
-        patience: Duration,
+        wait_limit: Duration,
     ) -> Option<Response> {
-        if !self.reach(node, patience).await {
+        if !self.ensure_connected(node, wait_limit).await {
             return None;
         }
         let mut connection = self.connections[node].take()?;
-        let answered = timeout(patience, connection.exchange(request)).await;
+        let answered = timeout(wait_limit, connection.exchange(request)).await;
         let response = answered.ok()?.ok()?;
         self.connections[node] = Some(connection);
         Some(response)
     }
 }
 
-/// How a server is asked.
+/// Builds the HTTP request for `call` on the key `name`.
 pub(crate) fn request(call: Call, name: &str) -> Request {
     match call {
         Call::Create => Request::new("PUT", &format!("/v1/key/create/{name}")),
         Call::Import => {
-            // Each another key: two imports must not look like one.
+            // Use a random key, so that the checker can tell two imports apart.
             let key: String = (0..2)
-                .map(|_| format!("{:016x}", Rng::any_seed()))
+                .map(|_| format!("{:016x}", Rng::random_seed()))
                 .collect();
             let key = encode_base64(key.as_bytes());
             let body = format!(r#"{{"key":"{key}","cipher":"AES256"}}"#);
@@ -135,21 +135,25 @@ pub(crate) fn request(call: Call, name: &str) -> Request {
     }
 }
 
-/// What a node of a cluster means.
-pub(crate) fn understand(call: Call, response: &Response) -> Told<Answer> {
+/// Interprets a cluster node's response to `call`.
+pub(crate) fn interpret_response(call: Call, response: &Response) -> CallOutcome<CallResponse> {
     let json = response.json();
     let message = json["message"].as_str().unwrap_or_default();
     match (call, response.status) {
-        (Call::Create | Call::Import | Call::Delete, 200) => Told::Answer(Answer::Done),
-        (Call::Create | Call::Import, 400) if message == "key already exists" => {
-            Told::Answer(Answer::Exists)
+        (Call::Create | Call::Import | Call::Delete, 200) => {
+            CallOutcome::Answer(CallResponse::Done)
         }
-        (Call::Delete | Call::Read | Call::LastRead, 404) => Told::Answer(Answer::Absent),
+        (Call::Create | Call::Import, 400) if message == "key already exists" => {
+            CallOutcome::Answer(CallResponse::Exists)
+        }
+        (Call::Delete | Call::Read | Call::LastRead, 404) => {
+            CallOutcome::Answer(CallResponse::Absent)
+        }
         (Call::Read | Call::LastRead, 200) => {
             let sum = json["hmac"].as_str().unwrap_or_default();
-            Told::Answer(Answer::Sum(sum.to_owned()))
+            CallOutcome::Answer(CallResponse::Sum(sum.to_owned()))
         }
-        (_, 503) => Told::Unavailable,
-        (_, status) => Told::Impossible(format!("{status} {message}")),
+        (_, 503) => CallOutcome::Unavailable,
+        (_, status) => CallOutcome::Impossible(format!("{status} {message}")),
     }
 }

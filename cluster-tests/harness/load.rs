@@ -1,37 +1,41 @@
-//! A good client that keeps asking while something bad happens.
+//! A well-behaved client that keeps sending requests during an attack or a fault.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use tokio::task::JoinHandle;
+use tokio::sync::oneshot;
 
-use super::http::{Dial, Request};
+use super::http::{ClientSettings, Request};
 use super::wait::pace;
 
-/// Who waits for longer than this is held up by others, not by a busy machine.
-pub(crate) const HELD_UP: Duration = Duration::from_secs(20);
+/// Latency above which a request counts as blocked by other clients, not just slowed by a busy machine.
+pub(crate) const BLOCKED_THRESHOLD: Duration = Duration::from_secs(20);
 
-/// Requests one after the other, each on a connection of its own.
-pub(crate) struct Witness {
+/// A background client that sends requests sequentially, each on a new connection.
+///
+/// It has its own thread and runtime, because busy tasks of the test could otherwise delay its TLS handshakes until the
+/// server closes the connections.
+pub(crate) struct BackgroundClient {
     stop: Arc<AtomicBool>,
-    task: JoinHandle<Vec<Result<Duration, String>>>,
+    seen: oneshot::Receiver<Vec<Result<Duration, String>>>,
 }
 
-/// What a witness saw.
+/// Results of the requests that a `BackgroundClient` sent.
 #[derive(Debug)]
-pub(crate) struct Service {
+pub(crate) struct RequestResults {
     pub(crate) served: usize,
     pub(crate) slowest: Duration,
     pub(crate) failures: Vec<String>,
 }
 
-impl Witness {
-    /// Starts to send `request`, which must be answered with 200 each time.
-    pub(crate) fn start(dial: Dial, request: Request) -> Self {
+impl BackgroundClient {
+    /// Starts sending `request` repeatedly. Any status other than 200 counts as a failure.
+    pub(crate) fn start(dial: ClientSettings, request: Request) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
-        let task = tokio::spawn(async move {
+        let (report, seen) = oneshot::channel();
+        let watch = async move {
             let mut seen = Vec::new();
             loop {
                 let began = Instant::now();
@@ -40,22 +44,32 @@ impl Witness {
                     Ok(answer) => Err(format!("{} {}", answer.status, answer.text())),
                     Err(end) => Err(format!("{end} after {:?}", began.elapsed())),
                 });
-                // Not before the first: however soon it is stopped, it has seen something.
-                if stopped.load(Ordering::Relaxed) {
-                    return seen;
+                // Check the stop flag only after a request, so that there is always at least one result.
+                if stopped.load(Ordering::Relaxed) || report.is_closed() {
+                    // Ignore the error: the test has ended without asking for the result.
+                    let _ = report.send(seen);
+                    return;
                 }
                 pace(Duration::from_millis(20)).await;
             }
+        };
+        std::thread::spawn(move || {
+            let mut runtime = tokio::runtime::Builder::new_current_thread();
+            runtime
+                .enable_all()
+                .build()
+                .expect("a runtime")
+                .block_on(watch);
         });
-        Self { stop, task }
+        Self { stop, seen }
     }
 
-    /// Stops; what was seen.
-    pub(crate) async fn finish(self) -> Service {
+    /// Stops sending and returns the results.
+    pub(crate) async fn finish(self) -> RequestResults {
         self.stop.store(true, Ordering::Relaxed);
-        let seen = self.task.await.expect("witness");
+        let seen = self.seen.await.expect("witness");
         let times = || seen.iter().filter_map(|one| one.as_ref().ok());
-        Service {
+        RequestResults {
             served: times().count(),
             slowest: times().max().copied().unwrap_or_default(),
             failures: seen
@@ -66,7 +80,7 @@ impl Witness {
         }
     }
 
-    /// Stops; every request must have been served, none slower than `limit`.
+    /// Stops sending and asserts that every request succeeded within `limit`.
     pub(crate) async fn assert_served(self, what: &str, limit: Duration) {
         let service = self.finish().await;
         assert!(service.failures.is_empty(), "{what}: {service:?}");

@@ -1,9 +1,10 @@
-//! What the tests stand on: processes, certificates, raw clients, bounded waiting.
+//! Test harness: processes, certificates, raw clients and waiting with timeouts.
 
 pub(crate) mod access;
 pub(crate) mod bao;
 pub(crate) mod certs;
 pub(crate) mod cluster;
+pub(crate) mod cluster_limit;
 pub(crate) mod documented;
 #[expect(dead_code, reason = "the unit tests use more of it")]
 #[path = "../../src/keystore/fakes/mod.rs"]
@@ -14,19 +15,18 @@ pub(crate) mod history;
 pub(crate) mod http;
 pub(crate) mod http_access;
 pub(crate) mod load;
-pub(crate) mod lone;
 pub(crate) mod moto;
 pub(crate) mod otlp;
 pub(crate) mod policy_register;
-mod ports;
+pub(crate) mod ports;
 pub(crate) mod prometheus;
 pub(crate) mod proxy;
 pub(crate) mod pty;
 pub(crate) mod rng;
 pub(crate) mod server;
+pub(crate) mod single_node;
 mod standin;
 pub(crate) mod tap;
-pub(crate) mod turns;
 pub(crate) mod volume;
 pub(crate) mod wait;
 pub(crate) mod workload;

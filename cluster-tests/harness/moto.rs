@@ -1,5 +1,4 @@
-//! A Secrets Manager of AWS for tests, moto, which the environment names: `KES_TEST_MOTO` is the path of
-//! its program.
+//! Runs moto, an emulator of AWS Secrets Manager and KMS. `KES_TEST_MOTO` is the path of its binary.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -10,16 +9,16 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::server::free_port;
-use super::wait::{LIMIT, wait_for};
+use super::wait::{WAIT_TIMEOUT, wait_for};
 
-/// A server that keeps everything in memory. Killed when dropped.
+/// A moto server, which keeps everything in memory. Killed when dropped.
 pub(crate) struct Moto {
     child: Child,
     port: u16,
 }
 
 impl Moto {
-    /// A new server; `None` if the environment names no program.
+    /// Starts a new server. Returns `None` if `KES_TEST_MOTO` is not set.
     pub(crate) fn start() -> Option<Self> {
         let program = std::env::var("KES_TEST_MOTO").ok();
         let Some(program) = program.filter(|program| !program.is_empty()) else {
@@ -34,15 +33,17 @@ impl Moto {
             .spawn()
             .unwrap_or_else(|error| panic!("{program}: {error}"));
         let moto = Self { child, port };
-        wait_for("moto to answer", LIMIT, || {
+        wait_for("moto to answer", WAIT_TIMEOUT, || {
             moto.exchange("GET", "/moto-api/", "", "")
         });
-        // It loads what it needs for a service with the first request, which takes long on a busy machine.
-        moto.ask("ListSecrets", &json!({}));
+        // Warm up: moto loads each service on its first request, which is slow on a busy machine. It treats `GET /`,
+        // the keystore's health check, as a request to S3.
+        moto.exchange("GET", "/", "", "").expect("a response");
+        moto.call_secrets_manager("ListSecrets", &json!({}));
         Some(moto)
     }
 
-    /// Where it listens.
+    /// Returns the server's base URL.
     pub(crate) fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
@@ -52,8 +53,8 @@ impl Moto {
         kill_process(Pid::from_child(&self.child), signal).expect("signal");
     }
 
-    /// Calls the service as somebody else; the answer must be a success.
-    pub(crate) fn ask(&self, operation: &str, body: &Value) -> Value {
+    /// Calls a Secrets Manager operation directly, bypassing KES. Panics unless it succeeds.
+    pub(crate) fn call_secrets_manager(&self, operation: &str, body: &Value) -> Value {
         let headers = format!(
             "X-Amz-Target: secretsmanager.{operation}\r\n\
              Content-Type: application/x-amz-json-1.1\r\n\
@@ -66,7 +67,7 @@ impl Moto {
         serde_json::from_str(&text).expect("JSON")
     }
 
-    /// Makes a symmetric key of the KMS, and gives its id.
+    /// Creates a symmetric KMS key and returns its ID.
     pub(crate) fn create_kms_key(&self) -> String {
         let headers = "X-Amz-Target: TrentService.CreateKey\r\n\
                        Content-Type: application/x-amz-json-1.1\r\n\
@@ -80,7 +81,7 @@ impl Moto {
         id.expect("an id").to_owned()
     }
 
-    /// Status and body of an answer, if there is one.
+    /// Sends a request and returns the status and body, or `None` if there is no response.
     fn exchange(
         &self,
         method: &str,
@@ -90,7 +91,7 @@ impl Moto {
     ) -> Option<(u16, String)> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
         let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(5)).ok()?;
-        stream.set_read_timeout(Some(LIMIT)).ok()?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
         let length = body.len();
         let request = format!(
             "{method} {path} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\n\

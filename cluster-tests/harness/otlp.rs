@@ -31,13 +31,13 @@ use tokio_rustls::TlsAcceptor;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use self::route::Route;
-use super::wait::{LIMIT, pace};
+use self::route::ServiceRouter;
+use super::wait::{WAIT_TIMEOUT, pace};
 
 #[path = "../../src/raft/transport/route.rs"]
 mod route;
 
-/// A span, with the node that it is of.
+/// A received span and the node that sent it.
 #[derive(Clone, Debug)]
 pub(crate) struct Span {
     pub(crate) node: String,
@@ -52,40 +52,40 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// The value of an attribute; empty if there is none.
+    /// Returns the value of an attribute, or an empty string if it is missing.
     pub(crate) fn attribute(&self, key: &str) -> &str {
         let found = self.attributes.iter().find(|(known, _)| known == key);
         found.map_or("", |(_, value)| value)
     }
 }
 
-/// The values of a node at one moment, by series: `name{label="value",...}`, as in the text of Prometheus.
-pub(crate) type Series = HashMap<String, f64>;
+/// A node's metric values at one instant, keyed in the Prometheus text format: `name{label="value",...}`.
+pub(crate) type NodeMetricValues = HashMap<String, f64>;
 
-/// What was received. Clones share it.
+/// An OTLP receiver that stores everything it receives. Clones share the data.
 #[derive(Clone, Default)]
 pub(crate) struct Receiver {
     messages: Arc<Mutex<Vec<ExportTraceServiceRequest>>>,
     metrics: Arc<Mutex<Vec<ExportMetricsServiceRequest>>>,
-    /// It thinks so long before it answers.
+    /// Delay before each response.
     pause: Duration,
     pub(crate) port: u16,
 }
 
 impl Receiver {
-    /// Receives over gRPC, on a free port.
+    /// Starts a gRPC receiver on a free port.
     pub(crate) async fn grpc() -> Self {
         let receiver = Self::default();
         receiver.serve("grpc", None).await
     }
 
-    /// Receives over HTTP/1.1, on a free port.
+    /// Starts an HTTP/1.1 receiver on a free port.
     pub(crate) async fn http() -> Self {
         let receiver = Self::default();
         receiver.serve("http", None).await
     }
 
-    /// One that answers after so long.
+    /// Creates a receiver that delays each response by `pause`.
     pub(crate) fn slow(pause: Duration) -> Self {
         Self {
             pause,
@@ -93,7 +93,7 @@ impl Receiver {
         }
     }
 
-    /// Receives over `protocol`, with TLS if there is `tls`, on a free port.
+    /// Starts receiving over `protocol` on a free port, with TLS if `tls` is set.
     pub(crate) async fn serve(mut self, protocol: &str, tls: Option<ServerConfig>) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
         let listener = listener.expect("a socket");
@@ -128,8 +128,8 @@ impl Receiver {
         self
     }
 
-    fn services(&self) -> Route<TraceServiceServer<Self>, MetricsServiceServer<Self>> {
-        Route {
+    fn services(&self) -> ServiceRouter<TraceServiceServer<Self>, MetricsServiceServer<Self>> {
+        ServiceRouter {
             service: TraceServiceServer::new(self.clone()),
             others: MetricsServiceServer::new(self.clone()),
         }
@@ -176,34 +176,37 @@ impl Receiver {
             pace(self.pause).await;
             match head.lines().next() {
                 Some("post /v1/traces http/1.1") => {
-                    self.take(ExportTraceServiceRequest::decode(body).expect("a message"));
+                    self.record_traces(ExportTraceServiceRequest::decode(body).expect("a message"));
                 }
                 Some("post /v1/metrics http/1.1") => {
-                    self.measure(ExportMetricsServiceRequest::decode(body).expect("a message"));
+                    self.record_metrics(
+                        ExportMetricsServiceRequest::decode(body).expect("a message"),
+                    );
                 }
                 other => panic!("{other:?}"),
             }
             received.drain(..end + 4 + length);
             let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
             if stream.write_all(answer).await.is_err() {
-                // Whoever asked does not wait any more.
+                // The exporter has closed the connection.
                 return;
             }
         }
     }
 
-    fn measure(&self, message: ExportMetricsServiceRequest) {
+    fn record_metrics(&self, message: ExportMetricsServiceRequest) {
         let mut metrics = self.metrics.lock().unwrap_or_else(PoisonError::into_inner);
         metrics.push(message);
     }
 
-    /// The values of each export of a node (`service.instance.id`; empty if it has none) so far.
-    pub(crate) fn series(&self, node: &str) -> Vec<Series> {
+    /// Returns the values of each metrics export received from `node`, which is the `service.instance.id` or empty if
+    /// there is none.
+    pub(crate) fn series(&self, node: &str) -> Vec<NodeMetricValues> {
         let metrics = self.metrics.lock().unwrap_or_else(PoisonError::into_inner);
         let resources = metrics.iter().flat_map(|message| &message.resource_metrics);
         let of_node = resources.filter(|resource| {
             let of = resource.resource.as_ref().expect("a resource");
-            let attributes = texts(&of.attributes);
+            let attributes = attribute_strings(&of.attributes);
             let id = attributes
                 .iter()
                 .find(|(key, _)| key == "service.instance.id");
@@ -219,13 +222,13 @@ impl Receiver {
         series.collect()
     }
 
-    fn take(&self, message: ExportTraceServiceRequest) {
+    fn record_traces(&self, message: ExportTraceServiceRequest) {
         let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
         messages.push(message);
     }
 
-    /// All messages as they were sent, one after the other.
-    pub(crate) fn raw(&self) -> Vec<u8> {
+    /// Returns all received trace messages, encoded and concatenated.
+    pub(crate) fn raw_trace_bytes(&self) -> Vec<u8> {
         let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
         messages
             .iter()
@@ -233,13 +236,13 @@ impl Receiver {
             .collect()
     }
 
-    /// All spans so far.
+    /// Returns all spans received so far.
     pub(crate) fn spans(&self) -> Vec<Span> {
         let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
         let resources = messages.iter().flat_map(|message| &message.resource_spans);
         let spans = resources.flat_map(|resource| {
             let attributes = resource.resource.as_ref().map(|of| &of.attributes[..]);
-            let attributes = texts(attributes.unwrap_or_default());
+            let attributes = attribute_strings(attributes.unwrap_or_default());
             let own = move |key: &str| {
                 let found = attributes.iter().find(|(known, _)| known == key);
                 found.map_or_else(String::new, |(_, value)| value.clone())
@@ -253,20 +256,21 @@ impl Receiver {
                 trace: super::certs::hex(&span.trace_id),
                 id: span.span_id.clone(),
                 parent: span.parent_span_id.clone(),
-                attributes: texts(&span.attributes),
+                attributes: attribute_strings(&span.attributes),
                 nanos: (span.start_time_unix_nano, span.end_time_unix_nano),
             })
         });
         spans.collect()
     }
 
-    /// Waits until `is_complete` of the spans of `trace`; gives them, complete or not.
+    /// Waits until the spans of `trace` satisfy `is_complete`, and returns them. On timeout, returns the incomplete
+    /// spans.
     pub(crate) async fn trace(
         &self,
         trace: &str,
         is_complete: impl Fn(&[Span]) -> bool,
     ) -> Vec<Span> {
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let mut spans = self.spans();
             spans.retain(|span| span.trace == trace);
@@ -285,7 +289,7 @@ impl TraceService for Receiver {
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         pace(self.pause).await;
-        self.take(request.into_inner());
+        self.record_traces(request.into_inner());
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
 }
@@ -297,7 +301,7 @@ impl MetricsService for Receiver {
         request: Request<ExportMetricsServiceRequest>,
     ) -> Result<Response<ExportMetricsServiceResponse>, Status> {
         pace(self.pause).await;
-        self.measure(request.into_inner());
+        self.record_metrics(request.into_inner());
         Ok(Response::new(ExportMetricsServiceResponse::default()))
     }
 }
@@ -316,7 +320,10 @@ fn points(name: &str, data: &Data) -> Vec<(String, f64)> {
             other => panic!("{name}: {other:?}"),
         };
         assert!(point.time_unix_nano > point.start_time_unix_nano, "{name}");
-        (series_name(name, &texts(&point.attributes)), value)
+        (
+            series_name(name, &attribute_strings(&point.attributes)),
+            value,
+        )
     };
     match data {
         Data::Gauge(gauge) => gauge.data_points.iter().map(number).collect(),
@@ -336,9 +343,9 @@ fn points(name: &str, data: &Data) -> Vec<(String, f64)> {
     }
 }
 
-/// A histogram as Prometheus has it.
+/// Converts a histogram to Prometheus series.
 fn buckets(name: &str, point: &HistogramDataPoint) -> Vec<(String, f64)> {
-    let labels = texts(&point.attributes);
+    let labels = attribute_strings(&point.attributes);
     assert_eq!(
         point.bucket_counts.len(),
         point.explicit_bounds.len() + 1,
@@ -375,7 +382,7 @@ fn series_name(name: &str, labels: &[(String, String)]) -> String {
     }
 }
 
-fn texts(attributes: &[KeyValue]) -> Vec<(String, String)> {
+fn attribute_strings(attributes: &[KeyValue]) -> Vec<(String, String)> {
     let text =
         |value: &Option<AnyValue>| match value.as_ref().and_then(|value| value.value.as_ref()) {
             Some(Value::StringValue(text)) => text.clone(),

@@ -1,5 +1,5 @@
-//! A policy of a cluster that one client writes again and again: the last write that was acknowledged
-//! stays, unless one that nobody knows of comes after it.
+//! Checks a policy that one client overwrites repeatedly. The last acknowledged write must persist, unless a write with
+//! unknown outcome takes effect after it.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use super::access::Access;
 use super::wait::pace;
 use super::workload::Client;
 
-/// One policy. Each write gives it another rule, by number.
-pub(crate) struct PolicyRegister {
+/// A policy under test. Each write sets a different, numbered rule.
+pub(crate) struct PolicyUnderTest {
     name: String,
     writes: usize,
     acked: Option<usize>,
-    /// Writes that may have happened, or may yet.
+    /// Numbers of the writes with unknown outcome, which may still take effect.
     unknown: Vec<usize>,
 }
 
-impl PolicyRegister {
+impl PolicyUnderTest {
     pub(crate) fn new(name: String) -> Self {
         Self {
             name,
@@ -28,7 +28,7 @@ impl PolicyRegister {
         }
     }
 
-    /// Writes it at `node`. If that is acknowledged, it is in force there.
+    /// Writes the policy through `node`. If the write is acknowledged, checks that it is in effect on that node.
     pub(crate) async fn write<A: Access>(&mut self, client: &mut Client<A>, node: usize) {
         self.writes += 1;
         let rule = rule(self.writes);
@@ -42,7 +42,7 @@ impl PolicyRegister {
         }
     }
 
-    /// Reads it at all nodes until they agree, within `limit`.
+    /// Reads the policy from all nodes until they agree or `limit` has passed, and checks the result.
     pub(crate) async fn check_everywhere<A: Access>(
         &self,
         client: &mut Client<A>,
@@ -61,13 +61,14 @@ impl PolicyRegister {
             }
             if Instant::now() > deadline {
                 let name = &self.name;
-                return client.impossible(format!("{name}: the nodes do not agree: {shown:?}"));
+                return client
+                    .record_violation(format!("{name}: the nodes do not agree: {shown:?}"));
             }
             pace(Duration::from_millis(20)).await;
         }
     }
 
-    /// Which write `node` shows, if it answers; 0 for none.
+    /// Returns the number of the write that `node` shows: 0 if there is no policy, `None` if the node doesn't respond.
     async fn read<A: Access>(&self, client: &mut Client<A>, node: usize) -> Option<usize> {
         match client.read_policy(node, &self.name).await? {
             Some(rules) => (1..=self.writes).find(|number| rules.contains(&rule(*number))),
@@ -83,7 +84,7 @@ impl PolicyRegister {
             ..
         } = self;
         if shown != acked.unwrap_or(0) && !unknown.contains(&shown) {
-            client.impossible(format!(
+            client.record_violation(format!(
                 "I4: policy {name} is of write {shown} at node {node}; write {acked:?} was the last \
                  acknowledged, {unknown:?} are unknown"
             ));
@@ -91,7 +92,7 @@ impl PolicyRegister {
     }
 }
 
-/// No number is the beginning of another.
+/// Returns the rule for write `number`. No rule is a prefix of another.
 fn rule(number: usize) -> String {
     format!("/v1/key/create/write-{number}-*")
 }

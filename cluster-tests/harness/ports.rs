@@ -1,11 +1,12 @@
-//! Ports for servers of tests and benchmarks.
+//! Allocates ports for the servers of tests and benchmarks.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Ports that the kernel gives to nobody by itself: one of those could be taken by a client while a
-/// server that is killed and started again is away.
+use socket2::{Domain, Socket, Type};
+
+/// Ports outside the kernel's ephemeral range. A client could take an ephemeral port while its server restarts.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
 static NEXT_PORT: LazyLock<AtomicU16> = LazyLock::new(|| {
@@ -13,14 +14,25 @@ static NEXT_PORT: LazyLock<AtomicU16> = LazyLock::new(|| {
     AtomicU16::new(PORTS.start + u16::try_from(spread).unwrap_or(0))
 });
 
-/// A port that nobody listens on and that no other test was given.
+/// Returns a port that is unused and that no other test has been given.
 pub(crate) fn free_port() -> u16 {
     loop {
         let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
         if !PORTS.contains(&port) {
             NEXT_PORT.store(PORTS.start, Ordering::Relaxed);
-        } else if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
+        } else if probe(port).is_some() {
             return port;
         }
     }
+}
+
+/// Binds a socket to `port`. Returns `None` if a server listens there.
+///
+/// The socket doesn't listen, so it can't keep a server from using the port. This matters because the socket can
+/// outlive its handle: a child process that another thread spawns holds a copy until it calls `exec`.
+pub(crate) fn probe(port: u16) -> Option<Socket> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).ok()?;
+    socket.set_reuse_address(true).ok()?;
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    socket.bind(&address.into()).ok().map(|()| socket)
 }

@@ -1,4 +1,4 @@
-//! A real Prometheus, which the environment names: `KES_TEST_PROMETHEUS` is the path of its program.
+//! Runs a real Prometheus server. `KES_TEST_PROMETHEUS` is the path of its binary.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -9,24 +9,24 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::server::{Run, free_port};
-use super::wait::{LIMIT, wait_for};
+use super::server::{TestDirectory, free_port};
+use super::wait::{WAIT_TIMEOUT, wait_for};
 
-/// A server with its files in a run. Killed when dropped.
+/// A Prometheus server with its files in the directory of a `TestDirectory`. Killed when dropped.
 pub(crate) struct Prometheus {
     child: Child,
     port: u16,
-    run: Arc<Run>,
+    run: Arc<TestDirectory>,
 }
 
 impl Prometheus {
-    /// Whether the environment names a program.
-    pub(crate) fn is_there() -> bool {
+    /// Returns whether `KES_TEST_PROMETHEUS` is set.
+    pub(crate) fn is_installed() -> bool {
         program().is_some()
     }
 
-    /// A new server on the file `prometheus.yml` of `run`.
-    pub(crate) fn start(run: &Arc<Run>) -> Self {
+    /// Starts a server with the `prometheus.yml` of `run`.
+    pub(crate) fn start(run: &Arc<TestDirectory>) -> Self {
         let port = free_port();
         let child = Command::new(program().expect("KES_TEST_PROMETHEUS"))
             .current_dir(run.dir())
@@ -42,25 +42,30 @@ impl Prometheus {
             port,
             run: Arc::clone(run),
         };
-        wait_for("Prometheus to answer", LIMIT, || {
-            started.ask("/-/ready").filter(|(status, _)| *status == 200)
+        wait_for("Prometheus to answer", WAIT_TIMEOUT, || {
+            started
+                .http_get("/-/ready")
+                .filter(|(status, _)| *status == 200)
         });
         started
     }
 
-    /// Where its API is.
+    /// Returns the address of the HTTP API.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// The result of an instant query.
+    /// Runs an instant query and returns the resulting series.
     pub(crate) fn query(&self, expression: &str) -> Vec<Value> {
-        let answer = self.get(&format!("/api/v1/query?query={}", escaped(expression)));
+        let answer = self.get(&format!(
+            "/api/v1/query?query={}",
+            percent_encode(expression)
+        ));
         assert_eq!(answer["status"], "success", "{expression}: {answer}");
         answer["data"]["result"].as_array().expect("series").clone()
     }
 
-    /// Names of all rules.
+    /// Returns the names of all rules.
     pub(crate) fn rules(&self) -> BTreeSet<String> {
         let answer = self.get("/api/v1/rules");
         let groups = answer["data"]["groups"].as_array().expect("groups");
@@ -72,8 +77,8 @@ impl Prometheus {
             .collect()
     }
 
-    /// Names of the alerts that fire.
-    pub(crate) fn firing(&self) -> BTreeSet<String> {
+    /// Returns the names of the firing alerts.
+    pub(crate) fn firing_alerts(&self) -> BTreeSet<String> {
         let answer = self.get("/api/v1/alerts");
         let alerts = answer["data"]["alerts"].as_array().expect("alerts").iter();
         let firing = alerts.filter(|alert| alert["state"] == "firing");
@@ -87,14 +92,16 @@ impl Prometheus {
     }
 
     fn get(&self, path: &str) -> Value {
-        let (_, body) = self.ask(path).expect("an answer");
+        let (_, body) = self.http_get(path).expect("an answer");
         serde_json::from_str(&body).unwrap_or_else(|error| panic!("{error}: {body}"))
     }
 
-    fn ask(&self, path: &str) -> Option<(u16, String)> {
+    fn http_get(&self, path: &str) -> Option<(u16, String)> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
-        let mut stream = TcpStream::connect_timeout(&address, LIMIT).ok()?;
-        stream.set_read_timeout(Some(LIMIT)).expect("time-out");
+        let mut stream = TcpStream::connect_timeout(&address, WAIT_TIMEOUT).ok()?;
+        stream
+            .set_read_timeout(Some(WAIT_TIMEOUT))
+            .expect("time-out");
         let request = format!("GET {path} HTTP/1.0\r\nHost: prometheus\r\n\r\n");
         stream.write_all(request.as_bytes()).ok()?;
         let mut answer = String::new();
@@ -119,7 +126,7 @@ fn program() -> Option<String> {
     program.filter(|program| !program.is_empty())
 }
 
-fn escaped(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     let escape = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' => char::from(byte).to_string(),
         other => format!("%{other:02X}"),

@@ -1,7 +1,7 @@
-//! A network between nodes that fails as a test wants: one proxy for each directed pair, each with a
-//! switch for either direction.
+//! A network with injectable faults: one TCP proxy per directed pair of nodes, with a separate setting for each
+//! direction.
 //!
-//! Proxies see TLS. What they can do is what a network can: be late, lose, hold back, hang up.
+//! The proxies see only TLS, so they are limited to what a network can do: delay, drop, hold back and reset.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,46 +19,46 @@ use super::rng::Rng;
 use super::wait::until;
 
 const CHUNK_BYTES: usize = 16 << 10;
-/// Chunks under way on a connection in one direction; after that the sender has to wait.
+/// Maximum number of chunks in flight per connection and direction. Beyond that, the sender blocks.
 const CHUNKS_MAX: usize = 64;
-/// Connections of one proxy at a time.
+/// Maximum number of concurrent connections per proxy.
 const CONNECTIONS_MAX: usize = 256;
 
-/// What happens to what one node sends to another.
+/// What happens to the data that one node sends to another.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) enum Way {
-    /// It arrives.
+pub(crate) enum LinkMode {
+    /// Data is delivered.
     Pass,
-    /// It arrives later, by `mean` give or take `jitter`, in order.
+    /// Data is delivered in order, after `mean` plus or minus `jitter`.
     Delay { mean: Duration, jitter: Duration },
-    /// It arrives when the way is another one again.
+    /// Data is held back until the link is set to another mode.
     Hold,
-    /// It vanishes, and the connection stays half-open: nothing ever arrives on it again.
+    /// Data is dropped, and the connection stays half-open: it never delivers anything again.
     Drop,
-    /// So many of 100 chunks vanish, each with all that follows on its connection.
+    /// Drops this percentage of chunks. After a dropped chunk, its connection delivers no more data.
     Lossy(usize),
-    /// Connections are reset, and new ones, too.
+    /// Existing and new connections are reset.
     Reset,
 }
 
-/// The proxies between some nodes. They end when it is dropped.
+/// The proxies between a set of nodes. They stop when this is dropped.
 pub(crate) struct Network {
-    /// By sender and receiver.
-    ways: Vec<Vec<watch::Sender<Way>>>,
-    /// By caller and callee.
+    /// Link modes, indexed by sender and receiver.
+    ways: Vec<Vec<watch::Sender<LinkMode>>>,
+    /// Proxy ports, indexed by connecting node and target node.
     ports: Vec<Vec<u16>>,
     _proxies: JoinSet<()>,
 }
 
 impl Network {
-    /// Proxies between nodes that listen on `targets`. Everything passes. Must run on a runtime.
+    /// Starts proxies between nodes that listen on `targets`, initially without faults. Requires a Tokio runtime.
     pub(crate) fn start(targets: &[u16], rng: &mut Rng) -> Self {
         let ways: Vec<Vec<_>> = targets
             .iter()
             .map(|_| {
                 targets
                     .iter()
-                    .map(|_| watch::Sender::new(Way::Pass))
+                    .map(|_| watch::Sender::new(LinkMode::Pass))
                     .collect()
             })
             .collect();
@@ -87,24 +87,24 @@ impl Network {
         }
     }
 
-    /// Where `from` dials to reach `to`.
+    /// Returns the port that `from` connects to in order to reach `to`.
     pub(crate) fn port(&self, from: usize, to: usize) -> u16 {
         self.ports[from][to]
     }
 
-    /// Sets what happens to what `from` sends to `to`, whoever dialed.
-    pub(crate) fn set(&self, from: usize, to: usize, way: Way) {
+    /// Sets the mode for data that `from` sends to `to`, regardless of which node opened the connection.
+    pub(crate) fn set(&self, from: usize, to: usize, way: LinkMode) {
         self.ways[from][to].send_replace(way);
     }
 
-    /// Sets it for both directions.
-    pub(crate) fn set_both(&self, one: usize, other: usize, way: Way) {
+    /// Sets the mode for both directions between two nodes.
+    pub(crate) fn set_both(&self, one: usize, other: usize, way: LinkMode) {
         self.set(one, other, way);
         self.set(other, one, way);
     }
 
-    /// Sets it everywhere.
-    pub(crate) fn set_all(&self, way: Way) {
+    /// Sets the mode for all links.
+    pub(crate) fn set_all(&self, way: LinkMode) {
         for row in &self.ways {
             for sender in row {
                 sender.send_replace(way);
@@ -113,11 +113,11 @@ impl Network {
     }
 }
 
-/// One node's way to another.
+/// The proxied route from one node to another.
 struct Link {
     target: SocketAddr,
-    requests: watch::Receiver<Way>,
-    answers: watch::Receiver<Way>,
+    requests: watch::Receiver<LinkMode>,
+    answers: watch::Receiver<LinkMode>,
 }
 
 async fn serve(listener: TcpListener, link: Arc<Link>, mut rng: Rng) {
@@ -130,7 +130,7 @@ async fn serve(listener: TcpListener, link: Arc<Link>, mut rng: Rng) {
         if let Ok((near, _)) = accepted {
             let (link, rng) = (Arc::clone(&link), rng.fork());
             connections.spawn(async move {
-                // However it ends, the node at the other end notices.
+                // Ignore the error: the nodes notice that the connection has ended.
                 let _ = link.relay(near, rng).await;
             });
         }
@@ -142,8 +142,8 @@ impl Link {
         let (mut requests, mut answers) = (self.requests.clone(), self.answers.clone());
         let cut = async {
             tokio::select! {
-                _ = requests.wait_for(|way| *way == Way::Reset) => {}
-                _ = answers.wait_for(|way| *way == Way::Reset) => {}
+                _ = requests.wait_for(|way| *way == LinkMode::Reset) => {}
+                _ = answers.wait_for(|way| *way == LinkMode::Reset) => {}
             }
         };
         let pass = async {
@@ -152,7 +152,7 @@ impl Link {
             near.set_nodelay(true)?;
             let (near_in, near_out) = near.split();
             let (far_in, far_out) = far.split();
-            // A side that is closed closes both: HTTP/2 has no use for half of a connection.
+            // Close both directions when one ends. HTTP/2 doesn't use half-closed connections.
             tokio::select! {
                 ended = pump(near_in, far_out, self.requests.clone(), rng.fork()) => ended,
                 ended = pump(far_in, near_out, self.answers.clone(), rng.fork()) => ended,
@@ -166,11 +166,11 @@ impl Link {
     }
 }
 
-/// Carries what comes from `from` to `to` as the way wants. Ends when one side does.
+/// Copies data from `from` to `to`, applying the link's mode. Returns when either side closes.
 async fn pump(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
-    way: watch::Receiver<Way>,
+    way: watch::Receiver<LinkMode>,
     mut rng: Rng,
 ) -> io::Result<()> {
     let (chunks, mut due) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
@@ -186,13 +186,13 @@ async fn pump(
             chunk.truncate(length);
             let now = *entrance.borrow();
             let is_lost = match now {
-                Way::Drop => true,
-                Way::Lossy(percent) => rng.chance(percent),
+                LinkMode::Drop => true,
+                LinkMode::Lossy(percent) => rng.chance(percent),
                 _ => false,
             };
             if is_lost {
                 drop(chunks);
-                return swallow(from).await;
+                return discard_until_closed(from).await;
             }
             last = last.max(Instant::now() + latency(now, &mut rng));
             if chunks.send((last, chunk)).await.is_err() {
@@ -204,10 +204,10 @@ async fn pump(
     let give = async move {
         while let Some((at, chunk)) = due.recv().await {
             until(at).await;
-            let _ = exit.wait_for(|way| *way != Way::Hold).await;
+            let _ = exit.wait_for(|way| *way != LinkMode::Hold).await;
             to.write_all(&chunk).await?;
         }
-        // Whatever was lost: the connection stays as it is.
+        // Keep the connection open after data was dropped.
         std::future::pending().await
     };
     tokio::select! {
@@ -216,15 +216,15 @@ async fn pump(
     }
 }
 
-/// Reads until the sender gives up.
-async fn swallow(mut from: ReadHalf<'_>) -> io::Result<()> {
+/// Discards data until the sender closes the connection.
+async fn discard_until_closed(mut from: ReadHalf<'_>) -> io::Result<()> {
     let mut sink = vec![0; CHUNK_BYTES];
     while from.read(&mut sink).await? > 0 {}
     Ok(())
 }
 
-fn latency(way: Way, rng: &mut Rng) -> Duration {
-    let Way::Delay { mean, jitter } = way else {
+fn latency(way: LinkMode, rng: &mut Rng) -> Duration {
+    let LinkMode::Delay { mean, jitter } = way else {
         return Duration::ZERO;
     };
     let spread = u64::try_from(jitter.as_millis() * 2).expect("a jitter") + 1;
@@ -243,8 +243,8 @@ mod tests {
     const SHORT: Duration = Duration::from_millis(100);
     const LONG: Duration = Duration::from_secs(20);
 
-    /// Two nodes of which the second says again what it hears, and a connection from the first to it.
-    async fn connected(way: Way) -> (Network, TcpStream) {
+    /// Creates a network of two nodes, of which the second is an echo server, and connects the first to it.
+    async fn connect_to_echo_server(way: LinkMode) -> (Network, TcpStream) {
         let echo = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
             .await
             .expect("bind");
@@ -263,7 +263,7 @@ mod tests {
         (network, stream.expect("connect"))
     }
 
-    /// Sends a byte; how many come back within `limit`.
+    /// Sends one byte. Returns the number of bytes received, or `None` if none arrive within `limit`.
     async fn ping(stream: &mut TcpStream, limit: Duration) -> io::Result<Option<usize>> {
         stream.write_all(b"x").await?;
         match timeout(limit, stream.read(&mut [0; 8])).await {
@@ -273,31 +273,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_passes_arrives_and_what_is_late_arrives_later() {
-        let (network, mut stream) = connected(Way::Pass).await;
+    async fn data_is_delivered_with_the_configured_delay() {
+        let (network, mut stream) = connect_to_echo_server(LinkMode::Pass).await;
         assert_eq!(ping(&mut stream, LONG).await.expect("open"), Some(1));
         let (mean, jitter) = (Duration::from_millis(75), Duration::from_millis(50));
-        network.set(0, 1, Way::Delay { mean, jitter });
+        network.set(0, 1, LinkMode::Delay { mean, jitter });
         let asked = Instant::now();
         assert_eq!(ping(&mut stream, LONG).await.expect("open"), Some(1));
         assert!(asked.elapsed() >= mean - jitter, "{:?}", asked.elapsed());
     }
 
     #[tokio::test]
-    async fn what_is_held_arrives_in_the_end() {
-        let (network, mut stream) = connected(Way::Hold).await;
+    async fn held_data_is_delivered_after_release() {
+        let (network, mut stream) = connect_to_echo_server(LinkMode::Hold).await;
         assert_eq!(ping(&mut stream, SHORT).await.expect("open"), None);
-        network.set_all(Way::Pass);
+        network.set_all(LinkMode::Pass);
         let arrived = timeout(LONG, stream.read(&mut [0; 8])).await;
         assert_eq!(arrived.expect("in time").expect("open"), 1);
     }
 
     #[tokio::test]
-    async fn what_vanishes_leaves_its_connection_half_open_for_ever() {
-        for way in [Way::Drop, Way::Lossy(100)] {
-            let (network, mut stream) = connected(way).await;
+    async fn dropped_data_leaves_the_connection_half_open() {
+        for way in [LinkMode::Drop, LinkMode::Lossy(100)] {
+            let (network, mut stream) = connect_to_echo_server(way).await;
             assert_eq!(ping(&mut stream, SHORT).await.expect("open"), None);
-            network.set_all(Way::Pass);
+            network.set_all(LinkMode::Pass);
             assert_eq!(ping(&mut stream, SHORT).await.expect("open"), None);
             let again = TcpStream::connect((Ipv4Addr::LOCALHOST, network.port(0, 1))).await;
             let mut again = again.expect("connect");
@@ -306,17 +306,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_direction_may_fail_alone() {
-        let (network, mut stream) = connected(Way::Pass).await;
-        network.set(1, 0, Way::Drop);
+    async fn each_direction_fails_independently() {
+        let (network, mut stream) = connect_to_echo_server(LinkMode::Pass).await;
+        network.set(1, 0, LinkMode::Drop);
         assert_eq!(ping(&mut stream, SHORT).await.expect("open"), None);
     }
 
     #[tokio::test]
     async fn connections_are_reset() {
-        let (network, mut stream) = connected(Way::Pass).await;
+        let (network, mut stream) = connect_to_echo_server(LinkMode::Pass).await;
         assert_eq!(ping(&mut stream, LONG).await.expect("open"), Some(1));
-        network.set(1, 0, Way::Reset);
+        network.set(1, 0, LinkMode::Reset);
         let ended = timeout(LONG, stream.read(&mut [0; 8]))
             .await
             .expect("in time");

@@ -1,4 +1,4 @@
-//! A command on a pseudo terminal of 140 columns and 40 rows.
+//! Runs a command on a pseudo-terminal of 140 columns and 40 rows.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};
@@ -12,7 +12,7 @@ use rustix::fs::OFlags;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
-/// A running command whose three standard streams are one terminal.
+/// A running command whose three standard streams are attached to one terminal.
 pub(crate) struct Terminal {
     pub(crate) child: Child,
     screen: Arc<Mutex<Vec<u8>>>,
@@ -51,7 +51,7 @@ impl Terminal {
             .stderr(Stdio::from(open()))
             .spawn()
             .expect("start on a terminal");
-        // The command keeps copies of the descriptors; only it may hold the terminal open.
+        // `Command` keeps copies of the descriptors. Drop them, so that only the child holds the terminal open.
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -61,7 +61,7 @@ impl Terminal {
         let shown = Arc::clone(&screen);
         let reader = std::thread::spawn(move || {
             let mut buffer = [0u8; 4096];
-            // Reading a terminal that nobody holds any more ends with EIO.
+            // The read fails with EIO once no process has the terminal open.
             while let Ok(count @ 1..) = output.read(&mut buffer) {
                 shown
                     .lock()
@@ -77,8 +77,8 @@ impl Terminal {
         }
     }
 
-    /// Everything written so far.
-    pub(crate) fn shown(&self) -> String {
+    /// Returns the output so far.
+    pub(crate) fn output_so_far(&self) -> String {
         String::from_utf8_lossy(&self.screen.lock().expect("screen")).into_owned()
     }
 
@@ -87,7 +87,7 @@ impl Terminal {
         self.keyboard.write_all(text.as_bytes()).expect("type");
     }
 
-    /// Everything written until the end; the command must have ended.
+    /// Returns the complete output. The command must have exited.
     pub(crate) fn finish(self) -> String {
         self.reader.join().expect("reader of the terminal");
         let screen = self.screen.lock().expect("screen");

@@ -1,4 +1,4 @@
-//! Random numbers that a seed repeats.
+//! Reproducible random numbers from a seed.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Range;
@@ -13,12 +13,12 @@ impl Rng {
         Self(seed)
     }
 
-    /// A seed that nobody chose.
-    pub(crate) fn any_seed() -> u64 {
+    /// Returns a random seed.
+    pub(crate) fn random_seed() -> u64 {
         RandomState::new().hash_one(std::process::id())
     }
 
-    /// Another generator, for one more thread.
+    /// Derives an independent generator, for use by another task.
     pub(crate) fn fork(&mut self) -> Self {
         Self(self.next())
     }
@@ -30,23 +30,23 @@ impl Rng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `end`, which is not 0.
+    /// Returns a number below `end`, which must not be 0.
     pub(crate) fn below(&mut self, end: usize) -> usize {
         let end = u64::try_from(end).expect("a number");
         usize::try_from(self.next() % end).expect("a number")
     }
 
-    /// True in `percent` of 100 cases.
+    /// Returns `true` with a probability of `percent` percent.
     pub(crate) fn chance(&mut self, percent: usize) -> bool {
         self.below(100) < percent
     }
 
-    /// One of `items`.
+    /// Returns a random element of `items`.
     pub(crate) fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len())]
     }
 
-    /// A time in whole milliseconds.
+    /// Returns a random duration in `range`, in whole milliseconds.
     pub(crate) fn millis(&mut self, range: Range<u64>) -> Duration {
         Duration::from_millis(range.start + self.next() % (range.end - range.start))
     }

@@ -1,4 +1,4 @@
-//! The program under test: working directories, servers, commands.
+//! Runs the `kes` binary under test: working directories, servers and commands.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -15,25 +15,26 @@ use tempfile::TempDir;
 
 use super::certs;
 pub(crate) use super::ports::free_port;
-use super::wait::{LIMIT, pace, poll, wait_for};
+use super::wait::{WAIT_TIMEOUT, pace, poll, wait_for};
 
-/// Variables that lead the search for cloud credentials to a closed port, instead of the metadata service of this machine.
+/// Environment variables that point cloud credential discovery at a closed port instead of this machine's metadata
+/// service.
 const NO_METADATA_SERVICES: [(&str, &str); 3] = [
     ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1"),
     ("AZURE_POD_IDENTITY_AUTHORITY_HOST", "http://127.0.0.1:1"),
     ("GCE_METADATA_HOST", "127.0.0.1:1"),
 ];
 
-/// A working directory with certificates, configuration and key files; removed at the end.
+/// A temporary working directory with certificates, configuration and key files. Removed when dropped.
 #[derive(Debug)]
-pub(crate) struct Run {
+pub(crate) struct TestDirectory {
     dir: TempDir,
-    /// What programs find in their environment, beside the usual.
+    /// Additional environment variables for the programs that run in this directory.
     variables: Mutex<BTreeMap<String, String>>,
 }
 
-impl Run {
-    /// A directory that holds `server.key`, `server.crt`, `admin.key`, `admin.crt`.
+impl TestDirectory {
+    /// Creates a directory that contains `server.key`, `server.crt`, `admin.key` and `admin.crt`.
     pub(crate) fn new() -> Arc<Self> {
         let dir = tempfile::Builder::new()
             .prefix("kes-test-")
@@ -61,7 +62,7 @@ impl Run {
         self.dir.path().join(name)
     }
 
-    /// Writes a file, its directory included.
+    /// Writes a file, creating its parent directories.
     pub(crate) fn write(&self, name: &str, text: impl AsRef<[u8]>) {
         let path = self.path(name);
         if let Some(parent) = path.parent() {
@@ -74,18 +75,18 @@ impl Run {
         String::from_utf8_lossy(&std::fs::read(self.path(name)).expect("read")).into_owned()
     }
 
-    /// Replaces the placeholders of the recordings.
-    pub(crate) fn fill(&self, text: &str, port: u16) -> String {
+    /// Replaces the placeholders `{RUN}` and `{PORT}` in `text`.
+    pub(crate) fn fill_placeholders(&self, text: &str, port: u16) -> String {
         text.replace("{RUN}", self.dir().to_str().expect("path"))
             .replace("{PORT}", &port.to_string())
     }
 
-    /// The program with `args`, in this directory, with a bare environment.
+    /// Builds a `kes` command with `args` that runs in this directory with a minimal environment.
     pub(crate) fn command<S: AsRef<OsStr>>(&self, args: &[S]) -> Command {
         self.program(env!("CARGO_BIN_EXE_kes"), args)
     }
 
-    /// The program through a shell that does `first`.
+    /// Builds a command that runs the shell command `first` and then executes `kes` with `args`.
     pub(crate) fn shell_command(&self, first: &str, args: &[String]) -> Command {
         let script = format!("{first}; exec {} \"$@\"", env!("CARGO_BIN_EXE_kes"));
         let shell = ["-c".to_owned(), script, "kes".to_owned()];
@@ -109,13 +110,13 @@ impl Run {
         command
     }
 
-    /// Has programs that are started from now on find `value` as a variable of their environment.
+    /// Sets an environment variable for all programs started from now on.
     pub(crate) fn set_variable(&self, name: &str, value: &str) {
         let mut variables = self.variables.lock().expect("variables");
         variables.insert(name.to_owned(), value.to_owned());
     }
 
-    /// Runs a client command against the server on `port` as `api_key`.
+    /// Runs a client command against the server on `port`, authenticated with `api_key`.
     pub(crate) fn kes(&self, port: u16, api_key: &str, args: &[&str]) -> Output {
         let mut command = self.command(args);
         command
@@ -125,7 +126,7 @@ impl Run {
     }
 }
 
-/// Runs a command to its end; kills it and panics when it does not end in time.
+/// Runs a command to completion. Kills it and panics if it takes longer than `limit`.
 pub(crate) fn output_within(command: &mut Command, limit: Duration) -> Output {
     let child = command
         .stdout(Stdio::piped())
@@ -136,7 +137,7 @@ pub(crate) fn output_within(command: &mut Command, limit: Duration) -> Output {
     let name = format!("{command:?}");
     let waiter = std::thread::spawn(move || child.wait_with_output().expect("output"));
     if poll(limit, || waiter.is_finished().then_some(())).is_none() {
-        // Not yet waited for, so the id still names our child.
+        // The child has not been reaped yet, so the PID still refers to it.
         let _ = kill_process(pid, Signal::KILL);
         let output = waiter.join().expect("waiter");
         panic!("{name} did not end within {limit:?}; output so far: {output:?}");
@@ -144,32 +145,38 @@ pub(crate) fn output_within(command: &mut Command, limit: Duration) -> Output {
     waiter.join().expect("waiter")
 }
 
-/// Less than what a server that stops gives to active requests (`SHUTDOWN_GRACE`).
+/// Slightly less than the time that a stopping server gives active requests (`SHUTDOWN_GRACE`).
 const GRACE: Duration = Duration::from_millis(900);
 
-/// Less than what it gives to clients with an idle connection (`IDLE_GRACE`).
+/// Slightly less than the time that a stopping server gives idle connections (`IDLE_GRACE`).
 const IDLE_GRACE: Duration = Duration::from_millis(300);
 
-/// A server that was asked to stop.
-pub(crate) struct Stopping {
+/// A server that is shutting down.
+pub(crate) struct StoppingServer {
     since: Instant,
 }
 
-impl Stopping {
-    /// What was got from it by an active request; nothing if this machine was too slow for that, which says
-    /// nothing of the server.
+impl StoppingServer {
+    /// Unwraps the result of a request that was active during shutdown.
+    ///
+    /// Returns `None` if the request failed after the grace period, which only means that the machine was too slow.
+    /// Panics if it failed earlier.
     #[track_caller]
-    pub(crate) fn in_time<T, E: Display>(&self, answer: Result<T, E>) -> Option<T> {
+    pub(crate) fn unwrap_within_grace<T, E: Display>(&self, answer: Result<T, E>) -> Option<T> {
         self.within(GRACE, answer)
     }
 
-    /// The same over a connection that was idle.
+    /// Unwraps the result of a request on a connection that was idle at shutdown. Returns `None` if it failed after the
+    /// idle grace period, and panics if it failed earlier.
     #[track_caller]
-    pub(crate) fn in_idle_time<T, E: Display>(&self, answer: Result<T, E>) -> Option<T> {
+    pub(crate) fn unwrap_within_idle_grace<T, E: Display>(
+        &self,
+        answer: Result<T, E>,
+    ) -> Option<T> {
         self.within(IDLE_GRACE, answer)
     }
 
-    /// What took less than this from the signal on.
+    /// Returns `Some` if less than `limit` has passed since SIGTERM was sent.
     pub(crate) fn ended_within(&self, limit: Duration) -> Option<()> {
         (self.since.elapsed() < limit).then_some(())
     }
@@ -185,8 +192,8 @@ impl Stopping {
     }
 }
 
-/// Runs `attempt` again, with another server, for as long as this machine is too slow for it.
-pub(crate) async fn until_in_time(attempt: impl AsyncFn() -> Option<()>) {
+/// Runs `attempt` up to five times, retrying while it returns `None` because the machine was too slow.
+pub(crate) async fn retry_if_too_slow(attempt: impl AsyncFn() -> Option<()>) {
     for _ in 0..5 {
         if attempt().await.is_some() {
             return;
@@ -199,23 +206,23 @@ pub(crate) async fn until_in_time(attempt: impl AsyncFn() -> Option<()>) {
 pub(crate) struct Server {
     child: Child,
     pub(crate) port: u16,
-    pub(crate) run: Arc<Run>,
+    pub(crate) run: Arc<TestDirectory>,
     stdout: String,
     stderr: String,
-    /// From the start of the process until it accepted a connection.
+    /// Time from the start of the process until it accepted a connection.
     pub(crate) started_in: Duration,
 }
 
 impl Server {
-    /// A server on the recorded configuration `data/configs/<config>` in a new directory.
-    pub(crate) fn recorded(config: &str) -> Self {
-        Self::with_config(&Run::new(), "server.yml", recorded_config(config))
+    /// Starts a server in a new directory with the configuration `data/configs/<config>`.
+    pub(crate) fn with_recorded_config(config: &str) -> Self {
+        Self::with_config(&TestDirectory::new(), "server.yml", recorded_config(config))
     }
 
-    /// A server on the configuration text `config`, which is stored as `name` in `run`.
-    pub(crate) fn with_config(run: &Arc<Run>, name: &str, config: &str) -> Self {
+    /// Writes the configuration `config` to the file `name` in `run` and starts a server with it.
+    pub(crate) fn with_config(run: &Arc<TestDirectory>, name: &str, config: &str) -> Self {
         Self::start(run, |port| {
-            run.write(name, run.fill(config, port));
+            run.write(name, run.fill_placeholders(config, port));
             vec![
                 "server".to_owned(),
                 "--config".to_owned(),
@@ -226,8 +233,8 @@ impl Server {
         })
     }
 
-    /// A development server. It ends at SIGHUP, also if the tests were started by a program that ignores that.
-    pub(crate) fn dev(run: &Arc<Run>) -> Self {
+    /// Starts a development server. SIGHUP terminates it, even if the parent of the tests ignores that signal.
+    pub(crate) fn dev(run: &Arc<TestDirectory>) -> Self {
         let program = env!("CARGO_BIN_EXE_kes");
         Self::start_command(|port| {
             let address = format!("127.0.0.1:{port}");
@@ -237,8 +244,8 @@ impl Server {
         })
     }
 
-    /// Starts `kes` with the arguments for a port, again if another process took the port.
-    pub(crate) fn start(run: &Arc<Run>, args: impl Fn(u16) -> Vec<String>) -> Self {
+    /// Starts `kes` with the arguments that `args` builds for a free port. Retries if another process takes the port.
+    pub(crate) fn start(run: &Arc<TestDirectory>, args: impl Fn(u16) -> Vec<String>) -> Self {
         Self::start_command(|port| Self::try_start(run, port, &args(port)))
     }
 
@@ -254,14 +261,19 @@ impl Server {
         panic!("no free port in five attempts");
     }
 
-    /// Starts `kes` and waits until it is up; its output if it ends before.
-    pub(crate) fn try_start(run: &Arc<Run>, port: u16, args: &[String]) -> Result<Self, String> {
+    /// Starts `kes` and waits until it is up. Returns its output as the error if it exits first.
+    pub(crate) fn try_start(
+        run: &Arc<TestDirectory>,
+        port: u16,
+        args: &[String],
+    ) -> Result<Self, String> {
         Self::try_command(run, port, run.command(args))
     }
 
-    /// As [`Self::try_start`], for a command that ends up as `kes`.
+    /// Runs `command`, which must execute `kes`, and waits until the server is up. Returns its output as the error if
+    /// it exits first.
     pub(crate) fn try_command(
-        run: &Arc<Run>,
+        run: &Arc<TestDirectory>,
         port: u16,
         mut command: Command,
     ) -> Result<Self, String> {
@@ -274,11 +286,11 @@ impl Server {
             .expect("start kes");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let mut started_in = None;
-        let listening = poll(LIMIT, || {
+        let listening = poll(WAIT_TIMEOUT, || {
             if let Some(status) = child.try_wait().expect("wait") {
                 return Some(Err(status));
             }
-            // The port is bound before the server is ready for what it is asked.
+            // The port is bound before the server can handle requests, so also wait for the startup message.
             TcpStream::connect_timeout(&address, Duration::from_secs(1)).ok()?;
             started_in.get_or_insert_with(|| began.elapsed());
             run.read(&stdout)
@@ -300,7 +312,7 @@ impl Server {
         }
         let (out, err) = (server.stdout(), server.stderr());
         Err(format!(
-            "{listening:?} {command:?}\nstdout:\n{out}\nstderr:\n{err}"
+            "{listening:?}\nstderr:\n{err}\nstdout:\n{out}\ncommand: {command:?}"
         ))
     }
 
@@ -312,9 +324,9 @@ impl Server {
         self.run.read(&self.stderr)
     }
 
-    /// Waits until the log has all of `texts`: neither answers nor the start of the server wait for it.
+    /// Waits until the log contains all of `texts`. Logging is asynchronous: neither responses nor startup wait for it.
     pub(crate) fn until_logged(&self, texts: &[&str]) {
-        wait_for(&format!("{texts:?} in the log"), LIMIT, || {
+        wait_for(&format!("{texts:?} in the log"), WAIT_TIMEOUT, || {
             let log = self.stderr();
             texts.iter().all(|text| log.contains(text)).then_some(())
         });
@@ -328,15 +340,15 @@ impl Server {
         kill_process(Pid::from_child(&self.child), signal).expect("signal");
     }
 
-    /// Lets it do nothing, and waits until that is so: its threads stop one after the other.
+    /// Sends SIGSTOP and waits until all threads have stopped, which they do one by one.
     pub(crate) fn pause(&self) {
         self.signal(Signal::STOP);
         let tasks = format!("/proc/{}/task", self.child.id());
-        wait_for("the server to stand still", LIMIT, || {
+        wait_for("the server to stand still", WAIT_TIMEOUT, || {
             let mut tasks = std::fs::read_dir(&tasks).ok()?;
             let stands_still = tasks.all(|task| {
                 let stat = task.and_then(|task| std::fs::read_to_string(task.path().join("stat")));
-                // The state follows the name, which is in brackets.
+                // The state follows the thread name, which is in parentheses.
                 stat.is_ok_and(|stat| {
                     stat.rsplit(") ")
                         .next()
@@ -347,52 +359,57 @@ impl Server {
         });
     }
 
-    /// Asks it to stop, and waits until nobody can connect any more: from then on every answer is that of
-    /// a server that stops.
-    pub(crate) async fn begin_stop(&self) -> Stopping {
+    /// Sends SIGTERM and waits until the server refuses connections. All later responses come from a server that is
+    /// shutting down.
+    pub(crate) async fn begin_stop(&self) -> StoppingServer {
         let since = Instant::now();
         self.signal(Signal::TERM);
         while TcpStream::connect(self.address()).is_ok() {
-            assert!(since.elapsed() < LIMIT, "still accepting after SIGTERM");
+            assert!(
+                since.elapsed() < WAIT_TIMEOUT,
+                "still accepting after SIGTERM"
+            );
             pace(Duration::from_millis(2)).await;
         }
-        Stopping { since }
+        StoppingServer { since }
     }
 
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Has the configuration read again, and waits until it is in force.
+    /// Sends SIGHUP and waits until the server has reloaded its configuration.
     #[track_caller]
     pub(crate) fn reload(&self) {
         let completed = || self.stdout().matches("SIGHUP signal completed").count();
         let before = completed();
         self.signal(Signal::HUP);
-        wait_for("the reload", LIMIT, || (completed() > before).then_some(()));
+        wait_for("the reload", WAIT_TIMEOUT, || {
+            (completed() > before).then_some(())
+        });
     }
 
-    /// The status if the process has ended.
-    pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
+    /// Returns the exit status, or `None` if the process is still running.
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("wait")
     }
 
-    /// Waits for the end of the process.
+    /// Waits for the process to exit.
     #[track_caller]
-    pub(crate) fn wait_end(&mut self, limit: Duration) -> ExitStatus {
+    pub(crate) fn wait_for_exit(&mut self, limit: Duration) -> ExitStatus {
         wait_for("the server to end", limit, || {
             self.child.try_wait().expect("wait")
         })
     }
 
-    /// Kills the process at once.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
         self.child.wait().expect("wait");
     }
 
-    /// Lets no file of the process grow beyond `bytes` from now on.
-    pub(crate) fn limit_files(&self, bytes: u64) {
+    /// Limits the size of the files that the process writes to `bytes`.
+    pub(crate) fn limit_file_size(&self, bytes: u64) {
         let limit = Rlimit {
             current: Some(bytes),
             maximum: Some(bytes),
@@ -401,13 +418,13 @@ impl Server {
         prlimit(Some(pid), Resource::Fsize, limit).expect("limit");
     }
 
-    /// The limits of the process, as the kernel shows them.
+    /// Returns the process's resource limits from `/proc`.
     pub(crate) fn limits(&self) -> String {
         let path = format!("/proc/{}/limits", self.child.id());
         std::fs::read_to_string(path).expect("limits")
     }
 
-    /// Resident memory in bytes.
+    /// Returns the resident memory in bytes.
     pub(crate) fn resident_bytes(&self) -> u64 {
         let path = format!("/proc/{}/statm", self.child.id());
         let statm = std::fs::read_to_string(path).expect("statm");
@@ -435,7 +452,7 @@ impl Drop for Server {
     }
 }
 
-/// The text of a recorded configuration.
+/// Returns the configuration file `name` from `data/configs`.
 pub(crate) fn recorded_config(name: &str) -> &'static str {
     match name {
         "cli.yml" => include_str!("../data/configs/cli.yml"),

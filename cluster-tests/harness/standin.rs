@@ -1,4 +1,4 @@
-//! The raw client against a small TLS server whose every byte is known.
+//! Tests the raw HTTP client against a small TLS server with scripted responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
 use super::certs::server_pem;
-use super::http::{Dial, End, Lines, Request};
+use super::http::{ChunkedLineBuffer, ClientSettings, ConnectionEnd, Request};
 
-/// Serves one connection after the other: reads until the head (and what comes with it) is there,
-/// then writes the script's next answer.
+/// Starts a server that handles connections sequentially and replies to each request head with the next entry of
+/// `script`. Returns its port.
 async fn serve(script: Vec<&'static [u8]>) -> u16 {
     let (certificate, key) = server_pem();
     let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).expect("PEM");
@@ -99,13 +99,16 @@ impl ClientCertVerifier for AnyCertificate {
 }
 
 #[tokio::test]
-async fn answers_are_read_by_length_and_by_chunks_on_one_connection() {
+async fn fixed_length_and_chunked_responses_are_read_on_one_connection() {
     let port = serve(vec![
         b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nX-Name: Value\r\n\r\nhello",
         b"HTTP/1.1 404 Not Found\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n",
     ])
     .await;
-    let mut connection = Dial::named(port, "admin").connect().await.expect("connect");
+    let mut connection = ClientSettings::named(port, "admin")
+        .connect()
+        .await
+        .expect("connect");
     let first = connection
         .exchange(&Request::new("GET", "/a"))
         .await
@@ -121,12 +124,12 @@ async fn answers_are_read_by_length_and_by_chunks_on_one_connection() {
 }
 
 #[tokio::test]
-async fn an_early_refusal_is_seen_although_the_body_was_not_taken() {
+async fn an_early_response_is_read_even_if_the_server_ignores_the_body() {
     let refusal = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: 2\r\n\r\nno";
     let port = serve(vec![refusal]).await;
     let mut large = Request::new("PUT", "/a").body(vec![b' '; 2_000_000]);
     large.expect_continue = true;
-    let answer = Dial::named(port, "admin")
+    let answer = ClientSettings::named(port, "admin")
         .request(&large)
         .await
         .expect("answer");
@@ -134,36 +137,48 @@ async fn an_early_refusal_is_seen_although_the_body_was_not_taken() {
 }
 
 #[tokio::test]
-async fn ends_are_told_apart() {
+async fn the_ways_a_connection_ends_are_distinguished() {
     let head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\none\n\r\n";
     let port = serve(vec![head, b"\0"]).await;
-    // No certificate, by version.
-    let nobody = Dial::anonymous(port);
+    // Connect without a certificate, once per TLS version.
+    let nobody = ClientSettings::anonymous(port);
     let refused = nobody.get("/").await.map(|answer| answer.status);
     assert_eq!(
         refused,
-        Err(End::Alert(AlertDescription::CertificateRequired))
+        Err(ConnectionEnd::Alert(AlertDescription::CertificateRequired))
     );
     assert_eq!(
         refused.expect_err("end").to_string(),
         "tls-alert: certificate required"
     );
     let refused = nobody.tls12().get("/").await.map(|answer| answer.status);
-    assert!(matches!(refused, Err(End::Alert(_))), "{refused:?}");
-    // A stream that stays open, then a connection that is closed.
-    let mut stream = Dial::named(port, "app").connect().await.expect("connect");
+    assert!(
+        matches!(refused, Err(ConnectionEnd::Alert(_))),
+        "{refused:?}"
+    );
+    // Check a stream that stays open, and then a connection without a valid response.
+    let mut stream = ClientSettings::named(port, "app")
+        .connect()
+        .await
+        .expect("connect");
     stream.send(b"GET / HTTP/1.1\r\n\r\n").await;
     let deadline = Instant::now() + Duration::from_secs(5);
     assert_eq!(stream.read_head(deadline).await.expect("head").status, 200);
-    let mut lines = Lines::default();
+    let mut lines = ChunkedLineBuffer::default();
     assert_eq!(
         stream.next_line(&mut lines, deadline).await,
         Ok("one".to_owned())
     );
     let soon = Instant::now() + Duration::from_millis(50);
-    assert_eq!(stream.next_line(&mut lines, soon).await, Err(End::Open));
+    assert_eq!(
+        stream.next_line(&mut lines, soon).await,
+        Err(ConnectionEnd::Open)
+    );
     drop(stream);
-    let mut mute = Dial::named(port, "app").connect().await.expect("connect");
+    let mut mute = ClientSettings::named(port, "app")
+        .connect()
+        .await
+        .expect("connect");
     mute.send(b"GET / HTTP/1.1\r\n\r\nGET / HTTP/1.1\r\n\r\n")
         .await;
     let (answers, _) = mute
@@ -173,13 +188,16 @@ async fn ends_are_told_apart() {
 }
 
 #[tokio::test]
-async fn every_recorded_client_can_shake_hands() {
+async fn every_recorded_client_completes_the_handshake() {
     let port = serve(vec![b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"; 64]).await;
     let names = [
         "two", "chain", "old", "adminca", "forged", "rsa", "ec", "ec384", "ed25519", "ops",
     ];
     for name in names {
-        for dial in [Dial::named(port, name), Dial::named(port, name).tls12()] {
+        for dial in [
+            ClientSettings::named(port, name),
+            ClientSettings::named(port, name).tls12(),
+        ] {
             let answer = dial.get("/").await.map(|answer| answer.status);
             assert_eq!(answer, Ok(200), "{name}");
         }

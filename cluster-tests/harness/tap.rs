@@ -1,4 +1,4 @@
-//! A wire tap: a relay in front of a port that keeps all that passes, in both directions.
+//! A TCP relay that records all traffic in both directions.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -6,23 +6,23 @@ use std::sync::{Arc, Mutex};
 
 use super::server::free_port;
 
-/// A relay to a port of this host. It ends with the test.
-pub(crate) struct Tap {
-    /// Where to connect to instead.
+/// A recording relay to a local port. It runs until the test process exits.
+pub(crate) struct RecordingRelay {
+    /// Port on which the relay listens.
     pub(crate) port: u16,
     recorded: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 
-impl Tap {
-    /// Relays to `port` from now on.
-    pub(crate) fn before(port: u16) -> Self {
+impl RecordingRelay {
+    /// Starts a relay to `port`.
+    pub(crate) fn relay_to(port: u16) -> Self {
         let own = free_port();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, own)).expect("a port");
         let recorded = Arc::<Mutex<Vec<Vec<u8>>>>::default();
         let record = Arc::clone(&recorded);
         std::thread::spawn(move || {
             for near in listener.incoming().flatten() {
-                // Without the node behind it the caller finds nobody here, too.
+                // If the node is down, close the client's connection too.
                 let Ok(far) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)) else {
                     continue;
                 };
@@ -39,13 +39,13 @@ impl Tap {
         }
     }
 
-    /// What has passed in each direction of each connection.
+    /// Returns the recorded bytes, one entry per connection and direction.
     pub(crate) fn recorded(&self) -> Vec<Vec<u8>> {
         self.recorded.lock().expect("recordings").clone()
     }
 }
 
-/// Passes on what comes from `from`, until its end.
+/// Spawns a thread that copies `from` to `to` and records the data, until the stream ends.
 fn relay(from: &TcpStream, to: &TcpStream, recorded: &Arc<Mutex<Vec<Vec<u8>>>>) {
     let mut from = from.try_clone().expect("a socket");
     let mut to = to.try_clone().expect("a socket");

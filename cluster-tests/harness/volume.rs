@@ -1,10 +1,10 @@
-//! Directories as volumes that are copied, put back and taken away.
+//! Treats directories as volumes that can be copied, restored and unmounted.
 
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-/// Copies a directory with all that is in it.
+/// Copies a directory recursively.
 pub(crate) fn copy_directory(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("directory");
     for entry in std::fs::read_dir(from).expect("directory") {
@@ -17,40 +17,40 @@ pub(crate) fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
-/// What a directory held at some moment.
+/// A point-in-time copy of a directory.
 pub(crate) struct DiskCopy {
     place: TempDir,
 }
 
 impl DiskCopy {
-    /// Nothing may write there meanwhile.
+    /// Copies `directory`, which must not be written to in the meantime.
     pub(crate) fn of(directory: &Path) -> Self {
         let place = tempfile::tempdir().expect("directory");
         copy_directory(directory, &place.path().join("copy"));
         Self { place }
     }
 
-    /// Replaces a directory by this.
-    pub(crate) fn put_back(&self, directory: &Path) {
+    /// Replaces `directory` with this copy.
+    pub(crate) fn restore_over(&self, directory: &Path) {
         std::fs::remove_dir_all(directory).expect("remove");
-        self.put_at(directory);
+        self.restore_to(directory);
     }
 
-    /// Puts it where nothing is.
-    pub(crate) fn put_at(&self, directory: &Path) {
+    /// Restores this copy to `directory`, which must not exist yet.
+    pub(crate) fn restore_to(&self, directory: &Path) {
         copy_directory(&self.place.path().join("copy"), directory);
     }
 }
 
-/// A directory whose volume is not there.
-pub(crate) struct Unmounted {
+/// A directory that has been moved aside to simulate an unmounted volume.
+pub(crate) struct UnmountedVolume {
     mount: PathBuf,
     aside: PathBuf,
 }
 
-impl Unmounted {
-    /// Takes the volume away; its mount point stays, empty, or is gone as well.
-    pub(crate) fn take(mount: PathBuf, leaves_mount_point: bool) -> Self {
+impl UnmountedVolume {
+    /// Moves the directory `mount` aside. If `leaves_mount_point`, an empty directory takes its place.
+    pub(crate) fn unmount(mount: PathBuf, leaves_mount_point: bool) -> Self {
         let aside = mount.with_extension("aside");
         std::fs::rename(&mount, &aside).expect("rename");
         if leaves_mount_point {
@@ -59,8 +59,8 @@ impl Unmounted {
         Self { mount, aside }
     }
 
-    /// Mounts it over whatever is there now.
-    pub(crate) fn bring_back(self) {
+    /// Moves the directory back, deleting whatever is in its place.
+    pub(crate) fn remount(self) {
         if self.mount.exists() {
             std::fs::remove_dir_all(&self.mount).expect("remove");
         }

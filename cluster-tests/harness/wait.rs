@@ -1,14 +1,16 @@
-//! Bounded polling. The only place in the tests that may sleep (`scripts/tidy.rs` knows it).
+//! Polling with timeouts. This is the only test module that may sleep, which `scripts/tidy.rs` enforces.
 
 use std::time::{Duration, Instant};
 
-/// How long something may take that has to happen. Nobody waits for so long if it does, and a busy machine has other
-/// things to do: only what tells two cases apart has a shorter time of its own.
-pub(crate) const LIMIT: Duration = Duration::from_secs(120);
+/// Timeout for events that must eventually happen.
+///
+/// It is generous because machines can be busy, and a passing test never waits that long. Use a shorter timeout only
+/// where the duration distinguishes two outcomes.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Polls `probe` until it gives a value; panics with `what` when `limit` has passed.
+/// Polls `probe` until it returns a value. Panics with `what` after `limit`.
 #[track_caller]
 pub(crate) fn wait_for<T>(what: &str, limit: Duration, probe: impl FnMut() -> Option<T>) -> T {
     match poll(limit, probe) {
@@ -17,7 +19,7 @@ pub(crate) fn wait_for<T>(what: &str, limit: Duration, probe: impl FnMut() -> Op
     }
 }
 
-/// Polls `probe` until it gives a value or `limit` has passed.
+/// Polls `probe` until it returns a value. Returns `None` after `limit`.
 pub(crate) fn poll<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + limit;
     loop {
@@ -31,12 +33,12 @@ pub(crate) fn poll<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> 
     }
 }
 
-/// Lets `pause` pass between two steps of a load that is paced on purpose.
+/// Sleeps for `pause` between two steps of a deliberately paced load.
 pub(crate) async fn pace(pause: Duration) {
     tokio::time::sleep(pause).await;
 }
 
-/// Waits for a moment that a test has chosen, as when a network is slow.
+/// Sleeps until `moment`, for example to simulate network delay.
 pub(crate) async fn until(moment: tokio::time::Instant) {
     tokio::time::sleep_until(moment).await;
 }

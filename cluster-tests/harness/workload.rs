@@ -1,5 +1,4 @@
-//! Clients that create, import, delete and read keys at all nodes while something bad happens, and note
-//! what they were told.
+//! Clients that create, import, delete and read keys on all nodes during faults, and record the responses.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -8,20 +7,20 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::access::{Access, Endpoints, Told};
-use super::history::{Answer, Call, History};
-use super::policy_register::PolicyRegister;
+use super::access::{Access, CallOutcome, Endpoints};
+use super::history::{Call, CallResponse, History};
+use super::policy_register::PolicyUnderTest;
 use super::rng::Rng;
 use super::wait::pace;
 
-/// How long a client waits for an answer before it goes to another node.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Between two operations of a client.
+/// Request timeout, after which a client moves on to another node.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay between two operations of a client.
 const PAUSE: Duration = Duration::from_millis(12);
-/// Names that everybody changes.
+/// Number of key names that all clients change.
 const SHARED_NAMES: usize = 8;
 
-/// Asks nodes, and notes what it was told.
+/// Sends requests to nodes and records the responses in a `History`.
 pub(crate) struct Client<A> {
     access: A,
     nodes: usize,
@@ -41,123 +40,133 @@ impl<A: Access> Client<A> {
         self.nodes
     }
 
-    /// Notes what must never be.
-    pub(crate) fn impossible(&self, text: String) {
-        self.history.impossible(text);
+    /// Records a violation.
+    pub(crate) fn record_violation(&self, text: String) {
+        self.history.record_violation(text);
     }
 
-    /// Asks `node`, and notes what it says.
-    pub(crate) async fn ask(&mut self, node: usize, call: Call, name: &str) -> Answer {
-        // Who cannot connect has not asked.
-        if !self.access.reach(node, PATIENCE).await {
-            return Answer::Unknown;
+    /// Sends `call` to `node` and records the response.
+    pub(crate) async fn send_call(&mut self, node: usize, call: Call, name: &str) -> CallResponse {
+        // Without a connection no request was sent, so there is nothing to record.
+        if !self.access.ensure_connected(node, REQUEST_TIMEOUT).await {
+            return CallResponse::Unknown;
         }
         let asked = Instant::now();
-        let answer = match self.access.ask(node, call, name, PATIENCE).await {
-            Told::Answer(answer) => answer,
-            Told::Unavailable | Told::Nothing => Answer::Unknown,
-            Told::Impossible(text) => {
-                self.impossible(format!("{call:?} {name} at node {node}: {text}"));
-                Answer::Unknown
+        let answer = match self
+            .access
+            .send_call(node, call, name, REQUEST_TIMEOUT)
+            .await
+        {
+            CallOutcome::Answer(answer) => answer,
+            CallOutcome::Unavailable | CallOutcome::Nothing => CallResponse::Unknown,
+            CallOutcome::Impossible(text) => {
+                self.record_violation(format!("{call:?} {name} at node {node}: {text}"));
+                CallResponse::Unknown
             }
         };
-        self.history.note(name, node, call, asked, answer.clone());
+        self.history
+            .record_response(name, node, call, asked, answer.clone());
         answer
     }
 
-    /// Writes a policy at `node`; whether that is acknowledged.
+    /// Writes a policy through `node` and returns whether the write was acknowledged.
     pub(crate) async fn write_policy(&mut self, node: usize, name: &str, rule: &str) -> bool {
-        match self.access.write_policy(node, name, rule, PATIENCE).await {
-            Told::Answer(()) => true,
-            Told::Unavailable | Told::Nothing => false,
-            Told::Impossible(text) => {
-                self.impossible(format!("write {name} at node {node}: {text}"));
+        match self
+            .access
+            .write_policy(node, name, rule, REQUEST_TIMEOUT)
+            .await
+        {
+            CallOutcome::Answer(()) => true,
+            CallOutcome::Unavailable | CallOutcome::Nothing => false,
+            CallOutcome::Impossible(text) => {
+                self.record_violation(format!("write {name} at node {node}: {text}"));
                 false
             }
         }
     }
 
-    /// The rules of a policy at `node` if it says; `Some(None)` if there is no such policy.
+    /// Reads the rules of a policy from `node`. Returns `None` if there is no definite response, and `Some(None)` if
+    /// the policy doesn't exist.
     pub(crate) async fn read_policy(&mut self, node: usize, name: &str) -> Option<Option<String>> {
-        match self.access.read_policy(node, name, PATIENCE).await {
-            Told::Answer(rules) => Some(rules),
-            Told::Unavailable | Told::Nothing => None,
-            Told::Impossible(text) => {
-                self.impossible(format!("read {name} at node {node}: {text}"));
+        match self.access.read_policy(node, name, REQUEST_TIMEOUT).await {
+            CallOutcome::Answer(rules) => Some(rules),
+            CallOutcome::Unavailable | CallOutcome::Nothing => None,
+            CallOutcome::Impossible(text) => {
+                self.record_violation(format!("read {name} at node {node}: {text}"));
                 None
             }
         }
     }
 
-    /// Asks `node` until it says something definite, within `limit`.
-    pub(crate) async fn ask_for_certain(
+    /// Retries `call` on `node` until it gets a definite response or `limit` has passed.
+    pub(crate) async fn retry_until_definite(
         &mut self,
         node: usize,
         call: Call,
         name: &str,
         limit: Duration,
-    ) -> Answer {
+    ) -> CallResponse {
         let deadline = Instant::now() + limit;
         loop {
-            let answer = self.ask(node, call, name).await;
-            if answer != Answer::Unknown || Instant::now() > deadline {
+            let answer = self.send_call(node, call, name).await;
+            if answer != CallResponse::Unknown || Instant::now() > deadline {
                 return answer;
             }
             pace(PAUSE).await;
         }
     }
 
-    /// Reads `name` at all nodes until they say the same.
+    /// Reads `name` from all nodes until they agree. Records a violation if the deadline passes first.
     pub(crate) async fn until_agreed(&mut self, name: &str, deadline: Instant) {
         loop {
             let mut answers = Vec::new();
             for node in 0..self.nodes() {
-                answers.push(self.ask(node, Call::Read, name).await);
+                answers.push(self.send_call(node, Call::Read, name).await);
             }
             let same = answers.iter().all(|answer| *answer == answers[0]);
-            if same && answers[0] != Answer::Unknown {
+            if same && answers[0] != CallResponse::Unknown {
                 return;
             }
             if Instant::now() > deadline {
                 let text = format!("{name}: the nodes do not agree: {answers:?}");
-                return self.impossible(text);
+                return self.record_violation(text);
             }
             pace(PAUSE).await;
         }
     }
 }
 
-/// Clients at work.
+/// A set of running clients.
 pub(crate) struct Load {
     pub(crate) history: Arc<History>,
-    job: Job,
-    clients: JoinSet<PolicyRegister>,
+    job: SharedLoadState,
+    clients: JoinSet<PolicyUnderTest>,
 }
 
-/// What clients of a load have left behind.
+/// What the clients of a stopped load did and observed.
 pub(crate) struct Outcome {
     pub(crate) history: Arc<History>,
-    /// Keys that are there for certain.
+    /// Names of the keys that are known to exist.
     pub(crate) kept: Vec<String>,
-    policies: Vec<PolicyRegister>,
+    policies: Vec<PolicyUnderTest>,
 }
 
-/// What the clients of a load share.
+/// State shared by the clients of a load.
 #[derive(Clone)]
-struct Job {
-    /// Begins the names that one client creates.
+struct SharedLoadState {
+    /// Prefix of the key names that only one client creates.
     prefix: String,
-    /// Begins the names that everybody changes.
+    /// Prefix of the key names that all clients change.
     shared_prefix: String,
     /// Names that were created and are never deleted.
     kept: Arc<Mutex<Vec<String>>>,
-    /// Nobody asks for anything.
+    /// Whether the clients are paused.
     rest: Arc<AtomicBool>,
     stop: Arc<AtomicBool>,
 }
 
 impl Load {
-    /// Starts `clients` clients; the names of their keys begin with `prefix`.
+    /// Starts `clients` clients whose key names begin with `prefix`.
     pub(crate) fn start<E: Endpoints>(
         endpoints: &E,
         prefix: &str,
@@ -167,8 +176,9 @@ impl Load {
         Self::begin(endpoints, prefix, prefix, clients, rng)
     }
 
-    /// As [`Self::start`], after an end of the store that an earlier load, with the prefix `before`, used:
-    /// nobody knows any more which of the names exist that everybody changes.
+    /// Starts clients that take over the shared key names of an earlier load with the prefix `before`.
+    ///
+    /// The keystore may have lost data since, so each shared name may or may not exist.
     pub(crate) fn start_after<E: Endpoints>(
         before: &str,
         endpoints: &E,
@@ -177,14 +187,17 @@ impl Load {
         rng: &mut Rng,
     ) -> Self {
         let load = Self::begin(endpoints, prefix, before, clients, rng);
-        load.may_have_former_keys();
+        load.record_possible_former_keys();
         load
     }
 
-    /// The data of a disk from before are there, or are about to be: any of the names that everybody changes may have its
-    /// value of then. On each disk that may be another one.
-    pub(crate) fn may_have_former_keys(&self) {
-        (0..SHARED_NAMES).for_each(|name| self.history.may_have(&self.job.shared(name)));
+    /// Records that each shared key name may have a value from a disk that was used earlier. Call this once per disk,
+    /// because the values can differ.
+    pub(crate) fn record_possible_former_keys(&self) {
+        (0..SHARED_NAMES).for_each(|name| {
+            self.history
+                .record_possible_key(&self.job.shared_key_name(name));
+        });
     }
 
     fn begin<E: Endpoints>(
@@ -195,7 +208,7 @@ impl Load {
         rng: &mut Rng,
     ) -> Self {
         let history = Arc::new(History::new());
-        let job = Job {
+        let job = SharedLoadState {
             prefix: prefix.to_owned(),
             shared_prefix: shared_prefix.to_owned(),
             kept: Arc::default(),
@@ -205,7 +218,7 @@ impl Load {
         let mut set = JoinSet::new();
         for number in 0..clients {
             let client = Client::new(endpoints, &history);
-            set.spawn(work(client, number, job.clone(), rng.fork()));
+            set.spawn(run_client(client, number, job.clone(), rng.fork()));
         }
         Self {
             history,
@@ -214,52 +227,52 @@ impl Load {
         }
     }
 
-    /// Keys that are there for certain.
-    pub(crate) fn created(&self) -> usize {
-        self.job.kept().len()
+    /// Returns the number of keys that are known to exist.
+    pub(crate) fn created_count(&self) -> usize {
+        self.job.existing_keys().len()
     }
 
-    /// Their names, in the order in which they were acknowledged.
-    pub(crate) fn kept(&self) -> Vec<String> {
-        self.job.kept().clone()
+    /// Returns the names of the keys that are known to exist, in the order of acknowledgement.
+    pub(crate) fn existing_keys(&self) -> Vec<String> {
+        self.job.existing_keys().clone()
     }
 
-    /// Waits until so many more are there.
+    /// Waits until `more` additional keys have been created.
     pub(crate) async fn until_created(&self, more: usize, limit: Duration) {
-        let wanted = self.created() + more;
+        let wanted = self.created_count() + more;
         let deadline = Instant::now() + limit;
-        while self.created() < wanted {
+        while self.created_count() < wanted {
             assert!(Instant::now() < deadline, "no more keys are created");
             pace(PAUSE).await;
         }
     }
 
-    /// Has the clients ask for nothing more, or go on.
-    pub(crate) fn rest(&self, rests: bool) {
+    /// Pauses (`true`) or resumes (`false`) the clients.
+    pub(crate) fn set_paused(&self, rests: bool) {
         self.job.rest.store(rests, Ordering::Relaxed);
     }
 
-    /// Lets the clients end what they are at.
+    /// Lets the clients finish their current operations and returns the outcome.
     pub(crate) async fn stop(self) -> Outcome {
         self.job.stop.store(true, Ordering::Relaxed);
         let policies = self.clients.join_all().await;
         Outcome {
-            kept: self.job.kept().clone(),
+            kept: self.job.existing_keys().clone(),
             history: self.history,
             policies,
         }
     }
 }
 
-async fn work<A: Access>(
+async fn run_client<A: Access>(
     mut client: Client<A>,
     number: usize,
-    job: Job,
+    job: SharedLoadState,
     mut rng: Rng,
-) -> PolicyRegister {
+) -> PolicyUnderTest {
     let nodes = client.nodes();
     let mut own = 0;
-    let mut policy = PolicyRegister::new(format!("{}-{number}", job.prefix));
+    let mut policy = PolicyUnderTest::new(format!("{}-{number}", job.prefix));
     while !job.stop.load(Ordering::Relaxed) {
         if job.rest.load(Ordering::Relaxed) {
             pace(PAUSE).await;
@@ -274,13 +287,13 @@ async fn work<A: Access>(
                 job.create(&mut client, &name, &mut rng).await;
             }
             6..12 => {
-                let name = job.some_kept(&mut rng);
+                let name = job.random_existing_key(&mut rng);
                 if let Some(name) = name {
-                    client.ask(node, Call::Read, &name).await;
+                    client.send_call(node, Call::Read, &name).await;
                 }
             }
             _ => {
-                let name = job.shared(rng.below(SHARED_NAMES));
+                let name = job.shared_key_name(rng.below(SHARED_NAMES));
                 let calls = [
                     Call::Create,
                     Call::Create,
@@ -290,7 +303,7 @@ async fn work<A: Access>(
                     Call::Read,
                     Call::Read,
                 ];
-                client.ask(node, *rng.pick(&calls), &name).await;
+                client.send_call(node, *rng.pick(&calls), &name).await;
             }
         }
         pace(PAUSE).await;
@@ -298,48 +311,50 @@ async fn work<A: Access>(
     policy
 }
 
-impl Job {
-    /// Creates a key, at one node after the other until there is a definite answer.
+impl SharedLoadState {
+    /// Creates a key, retrying on random nodes until there is a definite response.
     async fn create<A: Access>(&self, client: &mut Client<A>, name: &str, rng: &mut Rng) {
         let nodes = client.nodes();
-        while client.ask(rng.below(nodes), Call::Create, name).await == Answer::Unknown {
+        while client.send_call(rng.below(nodes), Call::Create, name).await == CallResponse::Unknown
+        {
             if self.stop.load(Ordering::Relaxed) {
                 return;
             }
             pace(PAUSE).await;
         }
-        self.kept().push(name.to_owned());
+        self.existing_keys().push(name.to_owned());
     }
 
-    fn shared(&self, number: usize) -> String {
+    fn shared_key_name(&self, number: usize) -> String {
         format!("{}-shared-{number}", self.shared_prefix)
     }
 
-    fn kept(&self) -> MutexGuard<'_, Vec<String>> {
+    fn existing_keys(&self) -> MutexGuard<'_, Vec<String>> {
         self.kept.lock().expect("kept")
     }
 
-    fn some_kept(&self, rng: &mut Rng) -> Option<String> {
-        let kept = self.kept();
+    fn random_existing_key(&self, rng: &mut Rng) -> Option<String> {
+        let kept = self.existing_keys();
         (!kept.is_empty()).then(|| rng.pick(&kept).clone())
     }
 }
 
 impl Outcome {
-    /// Reads every name at every node until all agree, within `limit`, and checks all that clients were
-    /// told. Nodes hear of a deletion within moments, so the first answers may differ.
+    /// Reads every name from every node until they agree or `limit` has passed, and then checks the whole history.
+    ///
+    /// The first reads may differ, because a deletion takes a moment to reach all nodes.
     pub(crate) async fn check<E: Endpoints>(&self, endpoints: &E, limit: Duration) {
         let deadline = Instant::now() + limit;
         let mut client = Client::new(endpoints, &self.history);
         for name in self.history.names() {
             client.until_agreed(&name, deadline).await;
             for node in 0..endpoints.nodes() {
-                client.ask(node, Call::LastRead, &name).await;
+                client.send_call(node, Call::LastRead, &name).await;
             }
         }
         for policy in &self.policies {
             policy.check_everywhere(&mut client, limit).await;
         }
-        self.history.assert_sound();
+        self.history.assert_no_violations();
     }
 }

@@ -1,4 +1,4 @@
-//! Clients of nodes in this process: calls of their keystores.
+//! Implements `Access` for in-process nodes by calling their keystores directly.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,34 +14,34 @@ use keswick::machine::{Op, PolicyRecord};
 use keswick::raft::{ProposeError, RaftHandle};
 use tokio::runtime::Handle;
 
-use crate::harness::access::{Access, Endpoints, Told};
-use crate::harness::history::{Answer, Call};
+use crate::harness::access::{Access, CallOutcome, Endpoints};
+use crate::harness::history::{Call, CallResponse};
 
-/// A node that takes calls.
+/// Handles to a running node.
 #[derive(Clone)]
-pub(super) struct Serving {
+pub(super) struct NodeHandles {
     pub(super) store: Arc<RaftKeyStore>,
     pub(super) raft: RaftHandle,
-    /// The node's own.
+    /// The node's own runtime.
     pub(super) runtime: Handle,
 }
 
-/// Where a node is while it takes calls.
+/// Shared slot that holds a node's handles while it is running.
 #[derive(Clone, Default)]
-pub(super) struct Door(Arc<Mutex<Option<Serving>>>);
+pub(super) struct NodeSlot(Arc<Mutex<Option<NodeHandles>>>);
 
-impl Door {
-    pub(super) fn set(&self, serving: Option<Serving>) {
+impl NodeSlot {
+    pub(super) fn set(&self, serving: Option<NodeHandles>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = serving;
     }
 
-    pub(super) fn serving(&self) -> Option<Serving> {
+    pub(super) fn node_handles(&self) -> Option<NodeHandles> {
         let serving = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         serving.clone()
     }
 }
 
-impl Endpoints for Vec<Door> {
+impl Endpoints for Vec<NodeSlot> {
     type Access = Self;
 
     fn nodes(&self) -> usize {
@@ -53,20 +53,20 @@ impl Endpoints for Vec<Door> {
     }
 }
 
-impl Access for Vec<Door> {
-    async fn reach(&mut self, node: usize, _: Duration) -> bool {
-        self[node].serving().is_some()
+impl Access for Vec<NodeSlot> {
+    async fn ensure_connected(&mut self, node: usize, _: Duration) -> bool {
+        self[node].node_handles().is_some()
     }
 
-    async fn ask(
+    async fn send_call(
         &mut self,
         node: usize,
         call: Call,
         name: &str,
-        patience: Duration,
-    ) -> Told<Answer> {
+        wait_limit: Duration,
+    ) -> CallOutcome<CallResponse> {
         let name = name.to_owned();
-        on(&self[node], patience, |serving| async move {
+        run_on_node(&self[node], wait_limit, |serving| async move {
             let name = KeyName::parse(&name).expect("a name");
             perform(&serving.store, call, name).await
         })
@@ -78,8 +78,8 @@ impl Access for Vec<Door> {
         node: usize,
         name: &str,
         rule: &str,
-        patience: Duration,
-    ) -> Told<()> {
+        wait_limit: Duration,
+    ) -> CallOutcome<()> {
         let policy = PolicyRecord {
             allow: vec![rule.to_owned()],
             deny: Vec::new(),
@@ -87,11 +87,11 @@ impl Access for Vec<Door> {
             created_by: "admin".to_owned(),
         };
         let name = name.to_owned();
-        on(&self[node], patience, |serving| async move {
+        run_on_node(&self[node], wait_limit, |serving| async move {
             match serving.raft.propose(Op::PutPolicy { name, policy }).await {
-                Ok(_) => Told::Answer(()),
-                Err(ProposeError::Cluster(_)) => Told::Unavailable,
-                Err(error) => Told::Impossible(error.to_string()),
+                Ok(_) => CallOutcome::Answer(()),
+                Err(ProposeError::Cluster(_)) => CallOutcome::Unavailable,
+                Err(error) => CallOutcome::Impossible(error.to_string()),
             }
         })
         .await
@@ -101,61 +101,63 @@ impl Access for Vec<Door> {
         &mut self,
         node: usize,
         name: &str,
-        patience: Duration,
-    ) -> Told<Option<String>> {
+        wait_limit: Duration,
+    ) -> CallOutcome<Option<String>> {
         let name = name.to_owned();
-        on(&self[node], patience, |serving| async move {
+        run_on_node(&self[node], wait_limit, |serving| async move {
             let rules = |policy: &PolicyRecord| policy.allow.concat();
             let found = |state: &_| keswick::machine::State::policy(state, &name).map(rules);
-            Told::Answer(serving.raft.with_state(found))
+            CallOutcome::Answer(serving.raft.with_state(found))
         })
         .await
     }
 }
 
-/// Makes a call where the node has its own: it stands still, and ends, with the node.
-async fn on<T: Send + 'static, F>(
-    door: &Door,
-    patience: Duration,
-    call: impl FnOnce(Serving) -> F,
-) -> Told<T>
+/// Runs `call` on the node's own runtime, so that the call pauses and ends together with the node.
+async fn run_on_node<T: Send + 'static, F>(
+    door: &NodeSlot,
+    wait_limit: Duration,
+    call: impl FnOnce(NodeHandles) -> F,
+) -> CallOutcome<T>
 where
-    F: Future<Output = Told<T>> + Send + 'static,
+    F: Future<Output = CallOutcome<T>> + Send + 'static,
 {
-    let Some(serving) = door.serving() else {
-        return Told::Nothing;
+    let Some(serving) = door.node_handles() else {
+        return CallOutcome::Nothing;
     };
     let runtime = serving.runtime.clone();
     let called = runtime.spawn(call(serving));
-    match tokio::time::timeout(patience, called).await {
+    match tokio::time::timeout(wait_limit, called).await {
         Ok(Ok(told)) => told,
-        Ok(Err(error)) if error.is_panic() => Told::Impossible(error.to_string()),
-        Ok(Err(_)) | Err(_) => Told::Nothing,
+        Ok(Err(error)) if error.is_panic() => CallOutcome::Impossible(error.to_string()),
+        Ok(Err(_)) | Err(_) => CallOutcome::Nothing,
     }
 }
 
-/// What the API does above the keystore, and what its answers mean.
-async fn perform(store: &RaftKeyStore, call: Call, name: KeyName<'_>) -> Told<Answer> {
+/// Performs `call` on the keystore as the API layer would, and interprets the result.
+async fn perform(store: &RaftKeyStore, call: Call, name: KeyName<'_>) -> CallOutcome<CallResponse> {
     let outcome = match call {
         Call::Create | Call::Import => {
             let key = KeyVersion::generate(Cipher::preferred(), Timestamp::now(), "admin");
             let value = key.expect("random numbers").encode().expect("a value");
-            store.create(name, value).await.map(|()| Answer::Done)
+            store.create(name, value).await.map(|()| CallResponse::Done)
         }
-        Call::Delete => store.delete(name).await.map(|()| Answer::Done),
+        Call::Delete => store.delete(name).await.map(|()| CallResponse::Done),
         Call::Read | Call::LastRead => store.get(name).await.map(|value| {
             let key = KeyVersion::decode(value.expose()).expect("a key");
             let sum = key.hmac.expect("an HMAC key").sum(b"kes");
-            Answer::Sum(sum.iter().map(|byte| format!("{byte:02x}")).collect())
+            CallResponse::Sum(sum.iter().map(|byte| format!("{byte:02x}")).collect())
         }),
     };
     match (call, outcome) {
-        (_, Ok(answer)) => Told::Answer(answer),
-        (Call::Create | Call::Import, Err(StoreError::Exists)) => Told::Answer(Answer::Exists),
-        (Call::Delete | Call::Read | Call::LastRead, Err(StoreError::NotFound)) => {
-            Told::Answer(Answer::Absent)
+        (_, Ok(answer)) => CallOutcome::Answer(answer),
+        (Call::Create | Call::Import, Err(StoreError::Exists)) => {
+            CallOutcome::Answer(CallResponse::Exists)
         }
-        // The API says 503 to these.
+        (Call::Delete | Call::Read | Call::LastRead, Err(StoreError::NotFound)) => {
+            CallOutcome::Answer(CallResponse::Absent)
+        }
+        // The API maps these errors to 503.
         (
             _,
             Err(
@@ -163,7 +165,7 @@ async fn perform(store: &RaftKeyStore, call: Call, name: KeyName<'_>) -> Told<An
                 | StoreError::Overloaded { .. }
                 | StoreError::Full { .. },
             ),
-        ) => Told::Unavailable,
-        (_, Err(error)) => Told::Impossible(error.to_string()),
+        ) => CallOutcome::Unavailable,
+        (_, Err(error)) => CallOutcome::Impossible(error.to_string()),
     }
 }

@@ -5,34 +5,34 @@ use std::sync::{Mutex, MutexGuard};
 
 use keswick::storage::{DiskFile, DiskHooks};
 
-use crate::faults::stage::DiskFault;
+use crate::faults::test_cluster::DiskFault;
 
-/// One disk, from one start of its node to the next.
+/// Fault state of a node's disk. Each start of the node gets a new one.
 #[derive(Default)]
 pub(super) struct Disk(Mutex<State>);
 
 #[derive(Default)]
 struct State {
     fault: Option<DiskFault>,
-    /// The node was told of a failure, which is its end.
+    /// Whether an I/O error was returned to the node, which makes it shut down.
     has_failed: bool,
     is_dead: bool,
 }
 
 impl Disk {
-    pub(super) fn disturb(&self, fault: DiskFault) {
+    pub(super) fn inject_fault(&self, fault: DiskFault) {
         self.state().fault = Some(fault);
     }
 
-    /// From now on it is a good disk; whether it was bad enough to end its node.
+    /// Clears the fault. Returns whether the fault has made the node shut down.
     pub(super) fn heal(&self) -> bool {
         let mut state = self.state();
         state.fault = None;
         state.has_failed
     }
 
-    /// From now on the node gets nothing written any more.
-    pub(super) fn die(&self) {
+    /// Makes all further writes and fsyncs fail.
+    pub(super) fn fail_permanently(&self) {
         self.state().is_dead = true;
     }
 
@@ -61,7 +61,7 @@ impl DiskHooks for Disk {
     fn before_fsync(&self, _: DiskFile) -> io::Result<()> {
         let fault = self.state().fault;
         if let Some(DiskFault::Slow(fsync)) = fault {
-            // Nobody unparks the disk thread; if somebody does, the fsync is less slow.
+            // Nothing unparks the disk thread, and a spurious wakeup only shortens the delay.
             std::thread::park_timeout(fsync);
         }
         self.fail_if(DiskFault::FsyncFails)

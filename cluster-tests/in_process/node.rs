@@ -1,8 +1,8 @@
-//! One node in this process, on a thread of its own: the program's parts from the keystore down, with
-//! a real data directory and real TLS sockets.
+//! A node on its own thread in the test process: the server's components from the keystore down, with a real data
+//! directory and real TLS sockets.
 //!
-//! Its runtime has one thread, which makes a pause possible: a task that blocks it stops all that the
-//! node does, but for what its disk is at.
+//! The node's runtime is single-threaded, so one blocking task pauses the whole node, except for disk operations in
+//! progress.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
@@ -10,47 +10,47 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use keswick::base::exit::DeathWatch;
+use keswick::base::exit::ActorExitGuard;
+use keswick::base::published::Published;
 use keswick::base::secret::Key256;
-use keswick::base::snapshot::Published;
-use keswick::cluster::{RaftKeyStore, Seals};
+use keswick::cluster::{RaftKeyStore, RecordSealer};
 use keswick::crypto::at_rest::{Keyring, RootKey};
-use keswick::raft::{ClusterNode, Parts, Settings};
+use keswick::raft::{ClusterNode, RaftNodeParts, Settings};
 use keswick::storage::{Storage, StorageHandle};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
 
-use super::access::{Door, Serving};
+use super::access::{NodeHandles, NodeSlot};
 use super::disk::Disk;
-use crate::harness::wait::{LIMIT, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
-/// Threads of nodes are called so.
+/// Name of the threads that run nodes.
 pub(super) const THREAD_NAME: &str = "in-process-node";
 
-/// One node: its place on the disk, and its thread while there is one.
+/// A node's settings and data directory, and its thread while it runs.
 pub(super) struct Node {
     settings: Settings,
     port: u16,
     directory: TempDir,
-    pub(super) door: Door,
-    running: Option<Running>,
+    pub(super) door: NodeSlot,
+    running: Option<RunningNode>,
 }
 
-struct Running {
+struct RunningNode {
     thread: JoinHandle<()>,
-    end: oneshot::Sender<End>,
+    end: oneshot::Sender<StopMode>,
     disk: Arc<Disk>,
     runtime: Handle,
-    /// Dropped to let a paused node go on.
+    /// Dropping this sender resumes a paused node.
     pause: Option<mpsc::Sender<()>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
-    /// As after SIGTERM.
+enum StopMode {
+    /// Graceful shutdown, as after SIGTERM.
     Orderly,
-    /// What it was at ends at the next point where it waits for something.
+    /// All tasks are dropped at their next await point.
     Abrupt,
 }
 
@@ -60,7 +60,7 @@ impl Node {
             settings,
             port,
             directory: tempfile::tempdir().expect("a directory"),
-            door: Door::default(),
+            door: NodeSlot::default(),
             running: None,
         }
     }
@@ -69,7 +69,7 @@ impl Node {
         &self.settings.name
     }
 
-    /// Where the others reach it.
+    /// Returns the address at which the other nodes reach this node.
     pub(super) fn address(&self) -> &str {
         &self.settings.cluster_address
     }
@@ -78,7 +78,7 @@ impl Node {
         self.directory.path().join("data")
     }
 
-    /// Has it listen on another port from its next start on.
+    /// Changes the node's cluster port, effective from the next start.
     pub(super) fn relocate(&mut self, port: u16) {
         let address = format!("127.0.0.1:{port}");
         self.port = port;
@@ -89,12 +89,12 @@ impl Node {
         self.running.is_some()
     }
 
-    /// Starts it, or tells why it refuses. It need not be ready afterwards.
+    /// Starts the node without waiting until it is ready. Returns the reason if it refuses to start.
     pub(super) fn start(&mut self) -> Result<(), String> {
         let disk = Arc::new(Disk::default());
         let (tell, started) = mpsc::channel();
         let (end, ended) = oneshot::channel();
-        let life = Life {
+        let life = NodeThreadContext {
             settings: self.settings.clone(),
             port: self.port,
             path: self.data(),
@@ -105,8 +105,8 @@ impl Node {
             .name(THREAD_NAME.to_owned())
             .spawn(move || life.run(&tell, ended))
             .expect("a thread");
-        let runtime = started.recv_timeout(LIMIT).expect("a node")?;
-        self.running = Some(Running {
+        let runtime = started.recv_timeout(WAIT_TIMEOUT).expect("a node")?;
+        self.running = Some(RunningNode {
             thread,
             end,
             disk,
@@ -116,22 +116,22 @@ impl Node {
         Ok(())
     }
 
-    /// From this moment on nothing that it does is written, and nobody hears from it.
+    /// Kills the node: it writes nothing more and stops responding.
     pub(super) fn kill(&mut self) {
         if let Some(running) = self.running.take() {
-            running.disk.die();
+            running.disk.fail_permanently();
             self.door.set(None);
-            running.until_ended(Some(End::Abrupt));
+            running.until_exited(Some(StopMode::Abrupt));
         }
     }
 
     pub(super) fn stop(&mut self) {
         if let Some(running) = self.running.take() {
-            running.until_ended(Some(End::Orderly));
+            running.until_exited(Some(StopMode::Orderly));
         }
     }
 
-    /// Blocks its runtime until [`Self::go_on`].
+    /// Blocks the node's runtime until [`Self::resume`] is called.
     pub(super) fn pause(&mut self) {
         if let Some(running) = &mut self.running
             && running.pause.is_none()
@@ -145,7 +145,7 @@ impl Node {
         }
     }
 
-    pub(super) fn go_on(&mut self) {
+    pub(super) fn resume(&mut self) {
         if let Some(running) = &mut self.running {
             running.pause = None;
         }
@@ -155,26 +155,26 @@ impl Node {
         self.running.as_ref().map(|running| &*running.disk)
     }
 
-    /// A node whose disk has failed ends itself.
-    pub(super) fn until_ended(&mut self) {
+    /// Waits for the node to shut itself down, as it does after a disk failure.
+    pub(super) fn until_exited(&mut self) {
         if let Some(running) = self.running.take() {
-            running.until_ended(None);
+            running.until_exited(None);
         }
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // A test that fails has said why already.
+        // Skip the cleanup during a panic: the test has already reported its failure.
         if !std::thread::panicking() {
             self.kill();
         }
     }
 }
 
-impl Running {
-    /// Waits until it has ended, told to or by itself, which must be in time and without a panic.
-    fn until_ended(self, end: Option<End>) {
+impl RunningNode {
+    /// Sends `end`, if any, and waits for the node's thread to exit. Panics if that times out or the thread panicked.
+    fn until_exited(self, end: Option<StopMode>) {
         let Self {
             thread,
             end: tell,
@@ -184,14 +184,14 @@ impl Running {
         drop(pause);
         let untold = match end {
             Some(end) => {
-                // It may have ended by itself, of a failed disk.
+                // Ignore the error: the node may already have exited after a disk failure.
                 let _ = tell.send(end);
                 None
             }
-            // To drop it would end the node, too.
+            // Keep the sender alive, because dropping it would also end the node.
             None => Some(tell),
         };
-        wait_for("the end of a node", LIMIT, || {
+        wait_for("the end of a node", WAIT_TIMEOUT, || {
             thread.is_finished().then_some(())
         });
         thread.join().expect("a node that ends without a panic");
@@ -199,24 +199,24 @@ impl Running {
     }
 }
 
-/// Tells the runtime of a node that was started, or why it refuses to start.
-type Started = mpsc::Sender<Result<Handle, String>>;
+/// Reports the runtime of a started node, or the reason why it refuses to start.
+type StartupSender = mpsc::Sender<Result<Handle, String>>;
 
-/// What a node's thread needs.
-struct Life {
+/// Everything that a node's thread needs.
+struct NodeThreadContext {
     settings: Settings,
     port: u16,
     path: PathBuf,
     disk: Arc<Disk>,
-    door: Door,
+    door: NodeSlot,
 }
 
-impl Life {
-    fn run(self, started: &Started, ended: oneshot::Receiver<End>) {
+impl NodeThreadContext {
+    fn run(self, started: &StartupSender, ended: oneshot::Receiver<StopMode>) {
         let door = self.door.clone();
         let storage = match Storage::open(&self.path, Arc::<Disk>::clone(&self.disk)) {
             Ok(storage) => storage,
-            Err(refusal) => return refuse(started, &refusal),
+            Err(refusal) => return report_startup_failure(started, &refusal),
         };
         let handle = storage.handle.clone();
         let system = actix::System::with_tokio_rt(|| {
@@ -224,74 +224,81 @@ impl Life {
             runtime.thread_name(THREAD_NAME).enable_all();
             runtime.build().expect("a runtime")
         });
-        system.block_on(self.live(storage, started, ended));
+        system.block_on(self.serve_until_stopped(storage, started, ended));
         door.set(None);
-        // All that still ran ends here.
+        // Dropping the actix system cancels all remaining tasks.
         drop(system);
-        release(&handle);
+        close_storage(&handle);
     }
 
-    async fn live(self, storage: Storage, started: &Started, ended: oneshot::Receiver<End>) {
+    async fn serve_until_stopped(
+        self,
+        storage: Storage,
+        started: &StartupSender,
+        ended: oneshot::Receiver<StopMode>,
+    ) {
         let (dies, mut death) = watch::channel(false);
         let watch = move |part| {
             let dies = dies.clone();
-            DeathWatch::new(part, move |_| {
+            ActorExitGuard::new(part, move |_| {
                 dies.send_replace(true);
             })
         };
         let root_key = RootKey::from_bytes(Key256::new([1; 32]));
-        let seals = Arc::new(Seals::new(Keyring::new(vec![root_key]).expect("a keyring")));
+        let seals = Arc::new(RecordSealer::new(
+            Keyring::new(vec![root_key]).expect("a keyring"),
+        ));
         let founder = Arc::clone(&seals);
-        let parts = Parts {
+        let parts = RaftNodeParts {
             storage,
             settings: self.settings,
             listener: listen(self.port),
             authority_seeds: vec![Key256::new([2; 32])],
             root_keys: Published::new(Vec::new()),
             can_migrate: Published::new(false),
-            found: Arc::new(move || founder.founding(false)),
+            found: Arc::new(move || founder.founding_op(false)),
         };
         let node = ClusterNode::start(parts, &Handle::current(), watch).await;
         let node = match node {
             Ok(node) => node,
-            Err(refusal) => return refuse(started, &refusal),
+            Err(refusal) => return report_startup_failure(started, &refusal),
         };
         let raft = node.handle().clone();
-        self.door.set(Some(Serving {
+        self.door.set(Some(NodeHandles {
             store: Arc::new(RaftKeyStore::new(raft.clone(), seals)),
             raft,
             runtime: Handle::current(),
         }));
-        // The test may have ended.
+        // Ignore the error: the test may have ended.
         let _ = started.send(Ok(Handle::current()));
         let end = tokio::select! {
-            end = ended => end.unwrap_or(End::Abrupt),
-            _ = death.wait_for(|is_dead| *is_dead) => End::Orderly,
+            end = ended => end.unwrap_or(StopMode::Abrupt),
+            _ = death.wait_for(|is_dead| *is_dead) => StopMode::Orderly,
         };
-        if end == End::Orderly {
+        if end == StopMode::Orderly {
             node.stop().await;
             self.door.set(None);
         }
     }
 }
 
-fn refuse(started: &Started, refusal: &dyn std::error::Error) {
-    // The test may have ended.
+fn report_startup_failure(started: &StartupSender, refusal: &dyn std::error::Error) {
+    // Ignore the error: the test may have ended.
     let _ = started.send(Err(refusal.to_string()));
 }
 
-/// Closes the database, as the end of a process would. What the engine holds back it still writes;
-/// what the node held back is lost.
-fn release(storage: &StorageHandle) {
+/// Closes the database, as process exit would. The engine still flushes its buffers, but data that the node buffered is
+/// lost.
+fn close_storage(storage: &StorageHandle) {
     let runtime = Builder::new_current_thread().enable_all().build();
     let closed = runtime
         .expect("a runtime")
-        .block_on(async { tokio::time::timeout(LIMIT, storage.close()).await });
-    // Of a disk that failed or is dead nothing else can be expected than that it lets go.
+        .block_on(async { tokio::time::timeout(WAIT_TIMEOUT, storage.close()).await });
+    // Ignore the error: on a failed or dead disk, it is enough that the database is released.
     let _ = closed.expect("a database that can be closed");
 }
 
-/// The port may still be in use for a moment by what was killed.
+/// Binds the cluster port, retrying because a killed node may hold it for a moment.
 fn listen(port: u16) -> TcpListener {
     let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();
     let listener = wait_for("the cluster port", Duration::from_secs(10), bind);

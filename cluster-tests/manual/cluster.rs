@@ -1,24 +1,25 @@
-//! Three nodes: from the first start over everyday work to the loss of a majority, and of all disks.
+//! Follows the manual for a three-node cluster: bootstrap, everyday operation, loss of a majority, and loss of all
+//! disks.
 
 use crate::harness::server::free_port;
-use crate::harness::wait::{LIMIT, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 use super::reader::{Manual, Reader};
 
 const PAGE: &str = "cluster.md";
 const NODES: std::ops::RangeInclusive<usize> = 1..=4;
 
-/// Who works on four machines, of which the last has no node at first.
+/// An operator who works on four machines. The fourth runs no node at first.
 struct Operator<'a> {
     reader: Reader<'a>,
-    /// Ports for clients and for the other nodes.
+    /// API port and cluster port of each node.
     ports: Vec<(u16, u16)>,
     identity: String,
 }
 
 impl Operator<'_> {
-    /// Goes to the machine of a node.
-    fn at(&mut self, node: usize) -> &mut Self {
+    /// Switches to the machine of `node`, by mapping the manual's paths and addresses to that node's.
+    fn switch_to_node(&mut self, node: usize) -> &mut Self {
         let own = self
             .reader
             .run
@@ -58,12 +59,12 @@ impl Operator<'_> {
     }
 
     fn follow(&mut self, page: &str, start: &str) -> String {
-        self.reader.follow(page, start)
+        self.reader.run_block(page, start)
     }
 
-    /// Writes the configuration of a node, with an empty data directory.
+    /// Writes the configuration of a node with an empty data directory.
     fn configure(&mut self, node: usize) {
-        self.at(node);
+        self.switch_to_node(node);
         let manual = self.reader.manual;
         let mut config = manual.block(PAGE, "version: v1\naddress: 0.0.0.0:7373");
         if node == 4 {
@@ -77,7 +78,7 @@ impl Operator<'_> {
             manual.block("audit.md", "audit:\n  file:\n    path: "),
         ];
         let config = [config, others.join("\n")].join("\n");
-        let config = self.reader.here(&config);
+        let config = self.reader.apply_replacements(&config);
         self.reader
             .run
             .write(&format!("node{node}/config.yml"), config);
@@ -87,15 +88,15 @@ impl Operator<'_> {
         self.follow(PAGE, "kes identity new --key /etc/kes/server.key");
     }
 
-    /// Changes the configuration of a node.
-    fn change(&self, node: usize, from: &str, to: &str) {
+    /// Replaces `from` with `to` in the configuration of a node.
+    fn replace_in_config(&self, node: usize, from: &str, to: &str) {
         let name = format!("node{node}/config.yml");
         let config = self.reader.run.read(&name);
         assert!(config.contains(from), "{config}");
         self.reader.run.write(&name, config.replace(from, to));
     }
 
-    /// Starts the nodes, and waits until all of them run.
+    /// Starts `nodes` and waits until all servers are running.
     fn start(&mut self, nodes: &[usize]) {
         for node in nodes {
             let config = self.reader.run.path(&format!("node{node}/config.yml"));
@@ -106,14 +107,14 @@ impl Operator<'_> {
 
     fn until_status(&mut self, is_good: impl Fn(&str) -> bool) {
         let mut last = String::new();
-        wait_for("a healthy cluster", LIMIT, || {
-            let output = self.reader.attempt(PAGE, "export KES_SERVER");
+        wait_for("a healthy cluster", WAIT_TIMEOUT, || {
+            let output = self.reader.try_run_block(PAGE, "export KES_SERVER");
             last = format!("{output:?}");
             is_good(&String::from_utf8_lossy(&output.stdout)).then_some(())
         });
     }
 
-    /// Moves the data of a node aside, as if its disk was lost or replaced.
+    /// Moves a node's data directory aside, as if its disk had been lost or replaced.
     fn replace_disk(&self, node: usize) {
         let data = self.reader.run.path(&format!("node{node}/data"));
         std::fs::rename(&data, data.with_extension("old")).expect("rename");
@@ -127,14 +128,16 @@ pub(super) fn follow(manual: &Manual) {
         identity: String::new(),
     };
     bootstrap(&mut operator);
-    every_day(&mut operator);
-    members(&mut operator);
+    everyday_operation(&mut operator);
+    change_members(&mut operator);
     lose_majority(&mut operator);
-    lose_everything(&mut operator);
+    lose_all_disks(&mut operator);
 }
 
 fn bootstrap(operator: &mut Operator<'_>) {
-    operator.at(1).follow(PAGE, "kes cluster root-key new");
+    operator
+        .switch_to_node(1)
+        .follow(PAGE, "kes cluster root-key new");
     let printed = operator.follow(PAGE, "(umask 077; set -C; kes identity >admin.key)");
     operator.identity = printed.trim().to_owned();
     for node in NODES {
@@ -143,15 +146,15 @@ fn bootstrap(operator: &mut Operator<'_>) {
     operator
         .reader
         .assert_works("cat ../node*/server.crt >nodes.crt");
-    operator.at(2).follow(
+    operator.switch_to_node(2).follow(
         "operations.md",
         "kes server --config /etc/kes/config.yml --check",
     );
-    operator.at(1).start(&[1, 2, 3]);
-    operator.until_status(|status| status.contains("healthy") && status.contains("Level      2"));
+    operator.switch_to_node(1).start(&[1, 2, 3]);
+    operator.until_status(|status| status.contains("healthy") && status.contains("Level      3"));
 }
 
-fn every_day(operator: &mut Operator<'_>) {
+fn everyday_operation(operator: &mut Operator<'_>) {
     for (page, start) in [
         ("operations.md", "kes status --check live"),
         ("kubernetes-secrets.md", "kes key create kubernetes"),
@@ -174,7 +177,7 @@ fn every_day(operator: &mut Operator<'_>) {
     operator.follow("removed-keys.md", "kes key rm my-key");
 }
 
-fn members(operator: &mut Operator<'_>) {
+fn change_members(operator: &mut Operator<'_>) {
     operator.start(&[4]);
     operator.follow(PAGE, "kes cluster join node4");
     operator.until_status(|status| status.matches(" yes ").count() == 4);
@@ -189,7 +192,7 @@ fn members(operator: &mut Operator<'_>) {
     operator.follow(PAGE, "kes cluster status     #");
 }
 
-/// Nodes 2 and 3 have lost their disks. That of node 2 is found again.
+/// Nodes 2 and 3 have lost their disks. The disk of node 2 is found later.
 fn lose_majority(operator: &mut Operator<'_>) {
     let page = "keys-at-risk.md";
     operator.reader.stop_servers();
@@ -197,16 +200,16 @@ fn lose_majority(operator: &mut Operator<'_>) {
     operator.follow(page, "sudo -u kes kes cluster recover");
     operator.replace_disk(2);
     operator.start(&[1]);
-    operator.at(2).follow(
+    operator.switch_to_node(2).follow(
         page,
         "kes cluster recover --config /etc/kes/config.yml --data",
     );
     operator
-        .at(1)
+        .switch_to_node(1)
         .follow("snapshots.md", "kes cluster snapshot merge");
 }
 
-fn lose_everything(operator: &mut Operator<'_>) {
+fn lose_all_disks(operator: &mut Operator<'_>) {
     operator
         .reader
         .assert_works("mkdir ../backups; kes key create saved");
@@ -218,7 +221,7 @@ fn lose_everything(operator: &mut Operator<'_>) {
         if data.exists() {
             std::fs::remove_dir_all(data).expect("remove");
         }
-        operator.change(
+        operator.replace_in_config(
             node,
             "aws_kms:\n  enabled: true",
             "aws_kms:\n  enabled: false",
@@ -239,9 +242,9 @@ fn lose_everything(operator: &mut Operator<'_>) {
     assert_ne!(replaced, secrets, "the secrets come from the former key");
 }
 
-/// What clients of the AWS KMS API log in with.
+/// Returns the credentials for clients of the AWS KMS API.
 fn aws_secrets(operator: &mut Operator<'_>) -> Vec<String> {
-    // The command overwrites no file.
+    // The documented command refuses to overwrite an existing file.
     operator.reader.assert_works("rm -f client.apikey");
     let printed = operator.follow("aws-kms.md", "(umask 077; set -C; kes identity");
     let lines = printed.lines().filter(|line| line.starts_with("AWS_"));

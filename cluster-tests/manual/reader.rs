@@ -1,4 +1,5 @@
-//! Somebody who follows the manual word for word: a shell runs its commands in a directory that was empty.
+//! Simulates a reader who follows the manual verbatim, by running its commands in a shell in an initially empty
+//! directory.
 
 use std::fs::File;
 use std::path::Path;
@@ -8,15 +9,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::files::named_files_below;
-use crate::harness::server::{Run, output_within};
-use crate::harness::wait::{LIMIT, wait_for};
+use crate::harness::server::{TestDirectory, output_within};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 use crate::isolation::assert_isolated;
 
-/// Pages for developers.
-const OTHER_PAGES: &[&str] = &["architecture.md", "performance.md", "testing.md"];
+/// Pages for developers, which these tests skip.
+const DEVELOPER_PAGES: &[&str] = &[
+    "architecture.md",
+    "glossary.md",
+    "performance.md",
+    "testing.md",
+];
 
-/// Programs that the manual uses, as far as these tests need them. No user is changed and no other program is needed.
-const PROGRAMS: &[(&str, &str)] = &[
+/// Minimal shell replacements for programs that the manual uses. They never switch users and need no additional
+/// software.
+const FAKE_PROGRAMS: &[(&str, &str)] = &[
     ("sudo", "[ \"$1\" != -u ] || shift 2\nexec \"$@\""),
     (
         "jq",
@@ -24,13 +31,13 @@ const PROGRAMS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Ends of the names of files with keys, secrets, certificates and configurations. A command must not overwrite such a file
-/// when it is pasted a second time.
-const PRECIOUS: &[&str] = &[
+/// File name suffixes of keys, secrets, certificates and configurations. A command must not overwrite such a file when
+/// it is pasted a second time.
+const PROTECTED_SUFFIXES: &[&str] = &[
     ".key", ".apikey", ".secret", ".wrapped", ".crt", ".pub", ".yml", ".yaml",
 ];
 
-/// A block of code.
+/// A code block of the manual.
 pub(super) struct Block {
     pub(super) page: String,
     pub(super) language: String,
@@ -38,7 +45,7 @@ pub(super) struct Block {
     is_followed: bool,
 }
 
-/// All blocks of the manual.
+/// All code blocks of the manual.
 pub(super) struct Manual {
     blocks: Mutex<Vec<Block>>,
     /// Blocks that overwrote a file when they were pasted a second time: page, first line and name of the file.
@@ -52,14 +59,14 @@ impl Manual {
         for entry in std::fs::read_dir(pages).expect("the manual") {
             let path = entry.expect("a page").path();
             let page = path.file_name().unwrap_or_default().to_string_lossy();
-            if !page.ends_with(".md") || OTHER_PAGES.contains(&&*page) {
+            if !page.ends_with(".md") || DEVELOPER_PAGES.contains(&&*page) {
                 continue;
             }
             let text = std::fs::read_to_string(&path).expect("a page");
             let mut parts = text.split("```").skip(1);
             while let (Some(block), Some(_)) = (parts.next(), parts.next()) {
                 let (language, text) = block.split_once('\n').expect("a block");
-                // Steps of a list are indented.
+                // Code blocks inside list items are indented.
                 let indent = text.len() - text.trim_start_matches(' ').len();
                 let lines = text
                     .lines()
@@ -78,8 +85,8 @@ impl Manual {
         }
     }
 
-    /// The text of the first block of `page` that begins with `start`. It counts as followed from now on, wherever it
-    /// stands there.
+    /// Returns the first block of `page` that begins with `start`. Marks it and all identical blocks on that page as
+    /// tested.
     #[track_caller]
     pub(super) fn block(&self, page: &str, start: &str) -> String {
         let mut blocks = self.blocks.lock().unwrap_or_else(PoisonError::into_inner);
@@ -93,14 +100,14 @@ impl Manual {
         text
     }
 
-    /// Blocks that overwrote a file when they were pasted a second time.
-    pub(super) fn overwriting(&self) -> Vec<String> {
+    /// Returns the blocks that overwrote a file when they were pasted a second time.
+    pub(super) fn overwriting_blocks(&self) -> Vec<String> {
         let overwriting = self.overwriting.lock();
         overwriting.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Page and first line of all blocks of commands that nobody has followed.
-    pub(super) fn left(self) -> Vec<(String, String)> {
+    /// Returns the page and first line of every shell block that no test has used.
+    pub(super) fn untested_blocks(self) -> Vec<(String, String)> {
         let blocks = self.blocks.into_inner();
         let blocks = blocks.unwrap_or_else(PoisonError::into_inner).into_iter();
         let left = blocks.filter(|block| block.language == "sh" && !block.is_followed);
@@ -109,19 +116,19 @@ impl Manual {
     }
 }
 
-/// The reader, at one machine or at several.
+/// A simulated reader of the manual, working on one or more machines.
 pub(super) struct Reader<'a> {
     pub(super) manual: &'a Manual,
-    pub(super) run: Arc<Run>,
-    /// What stands in the manual, and what it is here. The first that fits is taken.
+    pub(super) run: Arc<TestDirectory>,
+    /// Pairs of text in the manual and its replacement in the test. They are applied in order.
     pub(super) places: Vec<(String, String)>,
-    servers: Vec<Started>,
-    /// How many servers were started so far.
+    servers: Vec<StartedServer>,
+    /// Number of servers started so far.
     count: usize,
 }
 
-/// A server, and the file with what it says.
-struct Started {
+/// A server process and the name of its log file.
+struct StartedServer {
     process: Child,
     log: String,
 }
@@ -129,9 +136,9 @@ struct Started {
 impl<'a> Reader<'a> {
     pub(super) fn new(manual: &'a Manual) -> Self {
         assert_isolated();
-        let run = Run::new();
+        let run = TestDirectory::new();
         let program = env!("CARGO_BIN_EXE_kes");
-        for (name, script) in PROGRAMS
+        for (name, script) in FAKE_PROGRAMS
             .iter()
             .copied()
             .chain([("kes", "exec \"$KES\" \"$@\"")])
@@ -154,8 +161,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// `text` for this machine. Nothing outside of the test's own directory may be left in it.
-    pub(super) fn here(&self, text: &str) -> String {
+    /// Applies the replacements to `text`, and asserts that the result refers to nothing outside the test's directory.
+    pub(super) fn apply_replacements(&self, text: &str) -> String {
         let mut here = text.to_owned();
         for (there, place) in &self.places {
             here = here.replace(there, place);
@@ -171,10 +178,11 @@ impl<'a> Reader<'a> {
         here
     }
 
-    /// Runs the block of `page` that begins with `start`, and gives what it printed. Servers that it starts go on.
+    /// Runs the block of `page` that begins with `start`, asserts success and returns its output. Servers that the
+    /// block starts keep running.
     #[track_caller]
-    pub(super) fn follow(&mut self, page: &str, start: &str) -> String {
-        let output = self.attempt(page, start);
+    pub(super) fn run_block(&mut self, page: &str, start: &str) -> String {
+        let output = self.try_run_block(page, start);
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(
@@ -184,17 +192,17 @@ impl<'a> Reader<'a> {
         printed
     }
 
-    /// The same for a block that may fail.
-    pub(super) fn attempt(&mut self, page: &str, start: &str) -> Output {
-        let block = self.here(&self.manual.block(page, start));
+    /// Runs the block of `page` that begins with `start`, without checking for success.
+    pub(super) fn try_run_block(&mut self, page: &str, start: &str) -> Output {
+        let block = self.apply_replacements(&self.manual.block(page, start));
         let starts_server =
             |line: &&str| line.starts_with("kes server ") && !line.contains("--check");
         let servers: Vec<&str> = block.lines().filter(starts_server).collect();
         let others: Vec<&str> = block.lines().filter(|line| !starts_server(line)).collect();
         let others = others.join("\n");
-        let before = self.precious_files();
+        let before = self.protected_files();
         let output = self.shell(&others);
-        let after = self.precious_files();
+        let after = self.protected_files();
         if before != after {
             self.paste_again(page, &others, after);
         }
@@ -206,21 +214,25 @@ impl<'a> Reader<'a> {
         output
     }
 
-    /// Files that the commands of the manual have created, below the working directory of the reader and of each node.
-    fn precious_files(&self) -> Vec<(String, Vec<u8>)> {
-        let is_precious = |name: &str| PRECIOUS.iter().any(|end| name.ends_with(end));
-        // Servers write into the other directories.
+    /// Returns the `PROTECTED_SUFFIXES` files that the manual's commands have created in the directories of the reader and of
+    /// each node.
+    fn protected_files(&self) -> Vec<(String, Vec<u8>)> {
+        let is_precious = |name: &str| PROTECTED_SUFFIXES.iter().any(|end| name.ends_with(end));
+        // Skip the directories that servers write to.
         let is_open = |name: &str| !["data", "data.old", "log", "backups"].contains(&name);
         let mut files = named_files_below(self.run.dir(), is_open, is_precious);
         files.sort();
         files
     }
 
-    /// Runs `commands` again as a terminal does, which continues after a command that fails. Notes which of `files` have changed,
-    /// and restores them for the commands that follow.
+    /// Runs `commands` again like a terminal, which continues after a failed command. Records which of `files` changed,
+    /// and restores them for later commands.
     fn paste_again(&self, page: &str, commands: &str, files: Vec<(String, Vec<u8>)>) {
         let script = format!("cd here; [ ! -f ../variables ] || . ../variables\n{commands}");
-        output_within(&mut self.run.program("bash", &["-c", &script]), LIMIT);
+        output_within(
+            &mut self.run.program("bash", &["-c", &script]),
+            WAIT_TIMEOUT,
+        );
         let first = commands.lines().next().unwrap_or_default();
         for (path, content) in files {
             if std::fs::read(&path).ok().as_ref() != Some(&content) {
@@ -232,7 +244,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Runs commands that are not in the manual, and gives what they printed.
+    /// Runs commands that are not in the manual, asserts success and returns their output.
     #[track_caller]
     pub(super) fn assert_works(&self, commands: &str) -> String {
         let output = self.shell(commands);
@@ -240,15 +252,18 @@ impl<'a> Reader<'a> {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Runs commands in the shell, which knows the variables of those before.
+    /// Runs `commands` in a shell that keeps the exported variables of earlier calls.
     fn shell(&self, commands: &str) -> Output {
         let script = format!(
             "cd here; [ ! -f ../variables ] || . ../variables\nset -euo pipefail\n{commands}\nexport -p >../variables"
         );
-        output_within(&mut self.run.program("bash", &["-c", &script]), LIMIT)
+        output_within(
+            &mut self.run.program("bash", &["-c", &script]),
+            WAIT_TIMEOUT,
+        )
     }
 
-    /// Starts a server with this configuration.
+    /// Starts a server with the configuration file `config`.
     pub(super) fn start_server(&mut self, config: &str) {
         self.count += 1;
         let log = format!("server-{}.log", self.count);
@@ -257,16 +272,16 @@ impl<'a> Reader<'a> {
         let command = command.current_dir(self.run.path("here"));
         let errors = file.try_clone().expect("a file");
         let process = command.stdout(file).stderr(errors).spawn();
-        self.servers.push(Started {
+        self.servers.push(StartedServer {
             process: process.expect("a server"),
             log,
         });
     }
 
-    /// Waits until all servers say that they run.
+    /// Waits until all servers report that they are running.
     pub(super) fn until_servers_run(&mut self) {
-        for Started { process, log } in &mut self.servers {
-            wait_for("a server", LIMIT, || {
+        for StartedServer { process, log } in &mut self.servers {
+            wait_for("a server", WAIT_TIMEOUT, || {
                 let said = self.run.read(log);
                 let ended = process.try_wait().expect("a process");
                 assert!(ended.is_none(), "{said}");
@@ -275,13 +290,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Stops the servers as a service does.
+    /// Stops all servers with SIGTERM, as a service manager would.
     pub(super) fn stop_servers(&mut self) {
         for server in &self.servers {
             kill_process(Pid::from_child(&server.process), Signal::TERM).expect("a signal");
         }
-        for Started { mut process, log } in self.servers.drain(..) {
-            let status = wait_for("the end of a server", LIMIT, || {
+        for StartedServer { mut process, log } in self.servers.drain(..) {
+            let status = wait_for("the end of a server", WAIT_TIMEOUT, || {
                 process.try_wait().expect("a process")
             });
             assert!(status.success(), "{status}: {}", self.run.read(&log));
@@ -291,8 +306,8 @@ impl<'a> Reader<'a> {
 
 impl Drop for Reader<'_> {
     fn drop(&mut self) {
-        for Started { process, .. } in &mut self.servers {
-            // It may have ended already.
+        for StartedServer { process, .. } in &mut self.servers {
+            // Ignore errors: the process may have exited already.
             let _ = process.kill();
             let _ = process.wait();
         }

@@ -1,4 +1,4 @@
-//! A server alone: its first start, the change from MinIO KES, key files that are encrypted, and root keys.
+//! Follows the manual for a single server: first start, migration from MinIO KES, encrypted key files and root keys.
 
 use crate::harness::server::free_port;
 
@@ -12,30 +12,30 @@ pub(super) fn follow(manual: &Manual) {
         reader.places.push((format!("{address}:7373"), place));
     }
     let page = "getting-started.md";
-    reader.follow(page, "umask 077");
-    reader.follow(page, "(set -C; cat >config.yml)");
-    reader.follow(page, "kes server --config config.yml --check");
+    reader.run_block(page, "umask 077");
+    reader.run_block(page, "(set -C; cat >config.yml)");
+    reader.run_block(page, "kes server --config config.yml --check");
     reader.until_servers_run();
-    let printed = reader.follow(page, "export KES_SERVER");
+    let printed = reader.run_block(page, "export KES_SERVER");
     assert!(printed.ends_with("Key\nmy-app-key\n"), "{printed}");
-    let printed = reader.follow(page, "export KES_API_KEY=$(cat my-app.apikey)");
+    let printed = reader.run_block(page, "export KES_API_KEY=$(cat my-app.apikey)");
     let plaintexts = printed.lines().filter(|line| line.contains("plaintext"));
     assert_eq!(plaintexts.count(), 2, "{printed}");
-    reader.follow("metrics.md", "kes identity new");
+    reader.run_block("metrics.md", "kes identity new");
     reader.assert_works("export KES_API_KEY=$(cat admin.apikey)");
-    reader.follow("logs.md", "kes log level");
+    reader.run_block("logs.md", "kes log level");
 
     let page = "migrating-from-kes.md";
     let commands = "kes key create my-key\nkes key create kes-root";
     reader.assert_works(commands);
     reader.places.push(("./kes ".to_owned(), "kes ".to_owned()));
     reader.places.push(("/etc/kes/".to_owned(), String::new()));
-    reader.follow(page, "./kes server");
-    reader.follow(page, "kes key ls >keys-before.txt");
+    reader.run_block(page, "./kes server");
+    reader.run_block(page, "kes key ls >keys-before.txt");
     reader.stop_servers();
-    reader.follow("getting-started.md", "(umask 077; set -C; head -c 32");
+    reader.run_block("getting-started.md", "(umask 077; set -C; head -c 32");
     reader.until_servers_run();
-    let printed = reader.follow(page, "kes key ls | diff");
+    let printed = reader.run_block(page, "kes key ls | diff");
     let plaintext = printed
         .lines()
         .last()
@@ -48,9 +48,9 @@ pub(super) fn follow(manual: &Manual) {
     reader.assert_works(
         "cp config.yml old.yml; sed 's/encrypted-keys/copied-keys/' encrypted.yml >new.yml",
     );
-    reader.follow("key-migration.md", "kes migrate");
+    reader.run_block("key-migration.md", "kes migrate");
     reader.stop_servers();
-    reader.follow(
+    reader.run_block(
         "configuration.md",
         "kes server --config /etc/kes/config.yml --check",
     );
@@ -58,14 +58,14 @@ pub(super) fn follow(manual: &Manual) {
     root_keys(&mut reader, port);
 }
 
-/// The server that runs keeps the root key of another.
+/// Uses the running server as the unseal service for another server's root key.
 fn root_keys(reader: &mut Reader<'_>, port: u16) {
     let page = "auto-unseal.md";
     let services = reader.manual.block(
         page,
         "cluster:\n  root_key:\n    file: /etc/kes/root.key\n    unseal:\n      frankfurt",
     );
-    // One service is enough, and the other one is real.
+    // Drop the AWS service from the example: one service is enough, and the remaining one is really running.
     let is_other = |line: &&str| line.contains("frankfurt:") || line.contains("aws:");
     let services: Vec<&str> = services.lines().filter(|line| !is_other(line)).collect();
     let services = services.join("\n").replace(
@@ -82,7 +82,7 @@ fn root_keys(reader: &mut Reader<'_>, port: u16) {
             "--service office".to_owned(),
         ),
     ]);
-    let services = reader.here(&services);
+    let services = reader.apply_replacements(&services);
     reader.assert_works(&format!(
         "export KES_UNSEAL_API_KEY=$KES_API_KEY\nsed '/^keystore:/,$d' config.yml >unseal.yml\ncat >>unseal.yml <<'EOF'\n{services}\nEOF"
     ));
@@ -97,15 +97,15 @@ fn root_keys(reader: &mut Reader<'_>, port: u16) {
             "--out wrapped.key".to_owned(),
         ),
     );
-    reader.follow(page, "kes cluster root-key new --out root.key");
-    reader.follow(page, "kes cluster root-key wrap --key root.key");
-    reader.follow(page, "kes cluster root-key new --out new.key");
+    reader.run_block(page, "kes cluster root-key new --out root.key");
+    reader.run_block(page, "kes cluster root-key wrap --key root.key");
+    reader.run_block(page, "kes cluster root-key new --out new.key");
     for start in [
         "kes cluster root-key split --shares 5 --threshold 3 --out",
         "kes cluster root-key split --shares 5 --threshold 3 --config",
     ] {
         reader.assert_works("rm -f root.key");
-        let printed = reader.follow("key-shares.md", start);
+        let printed = reader.run_block("key-shares.md", start);
         assert_eq!(printed.matches("kes:share:").count(), 5, "{printed}");
     }
 }

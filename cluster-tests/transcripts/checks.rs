@@ -1,4 +1,4 @@
-//! How recorded HTTP answers are compared, one function for each named check.
+//! Compares HTTP responses with the recorded ones, with one function per named check.
 
 use std::collections::{BTreeSet, HashMap};
 use std::os::unix::fs::PermissionsExt as _;
@@ -7,13 +7,13 @@ use std::path::Path;
 use regex_lite::Regex;
 use serde_json::Value;
 
-use super::http::Known;
-use super::{differs, normalize, strings};
+use super::http::EarlierResponses;
+use super::{mismatch_message, normalize, strings};
 use crate::harness::certs::decode_base64;
-use crate::harness::http::{End, Response};
+use crate::harness::http::{ConnectionEnd, Response};
 
-/// Headers that must be as recorded, if recorded. (`connection: close` after a large body is left
-/// to the server, and `transfer-encoding` is a matter of size.)
+/// Headers that must match the recording, if it has them. Not compared: `connection: close` after a large body, which
+/// is up to the server, and `transfer-encoding`, which depends on the size.
 const HEADERS: [&str; 6] = [
     "content-type",
     "location",
@@ -23,13 +23,13 @@ const HEADERS: [&str; 6] = [
     "content-length",
 ];
 
-/// What happened.
-pub(super) struct Got {
-    pub(super) answer: Result<Response, End>,
+/// The actual outcome of a request.
+pub(super) struct ActualResponse {
+    pub(super) answer: Result<Response, ConnectionEnd>,
     pub(super) port: u16,
 }
 
-impl Got {
+impl ActualResponse {
     fn end(&self) -> String {
         match &self.answer {
             Ok(_) => "response".to_owned(),
@@ -44,7 +44,7 @@ impl Got {
     }
 }
 
-/// A recorded answer.
+/// Converts a recorded response to a `Response`.
 pub(super) fn response_of(recorded: &Value) -> Response {
     let headers = recorded["headers"].as_object().into_iter().flatten();
     Response {
@@ -59,35 +59,40 @@ pub(super) fn response_of(recorded: &Value) -> Response {
     }
 }
 
-/// Compares one answer as `expectation` says.
+/// Compares one response with its recording, as `expectation` specifies.
 pub(super) fn compare(
-    known: &Known,
+    known: &EarlierResponses,
     case: &Value,
     expectation: &Value,
-    got: &Got,
+    got: &ActualResponse,
 ) -> Result<(), String> {
     match expectation["check"].as_str() {
-        Some("metrics") => metrics(&case["got"], got.response()?),
-        Some("api") => api(&case["got"], got.response()?),
-        Some("redirect") => redirect(case, expectation, got.response()?),
+        Some("metrics") => check_metrics(&case["got"], got.response()?),
+        Some("api") => check_route_list(&case["got"], got.response()?),
+        Some("redirect") => check_redirect(case, expectation, got.response()?),
         Some("expect") => expected_members(expectation, got.response()?),
         Some("allow_header") => allow_header(expectation, got.response()?),
         Some("metric_delta") => metric_delta(known, expectation, got.response()?),
         Some(other) => Err(format!("unknown check {other}")),
-        None if expectation["class"] == "exact" => exact(known, case, expectation, got),
-        None => semantic(case, expectation, got),
+        None if expectation["class"] == "exact" => check_exact(known, case, expectation, got),
+        None => check_semantic(case, expectation, got),
     }
 }
 
-/// The same answer.
-fn exact(known: &Known, case: &Value, expectation: &Value, got: &Got) -> Result<(), String> {
+/// Checks that the response equals the recording after normalization.
+fn check_exact(
+    known: &EarlierResponses,
+    case: &Value,
+    expectation: &Value,
+    got: &ActualResponse,
+) -> Result<(), String> {
     let recorded = &case["got"];
     let end = recorded["end"].as_str().unwrap_or("response");
     if end != "response" || got.answer.is_err() {
         return if end == got.end() {
             Ok(())
         } else {
-            Err(differs("end", end, got.end()))
+            Err(mismatch_message("end", end, got.end()))
         };
     }
     let response = got.response()?;
@@ -99,7 +104,7 @@ fn exact(known: &Known, case: &Value, expectation: &Value, got: &Got) -> Result<
         .replace("{PORT}", &port);
     match expectation["body"].as_str() {
         Some(literal) => {
-            let literal = known.refer(literal);
+            let literal = known.resolve_references(literal);
             same_text("body", &literal, &response.text())?;
         }
         None => same_text(
@@ -131,24 +136,29 @@ fn same_status(recorded: &Value, response: &Response) -> Result<(), String> {
         return Ok(());
     }
     let got = format!("{} {}", response.status, response.text());
-    Err(differs("status", recorded["status"].to_string(), got))
+    Err(mismatch_message(
+        "status",
+        recorded["status"].to_string(),
+        got,
+    ))
 }
 
 fn same_text(what: &str, expected: &str, got: &str) -> Result<(), String> {
     if expected == got {
         Ok(())
     } else {
-        Err(differs(what, expected, got))
+        Err(mismatch_message(what, expected, got))
     }
 }
 
-/// The same status (or one of those given) and the same body, unless it is to be ignored.
-fn semantic(case: &Value, expectation: &Value, got: &Got) -> Result<(), String> {
+/// Checks that the status is the recorded one or an allowed one, and that the body matches unless the expectation
+/// ignores it.
+fn check_semantic(case: &Value, expectation: &Value, got: &ActualResponse) -> Result<(), String> {
     if expectation["end"].is_array() {
         let ends = strings(&expectation["end"]);
         return match ends.iter().any(|end| got.end().starts_with(end.as_str())) {
             true => Ok(()),
-            false => Err(differs("end", ends.join(" or "), got.end())),
+            false => Err(mismatch_message("end", ends.join(" or "), got.end())),
         };
     }
     let response = got.response()?;
@@ -172,14 +182,14 @@ fn allowed_status(allowed: &[Value], response: &Response) -> Result<(), String> 
         return Ok(());
     }
     let allowed = Value::from(allowed.to_vec()).to_string();
-    Err(differs(
+    Err(mismatch_message(
         "status",
         allowed,
         format!("{} {}", response.status, response.text()),
     ))
 }
 
-/// The status, and at least these JSON members. An empty string stands for any text.
+/// Checks the status, and that the body has at least the expected JSON members. An empty string matches any text.
 fn expected_members(expectation: &Value, response: &Response) -> Result<(), String> {
     if let Some(allowed) = expectation["status"].as_array() {
         allowed_status(allowed, response)?;
@@ -187,7 +197,7 @@ fn expected_members(expectation: &Value, response: &Response) -> Result<(), Stri
     if expectation["json"].is_null() || contains(&expectation["json"], &response.json()) {
         return Ok(());
     }
-    Err(differs(
+    Err(mismatch_message(
         "members",
         expectation["json"].to_string(),
         response.text(),
@@ -204,8 +214,8 @@ fn contains(expected: &Value, got: &Value) -> bool {
     }
 }
 
-/// A permanent redirect to the recorded place, or the target served at once.
-fn redirect(case: &Value, expectation: &Value, response: &Response) -> Result<(), String> {
+/// Checks for a 301, 307 or 308 redirect to the recorded location, or for a direct response from the target.
+fn check_redirect(case: &Value, expectation: &Value, response: &Response) -> Result<(), String> {
     let direct = expectation["direct"]
         .as_array()
         .map(Vec::as_slice)
@@ -214,7 +224,7 @@ fn redirect(case: &Value, expectation: &Value, response: &Response) -> Result<()
         return Ok(());
     }
     if !matches!(response.status, 301 | 307 | 308) {
-        return Err(differs(
+        return Err(mismatch_message(
             "status",
             "301, 307 or 308",
             response.status.to_string(),
@@ -228,7 +238,7 @@ fn redirect(case: &Value, expectation: &Value, response: &Response) -> Result<()
     )
 }
 
-/// RFC 9110: a 405 carries Allow.
+/// Checks that a 405 response has an `Allow` header (RFC 9110).
 fn allow_header(expectation: &Value, response: &Response) -> Result<(), String> {
     let allow = response.header("allow").unwrap_or("(absent)");
     let methods: Vec<&str> = allow.split(',').map(str::trim).collect();
@@ -238,12 +248,12 @@ fn allow_header(expectation: &Value, response: &Response) -> Result<(), String> 
         .all(|method| methods.contains(&method.as_str()))
     {
         true => Ok(()),
-        false => Err(differs("allow", wanted.join(", "), allow)),
+        false => Err(mismatch_message("allow", wanted.join(", "), allow)),
     }
 }
 
-/// Every recorded route with its limits; more routes are fine.
-fn api(recorded: &Value, response: &Response) -> Result<(), String> {
+/// Checks that every recorded route is listed with its limits. Additional routes are allowed.
+fn check_route_list(recorded: &Value, response: &Response) -> Result<(), String> {
     same_status(recorded, response)?;
     let body = recorded["body"].as_str().unwrap_or("");
     let expected: Value = serde_json::from_str(body).map_err(|error| error.to_string())?;
@@ -258,13 +268,17 @@ fn api(recorded: &Value, response: &Response) -> Result<(), String> {
         .collect();
     match missing.is_empty() {
         true => Ok(()),
-        false => Err(differs("routes", missing.join(" "), response.text())),
+        false => Err(mismatch_message(
+            "routes",
+            missing.join(" "),
+            response.text(),
+        )),
     }
 }
 
-/// What a metrics text declares: name → (type, help), and the bucket bounds of
-/// the original's only histogram.
-fn families(text: &str) -> (HashMap<String, (String, String)>, BTreeSet<String>) {
+/// Parses a metrics text into its families (name → type and help text), and the bucket bounds of the only histogram of
+/// MinIO KES.
+fn parse_metric_families(text: &str) -> (HashMap<String, (String, String)>, BTreeSet<String>) {
     let mut families: HashMap<String, (String, String)> = HashMap::new();
     let mut bounds = BTreeSet::new();
     for line in text.lines() {
@@ -281,7 +295,7 @@ fn families(text: &str) -> (HashMap<String, (String, String)>, BTreeSet<String>)
     (families, bounds)
 }
 
-/// The samples of a metrics text by name and labels.
+/// Parses the samples of a metrics text, keyed by name and labels.
 pub(super) fn samples(text: &str) -> HashMap<String, f64> {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines
@@ -290,18 +304,18 @@ pub(super) fn samples(text: &str) -> HashMap<String, f64> {
         .collect()
 }
 
-/// The same families with the same types, texts and buckets. Counters by status code are absent
-/// until the first request, so they are only compared when both sides have them.
-fn metrics(recorded: &Value, response: &Response) -> Result<(), String> {
+/// Checks that the recorded metric families exist with the same types, help texts and buckets. Counters by status code
+/// don't exist before the first request, so they are only compared if both sides have them.
+fn check_metrics(recorded: &Value, response: &Response) -> Result<(), String> {
     same_status(recorded, response)?;
     let kind = response.header("content-type").unwrap_or("(absent)");
     if !kind.starts_with("text/plain; version=0.0.4; charset=utf-8") {
         let expected = recorded["headers"]["content-type"].to_string();
-        return Err(differs("content-type", expected, kind));
+        return Err(mismatch_message("content-type", expected, kind));
     }
-    let (expected, bounds) = families(recorded["body"].as_str().unwrap_or(""));
+    let (expected, bounds) = parse_metric_families(recorded["body"].as_str().unwrap_or(""));
     let text = response.text();
-    let (got, got_bounds) = families(&text);
+    let (got, got_bounds) = parse_metric_families(&text);
     let mut wrong = Vec::new();
     for (name, family) in &expected {
         match got.get(name) {
@@ -313,7 +327,7 @@ fn metrics(recorded: &Value, response: &Response) -> Result<(), String> {
     if bounds != got_bounds {
         wrong.push(format!("buckets: expected {bounds:?} got {got_bounds:?}"));
     }
-    // The SDK refuses a family without labels that has no or several samples.
+    // The SDK requires exactly one sample for a family without labels.
     for name in expected
         .keys()
         .filter(|name| !name.starts_with("kes_http_re"))
@@ -333,7 +347,11 @@ fn metrics(recorded: &Value, response: &Response) -> Result<(), String> {
     }
 }
 
-fn metric_delta(known: &Known, expectation: &Value, response: &Response) -> Result<(), String> {
+fn metric_delta(
+    known: &EarlierResponses,
+    expectation: &Value,
+    response: &Response,
+) -> Result<(), String> {
     let since = expectation["since"].as_str().unwrap_or("");
     let before = known
         .metrics
@@ -344,43 +362,48 @@ fn metric_delta(known: &Known, expectation: &Value, response: &Response) -> Resu
     for (name, delta) in expectation["delta"].as_object().into_iter().flatten() {
         let got = value(&after, name) - value(before, name);
         if Some(got) != delta.as_f64() {
-            return Err(differs(name, delta.to_string(), got.to_string()));
+            return Err(mismatch_message(name, delta.to_string(), got.to_string()));
         }
     }
     Ok(())
 }
 
-/// Each pattern matches one of the lines. (The patterns were written for JSON with a blank after
-/// the colon, the lines have none.)
-pub(super) fn lines(patterns: &[String], lines: &[String]) -> Result<(), String> {
+/// Checks that each pattern matches one of `lines`. A space after a JSON colon in a pattern is optional.
+pub(super) fn check_line_patterns(patterns: &[String], lines: &[String]) -> Result<(), String> {
     for pattern in patterns {
         let relaxed = pattern.replace("\": ", "\": ?");
         let rule = Regex::new(&relaxed).map_err(|error| error.to_string())?;
         if !lines.iter().any(|line| rule.is_match(line)) {
-            return Err(differs("lines", pattern, lines.join("\n")));
+            return Err(mismatch_message("lines", pattern, lines.join("\n")));
         }
     }
     Ok(())
 }
 
-/// The head of a log stream.
-pub(super) fn stream_head(expectation: &Value, head: &Result<Response, End>) -> Result<(), String> {
+/// Checks the response head of a log stream.
+pub(super) fn stream_head(
+    expectation: &Value,
+    head: &Result<Response, ConnectionEnd>,
+) -> Result<(), String> {
     let head = head
         .as_ref()
         .map_err(|end| format!("expected a head\n    got {end}"))?;
     if head.status != 200 {
-        return Err(differs("status", "200", head.status.to_string()));
+        return Err(mismatch_message("status", "200", head.status.to_string()));
     }
     let kind = head.header("content-type").unwrap_or("(absent)");
     let allowed = strings(&expectation["content_type"]);
     match allowed.iter().any(|allowed| allowed == kind) {
         true => Ok(()),
-        false => Err(differs("content-type", allowed.join(" or "), kind)),
+        false => Err(mismatch_message("content-type", allowed.join(" or "), kind)),
     }
 }
 
-/// How many names a listing has, and which.
-pub(super) fn page(recorded: &Value, answer: Result<Response, End>) -> Result<(), String> {
+/// Checks one page of a listing: the number of names, the first and last name, and `continue_at`.
+pub(super) fn check_listing_page(
+    recorded: &Value,
+    answer: Result<Response, ConnectionEnd>,
+) -> Result<(), String> {
     let response = answer.map_err(|end| format!("expected a listing\n    got {end}"))?;
     same_status(recorded, &response)?;
     let json = response.json();
@@ -395,24 +418,33 @@ pub(super) fn page(recorded: &Value, answer: Result<Response, End>) -> Result<()
     if contains(recorded, &got) {
         Ok(())
     } else {
-        Err(differs("listing", recorded.to_string(), got.to_string()))
+        Err(mismatch_message(
+            "listing",
+            recorded.to_string(),
+            got.to_string(),
+        ))
     }
 }
 
-/// A stored key: base64 of a protobuf message with key and cipher, readable by the owner only.
-pub(super) fn key_file(expectation: &Value, path: &Path) -> Result<(), String> {
+/// Checks a key file: it must be readable by its owner only, and contain a base64-encoded protobuf message with the key
+/// and cipher.
+pub(super) fn check_key_file(expectation: &Value, path: &Path) -> Result<(), String> {
     let text = std::fs::read_to_string(path).map_err(|error| format!("{path:?}: {error}"))?;
     let mode = std::fs::metadata(path)
         .map_err(|error| error.to_string())?
         .permissions()
         .mode();
     if mode & 0o777 != 0o600 {
-        return Err(differs("mode", "600", format!("{:o}", mode & 0o777)));
+        return Err(mismatch_message(
+            "mode",
+            "600",
+            format!("{:o}", mode & 0o777),
+        ));
     }
     let message = decode_base64(text.trim_end());
-    let fields = protobuf(&message).ok_or("not protobuf")?;
+    let fields = parse_protobuf(&message).ok_or("not protobuf")?;
     let key = fields.iter().find(|field| field.0 == 1).ok_or("no key")?;
-    let key = protobuf(&key.1).ok_or("no key message")?;
+    let key = parse_protobuf(&key.1).ok_or("no key message")?;
     let bytes = |number| {
         key.iter()
             .find(|field| field.0 == number)
@@ -422,14 +454,18 @@ pub(super) fn key_file(expectation: &Value, path: &Path) -> Result<(), String> {
     let got = bytes(2)
         .and_then(|bytes| bytes.first().copied())
         .map(u64::from);
-    // A machine without AES instructions may make ChaCha20 keys.
+    // A machine without AES instructions may create ChaCha20 keys.
     let own_choice = expectation["key"].is_null();
     if kind != got && !own_choice {
-        return Err(differs("cipher", format!("{kind:?}"), format!("{got:?}")));
+        return Err(mismatch_message(
+            "cipher",
+            format!("{kind:?}"),
+            format!("{got:?}"),
+        ));
     }
     let material = bytes(1).unwrap_or_default();
     match expectation["key"].as_str() {
-        Some(expected) if decode_base64(expected) != material => Err(differs(
+        Some(expected) if decode_base64(expected) != material => Err(mismatch_message(
             "key",
             expected,
             format!("{} other bytes", material.len()),
@@ -440,8 +476,8 @@ pub(super) fn key_file(expectation: &Value, path: &Path) -> Result<(), String> {
     }
 }
 
-/// The fields of a protobuf message: number and bytes (a varint as its low byte).
-fn protobuf(mut bytes: &[u8]) -> Option<Vec<(u8, Vec<u8>)>> {
+/// Parses a protobuf message into field numbers and bytes. A varint is reduced to its low seven bits.
+fn parse_protobuf(mut bytes: &[u8]) -> Option<Vec<(u8, Vec<u8>)>> {
     let mut fields = Vec::new();
     while let Some((tag, rest)) = bytes.split_first() {
         match tag & 7 {
@@ -462,11 +498,11 @@ fn protobuf(mut bytes: &[u8]) -> Option<Vec<(u8, Vec<u8>)>> {
     Some(fields)
 }
 
-/// The answers to bytes that were sent as they are.
-pub(super) fn raw(
+/// Checks the responses to a request that was sent as raw bytes.
+pub(super) fn check_raw_responses(
     case: &Value,
     responses: &[Response],
-    end: &End,
+    end: &ConnectionEnd,
     seconds: f64,
     hmac_of_nothing: &str,
 ) -> Result<(), String> {
@@ -488,7 +524,7 @@ pub(super) fn raw(
     };
     if !ends.contains(&end.to_string()) {
         let got = format!("{end} after {:?}", said());
-        return Err(differs("end", ends.join(" or "), got));
+        return Err(mismatch_message("end", ends.join(" or "), got));
     }
     if let Some([least, most]) = expectation["seconds"].as_array().map(Vec::as_slice) {
         let (least, most) = (least.as_f64().unwrap_or(0.0), most.as_f64().unwrap_or(0.0));
@@ -503,7 +539,7 @@ pub(super) fn raw(
     }
     if let Some(allowed) = expectation["status"].as_array() {
         if allowed.len() != responses.len() && !(allowed.is_empty() && responses.is_empty()) {
-            return Err(differs(
+            return Err(mismatch_message(
                 "answers",
                 allowed.len().to_string(),
                 format!("{:?}", said()),
@@ -516,7 +552,7 @@ pub(super) fn raw(
             )?;
         }
         return match responses.first() {
-            // Whoever lets Transfer-Encoding win must have read the chunked body.
+            // A server that prefers Transfer-Encoding over Content-Length must have read the chunked body.
             Some(first) if name.ends_with("cl-and-te") && first.status == 200 => {
                 same_text("body", hmac_of_nothing, &first.text())
             }
@@ -524,7 +560,7 @@ pub(super) fn raw(
         };
     }
     if recorded.len() != responses.len() {
-        return Err(differs(
+        return Err(mismatch_message(
             "answers",
             recorded.len().to_string(),
             format!("{:?}", said()),
@@ -543,7 +579,7 @@ pub(super) fn raw(
 }
 
 #[test]
-fn members_may_be_more_and_empty_text_stands_for_any() {
+fn extra_members_are_allowed_and_an_empty_string_matches_any_text() {
     let expected = serde_json::json!({"message": "", "allow": {"/a": {}}});
     let got = serde_json::json!({"message": "x", "allow": {"/a": {}, "/b": {}}, "more": 1});
     assert!(contains(&expected, &got));
@@ -551,13 +587,13 @@ fn members_may_be_more_and_empty_text_stands_for_any() {
 }
 
 #[test]
-fn a_stored_key_is_taken_apart() {
+fn a_stored_key_is_parsed_as_protobuf() {
     let stored = "CiQKIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4fEAISJAogICEiIyQlJicoKSorLC0uLzAxMjM0NTY3ODk6Ozw9Pj8QARoGCIDiz6oG";
-    let fields = protobuf(&decode_base64(stored)).expect("message");
+    let fields = parse_protobuf(&decode_base64(stored)).expect("message");
     assert_eq!(
         fields.iter().map(|field| field.0).collect::<Vec<_>>(),
         [1, 2, 3]
     );
-    let key = protobuf(&fields[0].1).expect("key");
+    let key = parse_protobuf(&fields[0].1).expect("key");
     assert_eq!(key[1], (2, vec![2]));
 }

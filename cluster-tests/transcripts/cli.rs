@@ -1,4 +1,4 @@
-//! Replays the recorded command lines, in groups that do not depend on each other.
+//! Replays the recorded command lines, in independent groups.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -10,18 +10,19 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::cli_checks::{self, Got};
-use super::http::{prepare, remove, setting};
-use super::{Report, recorded, strings};
+use super::cli_checks::{self, ActualOutput};
+use super::http::{prepare, recorded_server_settings, remove};
+use super::{Report, parse_recorded_cases, strings};
 use crate::harness::certs::{IDS, api_key};
-use crate::harness::http::{Dial, Request};
+use crate::harness::http::{ClientSettings, Request};
 use crate::harness::pty::Terminal;
-use crate::harness::server::{Run, Server, free_port, output_within};
-use crate::harness::wait::{LIMIT, poll};
+use crate::harness::server::{Server, TestDirectory, free_port, output_within};
+use crate::harness::wait::{WAIT_TIMEOUT, poll};
 
 const CASES: &str = include_str!("../data/cli.json");
 
-/// Commands between the recorded ones: case that follows, arguments, name of the kept output.
+/// Unrecorded setup commands: the case that each one precedes, its arguments, and the name under which its output is
+/// stored.
 const STEPS: &[(&str, &[&str], &str)] = &[
     (
         "cli/identity-local/file-server2.crt",
@@ -76,9 +77,9 @@ const STEPS: &[(&str, &[&str], &str)] = &[
 ];
 
 struct Replay {
-    run: Arc<Run>,
+    run: Arc<TestDirectory>,
     servers: HashMap<&'static str, Server>,
-    /// JSON outputs by name of the command.
+    /// JSON output of earlier commands, by case name.
     outputs: HashMap<String, Value>,
 }
 
@@ -91,8 +92,8 @@ impl Replay {
         }
     }
 
-    /// Replaces `@{case.field}` by what the command printed.
-    fn refer(&self, text: &str) -> String {
+    /// Replaces `@{case.field}` in `text` with that field of the case's output.
+    fn resolve_references(&self, text: &str) -> String {
         let Some(reference) = text
             .split_once("@{")
             .and_then(|(_, rest)| rest.split_once('}'))
@@ -108,14 +109,20 @@ impl Replay {
         text.replace(&placeholder, value.unwrap_or("<an earlier command failed>"))
     }
 
-    /// The command of a case and its port.
+    /// Builds the command of a case, and returns it with the port that it uses.
     fn command(&self, case: &Value) -> (Command, u16) {
         let port = self.port_of(case);
         for (name, text) in case["files"].as_object().into_iter().flatten() {
-            self.run
-                .write(name, self.run.fill(text.as_str().expect("text"), port));
+            self.run.write(
+                name,
+                self.run
+                    .fill_placeholders(text.as_str().expect("text"), port),
+            );
         }
-        let fill = |text: &String| self.run.fill(&self.refer(text), port);
+        let fill = |text: &String| {
+            self.run
+                .fill_placeholders(&self.resolve_references(text), port)
+        };
         let args: Vec<String> = strings(&case["args"]).iter().map(fill).collect();
         let mut command = self.run.command(&args);
         if let Some(name) = case["as"].as_str() {
@@ -146,18 +153,18 @@ impl Replay {
     }
 
     /// Runs the command of a case.
-    fn execute(&self, case: &Value) -> Got {
+    fn execute(&self, case: &Value) -> ActualOutput {
         let (mut command, port) = self.command(case);
         let (exit, stdout, stderr) = match (case["tty"] == true, case["sigint"].is_number()) {
             (true, _) => {
                 let (exit, shown, rest) = self.on_terminal(case, &mut command);
-                // Told of a server that takes its time, as one on a busy machine does.
+                // Remove the notice about a slow server, which can appear on a busy machine.
                 let notice = format!("waiting for https://127.0.0.1:{port}\r\n");
                 (exit, shown.replace(&notice, ""), rest)
             }
-            (false, true) => self.interrupted(case, &mut command),
+            (false, true) => self.run_until_interrupted(case, &mut command),
             (false, false) => {
-                let output = output_within(&mut command, LIMIT);
+                let output = output_within(&mut command, WAIT_TIMEOUT);
                 let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
                 (
                     output.status.code(),
@@ -166,7 +173,7 @@ impl Replay {
                 )
             }
         };
-        Got {
+        ActualOutput {
             exit,
             stdout,
             stderr,
@@ -177,18 +184,27 @@ impl Replay {
     fn on_terminal(&self, case: &Value, command: &mut Command) -> (Option<i32>, String, String) {
         let mut terminal = Terminal::spawn(command);
         for (number, text) in strings(&case["typed"]).iter().enumerate() {
-            let prompts = || terminal.shown().matches("password for private key").count();
-            poll(LIMIT, || (prompts() > number).then_some(()));
+            let prompts = || {
+                terminal
+                    .output_so_far()
+                    .matches("password for private key")
+                    .count()
+            };
+            poll(WAIT_TIMEOUT, || (prompts() > number).then_some(()));
             terminal.type_in(text);
         }
         if case["sigint"].is_number() {
-            self.interrupt(case, &terminal.child, || terminal.shown());
+            self.interrupt(case, &terminal.child, || terminal.output_so_far());
         }
-        let exit = end_of(&mut terminal.child);
+        let exit = wait_for_exit_code(&mut terminal.child);
         (exit, terminal.finish(), String::new())
     }
 
-    fn interrupted(&self, case: &Value, command: &mut Command) -> (Option<i32>, String, String) {
+    fn run_until_interrupted(
+        &self,
+        case: &Value,
+        command: &mut Command,
+    ) -> (Option<i32>, String, String) {
         let file = |name: &str| File::create(self.run.path(name)).expect("file");
         let mut child = command
             .stdout(file("command.out"))
@@ -196,7 +212,7 @@ impl Replay {
             .spawn()
             .expect("start kes");
         self.interrupt(case, &child, || self.run.read("command.out"));
-        let exit = end_of(&mut child);
+        let exit = wait_for_exit_code(&mut child);
         (
             exit,
             self.run.read("command.out"),
@@ -204,7 +220,7 @@ impl Replay {
         )
     }
 
-    /// Waits until the command has shown what it is there for, then sends SIGINT.
+    /// Waits until the command has printed its expected output, and then sends SIGINT.
     fn interrupt(&self, case: &Value, child: &Child, shown: impl Fn() -> String) {
         let activity = case["activity"] == true;
         let runtime = tokio::runtime::Runtime::new().expect("runtime");
@@ -216,14 +232,14 @@ impl Replay {
         };
         poll(Duration::from_secs(12), || {
             if activity {
-                let dial = Dial::named(self.servers["main"].port, "admin");
+                let dial = ClientSettings::named(self.servers["main"].port, "admin");
                 let broken = Request::new("PUT", "/v1/key/encrypt/my-key").body("{bad");
                 let answer = runtime.block_on(dial.request(&broken));
                 assert_eq!(answer.expect("answer").status, 400);
             }
             done(&shown()).then_some(())
         });
-        // It may have ended by itself, which the comparison will show.
+        // Ignore the error: if the command has already exited, the comparison reports it.
         let _ = kill_process(Pid::from_child(child), Signal::INT);
     }
 
@@ -241,7 +257,7 @@ impl Replay {
         }
         if case["kind"] == "file" {
             let path = self.run.path(case["file"].as_str().expect("file"));
-            report.check(name, cli_checks::file(case, &path));
+            report.check(name, cli_checks::check_written_file(case, &path));
             return;
         }
         let got = self.execute(case);
@@ -249,7 +265,10 @@ impl Replay {
             self.outputs
                 .insert(name.trim_start_matches("cli/").to_owned(), json);
         }
-        let fill = |text: &str| self.run.fill(&self.refer(text), got.port);
+        let fill = |text: &str| {
+            self.run
+                .fill_placeholders(&self.resolve_references(text), got.port)
+        };
         for (name, expectation) in case["expectations"].as_object().expect("expectations") {
             report.check(name, cli_checks::compare(case, expectation, &got, fill));
         }
@@ -267,9 +286,9 @@ impl Replay {
     }
 }
 
-/// The exit code of a command that has to end soon.
-fn end_of(child: &mut Child) -> Option<i32> {
-    let status = poll(LIMIT, || child.try_wait().expect("wait"));
+/// Waits for `child` to exit and returns its exit code. Kills it after a timeout.
+fn wait_for_exit_code(child: &mut Child) -> Option<i32> {
+    let status = poll(WAIT_TIMEOUT, || child.try_wait().expect("wait"));
     if status.is_none() {
         let _ = child.kill();
     }
@@ -277,10 +296,10 @@ fn end_of(child: &mut Child) -> Option<i32> {
 }
 
 fn replay(groups: &[&str], servers: &[&'static str]) {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let mut started = HashMap::new();
     for name in servers {
-        let (setting, config) = setting("cli", name);
+        let (setting, config) = recorded_server_settings("cli", name);
         prepare(&run, setting);
         started.insert(
             *name,
@@ -293,7 +312,7 @@ fn replay(groups: &[&str], servers: &[&'static str]) {
         outputs: HashMap::new(),
     };
     let mut report = Report::default();
-    for case in recorded(CASES) {
+    for case in parse_recorded_cases(CASES) {
         let name = case["name"].as_str().expect("name").to_owned();
         if groups
             .iter()
@@ -343,7 +362,7 @@ fn cli_against_a_server() {
 }
 
 #[test]
-fn cli_long_listings_and_a_lost_store() {
+fn cli_long_listings_and_a_lost_keystore() {
     replay(&["pagination", "extra"], &["page", "lost"]);
 }
 
@@ -369,7 +388,7 @@ fn every_recorded_command_belongs_to_a_group_that_is_replayed() {
         "extra",
     ];
     let mut left: Vec<String> = Vec::new();
-    for case in recorded(CASES) {
+    for case in parse_recorded_cases(CASES) {
         let name = case["name"].as_str().expect("name");
         let group = name.split('/').nth(1).expect("group");
         if !groups.contains(&group) {
@@ -377,7 +396,7 @@ fn every_recorded_command_belongs_to_a_group_that_is_replayed() {
         }
     }
     assert!(left.is_empty(), "never replayed: {left:?}");
-    let names: Vec<String> = recorded(CASES)
+    let names: Vec<String> = parse_recorded_cases(CASES)
         .iter()
         .map(|case| case["name"].as_str().expect("name").into())
         .collect();
@@ -389,18 +408,18 @@ fn every_recorded_command_belongs_to_a_group_that_is_replayed() {
     }
 }
 
-/// The comparison itself: the recorded outputs compare equal with themselves, and where a defect
-/// was recorded they do not.
+/// Tests the comparison itself: each recorded output must pass its own check, unless it records a defect.
 #[test]
 fn recorded_outputs_compare_equal_with_themselves() {
-    let run = Run::new();
+    let run = TestDirectory::new();
     let mut report = Report::default();
-    for case in recorded(CASES)
+    for case in parse_recorded_cases(CASES)
         .iter()
         .filter(|case| case["got"]["stdout"].is_string())
     {
-        let text = |stream: &str| run.fill(case["got"][stream].as_str().unwrap_or(""), 1);
-        let got = Got {
+        let text =
+            |stream: &str| run.fill_placeholders(case["got"][stream].as_str().unwrap_or(""), 1);
+        let got = ActualOutput {
             exit: case["got"]["exit"]
                 .as_i64()
                 .and_then(|code| code.try_into().ok()),
@@ -408,7 +427,7 @@ fn recorded_outputs_compare_equal_with_themselves() {
             stderr: text("stderr"),
             port: 1,
         };
-        // References stand for what was recorded here.
+        // Resolve references with the recorded output of this case.
         let json: Value = serde_json::from_str(&got.stdout).unwrap_or_default();
         let fill = |text: &str| match text.split_once("@{") {
             Some((before, rest)) => {
@@ -421,7 +440,7 @@ fn recorded_outputs_compare_equal_with_themselves() {
                     json["plaintext"].as_str().unwrap_or("")
                 )
             }
-            None => run.fill(text, 1),
+            None => run.fill_placeholders(text, 1),
         };
         for (name, expectation) in case["expectations"].as_object().expect("expectations") {
             let result = cli_checks::compare(case, expectation, &got, fill);

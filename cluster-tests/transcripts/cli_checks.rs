@@ -1,4 +1,4 @@
-//! How recorded command lines are compared, one function for each named check.
+//! Compares the results of commands with the recorded ones, with one function per named check.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -12,18 +12,18 @@ use sha2::{Digest as _, Sha256};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::X509Version;
 
-use super::{differs, normalize, strings};
+use super::{mismatch_message, normalize, strings};
 use crate::harness::certs::{hex, identity_of_key, key_of_api_key};
 
-/// What a command did. On a terminal everything is in `stdout`.
-pub(super) struct Got {
+/// The actual result of a command. On a terminal, all output is in `stdout`.
+pub(super) struct ActualOutput {
     pub(super) exit: Option<i32>,
     pub(super) stdout: String,
     pub(super) stderr: String,
     pub(super) port: u16,
 }
 
-/// Members whose values differ between two runs; `uptime` is left out when it is zero.
+/// JSON members whose values differ between runs. `uptime` is omitted when it is zero.
 const VOLATILE: [&str; 11] = [
     "version",
     "commit",
@@ -38,43 +38,47 @@ const VOLATILE: [&str; 11] = [
     "created_at",
 ];
 
-/// Compares one command as `expectation` says; `fill` replaces placeholders.
+/// Compares the result of one command with its recording, as `expectation` specifies. `fill` replaces placeholders.
 pub(super) fn compare(
     case: &Value,
     expectation: &Value,
-    got: &Got,
+    got: &ActualOutput,
     fill: impl Fn(&str) -> String,
 ) -> Result<(), String> {
     let recorded = &case["got"];
     let stdout = fill(recorded["stdout"].as_str().unwrap_or(""));
     match expectation["check"].as_str() {
-        // Help of every command ends with exit code 2, whatever was recorded.
+        // Help exits with code 2 for every command, regardless of the recording.
         Some("help_text") => help_text(case, got),
         check => {
             exit_code(recorded, expectation, got)?;
             match check {
-                Some("version_block") => all_in(&["Version".to_owned()], &got.stdout),
+                Some("version_block") => check_contains_all(&["Version".to_owned()], &got.stdout),
                 Some("identity_new") => identity_new(case, got),
                 Some("json_list") => json_list(&stdout, got),
-                Some("identity_info") => all_in(&strings(&expectation["facts"]), &got.stdout),
+                Some("identity_info") => {
+                    check_contains_all(&strings(&expectation["facts"]), &got.stdout)
+                }
                 Some("any_order") => any_order(&stdout, got),
                 Some("routes_json") => routes_json(&stdout, got),
                 Some("metric_lines") => metric_lines(&stdout, got),
-                Some("log_lines") => all_in(&strings(&expectation["match"]), &got.stdout),
-                Some("banner") => banner(expectation, got, fill),
-                Some("words") => words(&stdout, expectation, got),
+                Some("log_lines") => {
+                    check_contains_all(&strings(&expectation["match"]), &got.stdout)
+                }
+                Some("banner") => check_banner(expectation, got, fill),
+                Some("words") => check_words(&stdout, expectation, got),
                 Some("name_count") => name_count(expectation, got),
                 None | Some("cli_semantic") if expectation["class"] != "exact" => {
-                    semantic(recorded, expectation, got, fill)
+                    check_semantic(recorded, expectation, got, fill)
                 }
-                None => exact(recorded, expectation, got, fill),
+                None => check_exact(recorded, expectation, got, fill),
                 Some(other) => Err(format!("unknown check {other}")),
             }
         }
     }
 }
 
-fn exit_code(recorded: &Value, expectation: &Value, got: &Got) -> Result<(), String> {
+fn exit_code(recorded: &Value, expectation: &Value, got: &ActualOutput) -> Result<(), String> {
     let allowed = match expectation["exit"].as_array() {
         Some(allowed) => allowed.clone(),
         None => vec![recorded["exit"].clone()],
@@ -85,13 +89,13 @@ fn exit_code(recorded: &Value, expectation: &Value, got: &Got) -> Result<(), Str
     }
     let allowed = Value::from(allowed).to_string();
     let got = format!("{code}, stdout {:?}, stderr {:?}", got.stdout, got.stderr);
-    Err(differs("exit", allowed, got))
+    Err(mismatch_message("exit", allowed, got))
 }
 
-fn exact(
+fn check_exact(
     recorded: &Value,
     expectation: &Value,
-    got: &Got,
+    got: &ActualOutput,
     fill: impl Fn(&str) -> String,
 ) -> Result<(), String> {
     for (stream, text) in [("stdout", &got.stdout), ("stderr", &got.stderr)] {
@@ -103,29 +107,29 @@ fn exact(
             }
         };
         if expected != text {
-            return Err(differs(stream, expected, text));
+            return Err(mismatch_message(stream, expected, text));
         }
     }
     Ok(())
 }
 
-/// The same words, or what the expectation says of a stream.
-fn semantic(
+/// Checks that each stream has the same words as the recording, or meets the expectation's rules for that stream.
+fn check_semantic(
     recorded: &Value,
     expectation: &Value,
-    got: &Got,
+    got: &ActualOutput,
     fill: impl Fn(&str) -> String,
 ) -> Result<(), String> {
     for (stream, text) in [("stdout", &got.stdout), ("stderr", &got.stderr)] {
         match &expectation[stream] {
             Value::String(_) => {}
-            Value::Array(_) => all_in(&strings(&expectation[stream]), text)?,
+            Value::Array(_) => check_contains_all(&strings(&expectation[stream]), text)?,
             Value::Object(rules) => {
-                let text = normalize::plain(text);
+                let text = normalize::strip_escapes(text);
                 for rule in strings(&rules["match"]) {
                     let pattern = Regex::new(&rule).map_err(|error| error.to_string())?;
                     if !pattern.is_match(&text) {
-                        return Err(differs(stream, rule, text));
+                        return Err(mismatch_message(stream, rule, text));
                     }
                 }
             }
@@ -138,19 +142,20 @@ fn semantic(
     Ok(())
 }
 
-/// The same text but for colors and spacing; or JSON with at least the recorded members.
+/// Checks that two texts are equal apart from colors and spacing. For JSON, checks that `got` has at least the recorded
+/// members.
 fn same_words(stream: &str, expected: &str, got: &str) -> Result<(), String> {
-    let json: Result<Value, _> = serde_json::from_str(&normalize::plain(expected));
+    let json: Result<Value, _> = serde_json::from_str(&normalize::strip_escapes(expected));
     if let Ok(json @ Value::Object(_)) = json {
-        let found = serde_json::from_str(&normalize::plain(got)).unwrap_or_default();
+        let found = serde_json::from_str(&normalize::strip_escapes(got)).unwrap_or_default();
         return match has_members(&json, &found) {
             true => Ok(()),
-            false => Err(differs(stream, expected, got)),
+            false => Err(mismatch_message(stream, expected, got)),
         };
     }
-    match normalize::loose(expected) == normalize::loose(got) {
+    match normalize::normalize_loosely(expected) == normalize::normalize_loosely(got) {
         true => Ok(()),
-        false => Err(differs(stream, expected, got)),
+        false => Err(mismatch_message(stream, expected, got)),
     }
 }
 
@@ -168,24 +173,24 @@ fn has_members(expected: &Value, got: &Value) -> bool {
             })
 }
 
-fn all_in(parts: &[String], text: &str) -> Result<(), String> {
-    let text = normalize::plain(text);
+fn check_contains_all(parts: &[String], text: &str) -> Result<(), String> {
+    let text = normalize::strip_escapes(text);
     match parts.iter().find(|part| !text.contains(part.as_str())) {
         None => Ok(()),
-        Some(part) => Err(differs("output", part, text)),
+        Some(part) => Err(mismatch_message("output", part, text)),
     }
 }
 
-fn help_text(case: &Value, got: &Got) -> Result<(), String> {
+fn help_text(case: &Value, got: &ActualOutput) -> Result<(), String> {
     if got.exit != Some(2) {
         let shown = format!("{:?}, {:?} {:?}", got.exit, got.stdout, got.stderr);
-        return Err(differs("exit", "2", shown));
+        return Err(mismatch_message("exit", "2", shown));
     }
     let terminal = case["tty"] == true;
     if !terminal && !got.stdout.is_empty() {
-        return Err(differs("stdout", "", &got.stdout));
+        return Err(mismatch_message("stdout", "", &got.stdout));
     }
-    let text = normalize::plain(if terminal { &got.stdout } else { &got.stderr });
+    let text = normalize::strip_escapes(if terminal { &got.stdout } else { &got.stderr });
     let words = strings(&case["args"]);
     let words = words
         .iter()
@@ -198,28 +203,28 @@ fn help_text(case: &Value, got: &Got) -> Result<(), String> {
         .join(" ");
     match text.to_lowercase().contains("usage") && text.contains(&usage) {
         true => Ok(()),
-        false => Err(differs("help", format!("usage … {usage}"), text)),
+        false => Err(mismatch_message("help", format!("usage … {usage}"), text)),
     }
 }
 
-/// A new API key, its identity and the files that were written.
-fn identity_new(case: &Value, got: &Got) -> Result<(), String> {
+/// Checks that the output shows a new API key, its identity and the names of the written files.
+fn identity_new(case: &Value, got: &ActualOutput) -> Result<(), String> {
     static KEY: LazyLock<Regex> =
         LazyLock::new(|| Regex::new("kes:v1:[A-Za-z0-9+/]{44}").expect("pattern"));
-    let text = normalize::plain(&got.stdout);
+    let text = normalize::strip_escapes(&got.stdout);
     let key = KEY
         .find(&text)
-        .ok_or_else(|| differs("output", "an API key", &text))?;
+        .ok_or_else(|| mismatch_message("output", "an API key", &text))?;
     let mut parts = vec![identity_of_key(&key_of_api_key(key.as_str()))];
     let args = strings(&case["args"]);
     for flag in ["--key", "--cert"] {
         let value = args.iter().skip_while(|arg| *arg != flag).nth(1);
         parts.extend(value.cloned());
     }
-    all_in(&parts, &text)
+    check_contains_all(&parts, &text)
 }
 
-/// The first JSON value of a text.
+/// Returns the first JSON value in `text`.
 fn first_json(text: &str) -> Value {
     let mut values = serde_json::Deserializer::from_str(text).into_iter();
     values
@@ -228,24 +233,24 @@ fn first_json(text: &str) -> Value {
         .unwrap_or(Value::String("no JSON".to_owned()))
 }
 
-fn json_list(recorded: &str, got: &Got) -> Result<(), String> {
+fn json_list(recorded: &str, got: &ActualOutput) -> Result<(), String> {
     match first_json(recorded) == first_json(&got.stdout) {
         true => Ok(()),
-        false => Err(differs("list", recorded, &got.stdout)),
+        false => Err(mismatch_message("list", recorded, &got.stdout)),
     }
 }
 
-fn any_order(recorded: &str, got: &Got) -> Result<(), String> {
-    let text = normalize::loose(&got.stdout);
+fn any_order(recorded: &str, got: &ActualOutput) -> Result<(), String> {
+    let text = normalize::normalize_loosely(&got.stdout);
     let lines: Vec<&str> = text.lines().collect();
-    let recorded = normalize::loose(recorded);
+    let recorded = normalize::normalize_loosely(recorded);
     match recorded.lines().find(|line| !lines.contains(line)) {
         None => Ok(()),
-        Some(line) => Err(differs("lines", line, text)),
+        Some(line) => Err(mismatch_message("lines", line, text)),
     }
 }
 
-fn routes_json(recorded: &str, got: &Got) -> Result<(), String> {
+fn routes_json(recorded: &str, got: &ActualOutput) -> Result<(), String> {
     let (recorded, found) = (first_json(recorded), first_json(&got.stdout));
     let found = found.as_array().map(Vec::as_slice).unwrap_or_default();
     match recorded
@@ -255,11 +260,11 @@ fn routes_json(recorded: &str, got: &Got) -> Result<(), String> {
         .find(|route| !found.contains(route))
     {
         None => Ok(()),
-        Some(route) => Err(differs("routes", route.to_string(), &got.stdout)),
+        Some(route) => Err(mismatch_message("routes", route.to_string(), &got.stdout)),
     }
 }
 
-fn metric_lines(recorded: &str, got: &Got) -> Result<(), String> {
+fn metric_lines(recorded: &str, got: &ActualOutput) -> Result<(), String> {
     let recorded = first_json(recorded);
     let mut count = 0;
     for line in got.stdout.lines() {
@@ -273,7 +278,7 @@ fn metric_lines(recorded: &str, got: &Got) -> Result<(), String> {
                 _ => false,
             };
             if !same {
-                return Err(differs(name, value.to_string(), line));
+                return Err(mismatch_message(name, value.to_string(), line));
             }
         }
         count += 1;
@@ -285,31 +290,39 @@ fn metric_lines(recorded: &str, got: &Got) -> Result<(), String> {
     }
 }
 
-/// The start-up text. Scripts take the third word of the line `API Key`.
-fn banner(expectation: &Value, got: &Got, fill: impl Fn(&str) -> String) -> Result<(), String> {
-    let text = normalize::plain(&got.stdout);
+/// Checks the startup banner. Scripts rely on the key being the third word of the `API Key` line.
+fn check_banner(
+    expectation: &Value,
+    got: &ActualOutput,
+    fill: impl Fn(&str) -> String,
+) -> Result<(), String> {
+    let text = normalize::strip_escapes(&got.stdout);
     let parts: Vec<String> = strings(&expectation["contains"])
         .iter()
         .map(|p| fill(p))
         .collect();
-    all_in(&parts, &text)?;
+    check_contains_all(&parts, &text)?;
     let line = text
         .lines()
         .find(|line| line.contains("API Key"))
         .unwrap_or("");
     let key = line.split_whitespace().nth(2).unwrap_or("");
     if key.len() != 51 || !key.starts_with("kes:v1:A") {
-        return Err(differs("third word of 'API Key'", "an API key", line));
+        return Err(mismatch_message(
+            "third word of 'API Key'",
+            "an API key",
+            line,
+        ));
     }
     let identity = identity_of_key(&key_of_api_key(key));
-    all_in(
+    check_contains_all(
         &[identity, "=> Server is up and running...".to_owned()],
         &text,
     )?;
-    all_in(&strings(&expectation["stderr"]), &got.stderr)
+    check_contains_all(&strings(&expectation["stderr"]), &got.stderr)
 }
 
-fn words(recorded: &str, expectation: &Value, got: &Got) -> Result<(), String> {
+fn check_words(recorded: &str, expectation: &Value, got: &ActualOutput) -> Result<(), String> {
     let stale = strings(&expectation["stale"]);
     let found: Vec<&str> = got.stdout.split_whitespace().collect();
     let mut wanted = recorded
@@ -317,15 +330,15 @@ fn words(recorded: &str, expectation: &Value, got: &Got) -> Result<(), String> {
         .filter(|word| !stale.iter().any(|s| s == word));
     match wanted.find(|word| !found.contains(word)) {
         None => Ok(()),
-        Some(word) => Err(differs("completion", word, &got.stdout)),
+        Some(word) => Err(mismatch_message("completion", word, &got.stdout)),
     }
 }
 
-fn name_count(expectation: &Value, got: &Got) -> Result<(), String> {
+fn name_count(expectation: &Value, got: &ActualOutput) -> Result<(), String> {
     let names = first_json(&got.stdout).as_array().map_or(0, Vec::len);
     match expectation["names"] == names {
         true => Ok(()),
-        false => Err(differs(
+        false => Err(mismatch_message(
             "names",
             expectation["names"].to_string(),
             names.to_string(),
@@ -333,8 +346,8 @@ fn name_count(expectation: &Value, got: &Got) -> Result<(), String> {
     }
 }
 
-/// A file that a command wrote.
-pub(super) fn file(case: &Value, path: &Path) -> Result<(), String> {
+/// Checks a file that a command wrote.
+pub(super) fn check_written_file(case: &Value, path: &Path) -> Result<(), String> {
     let text = std::fs::read_to_string(path).map_err(|error| format!("{path:?}: {error}"))?;
     let name = case["name"].as_str().unwrap_or("");
     match case["expectations"][name]["check"].as_str() {
@@ -353,16 +366,16 @@ pub(super) fn file(case: &Value, path: &Path) -> Result<(), String> {
             if got == expected {
                 Ok(())
             } else {
-                Err(differs("key file", expected, got))
+                Err(mismatch_message("key file", expected, got))
             }
         }
-        Some("x509") => x509(case["got"]["text"].as_str().unwrap_or(""), &text),
+        Some("x509") => check_certificate(case["got"]["text"].as_str().unwrap_or(""), &text),
         other => Err(format!("unknown check {other:?}")),
     }
 }
 
-/// Facts of a certificate in the order of the recorded text.
-fn x509(recorded: &str, pem: &str) -> Result<(), String> {
+/// Checks the properties of a certificate against the recorded text.
+fn check_certificate(recorded: &str, pem: &str) -> Result<(), String> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| e.to_string())?;
     let (_, cert) = x509_parser::parse_x509_certificate(&der).map_err(|e| e.to_string())?;
     let identity = hex(&Sha256::digest(cert.public_key().raw));
@@ -413,7 +426,7 @@ fn x509(recorded: &str, pem: &str) -> Result<(), String> {
     if got == expected {
         Ok(())
     } else {
-        Err(differs("certificate", expected, got))
+        Err(mismatch_message("certificate", expected, got))
     }
 }
 

@@ -1,5 +1,5 @@
-//! What a recorded HTTP case sends, and the steps between the recorded cases: the recordings are a
-//! sample, and later cases rely on keys that unrecorded ones made.
+//! Builds the requests of recorded HTTP cases, and runs setup steps between them. The recordings are only a sample, so
+//! some cases rely on keys that unrecorded requests created.
 
 use serde_json::Value;
 
@@ -10,9 +10,9 @@ use crate::harness::http::Request;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
-/// Something done before a recorded case.
+/// A setup step before a recorded case.
 enum Step {
-    /// A request that must succeed; its answer is kept under the name, if one is given.
+    /// Sends a request that must succeed, and stores its response under the name `keep`.
     Send {
         client: &'static str,
         method: &'static str,
@@ -20,9 +20,9 @@ enum Step {
         body: String,
         keep: &'static str,
     },
-    /// The metrics are kept under a name.
+    /// Stores the current metrics under the given name.
     Metrics(&'static str),
-    /// A request that must be answered with the status.
+    /// Sends a request that must fail with `status`.
     Refused {
         method: &'static str,
         path: &'static str,
@@ -31,12 +31,12 @@ enum Step {
     Remove(&'static str),
 }
 
-/// The steps of one server, in order, each with the case that it precedes.
-pub(super) struct Steps {
+/// The setup steps for one server, in order, each with the case that it precedes.
+pub(super) struct ServerSetupSteps {
     pending: Vec<(&'static str, Step)>,
 }
 
-impl Steps {
+impl ServerSetupSteps {
     pub(super) fn for_server(name: &str) -> Self {
         let put = |path, body: &str| Step::Send {
             client: "admin",
@@ -85,7 +85,7 @@ impl Steps {
                         keep: "key-generate/generate-empty-object",
                     },
                 ),
-                // The cache must hold the key when its file goes away.
+                // The key must be in the cache when its file is removed.
                 (
                     "http/key-delete/use-after-file-removed",
                     put("/v1/key/generate/k1", "{}"),
@@ -122,8 +122,8 @@ impl Steps {
         Self { pending }
     }
 
-    /// Does what precedes `case`.
-    pub(super) async fn before(&mut self, replay: &mut Replay, case: &str) {
+    /// Runs the steps that precede `case`.
+    pub(super) async fn run_before(&mut self, replay: &mut Replay, case: &str) {
         while self.pending.first().is_some_and(|(name, _)| *name == case) {
             let (_, step) = self.pending.remove(0);
             match step {
@@ -168,7 +168,7 @@ impl Steps {
     }
 }
 
-/// The request of a recorded case.
+/// Builds the request of a recorded case.
 pub(super) fn request_of(case: &Value, refer: impl Fn(&str) -> String) -> Request {
     let mut request = Request::new(&field(case, "method"), &field(case, "path"));
     let body = match &case["body"] {
@@ -176,7 +176,7 @@ pub(super) fn request_of(case: &Value, refer: impl Fn(&str) -> String) -> Reques
         Value::Array(parts) => Some(parts.iter().map(body_part).collect()),
         _ => None,
     };
-    // The recording client asks before it sends a large body, unless it is told not to.
+    // The client that made the recordings sends `Expect: 100-continue` for a large body, unless that is disabled.
     request.expect_continue = body.as_ref().is_some_and(|body| body.len() > 1_000_000);
     for header in case["headers"].as_array().into_iter().flatten() {
         match header.as_str().expect("header") {
@@ -197,7 +197,7 @@ pub(super) fn request_of(case: &Value, refer: impl Fn(&str) -> String) -> Reques
     }
 }
 
-/// A part of a long body: a text, or a text and how often it stands there.
+/// Expands one part of a long body, which is either a string, or a string and a repeat count.
 fn body_part(part: &Value) -> String {
     match part {
         Value::String(text) => text.clone(),
@@ -208,7 +208,7 @@ fn body_part(part: &Value) -> String {
     }
 }
 
-/// The PEM of a client certificate, escaped as TLS proxies do.
+/// Returns a client certificate as PEM, percent-encoded as TLS proxies do.
 fn escaped_certificate(name: &str) -> String {
     let (pem, _) = client_pem(name);
     percent_encoding::utf8_percent_encode(&pem, percent_encoding::NON_ALPHANUMERIC).to_string()

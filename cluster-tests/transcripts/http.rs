@@ -7,14 +7,14 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::checks::{self, Got};
-use super::exchange::{Steps, request_of};
-use super::{Report, recorded, strings, tls};
+use super::checks::{self, ActualResponse};
+use super::exchange::{ServerSetupSteps, request_of};
+use super::{Report, parse_recorded_cases, strings, tls};
 use crate::central::edge_config;
 use crate::harness::certs::{Credentials, api_key};
-use crate::harness::http::{Dial, End, Lines, Request};
-use crate::harness::server::{Run, Server, recorded_config};
-use crate::harness::wait::LIMIT;
+use crate::harness::http::{ChunkedLineBuffer, ClientSettings, ConnectionEnd, Request};
+use crate::harness::server::{Server, TestDirectory, recorded_config};
+use crate::harness::wait::WAIT_TIMEOUT;
 
 const CASES: &str = include_str!("../data/http.json");
 
@@ -24,22 +24,22 @@ static SERVERS: LazyLock<Value> =
 /// A replay against one server.
 pub(super) struct Replay {
     pub(super) server: Server,
-    pub(super) known: Known,
+    pub(super) known: EarlierResponses,
     clients: HashMap<String, Arc<Credentials>>,
 }
 
-/// What earlier cases answered.
+/// Responses of earlier cases, which later cases refer to.
 #[derive(Default)]
-pub(super) struct Known {
-    /// JSON answers by the name of the case without its leading `http/`.
+pub(super) struct EarlierResponses {
+    /// JSON responses by case name, without the leading `http/`.
     pub(super) answers: HashMap<String, Value>,
-    /// Metrics that a later case compares with.
+    /// Metrics that were saved for comparison by a later case.
     pub(super) metrics: HashMap<String, HashMap<String, f64>>,
 }
 
-impl Known {
-    /// Replaces `@{case.field}` by what the case answered.
-    pub(super) fn refer(&self, text: &str) -> String {
+impl EarlierResponses {
+    /// Replaces each `@{case.field}` in `text` with that field of the case's response.
+    pub(super) fn resolve_references(&self, text: &str) -> String {
         let mut filled = String::new();
         let mut rest = text;
         while let Some(start) = rest.find("@{") {
@@ -57,14 +57,14 @@ impl Known {
 }
 
 impl Replay {
-    /// How the recorded client `name` (or nobody) connects.
-    pub(super) fn dial(&mut self, name: Option<&str>) -> Dial {
+    /// Returns the connection settings of the recorded client `name`. `None` means no certificate.
+    pub(super) fn dial(&mut self, name: Option<&str>) -> ClientSettings {
         match name {
-            None => Dial::anonymous(self.server.port),
+            None => ClientSettings::anonymous(self.server.port),
             Some(name) => {
                 let made = self.clients.entry(name.to_owned());
                 let client = made.or_insert_with(|| Credentials::named(name));
-                Dial::with(self.server.port, Arc::clone(client))
+                ClientSettings::with(self.server.port, Arc::clone(client))
             }
         }
     }
@@ -75,23 +75,26 @@ impl Replay {
             remove(&self.server.run, case["before"][1].as_str().expect("path"));
         }
         match case["kind"].as_str() {
-            Some("raw") => self.raw(case, report).await,
+            Some("raw") => self.replay_raw_request(case, report).await,
             Some("page") => {
                 let answer = self
                     .dial(case["as"].as_str())
                     .get(&field(case, "path"))
                     .await;
-                report.check(name, checks::page(&case["got"], answer));
+                report.check(name, checks::check_listing_page(&case["got"], answer));
             }
             Some("keyfile") => {
                 let file = self.server.run.path(&field(case, "file"));
-                report.check(name, checks::key_file(&case["expectations"][name], &file));
+                report.check(
+                    name,
+                    checks::check_key_file(&case["expectations"][name], &file),
+                );
             }
             Some("s_client") => {
                 report.check(name, tls::compare(self.server.port, case).await);
             }
             Some(other) => panic!("unknown kind {other}"),
-            None if case["stream"].is_number() => self.stream(case, report).await,
+            None if case["stream"].is_number() => self.replay_log_stream(case, report).await,
             None => self.exchange(case, report).await,
         }
     }
@@ -102,7 +105,7 @@ impl Replay {
             Some("--tls-max") => dial.tls12(),
             _ => dial,
         };
-        let request = request_of(case, |text| self.known.refer(text));
+        let request = request_of(case, |text| self.known.resolve_references(text));
         let answer = match case["h2"].as_bool() {
             Some(true) => dial.h2_request(&request).await,
             _ => dial.request(&request).await,
@@ -113,7 +116,7 @@ impl Replay {
                 .answers
                 .insert(name.trim_start_matches("http/").to_owned(), response.json());
         }
-        let got = Got {
+        let got = ActualResponse {
             answer,
             port: self.server.port,
         };
@@ -122,7 +125,7 @@ impl Replay {
         }
     }
 
-    async fn raw(&mut self, case: &Value, report: &mut Report) {
+    async fn replay_raw_request(&mut self, case: &Value, report: &mut Report) {
         let name = case["name"].as_str().expect("name");
         let dial = self.dial(case["as"].as_str()).alpn(&[]);
         let wait = Duration::from_secs_f64(case["wait"].as_f64().expect("wait"));
@@ -136,26 +139,32 @@ impl Replay {
                 let admin = self.dial(Some("admin"));
                 let hmac = Request::new("PUT", "/v1/key/hmac/predefined-key").body("{}");
                 let hmac = admin.request(&hmac).await.map(|answer| answer.text());
-                checks::raw(case, &responses, &end, seconds, &hmac.unwrap_or_default())
+                checks::check_raw_responses(
+                    case,
+                    &responses,
+                    &end,
+                    seconds,
+                    &hmac.unwrap_or_default(),
+                )
             }
         };
         report.check(name, result);
     }
 
-    /// A log stream: its head must come before any event, then one line per event.
-    async fn stream(&mut self, case: &Value, report: &mut Report) {
+    /// Checks a log stream: the response head must arrive before any event, followed by one line per event.
+    async fn replay_log_stream(&mut self, case: &Value, report: &mut Report) {
         let admin = self.dial(Some("admin"));
         let mut stream = admin.connect().await.expect("connection for the stream");
         let request = Request::new("GET", &field(case, "path"));
         let head = format!("GET {} HTTP/1.1\r\nHost: x\r\n\r\n", request.path);
         stream.send(head.as_bytes()).await;
-        let prompt = stream.read_head(Instant::now() + LIMIT).await;
+        let prompt = stream.read_head(Instant::now() + WAIT_TIMEOUT).await;
         let mut lines = Vec::new();
         if prompt.is_ok() {
             make_log_events(&admin).await;
             let expected: usize = 1;
-            let deadline = Instant::now() + LIMIT;
-            let mut body = Lines::default();
+            let deadline = Instant::now() + WAIT_TIMEOUT;
+            let mut body = ChunkedLineBuffer::default();
             while let Ok(line) = stream.next_line(&mut body, deadline).await {
                 let wanted = line.contains("/v1/key/encrypt/predefined-key");
                 lines.push(line);
@@ -166,7 +175,9 @@ impl Replay {
         }
         for (name, expectation) in case["expectations"].as_object().expect("expectations") {
             let result = match expectation["check"].as_str() {
-                Some("stream_lines") => checks::lines(&strings(&expectation["lines"]), &lines),
+                Some("stream_lines") => {
+                    checks::check_line_patterns(&strings(&expectation["lines"]), &lines)
+                }
                 Some("prompt_headers") => match &prompt {
                     Ok(_) => Ok(()),
                     Err(end) => Err(format!("no head before the first event: {end}")),
@@ -178,15 +189,15 @@ impl Replay {
     }
 }
 
-/// A created key, a refused body and a handshake without certificate.
-async fn make_log_events(admin: &Dial) {
+/// Causes log events: a created key, an invalid request body and a handshake without a certificate.
+async fn make_log_events(admin: &ClientSettings) {
     let create = Request::new("PUT", "/v1/key/create/log-key");
     assert_eq!(admin.request(&create).await.expect("create").status, 200);
     let broken = Request::new("PUT", "/v1/key/encrypt/predefined-key").body("{bad");
     assert_eq!(admin.request(&broken).await.expect("encrypt").status, 400);
-    let nobody = Dial::anonymous(admin.port).get("/version").await;
+    let nobody = ClientSettings::anonymous(admin.port).get("/version").await;
     assert!(
-        matches!(nobody, Err(End::Alert(_) | End::Closed)),
+        matches!(nobody, Err(ConnectionEnd::Alert(_) | ConnectionEnd::Closed)),
         "{nobody:?}"
     );
 }
@@ -198,8 +209,8 @@ pub(super) fn field(case: &Value, name: &str) -> String {
         .to_owned()
 }
 
-/// Removes a file or a directory of a run.
-pub(super) fn remove(run: &Run, name: &str) {
+/// Removes a file or directory in `run`.
+pub(super) fn remove(run: &TestDirectory, name: &str) {
     let path = run.path(name);
     if path.is_dir() {
         std::fs::remove_dir_all(path).expect("remove directory");
@@ -208,8 +219,8 @@ pub(super) fn remove(run: &Run, name: &str) {
     }
 }
 
-/// Makes the files that exist before a server starts.
-pub(super) fn prepare(run: &Run, setting: &Value) {
+/// Creates the files that must exist before a server starts.
+pub(super) fn prepare(run: &TestDirectory, setting: &Value) {
     for (folder, files) in setting["files"].as_object().into_iter().flatten() {
         std::fs::create_dir_all(run.path(folder)).expect("folder");
         for (name, text) in files.as_object().into_iter().flatten() {
@@ -231,8 +242,8 @@ pub(super) fn prepare(run: &Run, setting: &Value) {
     }
 }
 
-/// The setting of a recorded server and its configuration.
-pub(super) fn setting(part: &str, server: &str) -> (&'static Value, &'static str) {
+/// Returns the entry of a recorded server in `servers.json`, and its configuration.
+pub(super) fn recorded_server_settings(part: &str, server: &str) -> (&'static Value, &'static str) {
     let setting = &SERVERS[part][server];
     (
         setting,
@@ -241,17 +252,17 @@ pub(super) fn setting(part: &str, server: &str) -> (&'static Value, &'static str
 }
 
 async fn replay(name: &str) {
-    let (setting, config) = setting("http", name);
-    let run = Run::new();
+    let (setting, config) = recorded_server_settings("http", name);
+    let run = TestDirectory::new();
     prepare(&run, setting);
     replay_on(name, Server::with_config(&run, "server.yml", config)).await;
 }
 
-/// A key whose file another process removes.
+/// File of a key that the test deletes behind the server's back.
 const LOST_KEY: &str = "hkeys/k1";
 
-/// Whether a case needs that key in the cache after its file is gone. The server looks for such files every second, and
-/// then it rightly forgets the key: these cases are repeated.
+/// Returns whether a case needs `LOST_KEY` to stay cached after its file is deleted. These cases are retried, because
+/// the server checks for deleted files every second and then correctly drops the key.
 fn needs_lost_key(case: &Value) -> bool {
     [
         "http/key-delete/use-after-file-removed",
@@ -265,12 +276,12 @@ fn needs_lost_key(case: &Value) -> bool {
 async fn replay_on(name: &str, server: Server) {
     let mut replay = Replay {
         server,
-        known: Known::default(),
+        known: EarlierResponses::default(),
         clients: HashMap::new(),
     };
     let mut report = Report::default();
-    let mut steps = Steps::for_server(name);
-    let recorded = recorded(CASES);
+    let mut steps = ServerSetupSteps::for_server(name);
+    let recorded = parse_recorded_cases(CASES);
     let cases = recorded.iter().filter(|case| case["server"] == name);
     let cases: Vec<&Value> = cases.collect();
     for cases in cases.chunk_by(|one, next| needs_lost_key(one) && needs_lost_key(next)) {
@@ -280,7 +291,7 @@ async fn replay_on(name: &str, server: Server) {
             let mut attempt = Report::default();
             for case in cases {
                 steps
-                    .before(&mut replay, case["name"].as_str().expect("name"))
+                    .run_before(&mut replay, case["name"].as_str().expect("name"))
                     .await;
                 replay.compare(case, &mut attempt).await;
             }
@@ -305,11 +316,11 @@ async fn http_main() {
     replay("main").await;
 }
 
-/// Clients cannot tell an edge from the server behind it, which has the recorded files.
+/// Clients can't tell an edge server from its central server, which holds the recorded key files.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn http_main_at_an_edge() {
-    let (setting, config) = setting("http", "main");
-    let run = Run::new();
+    let (setting, config) = recorded_server_settings("http", "main");
+    let run = TestDirectory::new();
     prepare(&run, setting);
     let central = Server::with_config(&run, "central.yml", config);
     let edge = edge_config(&[central.port], "{RUN}/server.crt", &api_key("admin"));
@@ -357,17 +368,19 @@ async fn http_tls_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn http_metrics_of_a_lost_store() {
+async fn http_metrics_of_a_lost_keystore() {
     replay("lost").await;
 }
 
-/// The comparison itself: the recorded answers compare equal with themselves, and where a defect
-/// was recorded they do not.
+/// Tests the comparison itself: each recorded response must pass its own check, unless it records a defect.
 #[test]
-fn recorded_answers_compare_equal_with_themselves() {
-    let mut known = Known::default();
+fn recorded_responses_compare_equal_with_themselves() {
+    let mut known = EarlierResponses::default();
     let mut report = Report::default();
-    for case in recorded(CASES).iter().filter(|case| case["kind"].is_null()) {
+    for case in parse_recorded_cases(CASES)
+        .iter()
+        .filter(|case| case["kind"].is_null())
+    {
         let got = &case["got"];
         if got.is_null() || case["stream"].is_number() {
             continue;
@@ -381,11 +394,15 @@ fn recorded_answers_compare_equal_with_themselves() {
         }
         let answer = match got["end"].as_str() {
             Some("response") => Ok(checks::response_of(got)),
-            Some("closed") => Err(End::Closed),
-            Some("tls-alert: unknown ca") => Err(End::Alert(rustls::AlertDescription::UnknownCA)),
-            _ => Err(End::Alert(rustls::AlertDescription::CertificateRequired)),
+            Some("closed") => Err(ConnectionEnd::Closed),
+            Some("tls-alert: unknown ca") => {
+                Err(ConnectionEnd::Alert(rustls::AlertDescription::UnknownCA))
+            }
+            _ => Err(ConnectionEnd::Alert(
+                rustls::AlertDescription::CertificateRequired,
+            )),
         };
-        let got = Got { answer, port: 1 };
+        let got = ActualResponse { answer, port: 1 };
         for (name, expectation) in case["expectations"].as_object().expect("expectations") {
             let result = checks::compare(&known, case, expectation, &got);
             let defect = expectation["class"] == "intended-difference";

@@ -1,9 +1,8 @@
-//! The recorded exchanges of the original, replayed: every HTTP request and every command line.
+//! Replays the HTTP requests and command lines that were recorded from MinIO KES.
 //!
-//! Each recording says how it must be compared: `exact` is the same answer after times, versions
-//! and random values are taken out; `semantic` compares what the named check says;
-//! `intended-difference` is a defect of the recorded server, and what this one does instead stands
-//! in [`INTENDED_DIFFERENCES`].
+//! Each recording specifies how it is compared. `exact` requires the same result after times, versions and random
+//! values are removed. `semantic` compares what the named check specifies. `intended-difference` marks a defect of
+//! MinIO KES; [`INTENDED_DIFFERENCES`] lists what this server does instead.
 
 mod checks;
 mod cli;
@@ -15,7 +14,7 @@ mod tls;
 
 use serde_json::Value;
 
-/// Recordings that show a defect, and what is done (and asserted) here instead.
+/// Recordings that show a defect of MinIO KES, each with the behavior that is asserted instead.
 pub(crate) const INTENDED_DIFFERENCES: &[(&str, &str)] = &[
     (
         "http/routing/*+allow",
@@ -104,7 +103,7 @@ pub(crate) const INTENDED_DIFFERENCES: &[(&str, &str)] = &[
     ),
 ];
 
-fn is_listed(case: &str) -> bool {
+fn is_intended_difference(case: &str) -> bool {
     INTENDED_DIFFERENCES
         .iter()
         .any(|(pattern, _)| match pattern.split_once('*') {
@@ -113,13 +112,13 @@ fn is_listed(case: &str) -> bool {
         })
 }
 
-/// One difference between a recording and what happened.
+/// A difference between a recording and the actual result.
 struct Mismatch {
     case: String,
     detail: String,
 }
 
-/// Collects the differences of a replay; the replay fails once, with all of them.
+/// Collects the mismatches of a replay, so that the test fails once and lists all of them.
 #[derive(Default)]
 struct Report {
     compared: usize,
@@ -162,8 +161,8 @@ impl Report {
     }
 }
 
-/// `expected … got …`, with long values cut.
-fn differs(what: &str, expected: impl AsRef<str>, got: impl AsRef<str>) -> String {
+/// Formats an `expected … got …` message, truncating long values.
+fn mismatch_message(what: &str, expected: impl AsRef<str>, got: impl AsRef<str>) -> String {
     let cut = |text: &str| -> String {
         if text.chars().count() <= 1500 {
             return text.to_owned();
@@ -178,7 +177,7 @@ fn differs(what: &str, expected: impl AsRef<str>, got: impl AsRef<str>) -> Strin
     )
 }
 
-/// The strings of a JSON array.
+/// Returns the strings in a JSON array.
 pub(crate) fn strings(value: &Value) -> Vec<String> {
     let list = value.as_array().map(Vec::as_slice).unwrap_or_default();
     list.iter()
@@ -187,8 +186,8 @@ pub(crate) fn strings(value: &Value) -> Vec<String> {
         .collect()
 }
 
-/// The recorded cases of one file.
-fn recorded(json: &str) -> Vec<Value> {
+/// Parses the cases of one recording file.
+fn parse_recorded_cases(json: &str) -> Vec<Value> {
     let mut file: Value = serde_json::from_str(json).expect("recordings");
     match file["cases"].take() {
         Value::Array(cases) => cases,
@@ -203,13 +202,13 @@ fn every_recorded_defect_is_listed_with_what_is_done_instead() {
         include_str!("../data/cli.json"),
     ];
     let mut unlisted = Vec::new();
-    for case in files.into_iter().flat_map(recorded) {
+    for case in files.into_iter().flat_map(parse_recorded_cases) {
         let expectations = case["expectations"]
             .as_object()
             .expect("expectations")
             .clone();
         for (name, expectation) in expectations {
-            if (expectation["class"] == "intended-difference") != is_listed(&name) {
+            if (expectation["class"] == "intended-difference") != is_intended_difference(&name) {
                 unlisted.push(name);
             }
         }

@@ -1,4 +1,4 @@
-//! Takes times, versions, sizes and random values out of texts, so that two runs compare equal.
+//! Replaces times, versions, sizes and random values with placeholders, so that two runs compare equal.
 
 use std::sync::LazyLock;
 
@@ -6,7 +6,7 @@ use regex_lite::{Captures, Regex};
 
 use crate::harness::certs::decode_base64;
 
-/// Creation times that the recorded key files fix; they are compared literally.
+/// Creation times that come from the recorded key files. They are compared literally.
 const FIXED_TIMES: [&str; 3] = [
     "2009-11-10T23:00:00Z",
     "0001-01-01T00:00:00Z",
@@ -28,7 +28,7 @@ fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("pattern")
 }
 
-/// A JSON text without what differs between two runs.
+/// Replaces the values in a JSON text that differ between runs.
 pub(super) fn json(text: &str) -> String {
     let text = TIME.replace_all(text, |found: &Captures<'_>| {
         if FIXED_TIMES.contains(&&found[2]) {
@@ -48,7 +48,7 @@ pub(super) fn json(text: &str) -> String {
     NUMBER.replace_all(&text, r#""$1":<number>"#).into_owned()
 }
 
-/// The output of a command without what differs between two runs.
+/// Replaces the values in a command's output that differ between runs.
 pub(super) fn output(text: &str) -> String {
     static RULES: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
         [
@@ -59,7 +59,8 @@ pub(super) fn output(text: &str) -> String {
             (r"(?m)^(\s*OS\s+)\S+", "$1<text>"),
             (r"(?m)^(\s*CPUs\s+)\d+ \S+", "$1<number>"),
             (r"(?m)^(\s*· (Heap|Stack)\s+)\S+", "$1<size>"),
-            // What `kes status` says beside what the original says, as long as all is well.
+            // Remove the rows that `kes status` prints in addition to those of MinIO KES, if they show a healthy
+            // server.
             (
                 r"(?m)^  Phase    ready\n  Keystore ok\n  · Store  [^\n]+\n  Cache    \d+ keys\n",
                 "",
@@ -80,15 +81,15 @@ pub(super) fn output(text: &str) -> String {
     text
 }
 
-/// Text without escape sequences and carriage returns.
-pub(super) fn plain(text: &str) -> String {
+/// Removes escape sequences and carriage returns.
+pub(super) fn strip_escapes(text: &str) -> String {
     static ESCAPE: LazyLock<Regex> = LazyLock::new(|| pattern("\u{1b}\\[[0-9;?]*[A-Za-z]"));
     ESCAPE.replace_all(text, "").replace('\r', "")
 }
 
-/// The words of a text: colors, spacing and empty lines do not count.
-pub(super) fn loose(text: &str) -> String {
-    let text = output(&plain(text));
+/// Normalizes a command's output and removes colors, extra spaces and empty lines.
+pub(super) fn normalize_loosely(text: &str) -> String {
+    let text = output(&strip_escapes(text));
     let lines = text
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
@@ -99,19 +100,19 @@ pub(super) fn loose(text: &str) -> String {
 }
 
 #[test]
-fn two_runs_of_the_same_answer_compare_equal() {
+fn two_runs_of_the_same_response_compare_equal() {
     let one = "{\"name\":\"k1\",\"created_at\":\"2026-11-22T01:13:01.436990199Z\"}\n";
     let two = "{\"name\":\"k1\",\"created_at\":\"2027-01-01T10:00:00+01:00\"}\n";
     assert_eq!(json(one), json(two));
     let fixed = r#"{"created_at":"2009-11-10T23:00:00Z"}"#;
     assert_eq!(json(fixed), fixed);
-    // A trailing zero is not how times are written.
+    // Real timestamps never have trailing zeros, so this one must not be normalized.
     let padded = r#"{"created_at":"2026-11-22T01:13:01.430Z"}"#;
     assert_eq!(json(padded), padded);
 }
 
 #[test]
-fn rows_about_a_keystore_that_is_well_do_not_count() {
+fn status_rows_of_a_healthy_keystore_are_ignored() {
     let recorded = "  · Stack  557.1KB\n";
     let ours = format!(
         "{recorded}  Phase    ready\n  Keystore ok\n  · Store  Filesystem: /keys\n  Cache    2 keys\n"
@@ -133,7 +134,7 @@ fn random_values_keep_their_size() {
 #[test]
 fn colors_and_spacing_do_not_count() {
     assert_eq!(
-        loose("\u{1b}[1;2mRole  \u{1b}[0m  Admin\r\n\r\n"),
+        normalize_loosely("\u{1b}[1;2mRole  \u{1b}[0m  Admin\r\n\r\n"),
         "Role Admin"
     );
 }

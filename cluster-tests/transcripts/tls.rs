@@ -1,5 +1,5 @@
-//! The recorded handshakes. Versions and suites that our own TLS client cannot offer are offered by
-//! a hand-made ClientHello, and the alert that comes back is read from its record.
+//! Replays the recorded TLS handshakes. For versions and cipher suites that the test client can't offer, it sends a
+//! hand-built ClientHello and reads the alert from the raw record.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
@@ -9,8 +9,8 @@ use rustls::ProtocolVersion;
 use rustls::crypto::aws_lc_rs::cipher_suite;
 use serde_json::{Value, json};
 
-use super::{differs, strings};
-use crate::harness::http::{Dial, End};
+use super::{mismatch_message, strings};
+use crate::harness::http::{ClientSettings, ConnectionEnd};
 
 /// Compares one handshake with its recording.
 pub(super) async fn compare(port: u16, case: &Value) -> Result<(), String> {
@@ -20,7 +20,7 @@ pub(super) async fn compare(port: u16, case: &Value) -> Result<(), String> {
     let got = match args.as_slice() {
         ["-tls1_1"] => alert_for(port, client_hello(0x0302, &[0xc009, 0xc013, 0x002f])),
         ["-tls1_2", "-cipher", "AES128-SHA"] => alert_for(port, client_hello(0x0303, &[0x002f])),
-        _ => shake(port, &args).await?,
+        _ => perform_handshake(port, &args).await?,
     };
     let recorded = &case["got"];
     let fields = &case["expectations"][name]["fields"];
@@ -32,14 +32,18 @@ pub(super) async fn compare(port: u16, case: &Value) -> Result<(), String> {
     };
     for field in fields {
         if recorded[&field] != got[&field] {
-            return Err(differs(&field, recorded.to_string(), got.to_string()));
+            return Err(mismatch_message(
+                &field,
+                recorded.to_string(),
+                got.to_string(),
+            ));
         }
     }
     Ok(())
 }
 
-async fn shake(port: u16, args: &[&str]) -> Result<Value, String> {
-    let mut dial = Dial::named(port, "admin").alpn(&[]);
+async fn perform_handshake(port: u16, args: &[&str]) -> Result<Value, String> {
+    let mut dial = ClientSettings::named(port, "admin").alpn(&[]);
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         match *arg {
@@ -73,7 +77,7 @@ async fn shake(port: u16, args: &[&str]) -> Result<Value, String> {
                 "ca_names": connection.ca_names_seen(),
             }))
         }
-        Err(End::Alert(alert)) => Ok(json!({"ok": false, "alert": u8::from(alert)})),
+        Err(ConnectionEnd::Alert(alert)) => Ok(json!({"ok": false, "alert": u8::from(alert)})),
         Err(end) => Err(format!("expected a handshake or an alert\n    got {end}")),
     }
 }
@@ -87,15 +91,14 @@ fn alert_for(port: u16, hello: Vec<u8>) -> Value {
     socket.write_all(&hello).expect("send");
     let mut record = [0u8; 7];
     match socket.read_exact(&mut record) {
-        // Record type 21 is an alert: level, description.
+        // Record type 21 is an alert. Its payload is the level followed by the description.
         Ok(()) if record[0] == 21 => json!({"ok": false, "alert": record[6]}),
         Ok(()) => json!({"ok": true, "record": record[0]}),
         Err(error) => json!({"ok": false, "error": error.to_string()}),
     }
 }
 
-/// A ClientHello of `version` that offers `suites`, as RFC 5246, 7.4.1.2 writes it, with the groups
-/// and signature schemes that every client names.
+/// Builds a ClientHello (RFC 5246, 7.4.1.2) for `version` and `suites`, with common groups and signature schemes.
 fn client_hello(version: u16, suites: &[u16]) -> Vec<u8> {
     let with_length = |bytes: &[u8]| -> Vec<u8> {
         let length = u16::try_from(bytes.len()).expect("fits").to_be_bytes();

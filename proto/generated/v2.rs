@@ -5,12 +5,12 @@ pub struct StatusRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct StatusResponse {
-    /// Of the interface
+    /// Version of the KMS interface.
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub healthz: ::prost::alloc::string::String,
-    /// The key that encrypts now. When it changes, the API server makes a new key of its own
+    /// ID of the key that currently encrypts. When the ID changes, the API server generates a new key of its own.
     #[prost(string, tag = "3")]
     pub key_id: ::prost::alloc::string::String,
 }
@@ -19,7 +19,7 @@ pub struct StatusResponse {
 pub struct EncryptRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub plaintext: ::prost::bytes::Bytes,
-    /// For logs
+    /// Request ID, for logging.
     #[prost(string, tag = "2")]
     pub uid: ::prost::alloc::string::String,
 }
@@ -28,7 +28,7 @@ pub struct EncryptRequest {
 pub struct EncryptResponse {
     #[prost(bytes = "bytes", tag = "1")]
     pub ciphertext: ::prost::bytes::Bytes,
-    /// As in the status
+    /// ID of the key that encrypted the plaintext, as in `StatusResponse`.
     #[prost(string, tag = "2")]
     pub key_id: ::prost::alloc::string::String,
     #[prost(map = "string, bytes", tag = "3")]
@@ -149,7 +149,8 @@ pub mod key_management_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Asked every minute, and every ten seconds while something is wrong
+        /// Reports the health of the provider. The API server calls it every minute, and every ten seconds while the provider
+        /// is unhealthy.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
@@ -234,7 +235,8 @@ pub mod key_management_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with KeyManagementServiceServer.
     #[async_trait]
     pub trait KeyManagementService: std::marker::Send + std::marker::Sync + 'static {
-        /// Asked every minute, and every ten seconds while something is wrong
+        /// Reports the health of the provider. The API server calls it every minute, and every ten seconds while the provider
+        /// is unhealthy.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,

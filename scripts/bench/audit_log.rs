@@ -1,5 +1,4 @@
-//! A durable audit log of many records, written by the server's own writer: for measuring
-//! `kes audit verify`.
+//! Writes a large audit log with the server's own writer, for benchmarking `kes audit verify`.
 
 use std::borrow::Cow;
 use std::path::PathBuf;
@@ -10,16 +9,17 @@ use clap::Parser;
 
 use crate::Failure;
 use keswick::audit::{
-    Answer, FileSettings, Mode, RequestOutcome, RequestRecord, Sync, TrailSettings, writer,
+    AuditLogSettings, FileSettings, Mode, RequestOutcome, RequestRecord, ResponseDelivery,
+    SyncPolicy, writer,
 };
 use keswick::base::clock::Timestamp;
-use keswick::base::exit::DeathWatch;
+use keswick::base::exit::ActorExitGuard;
 use keswick::base::trace::RequestTrace;
 use keswick::telemetry::metrics::Metrics;
 use keswick::telemetry::process::Uptime;
 
-/// Records that are waited for together.
-const GROUP: u32 = 1000;
+/// Number of records to write between two waits for the writer.
+const RECORDS_PER_BATCH: u32 = 1000;
 
 /// Writes a durable audit log, to be verified.
 #[derive(Parser)]
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     records: u32,
 }
 
-/// As long as those of certificates are.
+/// A dummy identity with the length of a real one.
 const IDENTITY: &str = "3ecf3ecf3ecf3ecf3ecf3ecf3ecf3ecf3ecf3ecf3ecf3ecf3ecf3ecf3ecf3ecf";
 
 fn record(number: u32) -> RequestRecord<'static> {
@@ -44,17 +44,17 @@ fn record(number: u32) -> RequestRecord<'static> {
         key_at: Some("/v1/key/decrypt/".len()),
         outcome: RequestOutcome::Allowed,
         status: 200,
-        answer: Answer::Sent,
+        answer: ResponseDelivery::Sent,
         latency: Duration::from_micros(77),
         remote: Some([192, 0, 2, 7].into()),
         trace: RequestTrace::begin(None),
     }
 }
 
-/// Writes the log.
+/// Writes the audit log.
 pub(crate) async fn run(args: &Args) -> Result<(), Failure> {
     let metrics = Metrics::new(Uptime::start(), std::iter::empty())?;
-    let settings = TrailSettings {
+    let settings = AuditLogSettings {
         mode: Mode::Required,
         key: args.path.with_extension("key"),
         file: FileSettings {
@@ -64,19 +64,19 @@ pub(crate) async fn run(args: &Args) -> Result<(), Failure> {
             keep_files: usize::MAX,
             keep_bytes: u64::MAX,
             compress: false,
-            sync: Sync::Interval(Duration::from_secs(1)),
+            sync: SyncPolicy::Interval(Duration::from_secs(1)),
             neighbor: None,
         },
         syslog: None,
         node: "node1".to_owned(),
     };
-    let watch = DeathWatch::new("audit log", |_| {});
+    let watch = ActorExitGuard::new("audit log", |_| {});
     let began = Instant::now();
-    let trail = writer::start(settings, Arc::new(metrics.audit_figures()?), watch)?.trail;
+    let trail = writer::start(settings, Arc::new(metrics.register_audit_metrics()?), watch)?.trail;
     for number in 0..args.records {
-        let written = match (number + 1) % GROUP {
-            0 => trail.write(&record(number)),
-            _ => trail.leave_success(&record(number)),
+        let written = match (number + 1) % RECORDS_PER_BATCH {
+            0 => trail.submit_change(&record(number)),
+            _ => trail.submit_success(&record(number)),
         };
         if let Some(written) = written {
             written.done().await?;

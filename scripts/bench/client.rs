@@ -1,4 +1,4 @@
-//! The lean clients: what they spend is taken from the same processors as what they measure.
+//! Minimal HTTP clients. They must be cheap, because they share the processors with the measured server.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -20,15 +20,15 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::Failure;
-use crate::operation::Load;
+use crate::operation::EncodedRequest;
 
-/// Longest answer.
-const ANSWER_BYTES_MAX: usize = 16 << 10;
+/// Maximum size of a response.
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
-/// How long the certificates live: longer than any benchmark.
+/// Lifetime of the certificates, longer than any benchmark.
 const LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The certificates of both sides.
+/// Keys and certificates of the server and the admin client.
 pub(crate) struct Credentials {
     server: ApiKey,
     server_certificate: CertificateDer<'static>,
@@ -37,7 +37,7 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Fresh keys.
+    /// Generates new keys and certificates.
     pub(crate) fn generate() -> Result<Self, Failure> {
         let (server, admin) = (ApiKey::generate()?, ApiKey::generate()?);
         let request = CertificateRequest {
@@ -55,22 +55,22 @@ impl Credentials {
         })
     }
 
-    /// Whom the server must take for its admin.
+    /// Returns the identity to configure as the server's admin.
     pub(crate) fn admin_identity(&self) -> Identity {
         self.admin.identity()
     }
 
-    /// The admin's API key.
+    /// Returns the admin's API key.
     pub(crate) fn admin_key(&self) -> SecretString {
         self.admin.to_text()
     }
 
-    /// The server's certificate, PEM.
+    /// Returns the server's certificate as PEM.
     pub(crate) fn server_certificate_pem(&self) -> String {
         pem::encode_certificate(&self.server_certificate)
     }
 
-    /// The server's key, PEM.
+    /// Returns the server's private key as PEM.
     pub(crate) fn server_key_pem(&self) -> SecretString {
         pem::encode_private_key(self.server.to_pkcs8_der().expose())
     }
@@ -92,7 +92,7 @@ impl Credentials {
     }
 }
 
-/// Where a server is, and how to connect to it.
+/// A server's address and the TLS settings for connecting to it.
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) address: SocketAddr,
@@ -109,19 +109,19 @@ impl Target {
         })
     }
 
-    /// A connection with HTTP/1.1.
+    /// Opens an HTTP/1.1 connection.
     pub(crate) async fn connect_http1(&self) -> Result<Http1, Failure> {
         Ok(Http1 {
             stream: self.connect(&self.http1, b"http/1.1").await?,
-            buffer: vec![0; ANSWER_BYTES_MAX],
+            buffer: vec![0; RESPONSE_BYTES_MAX],
         })
     }
 
-    /// A connection with HTTP/2.
+    /// Opens an HTTP/2 connection.
     pub(crate) async fn connect_http2(&self) -> Result<Http2, Failure> {
         let stream = self.connect(&self.http2, b"h2").await?;
         let (sender, connection) = h2::client::handshake(stream).await?;
-        // It ends with the last sender; what goes wrong, the streams tell.
+        // The task ends when the last sender is dropped. Connection errors surface on the streams.
         tokio::spawn(connection);
         Ok(Http2(sender))
     }
@@ -142,14 +142,14 @@ impl Target {
     }
 }
 
-/// An answer.
+/// An HTTP response.
 pub(crate) struct Reply<'a> {
     pub(crate) status: u16,
     pub(crate) body: &'a [u8],
 }
 
 impl Reply<'_> {
-    /// An error if the status tells of none of the two successes: 200, and 204 for an answer without a body.
+    /// Returns an error unless the status is 200 or 204.
     pub(crate) fn expect_ok(&self) -> Result<(), Failure> {
         expect_ok(self.status).map_err(|error| {
             let body = String::from_utf8_lossy(self.body);
@@ -165,14 +165,14 @@ fn expect_ok(status: u16) -> Result<(), Failure> {
     }
 }
 
-/// A connection that carries one request at a time.
+/// An HTTP/1.1 connection, which carries one request at a time.
 pub(crate) struct Http1 {
     stream: TlsStream<TcpStream>,
     buffer: Vec<u8>,
 }
 
 impl Http1 {
-    /// Sends bytes and reads the answer.
+    /// Sends an encoded request and reads the response.
     pub(crate) async fn exchange(&mut self, request: &[u8]) -> Result<Reply<'_>, Failure> {
         self.stream.write_all(request).await?;
         self.stream.flush().await?;
@@ -206,22 +206,22 @@ impl Http1 {
         }
     }
 
-    /// Sends a request and checks the answer.
-    pub(crate) async fn send(&mut self, load: &Load) -> Result<(), Failure> {
+    /// Sends a request and checks that it succeeded.
+    pub(crate) async fn send(&mut self, load: &EncodedRequest) -> Result<(), Failure> {
         self.exchange(&load.http1).await?.expect_ok()
     }
 }
 
-/// What the head of an answer says.
+/// The parsed head of a response.
 struct Head {
     status: u16,
-    /// Its own length.
+    /// Length of the head itself.
     bytes: usize,
     body_bytes: usize,
 }
 
 impl Head {
-    /// `None` if it is not complete.
+    /// Parses a response head. Returns `None` if it is incomplete.
     fn parse(received: &[u8]) -> Result<Option<Self>, Failure> {
         const END: &[u8] = b"\r\n\r\n";
         let Some(at) = received.windows(END.len()).position(|bytes| bytes == END) else {
@@ -251,13 +251,13 @@ impl Head {
     }
 }
 
-/// A connection that carries many requests at a time: one for each clone.
+/// An HTTP/2 connection. Each clone can have one request in flight.
 #[derive(Clone)]
 pub(crate) struct Http2(SendRequest<bytes::Bytes>);
 
 impl Http2 {
-    /// Sends a request and checks the answer.
-    pub(crate) async fn send(&mut self, load: &Load) -> Result<(), Failure> {
+    /// Sends a request and checks that it succeeded.
+    pub(crate) async fn send(&mut self, load: &EncodedRequest) -> Result<(), Failure> {
         poll_fn(|context| self.0.poll_ready(context)).await?;
         let (response, mut body) = self.0.send_request(load.http2.clone(), false)?;
         body.send_data(load.body.clone(), true)?;

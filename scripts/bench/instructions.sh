@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# How many instructions server programs need for a data key whose key is cached: one line for each program.
+# Prints how many instructions each server program executes to generate a data key with a cached key.
 #
 #   scripts/bench/instructions.sh PROGRAM...
 #
-# CPU time varies by 20 % on a machine that does other things, too; this by 0.2 %. It tells nothing of locks and of memory.
+# On a busy machine, CPU time varies by 20 % and this count by 0.2 %. The count ignores lock and memory costs.
 # Needs valgrind and curl.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
@@ -37,7 +37,7 @@ CONFIG
 
 ask() { curl -sf --http1.1 --cacert server.crt --cert admin.crt --key admin.key "$@"; }
 
-# count PROGRAM REQUESTS: what the server needs from its start to its end
+# count PROGRAM REQUESTS: prints the number of instructions that the server executes from start to exit.
 count() {
     rm -rf keys
     valgrind --tool=cachegrind --cache-sim=no --cachegrind-out-file=/dev/null "$1" server --config config.yml \

@@ -1,9 +1,8 @@
-//! The benchmark: the CPU time that the server spends per request, against a bare actix-web handler.
+//! Benchmarks the server's CPU time per request against a bare actix-web handler.
 //!
-//! It starts both servers, puts the same load on them in turns, and compares the medians. CPU time
-//! rather than throughput, because the load comes from the same machine and throughput would mostly
-//! tell how fast that is. `bench-load cluster` measures a cluster of three nodes. Run both by
-//! `scripts/bench.sh`.
+//! The program starts both servers, puts the same load on them alternately, and compares the medians. It measures CPU
+//! time rather than throughput, because the load comes from the same machine, so throughput would mostly reflect the
+//! machine's speed. `bench-load cluster` measures a three-node cluster. Run both with `scripts/bench.sh`.
 
 #![allow(
     clippy::print_stdout,
@@ -33,23 +32,24 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 
 use client::Credentials;
-use operation::{Operation, Requests};
+use operation::{Operation, OperationPayloads};
 use report::Row;
-use round::{Lanes, Round};
-use servers::{Against, Servers, Settings};
+use round::{RequestSlots, Round};
+use servers::{Baseline, Servers, Settings};
 use shape::Shape;
 use sink::Sink;
 
-/// A failure is shown and ends the benchmark; nobody handles it by its kind.
+/// Any error. It is printed and ends the benchmark, so its type doesn't matter.
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// How much CPU time, relative to the bare handler, the server may take.
+/// Maximum CPU time of the server, relative to the bare handler.
 const RATIO_MAX: f64 = 1.25;
 
-/// The same with audit log and traces, relative to itself without them.
-const WATCHED_RATIO_MAX: f64 = 1.15;
+/// Maximum CPU time with audit log and traces, relative to the server without them.
+const AUDIT_AND_TRACES_RATIO_MAX: f64 = 1.15;
 
-/// Two builds, relative to each other. Runs on a busy machine differ by more.
+/// Maximum CPU time of the server, relative to another build. On a busy machine, measurement noise can exceed this
+/// margin.
 const BUILDS_RATIO_MAX: f64 = 1.03;
 
 /// Name of the key that all requests use.
@@ -62,7 +62,7 @@ const KEY_NAME: &str = "bench-key";
 )]
 struct Args {
     #[command(subcommand)]
-    other: Option<Other>,
+    other: Option<OtherBenchmark>,
     /// The server program. By default the one beside the directory of this program.
     #[arg(long, global = true)]
     kes: Option<PathBuf>,
@@ -105,7 +105,7 @@ struct Args {
 
 /// What else there is to measure.
 #[derive(Subcommand)]
-enum Other {
+enum OtherBenchmark {
     AuditLog(audit_log::Args),
     Cluster(cluster::Args),
     Openbao(cluster::openbao::Args),
@@ -113,8 +113,8 @@ enum Other {
     Snapshot(snapshot::Args),
 }
 
-/// The programs that are measured.
-struct Programs {
+/// Paths of the measured programs.
+struct ProgramPaths {
     kes: PathBuf,
     bare: PathBuf,
 }
@@ -139,23 +139,23 @@ fn run(args: &Args) -> Result<ExitCode, Failure> {
 
 async fn measure(args: &Args) -> Result<ExitCode, Failure> {
     match &args.other {
-        Some(Other::AuditLog(log)) => {
+        Some(OtherBenchmark::AuditLog(log)) => {
             audit_log::run(log).await?;
             return Ok(ExitCode::SUCCESS);
         }
-        Some(Other::Cluster(cluster)) => {
+        Some(OtherBenchmark::Cluster(cluster)) => {
             cluster::measure(cluster, &args.programs()?).await?;
             return Ok(ExitCode::SUCCESS);
         }
-        Some(Other::Openbao(openbao)) => {
+        Some(OtherBenchmark::Openbao(openbao)) => {
             cluster::openbao::measure(openbao, &args.programs()?).await?;
             return Ok(ExitCode::SUCCESS);
         }
-        Some(Other::Soak(soak)) => {
+        Some(OtherBenchmark::Soak(soak)) => {
             cluster::soak::measure(soak, &args.programs()?).await?;
             return Ok(ExitCode::SUCCESS);
         }
-        Some(Other::Snapshot(settings)) => {
+        Some(OtherBenchmark::Snapshot(settings)) => {
             snapshot::run(settings)?;
             return Ok(ExitCode::SUCCESS);
         }
@@ -172,9 +172,9 @@ async fn measure(args: &Args) -> Result<ExitCode, Failure> {
         directory: directory.path(),
         kes: &programs.kes,
         against: match &args.against {
-            Some(program) => Against::Build(program),
-            None if args.plain => Against::Plain,
-            None => Against::Bare(&programs.bare),
+            Some(program) => Baseline::Build(program),
+            None if args.plain => Baseline::Plain,
+            None => Baseline::Bare(&programs.bare),
         },
         has_audit: args.audit,
         traces: sink.as_ref().map(|sink| sink.address),
@@ -190,7 +190,7 @@ async fn measure(args: &Args) -> Result<ExitCode, Failure> {
     let mut worst: f64 = 0.0;
     for shape in &args.shapes {
         let rows = measure_shape(args, *shape, operations, &servers, &requests).await;
-        for row in rows.map_err(|error| servers.explain(&error))? {
+        for row in rows.map_err(|error| servers.with_server_output(&error))? {
             println!("{row}");
             worst = worst.max(row.ratio);
         }
@@ -200,34 +200,34 @@ async fn measure(args: &Args) -> Result<ExitCode, Failure> {
         println!("Traces: {} KiB received.", sink.received() / 1024);
     }
     let limit = match settings.against {
-        Against::Bare(_) => RATIO_MAX,
-        Against::Plain => WATCHED_RATIO_MAX,
-        Against::Build(_) => BUILDS_RATIO_MAX,
+        Baseline::Bare(_) => RATIO_MAX,
+        Baseline::Plain => AUDIT_AND_TRACES_RATIO_MAX,
+        Baseline::Build(_) => BUILDS_RATIO_MAX,
     };
     println!("Highest ratio: {worst:.3}, limit: {limit}.");
     let is_over = args.check && worst > limit;
     Ok(ExitCode::from(u8::from(is_over)))
 }
 
-/// Both servers in turns, over connections that stay open.
+/// Measures both servers alternately with one load shape, over connections that stay open.
 async fn measure_shape(
     args: &Args,
     shape: Shape,
     operations: &[Operation],
     servers: &Servers,
-    requests: &Requests,
+    requests: &OperationPayloads,
 ) -> Result<Vec<Row>, Failure> {
     let mut lanes = [
-        Lanes::open(shape, &servers.ours).await?,
-        Lanes::open(shape, &servers.other).await?,
+        RequestSlots::open(shape, &servers.ours).await?,
+        RequestSlots::open(shape, &servers.other).await?,
     ];
     let processes = [servers.ours.pid(), servers.other.pid()];
     let mut rows = Vec::with_capacity(operations.len());
     for operation in operations {
-        let load = requests.load(*operation)?;
+        let load = requests.encoded_request(*operation)?;
         let mut rounds: [Vec<Round>; 2] = [Vec::new(), Vec::new()];
         for number in 0..args.rounds {
-            // Who goes first changes, so that a drift of the machine does not favor one.
+            // Alternate the order, so that drift in the machine's speed favors neither server.
             let order = if number % 2 == 0 { [0, 1] } else { [1, 0] };
             for server in order {
                 let round = lanes[server].run(&load, processes[server], args.seconds);
@@ -241,20 +241,20 @@ async fn measure_shape(
 }
 
 impl Args {
-    fn programs(&self) -> Result<Programs, Failure> {
+    fn programs(&self) -> Result<ProgramPaths, Failure> {
         let own = std::env::current_exe()?;
         let examples = own.parent().ok_or("this program is in no directory")?;
         let built = examples.parent().ok_or("this program is not in target")?;
         let kes = self.kes.clone().unwrap_or_else(|| built.join("kes"));
         let bare = self.bare.clone();
         let bare = bare.unwrap_or_else(|| examples.join("bench-bare"));
-        Ok(Programs { kes, bare })
+        Ok(ProgramPaths { kes, bare })
     }
 }
 
 fn parse_seconds(text: &str) -> Result<Duration, String> {
     let seconds: f64 = text.parse().map_err(|error| format!("{error}"))?;
-    // Below that, the clock of the CPU time (10 ms) is too coarse.
+    // For shorter rounds, the 10 ms resolution of the CPU clock is too coarse.
     if !(0.2..=600.0).contains(&seconds) {
         return Err("must be from 0.2 to 600".to_owned());
     }

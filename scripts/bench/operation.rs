@@ -1,4 +1,4 @@
-//! The operations that are measured, and their requests, ready to be sent.
+//! The measured operations and their pre-encoded requests.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use keswick::wire;
 use crate::client::Http1;
 use crate::{Failure, KEY_NAME};
 
-/// What an object store binds to a data key: where the object is.
+/// A typical context that an object store binds to a data key: the object's location.
 const CONTEXT: &[u8] = br#"{"bench-bucket":"bench-bucket/path/to/object-0001"}"#;
 
-/// What is encrypted and authenticated: as long as a data key.
+/// Message to encrypt or authenticate. It has the size of a data key.
 const MESSAGE: [u8; 32] = [0x5a; 32];
 
 /// An operation with a key.
@@ -29,10 +29,10 @@ pub(crate) enum Operation {
 impl Operation {
     pub(crate) const ALL: [Self; 4] = [Self::Decrypt, Self::Generate, Self::Encrypt, Self::Hmac];
 
-    /// What an object store asks for: one for a read, the other for a write.
+    /// The operations that an object store uses: decrypt to read an object, generate to write one.
     pub(crate) const DEFAULT: [Self; 2] = [Self::Decrypt, Self::Generate];
 
-    /// As in the path of the API.
+    /// Returns the operation's name in the API path.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Decrypt => "decrypt",
@@ -49,26 +49,26 @@ impl fmt::Display for Operation {
     }
 }
 
-/// One request, in the form of either protocol.
-pub(crate) struct Load {
-    /// Head and body.
+/// One request, pre-encoded for both HTTP/1.1 and HTTP/2.
+pub(crate) struct EncodedRequest {
+    /// Head and body for HTTP/1.1.
     pub(crate) http1: Vec<u8>,
-    /// The head; without a length, as Go's client has it for a body that it streams.
+    /// Head for HTTP/2. It has no content length, like a streamed request of Go's client.
     pub(crate) http2: Request<()>,
-    /// The body, for HTTP/2.
+    /// Body for HTTP/2.
     pub(crate) body: Bytes,
 }
 
-/// The requests of all operations, and how long the answers are.
-pub(crate) struct Requests(Vec<(Operation, Vec<u8>, usize)>);
+/// Request body and response size of each operation.
+pub(crate) struct OperationPayloads(Vec<(Operation, Vec<u8>, usize)>);
 
-impl Requests {
-    /// Creates the key, and asks the server once for each operation.
+impl OperationPayloads {
+    /// Creates the key, and runs each operation once to learn its response size.
     pub(crate) async fn prepare(server: &mut Http1) -> Result<Self, Failure> {
         let create = http1_request("POST", &format!("/v1/key/create/{KEY_NAME}"), b"");
         server.exchange(&create).await?.expect_ok()?;
         let encrypt = wire::request::encrypt(&MESSAGE, CONTEXT);
-        let answer = answer_to(server, Operation::Encrypt, &encrypt).await?;
+        let answer = response_to(server, Operation::Encrypt, &encrypt).await?;
         let ciphertext = wire::response::parse_ciphertext(&answer)?;
         let mut requests = Vec::with_capacity(4);
         for (operation, body) in [
@@ -80,16 +80,16 @@ impl Requests {
             (Operation::Encrypt, encrypt),
             (Operation::Hmac, wire::request::hmac(&MESSAGE)),
         ] {
-            let answer = answer_to(server, operation, &body).await?;
+            let answer = response_to(server, operation, &body).await?;
             requests.push((operation, body, answer.len()));
         }
         Ok(Self(requests))
     }
 
-    /// Checks that a server answers as long as the first one did.
+    /// Checks that the responses of `server` have the sizes that `prepare` recorded.
     pub(crate) async fn check(&self, server: &mut Http1) -> Result<(), Failure> {
         for (operation, body, size) in &self.0 {
-            let answer = answer_to(server, *operation, body).await?;
+            let answer = response_to(server, *operation, body).await?;
             if answer.len() != *size {
                 let found = answer.len();
                 return Err(format!("{operation}: {found} bytes instead of {size}").into());
@@ -98,15 +98,18 @@ impl Requests {
         Ok(())
     }
 
-    /// Sizes of the answers' bodies, in bytes.
-    pub(crate) fn answer_sizes(&self) -> impl Iterator<Item = (Operation, usize)> {
+    /// Returns the size of each operation's response body, in bytes.
+    pub(crate) fn response_sizes(&self) -> impl Iterator<Item = (Operation, usize)> {
         self.0
             .iter()
             .map(|(operation, _, size)| (*operation, *size))
     }
 
-    /// The request of an operation.
-    pub(crate) fn load(&self, operation: Operation) -> Result<Arc<Load>, Failure> {
+    /// Returns the encoded request for `operation`.
+    pub(crate) fn encoded_request(
+        &self,
+        operation: Operation,
+    ) -> Result<Arc<EncodedRequest>, Failure> {
         let mut requests = self.0.iter();
         let (_, body, _) = requests
             .find(|(candidate, _, _)| *candidate == operation)
@@ -115,7 +118,7 @@ impl Requests {
         let http2 = Request::post(format!("https://localhost{path}"))
             .header(CONTENT_TYPE, "application/json")
             .body(())?;
-        Ok(Arc::new(Load {
+        Ok(Arc::new(EncodedRequest {
             http1: http1_request("POST", &path, body),
             http2,
             body: Bytes::from(body.clone()),
@@ -123,7 +126,7 @@ impl Requests {
     }
 }
 
-async fn answer_to(
+async fn response_to(
     server: &mut Http1,
     operation: Operation,
     body: &[u8],
@@ -140,7 +143,7 @@ fn path(operation: Operation) -> String {
     format!("/v1/key/{operation}/{KEY_NAME}")
 }
 
-/// A request of HTTP/1.1, ready to be sent.
+/// Encodes an HTTP/1.1 request.
 pub(crate) fn http1_request(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
     let length = body.len();
     let mut request = format!(

@@ -1,4 +1,4 @@
-//! A server process, and what the system tells about it.
+//! Runs a server process and reads its resource usage from `/proc`.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -11,27 +11,27 @@ use tokio::time::timeout;
 use crate::Failure;
 use crate::client::Target;
 
-/// Time for a server to start.
+/// Timeout for a server to start.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Between two attempts to connect.
+/// Interval between connection attempts during startup.
 const START_POLL: Duration = Duration::from_millis(1);
 
-/// CPU time in `/proc/PID/stat` counts in hundredths of a second on every Linux (`USER_HZ`).
+/// CPU time in `/proc/PID/stat` is in hundredths of a second on every Linux (`USER_HZ`).
 const MICROSECONDS_PER_TICK: u64 = 10_000;
 
 /// A running server, killed when dropped.
 pub(crate) struct Server {
     child: Child,
     log: PathBuf,
-    /// Where it listens.
+    /// Address and connection settings of the server.
     pub(crate) target: Target,
-    /// From its start until it answered a TLS handshake.
+    /// Time from the start of the process until it completed a TLS handshake.
     pub(crate) start_up: Duration,
 }
 
 impl Server {
-    /// Starts a program and waits until it accepts TLS. What it prints goes to the file `log`.
+    /// Starts a program and waits until it accepts TLS connections. Its output goes to the file `log`.
     pub(crate) async fn start(
         command: &mut Command,
         target: Target,
@@ -59,11 +59,11 @@ impl Server {
                 break;
             };
             if let Some(status) = server.child.try_wait()? {
-                return Err(server.explain(&format!("{program} ended: {status}")));
+                return Err(server.error_with_output(&format!("{program} ended: {status}")));
             }
             if started.elapsed() > START_TIMEOUT {
                 let message = format!("{program} does not accept TLS: {refusal}");
-                return Err(server.explain(&message));
+                return Err(server.error_with_output(&message));
             }
             tokio::time::sleep(START_POLL).await;
         }
@@ -75,27 +75,27 @@ impl Server {
         Pid(self.child.id())
     }
 
-    /// Ends it as `kill -9` does.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(self) {
         drop(self);
     }
 
-    /// Asks it to end.
+    /// Sends SIGTERM to the process.
     pub(crate) fn terminate(&self) -> Result<(), Failure> {
         let process = rustix::process::Pid::from_child(&self.child);
         Ok(rustix::process::kill_process(process, Signal::TERM)?)
     }
 
-    /// Waits for its end. Blocks.
+    /// Blocks until the process exits. Returns an error unless it exits successfully.
     pub(crate) fn wait(mut self) -> Result<(), Failure> {
         match self.child.wait()? {
             status if status.success() => Ok(()),
-            status => Err(self.explain(&format!("the server ended: {status}"))),
+            status => Err(self.error_with_output(&format!("the server ended: {status}"))),
         }
     }
 
-    /// An error, with the end of what the server printed.
-    pub(crate) fn explain(&self, message: &str) -> Failure {
+    /// Builds an error from `message` and the last lines of the server's output.
+    pub(crate) fn error_with_output(&self, message: &str) -> Failure {
         let log = std::fs::read(&self.log).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = log.lines().collect();
@@ -106,23 +106,23 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended already.
+        // Ignore errors: the process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// The number of a process.
+/// A process ID.
 #[derive(Clone, Copy)]
 pub(crate) struct Pid(u32);
 
 impl Pid {
-    /// CPU time of all threads since the start, user and system, in µs.
+    /// Returns the user and system CPU time of all threads since the start, in µs.
     pub(crate) fn cpu_microseconds(self) -> Result<u64, Failure> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.0))?;
-        // The name, in parentheses, may contain anything.
+        // The process name, in parentheses, may contain any character.
         let (_, fields) = stat.rsplit_once(')').ok_or("no fields in /proc/PID/stat")?;
-        // From the third field on (proc_pid_stat(5)): utime is the 14th, stime the 15th.
+        // `fields` starts at the third field of proc_pid_stat(5). utime is the 14th, stime the 15th.
         let fields: Vec<&str> = fields.split_whitespace().collect();
         let [user, system] = fields.get(11..13).unwrap_or_default() else {
             return Err("no CPU time in /proc/PID/stat".into());
@@ -130,12 +130,12 @@ impl Pid {
         Ok((user.parse::<u64>()? + system.parse::<u64>()?) * MICROSECONDS_PER_TICK)
     }
 
-    /// Open file descriptors.
+    /// Returns the number of open file descriptors.
     pub(crate) fn descriptors(self) -> Result<usize, Failure> {
         Ok(std::fs::read_dir(format!("/proc/{}/fd", self.0))?.count())
     }
 
-    /// Memory in RAM, in KiB.
+    /// Returns the resident memory in KiB.
     pub(crate) fn rss_kib(self) -> Result<u64, Failure> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.0))?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));

@@ -1,4 +1,4 @@
-//! The results, as a Markdown table.
+//! Formats the results as a Markdown table.
 
 use std::fmt;
 
@@ -6,16 +6,16 @@ use crate::operation::Operation;
 use crate::round::Round;
 use crate::shape::Shape;
 
-/// The head of the table.
+/// Header of the table.
 pub(crate) const HEAD: &str = "\
 | shape | operation | ours µs | other µs | ratio | ours req/s | other req/s | ours p50/p99 ms | other p50/p99 ms |
 |---|---|--:|--:|--:|--:|--:|--:|--:|";
 
-/// The medians of one server.
+/// Median results of one server.
 pub(crate) struct Cell(Round);
 
 impl Cell {
-    /// The median of each figure by itself.
+    /// Takes the median of each figure separately.
     pub(crate) fn median_of(rounds: &[Round]) -> Self {
         let median = |figure: fn(&Round) -> f64| median(rounds.iter().map(figure).collect());
         Self(Round {
@@ -28,7 +28,7 @@ impl Cell {
 }
 
 impl Cell {
-    /// CPU time, rate, and latencies, as columns.
+    /// Formats CPU time, request rate and latencies as table columns.
     pub(crate) fn columns(&self) -> String {
         let round = &self.0;
         format!(
@@ -38,7 +38,7 @@ impl Cell {
     }
 }
 
-/// One line of the table.
+/// One row of the table.
 pub(crate) struct Row {
     pub(crate) shape: Shape,
     pub(crate) operation: Operation,
@@ -49,8 +49,8 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// Of rounds that were run in turns. The ratio is the median of the ratios of neighbours: the machine
-    /// may become faster or slower meanwhile.
+    /// Builds a row from alternating rounds. The ratio is the median over pairs of adjacent rounds, because the
+    /// machine's speed may drift.
     pub(crate) fn new(shape: Shape, operation: Operation, ours: &[Round], other: &[Round]) -> Self {
         let pairs = ours.iter().zip(other);
         let ratios = pairs.map(|(ours, other)| ours.cpu_microseconds / other.cpu_microseconds);
@@ -80,7 +80,7 @@ impl fmt::Display for Row {
     }
 }
 
-/// Half of the figures are no larger.
+/// Returns the median, or NaN if `figures` is empty.
 pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_unstable_by(f64::total_cmp);
     let middle = figures.len() / 2;

@@ -1,4 +1,4 @@
-//! One round: all connections at work for some seconds, and what that cost the server.
+//! Runs one round: loads all connections for a few seconds and measures the cost to the server.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -9,46 +9,46 @@ use tokio::time::timeout;
 
 use crate::Failure;
 use crate::client::{Http1, Http2};
-use crate::operation::Load;
+use crate::operation::EncodedRequest;
 use crate::process::{Pid, Server};
 use crate::shape::Shape;
 
-/// Work that is not measured, at the beginning of each round.
+/// Unmeasured warm-up time at the start of each round.
 const WARM_UP: Duration = Duration::from_millis(200);
 
-/// Time for the last answers of a round, and for the handshakes of a shape.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for the last responses of a round, and for opening all connections.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the lanes do: answers count only while measuring.
+/// Phases of a round. Responses count only during `MEASURING`.
 const WARMING: u8 = 0;
 const MEASURING: u8 = 1;
 const STOPPING: u8 = 2;
 
-/// What carries one request at a time.
-enum Lane {
+/// An HTTP/1.1 connection or HTTP/2 stream slot, which carries one request at a time.
+enum RequestSlot {
     Http1(Box<Http1>),
     Http2(Http2),
 }
 
-/// All that is open to one server.
-pub(crate) struct Lanes(Vec<Lane>);
+/// All lanes (connections or stream slots) to one server.
+pub(crate) struct RequestSlots(Vec<RequestSlot>);
 
-/// What a round showed.
+/// Results of one round.
 pub(crate) struct Round {
     /// The server's CPU time per request, in µs.
     pub(crate) cpu_microseconds: f64,
     /// Requests per second.
     pub(crate) rate: f64,
-    /// Half of the requests took no longer, in ms.
+    /// Median latency in milliseconds.
     pub(crate) p50_milliseconds: f64,
-    /// 99 of 100 requests took no longer, in ms.
+    /// 99th percentile latency in milliseconds.
     pub(crate) p99_milliseconds: f64,
 }
 
-impl Lanes {
-    /// Opens the connections of a shape.
+impl RequestSlots {
+    /// Opens the connections that `shape` describes.
     pub(crate) async fn open(shape: Shape, server: &Server) -> Result<Self, Failure> {
-        let opened = timeout(PATIENCE, Self::open_all(shape, server)).await;
+        let opened = timeout(ROUND_TIMEOUT, Self::open_all(shape, server)).await;
         opened.map_err(|_| "the connections take too long to open")?
     }
 
@@ -58,7 +58,7 @@ impl Lanes {
         match shape {
             Shape::Http1 { connections } => {
                 for _ in 0..connections {
-                    lanes.push(Lane::Http1(Box::new(target.connect_http1().await?)));
+                    lanes.push(RequestSlot::Http1(Box::new(target.connect_http1().await?)));
                 }
             }
             Shape::Http2 {
@@ -67,17 +67,17 @@ impl Lanes {
             } => {
                 for _ in 0..connections {
                     let connection = target.connect_http2().await?;
-                    lanes.extend((0..streams).map(|_| Lane::Http2(connection.clone())));
+                    lanes.extend((0..streams).map(|_| RequestSlot::Http2(connection.clone())));
                 }
             }
         }
         Ok(Self(lanes))
     }
 
-    /// Sends `load` on all lanes for the time `length`.
+    /// Sends `load` on all lanes for the duration `length`.
     pub(crate) async fn run(
         &mut self,
-        load: &Arc<Load>,
+        load: &Arc<EncodedRequest>,
         process: Pid,
         length: Duration,
     ) -> Result<Round, Failure> {
@@ -96,7 +96,7 @@ impl Lanes {
         let cpu = process.cpu_microseconds()? - cpu_before;
 
         let mut latencies = Vec::new();
-        let finished = timeout(PATIENCE, async {
+        let finished = timeout(ROUND_TIMEOUT, async {
             while let Some(driven) = lanes.join_next().await {
                 let (lane, measured) = driven??;
                 self.0.push(lane);
@@ -109,8 +109,8 @@ impl Lanes {
     }
 }
 
-impl Lane {
-    async fn send(&mut self, load: &Load) -> Result<(), Failure> {
+impl RequestSlot {
+    async fn send(&mut self, load: &EncodedRequest) -> Result<(), Failure> {
         match self {
             Self::Http1(connection) => connection.send(load).await,
             Self::Http2(stream) => stream.send(load).await,
@@ -118,12 +118,12 @@ impl Lane {
     }
 }
 
-/// One request after the other; gives back how long those that count took.
+/// Sends requests on one lane until the round ends. Returns the lane and the measured latencies.
 async fn drive(
-    mut lane: Lane,
-    load: Arc<Load>,
+    mut lane: RequestSlot,
+    load: Arc<EncodedRequest>,
     phase: Arc<AtomicU8>,
-) -> Result<(Lane, Vec<Duration>), Failure> {
+) -> Result<(RequestSlot, Vec<Duration>), Failure> {
     let mut latencies = Vec::with_capacity(1024);
     loop {
         let started = Instant::now();

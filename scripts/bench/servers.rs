@@ -1,4 +1,4 @@
-//! Sets both servers up: files, configuration, key.
+//! Sets up the two compared servers: files, configuration and key.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -7,38 +7,38 @@ use std::time::Duration;
 
 use crate::Failure;
 use crate::client::{Credentials, Target};
-use crate::operation::Requests;
+use crate::operation::OperationPayloads;
 use crate::ports::free_port;
 use crate::process::Server;
 
-/// Time for a started server to come to rest, before its memory is looked at.
+/// Time for a started server to settle before its memory is measured.
 const SETTLE: Duration = Duration::from_millis(500);
 
 /// What the measured program is compared with.
 #[derive(Clone, Copy)]
-pub(crate) enum Against<'a> {
-    /// This bare server.
+pub(crate) enum Baseline<'a> {
+    /// The bare server at this path.
     Bare(&'a Path),
-    /// Itself, without audit records and traces.
+    /// The same program without audit log and traces.
     Plain,
-    /// This other build of it, with the same settings.
+    /// Another build at this path, with the same settings.
     Build(&'a Path),
 }
 
 /// How the servers are started.
 pub(crate) struct Settings<'a> {
-    /// For all files. Removed by the caller.
+    /// Directory for all files. The caller removes it.
     pub(crate) directory: &'a Path,
     /// The measured program.
     pub(crate) kes: &'a Path,
-    pub(crate) against: Against<'a>,
-    /// Whether the measured one writes audit records.
+    pub(crate) against: Baseline<'a>,
+    /// Whether the measured server writes an audit log.
     pub(crate) has_audit: bool,
-    /// Where the measured one sends traces of one request in a hundred.
+    /// Receiver to which the measured server sends traces of 1 % of the requests, if any.
     pub(crate) traces: Option<SocketAddr>,
 }
 
-/// Both servers.
+/// The measured server and the one that it is compared with.
 pub(crate) struct Servers {
     against: String,
     pub(crate) ours: Server,
@@ -49,30 +49,30 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
-    /// Starts both, and makes the requests.
+    /// Starts both servers and prepares the requests.
     pub(crate) async fn start(
         settings: &Settings<'_>,
         credentials: &Credentials,
-    ) -> Result<(Self, Requests), Failure> {
+    ) -> Result<(Self, OperationPayloads), Failure> {
         let directory = settings.directory;
         let (certificate, key) = (directory.join("server.crt"), directory.join("server.key"));
         std::fs::write(&certificate, credentials.server_certificate_pem())?;
         std::fs::write(&key, credentials.server_key_pem().expose())?;
 
-        let ours = start_ours(settings, credentials, "kes").await?;
+        let ours = start_measured_server(settings, credentials, "kes").await?;
         tokio::time::sleep(SETTLE).await;
         let idle_rss_kib = ours.pid().rss_kib()?;
-        let prepared = Requests::prepare(&mut ours.target.connect_http1().await?).await;
-        let requests = prepared.map_err(|error| ours.explain(&error.to_string()))?;
+        let prepared = OperationPayloads::prepare(&mut ours.target.connect_http1().await?).await;
+        let requests = prepared.map_err(|error| ours.error_with_output(&error.to_string()))?;
 
         let (against, other) = match settings.against {
-            Against::Bare(program) => {
+            Baseline::Bare(program) => {
                 let target = Target::new(free_address(), credentials)?;
                 let mut command = Command::new(program);
                 command.arg("--address").arg(target.address.to_string());
                 command.arg("--cert").arg(&certificate);
                 command.arg("--key").arg(&key);
-                for (operation, size) in requests.answer_sizes() {
+                for (operation, size) in requests.response_sizes() {
                     command.arg("--body").arg(format!("{operation}={size}"));
                 }
                 let log = directory.join("bare.log");
@@ -82,28 +82,28 @@ impl Servers {
                     started,
                 )
             }
-            Against::Plain => {
+            Baseline::Plain => {
                 let plain = Settings {
                     has_audit: false,
                     traces: None,
                     ..*settings
                 };
-                let started = start_ours(&plain, credentials, "plain").await?;
+                let started = start_measured_server(&plain, credentials, "plain").await?;
                 ("the same without audit log and traces".to_owned(), started)
             }
-            Against::Build(program) => {
+            Baseline::Build(program) => {
                 let build = Settings {
                     kes: program,
                     ..*settings
                 };
-                let started = start_ours(&build, credentials, "build").await?;
+                let started = start_measured_server(&build, credentials, "build").await?;
                 (format!("{}, set up alike", program.display()), started)
             }
         };
         let checked = requests
             .check(&mut other.target.connect_http1().await?)
             .await;
-        checked.map_err(|error| other.explain(&error.to_string()))?;
+        checked.map_err(|error| other.error_with_output(&error.to_string()))?;
         let servers = Self {
             against,
             ours,
@@ -115,7 +115,7 @@ impl Servers {
         Ok((servers, requests))
     }
 
-    /// What is measured, and how the server is before the load.
+    /// Describes the setup, and the startup time and memory of both servers before the load.
     pub(crate) fn describe(&self) -> Result<String, Failure> {
         let word = |is_on| if is_on { "on" } else { "off" };
         let (audit, traces) = (word(self.has_audit), word(self.has_traces));
@@ -131,23 +131,23 @@ impl Servers {
         ))
     }
 
-    /// How the servers are after the load.
+    /// Describes the memory use of both servers after the load.
     pub(crate) fn describe_end(&self) -> Result<String, Failure> {
         let ours = mebibytes(self.ours.pid().rss_kib()?);
         let other = mebibytes(self.other.pid().rss_kib()?);
         Ok(format!("RSS after the load: {ours} (other: {other})."))
     }
 
-    /// An error, with the end of what both servers printed.
-    pub(crate) fn explain(&self, error: &Failure) -> Failure {
-        let ours = self.ours.explain("kes server:");
-        let other = self.other.explain("the other one:");
+    /// Returns `error` with the last lines of both servers' output appended.
+    pub(crate) fn with_server_output(&self, error: &Failure) -> Failure {
+        let ours = self.ours.error_with_output("kes server:");
+        let other = self.other.error_with_output("the other one:");
         format!("{error}\n{ours}\n{other}").into()
     }
 }
 
-/// Starts the measured program; its files are called `name`.
-async fn start_ours(
+/// Starts the measured program. `name` is the base name of its configuration and log files.
+async fn start_measured_server(
     settings: &Settings<'_>,
     credentials: &Credentials,
     name: &str,
@@ -189,20 +189,20 @@ fn configuration(
     )
 }
 
-/// A section of the configuration: a record of every request, and no answer without one.
+/// Returns a configuration section that requires an audit record in `file` for every response.
 pub(crate) fn durable_audit(file: &Path) -> String {
     let file = file.display();
     format!("audit:\n  mode: required\n  file:\n    path: {file}\n")
 }
 
-/// A section of the configuration: traces of one request in a hundred.
+/// Returns a configuration section that traces 1 % of the requests.
 pub(crate) fn sampled_traces(receiver: SocketAddr) -> String {
     format!(
         "telemetry:\n  traces:\n    endpoint: http://{receiver}\n    protocol: http\n    sampling: 0.01\n"
     )
 }
 
-/// An address that nobody listens on.
+/// Returns a local address with an unused port.
 pub(crate) fn free_address() -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()))
 }

@@ -1,20 +1,20 @@
-//! Load shapes: how many connections of which protocol, and how many requests at once on each.
+//! Load shapes: the protocol, the number of connections, and the concurrent requests per connection.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Connections, and HTTP/2 streams, of one shape: more would measure the load generator.
+/// Maximum number of concurrent requests in a shape. With more, the load generator would be the bottleneck.
 const LANES_MAX: usize = 4096;
 
-/// HTTP/2 streams of one connection: what both servers allow.
+/// Maximum number of HTTP/2 streams per connection that both servers allow.
 const STREAMS_MAX: usize = 100;
 
-/// How a load is spread.
+/// How a load is spread over connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Shape {
     /// HTTP/1.1: one request at a time on each connection.
     Http1 { connections: usize },
-    /// HTTP/2: so many streams at a time on each connection.
+    /// HTTP/2: `streams` concurrent requests on each connection.
     Http2 { connections: usize, streams: usize },
 }
 

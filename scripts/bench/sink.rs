@@ -1,4 +1,4 @@
-//! A receiver of traces that takes everything and keeps nothing.
+//! An OTLP trace receiver that accepts and discards everything.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::Failure;
 
-/// OTLP: nothing was rejected.
-const ANSWER: &[u8] =
+/// An empty OTLP response, which means that nothing was rejected.
+const EMPTY_RESPONSE: &[u8] =
     b"HTTP/1.1 200 OK\r\ncontent-type: application/x-protobuf\r\ncontent-length: 0\r\n\r\n";
 
 /// A running receiver.
@@ -20,7 +20,7 @@ pub(crate) struct Sink {
 }
 
 impl Sink {
-    /// Starts one on this runtime.
+    /// Starts a receiver on the current runtime.
     pub(crate) async fn start(address: SocketAddr) -> Result<Self, Failure> {
         let listener = TcpListener::bind(address).await?;
         let bytes = Arc::new(AtomicU64::new(0));
@@ -28,14 +28,14 @@ impl Sink {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let received = Arc::clone(&received);
-                // What goes wrong with a connection shows in what was received.
+                // Ignore connection errors: they show up in the number of bytes received.
                 tokio::spawn(async move { drop(serve(stream, &received).await) });
             }
         });
         Ok(Self { address, bytes })
     }
 
-    /// Bytes that were received so far.
+    /// Returns the number of body bytes received so far.
     pub(crate) fn received(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -63,7 +63,7 @@ async fn serve(stream: TcpStream, received: &AtomicU64) -> Result<(), Failure> {
         }
         tokio::io::copy(&mut (&mut stream).take(length), &mut tokio::io::sink()).await?;
         received.fetch_add(length, Ordering::Relaxed);
-        stream.write_all(ANSWER).await?;
+        stream.write_all(EMPTY_RESPONSE).await?;
         stream.flush().await?;
     }
 }

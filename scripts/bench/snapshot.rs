@@ -1,4 +1,4 @@
-//! A snapshot of a cluster with many keys and versions, to be restored: for measuring what they cost.
+//! Writes a snapshot file with many keys and versions. Benchmarks restore it to measure their cost.
 
 use std::fs::{self, File};
 use std::io::BufWriter;
@@ -8,7 +8,7 @@ use clap::Parser;
 
 use crate::Failure;
 use keswick::base::clock::Timestamp;
-use keswick::cluster::{Seals, write_backup};
+use keswick::cluster::{RecordSealer, write_backup};
 use keswick::crypto::at_rest::{Keyring, RootKey};
 use keswick::crypto::cipher::Cipher;
 use keswick::crypto::key_version::KeyVersion;
@@ -52,9 +52,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         let key = RootKey::parse(&fs::read_to_string(&args.root_key)?)?;
         Ok(Keyring::new(vec![key])?)
     };
-    let seals = Seals::new(keyring()?);
+    let seals = RecordSealer::new(keyring()?);
     let mut state = State::default();
-    apply(&mut state, 1, seals.founding(false)?)?;
+    apply(&mut state, 1, seals.founding_op(false)?)?;
     let level = supported();
     apply(&mut state, 2, Op::RaiseLevel { level })?;
     for number in 0..args.keys {

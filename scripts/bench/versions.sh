@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# What versions of keys cost: scripts/bench/versions.sh KES BENCH_LOAD
+# Measures the cost of key versions: scripts/bench/versions.sh KES BENCH_LOAD
 #
-# Restores 100,000 keys with 1 and with 12 versions each, and one key with 1,000, into a cluster of one node, and shows how
-# long it takes to start and to list, and how much memory and disk it needs. KEYS sets another number of keys.
+# Restores three data sets into a single-node cluster: 100,000 keys with 1 version each, 100,000 keys with 12, and one
+# key with 1,000. Prints the time to restore, start and list keys, and the memory and disk usage. Set KEYS to use a
+# number other than 100,000.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
 kes=$(realpath "$1") bench=$(realpath "$2")

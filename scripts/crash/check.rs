@@ -1,32 +1,32 @@
-//! Opens what a power cut left, and looks for what had been acknowledged.
+//! Opens the data directory that a power cut left, and checks that nothing acknowledged is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
 use keswick::machine::State;
-use keswick::storage::{Entry, LogId, RealDisk, Storage, Vote};
+use keswick::storage::{Entry, LogId, NoopDiskHooks, Storage, Vote};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{RaftLogReader, StorageHelper};
 
 use super::Failure;
 use super::workload::command;
 
-/// What had been acknowledged until some moment.
+/// Everything that the workload had acknowledged up to some point.
 #[derive(Clone, Default)]
-pub(super) struct Acknowledged {
+pub(super) struct AcknowledgedState {
     pub(super) vote_term: u64,
-    /// Term and index of the last entry of the log.
+    /// Term and index of the last log entry.
     pub(super) last: Option<(u64, u64)>,
-    /// How many entries were applied.
+    /// Number of applied entries.
     pub(super) applied: u64,
-    /// Keys that clients were told of.
+    /// Keys whose creation was acknowledged to clients.
     pub(super) keys: BTreeSet<String>,
 }
 
-impl Acknowledged {
-    /// Takes in what the workload said. False if that acknowledges nothing.
-    pub(super) fn hear(&mut self, said: &str) -> Result<bool, Failure> {
+impl AcknowledgedState {
+    /// Records one acknowledgement line of the workload and returns `true`. An unknown line is an error.
+    pub(super) fn record_line(&mut self, said: &str) -> Result<bool, Failure> {
         let words: Vec<&str> = said.split(' ').collect();
         match words[..] {
             ["vote", term] => self.vote_term = term.parse()?,
@@ -41,13 +41,13 @@ impl Acknowledged {
     }
 }
 
-/// The log that was written in the end, and the state after each of its entries.
-pub(super) struct Reference {
+/// The final log, and the expected state after each of its entries.
+pub(super) struct ExpectedLogStates {
     log: Vec<Entry>,
     states: BTreeMap<u64, State>,
 }
 
-impl Reference {
+impl ExpectedLogStates {
     pub(super) fn new(log: Vec<Entry>) -> Self {
         let mut state = State::default();
         let mut states = BTreeMap::from([(0, state.clone())]);
@@ -60,9 +60,9 @@ impl Reference {
         Self { log, states }
     }
 
-    /// From the log of a data directory that lost nothing.
+    /// Builds the reference from the log of an intact data directory.
     pub(super) async fn of(path: &Path) -> Result<Self, Failure> {
-        let mut storage = Storage::open(path, Arc::new(RealDisk))?;
+        let mut storage = Storage::open(path, Arc::new(NoopDiskHooks))?;
         let log = storage.log.try_get_log_entries(..).await?;
         storage.handle.close().await?;
         match log.first() {
@@ -71,24 +71,24 @@ impl Reference {
         }
     }
 
-    /// The state after so many entries.
+    /// Returns the state after the first `entries` entries.
     fn state(&self, entries: u64) -> Result<&State, String> {
         let state = self.states.get(&entries);
         state.ok_or_else(|| format!("there never was a state of {entries} entries"))
     }
 }
 
-fn next(log_id: Option<LogId>) -> u64 {
+fn next_index(log_id: Option<LogId>) -> u64 {
     log_id.map_or(0, |log_id| log_id.index + 1)
 }
 
-/// Says what is lost or wrong in the data directory at `path`.
+/// Checks the data directory at `path`. The error describes what is lost or wrong.
 pub(super) async fn check(
     path: &Path,
-    acknowledged: &Acknowledged,
-    reference: &Reference,
+    acknowledged: &AcknowledgedState,
+    reference: &ExpectedLogStates,
 ) -> Result<(), String> {
-    let storage = Storage::open(path, Arc::new(RealDisk));
+    let storage = Storage::open(path, Arc::new(NoopDiskHooks));
     let mut storage = storage.map_err(|error| format!("does not open: {error}"))?;
     let checked = check_open(&mut storage, acknowledged, reference).await;
     let closed = storage.handle.close().await;
@@ -97,8 +97,8 @@ pub(super) async fn check(
 
 async fn check_open(
     storage: &mut Storage,
-    acknowledged: &Acknowledged,
-    reference: &Reference,
+    acknowledged: &AcknowledgedState,
+    reference: &ExpectedLogStates,
 ) -> Result<(), String> {
     let text = |error: keswick::storage::StorageError| error.to_string();
     let vote = storage.log.read_vote().await.map_err(text)?;
@@ -109,7 +109,7 @@ async fn check_open(
         ));
     }
     let found = storage.handle.applied().load_full();
-    if found.state != *reference.state(next(found.last_applied))? {
+    if found.state != *reference.state(next_index(found.last_applied))? {
         return Err(format!(
             "the state after {:?} is another one",
             found.last_applied
@@ -128,25 +128,25 @@ async fn check_open(
     for entry in &entries {
         let index = usize::try_from(entry.log_id.index).unwrap_or(usize::MAX);
         let expected = reference.log.get(index);
-        // One of another term at that place was never committed.
+        // Compare only entries with the same log ID. An entry of another term at this index was never committed.
         if expected.is_some_and(|expected| expected.log_id == entry.log_id && expected != entry) {
             return Err(format!("entry {} has another content", entry.log_id));
         }
     }
-    // As Raft begins: what is known to be committed is applied again.
+    // Start up as Raft does, which reapplies the entries that are known to be committed.
     let started = StorageHelper::new(&mut storage.log, &mut storage.state)
         .get_initial_state()
         .await;
     started.map(drop).map_err(text)?;
     apply_acknowledged(storage, acknowledged, &entries).await?;
     let applied = storage.handle.applied().load_full();
-    if next(applied.last_applied) < acknowledged.applied {
+    if next_index(applied.last_applied) < acknowledged.applied {
         return Err(format!(
             "entries are lost: {} were applied",
             acknowledged.applied
         ));
     }
-    if applied.state != *reference.state(next(applied.last_applied))? {
+    if applied.state != *reference.state(next_index(applied.last_applied))? {
         return Err(format!(
             "the log leads to another state at {:?}",
             applied.last_applied
@@ -162,13 +162,14 @@ async fn check_open(
     }
 }
 
-/// Applies the rest of what was applied before, and, where clients were told, all.
+/// Applies the remaining entries that had been applied before the power cut. If keys were acknowledged to clients,
+/// applies all entries.
 async fn apply_acknowledged(
     storage: &mut Storage,
-    acknowledged: &Acknowledged,
+    acknowledged: &AcknowledgedState,
     entries: &[Entry],
 ) -> Result<(), String> {
-    let start = next(storage.handle.applied().load().last_applied);
+    let start = next_index(storage.handle.applied().load().last_applied);
     let end = if acknowledged.keys.is_empty() {
         acknowledged.applied
     } else {

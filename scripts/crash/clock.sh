@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Three nodes whose clocks jump by an hour, ahead and back, one after the other and against each other
-# (libfaketime): nobody else leads, no request fails. Takes about half a minute.
+# Checks that clock jumps cause no election and no failed request in a three-node cluster. Uses libfaketime to move the
+# clocks forward and back by an hour, one at a time and in opposite directions. Takes about half a minute.
 #
 #     scripts/crash/clock.sh
 #
-# That nothing in consensus, storage and caches depends on the time of day is a rule of
-# `scripts/tidy.rs`; what is left to show are certificates, and libraries.
+# `scripts/tidy.rs` already enforces that consensus, storage and caches don't depend on the wall clock. This script
+# covers the rest: certificates and libraries.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
@@ -46,13 +46,13 @@ for jumps in "+1h +0 +0" "-1h +0 +0" "+1h -1h +0" "+0 +0 +0" "-1h -1h +1h"; do
     jump 1 "$one"
     jump 2 "$two"
     jump 3 "$three"
-    # Longer than any election time-out, and some leases.
+    # Wait longer than any election timeout, and for several lease periods.
     sleep 2
     check "clocks at $jumps"
 done
-# The jumps were seen: what the last node wrote at last is of another hour than this one.
+# Check that the clock jumps took effect: the last log line of node 3 must be dated one hour ahead.
 tail -n 1 node3.out | grep -q "$(date -u -d '+1 hour' +%Y-%m-%dT%H)" || fail "the clocks did not jump"
-# And a node that starts with a wrong clock gets in.
+# A node that starts with a wrong clock must be able to rejoin the cluster.
 kill "${pids[3]}"
 wait "${pids[3]}" || true
 start 3 LD_PRELOAD="$library" FAKETIME_TIMESTAMP_FILE="$work/clock3" \

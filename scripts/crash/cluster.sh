@@ -1,5 +1,5 @@
-# For the scripts beside this one: three nodes in the folder $work, made and started one by one.
-# Sourced, not run.
+# Functions that set up three nodes in the folder $work and start them individually.
+# Sourced by the other scripts in this folder.
 
 target=$(realpath "${CARGO_TARGET_DIR:-target}")/debug
 kes=$target/kes
@@ -9,7 +9,7 @@ pids=()
 port() { echo $((first + 10 * $1 + $2)); }
 url() { echo "https://127.0.0.1:$(port "$1" 0)"; }
 
-# Writes keys, certificates and configurations. Data go to $work/data1 to data3.
+# Writes keys, certificates and configuration files. The data directories are $work/data1 to $work/data3.
 prepare() {
     umask 077
     cd "${work:?}" || exit

@@ -1,12 +1,11 @@
-//! What a disk holds after a power cut, under the weakest rules that a file system is allowed.
+//! Models the contents of a disk after a power cut, with the weakest guarantees that a file system may give.
 //!
-//! * What was written is durable once an fsync of that file, which began after the write had ended,
-//!   has ended. Until then any of it may be there: nothing, all, any of the writes, any sectors of
-//!   them, or only the new length with zeros in it.
-//! * A name is durable after an fsync of its directory, by the same rule. Until then any of the
-//!   changes of names may have happened.
-//! * `sync_file_range` promises nothing, or, with [`Rules::ranges_count`], the bytes but not the
-//!   length of the file.
+//! * A write is durable once an fsync of its file has completed that began after the write ended. Until then, any part
+//!   may survive: nothing, everything, any subset of the writes or of their sectors, or only the new length, filled
+//!   with zeros.
+//! * A directory entry is durable after an fsync of its directory, by the same rule. Until then, any subset of the
+//!   changes to names may survive.
+//! * `sync_file_range` guarantees nothing or, with [`DurabilityRules::ranges_count`], the bytes but not the length of the file.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -16,20 +15,20 @@ use super::{Failure, Random};
 
 const SECTOR_BYTES: usize = 512;
 
-/// What counts as durable.
+/// Which sync calls make data durable.
 #[derive(Clone, Copy)]
-pub(super) struct Rules {
-    /// `sync_file_range` makes bytes durable that are within the durable length.
+pub(super) struct DurabilityRules {
+    /// Whether `sync_file_range` makes the bytes within the durable length durable.
     pub(super) ranges_count: bool,
-    /// fsyncs of the database's file are as if they were not there.
+    /// Whether to ignore the fsyncs of the database file.
     pub(super) without_our_fsync: bool,
-    /// The database engine is as if it called `sync_file_range` itself.
+    /// Whether to treat the database engine's syncs as the `sync_file_range` calls that they replace.
     pub(super) without_engine_sync: bool,
 }
 
 type FileId = usize;
 
-/// A change of a file's content that is not durable yet.
+/// A change to a file's content that is not durable yet.
 #[derive(Clone)]
 struct Change {
     end: usize,
@@ -48,21 +47,21 @@ struct File {
     pending: Vec<Change>,
 }
 
-/// A change of names that is not durable yet.
+/// A change to directory entries that is not durable yet.
 #[derive(Clone)]
-struct NameChange {
+struct UnsyncedDirectoryChange {
     end: usize,
-    what: Naming,
-    /// The directories that must be synced for it.
+    what: DirectoryEntryOperation,
+    /// Directories that must still be synced to make the change durable.
     directories: BTreeSet<String>,
 }
 
 #[derive(Clone)]
-enum Naming {
+enum DirectoryEntryOperation {
     Add(String, FileId),
     AddDirectory(String),
     Move(String, String),
-    /// Of two directories, with all that is in them.
+    /// Swaps two directories, including their contents.
     Exchange(String, String),
     Remove(String),
 }
@@ -75,22 +74,22 @@ struct Names {
 }
 
 impl Names {
-    /// Does the change; false if what it is about is not there.
-    fn change(&mut self, what: &Naming) -> bool {
+    /// Applies a change. Returns `false` if the path to move or remove doesn't exist.
+    fn change(&mut self, what: &DirectoryEntryOperation) -> bool {
         match what {
-            Naming::Add(path, file) => {
+            DirectoryEntryOperation::Add(path, file) => {
                 self.files.insert(path.clone(), *file);
             }
-            Naming::AddDirectory(path) => {
+            DirectoryEntryOperation::AddDirectory(path) => {
                 self.directories.insert(path.clone());
             }
-            Naming::Move(from, to) => match self.files.remove(from) {
+            DirectoryEntryOperation::Move(from, to) => match self.files.remove(from) {
                 Some(file) => {
                     self.files.insert(to.clone(), file);
                 }
                 None => return false,
             },
-            Naming::Exchange(one, other) => {
+            DirectoryEntryOperation::Exchange(one, other) => {
                 let moved = |path: &str| {
                     let ways = [(one, other), (other, one)];
                     let moved = ways.into_iter().find_map(|(from, to)| {
@@ -105,7 +104,7 @@ impl Names {
                 let directories = std::mem::take(&mut self.directories).into_iter();
                 self.directories = directories.map(|path| moved(&path)).collect();
             }
-            Naming::Remove(path) => {
+            DirectoryEntryOperation::Remove(path) => {
                 return self.files.remove(path).is_some() | self.directories.remove(path);
             }
         }
@@ -113,19 +112,19 @@ impl Names {
     }
 }
 
-/// The disk as it is while the recording is played.
+/// State of the simulated disk during the replay of a recording.
 pub(super) struct Disk {
-    rules: Rules,
+    rules: DurabilityRules,
     folder: String,
     files: Vec<File>,
     now: Names,
     durable: Names,
-    pending: Vec<NameChange>,
+    pending: Vec<UnsyncedDirectoryChange>,
 }
 
 impl Disk {
-    /// An empty disk whose directory `folder` is durable.
-    pub(super) fn new(folder: &str, rules: Rules) -> Self {
+    /// Creates an empty disk on which the directory `folder` is durable.
+    pub(super) fn new(folder: &str, rules: DurabilityRules) -> Self {
         let root = Names {
             directories: BTreeSet::from([folder.to_owned()]),
             files: BTreeMap::new(),
@@ -140,8 +139,8 @@ impl Disk {
         }
     }
 
-    /// Plays one call.
-    pub(super) fn play(&mut self, event: &Event) -> Result<(), Failure> {
+    /// Replays one system call.
+    pub(super) fn replay_call(&mut self, event: &Event) -> Result<(), Failure> {
         let end = event.end;
         match &event.call {
             Call::Create { path, truncate } => match self.now.files.get(path) {
@@ -150,7 +149,11 @@ impl Disk {
                 None => {
                     self.files.push(File::default());
                     let file = self.files.len() - 1;
-                    self.name(end, Naming::Add(path.clone(), file), [path]);
+                    self.name(
+                        end,
+                        DirectoryEntryOperation::Add(path.clone(), file),
+                        [path],
+                    );
                 }
             },
             Call::Write { path, offset, data } => {
@@ -178,15 +181,25 @@ impl Disk {
             Call::SyncRange { path } => self.sync_range(path, event.start)?,
             Call::Said(_) => {}
             Call::Rename { from, to } => {
-                self.name(end, Naming::Move(from.clone(), to.clone()), [from, to]);
+                self.name(
+                    end,
+                    DirectoryEntryOperation::Move(from.clone(), to.clone()),
+                    [from, to],
+                );
             }
             Call::Exchange { one, other } => {
-                let exchanged = Naming::Exchange(one.clone(), other.clone());
+                let exchanged = DirectoryEntryOperation::Exchange(one.clone(), other.clone());
                 self.name(end, exchanged, [one, other]);
             }
-            Call::Unlink { path } => self.name(end, Naming::Remove(path.clone()), [path]),
+            Call::Unlink { path } => {
+                self.name(end, DirectoryEntryOperation::Remove(path.clone()), [path]);
+            }
             Call::MakeDirectory { path } => {
-                self.name(end, Naming::AddDirectory(path.clone()), [path]);
+                self.name(
+                    end,
+                    DirectoryEntryOperation::AddDirectory(path.clone()),
+                    [path],
+                );
             }
         }
         Ok(())
@@ -209,13 +222,18 @@ impl Disk {
         self.files[file].pending.push(Change { end, what });
     }
 
-    fn name<const N: usize>(&mut self, end: usize, what: Naming, paths: [&String; N]) {
+    fn name<const N: usize>(
+        &mut self,
+        end: usize,
+        what: DirectoryEntryOperation,
+        paths: [&String; N],
+    ) {
         self.now.change(&what);
         let directories = paths
             .into_iter()
             .map(|path| parent(path).to_owned())
             .collect();
-        self.pending.push(NameChange {
+        self.pending.push(UnsyncedDirectoryChange {
             end,
             what,
             directories,
@@ -236,12 +254,12 @@ impl Disk {
         }
     }
 
-    /// Builds below `target` what a power cut at this moment leaves, one of the many possibilities;
-    /// `under_way` are the calls that had begun.
-    pub(super) fn cut(
+    /// Writes one of the many possible results of a power cut at this moment below `target`. `in_progress` lists the
+    /// calls in progress.
+    pub(super) fn simulate_power_cut(
         &self,
         target: &Path,
-        under_way: &[&Event],
+        in_progress: &[&Event],
         random: &mut Random,
     ) -> Result<(), Failure> {
         let mut names = self.durable.clone();
@@ -265,13 +283,13 @@ impl Disk {
             )
         };
         for directory in &names.directories {
-            // Without its parent it is not reachable.
+            // A directory whose parent was lost is unreachable.
             if directory == &self.folder || names.directories.contains(parent(directory)) {
                 std::fs::create_dir_all(place(directory))?;
             }
         }
         let mut unfinished: HashMap<FileId, Vec<Content>> = HashMap::new();
-        for event in under_way {
+        for event in in_progress {
             if let Call::Write { path, offset, data } = &event.call
                 && let Some(file) = self.now.files.get(path)
             {
@@ -303,7 +321,7 @@ impl File {
         }
     }
 
-    /// Makes bytes durable without the length.
+    /// Makes written bytes durable, but not the file's new length.
     fn sync_bytes(&mut self, started: usize) {
         for change in &self.pending {
             if let Content::Bytes { offset, data } = &change.what
@@ -317,7 +335,7 @@ impl File {
         }
     }
 
-    /// One of the contents that a power cut can leave.
+    /// Returns the file's content after a power cut, chosen at random from the possible outcomes.
     fn after_cut(&self, unfinished: Vec<Content>, random: &mut Random) -> Vec<u8> {
         let mut content = self.durable.clone();
         let written = self.pending.iter().map(|change| change.what.clone());
@@ -349,7 +367,7 @@ impl Content {
         }
     }
 
-    /// The length that the file has afterwards, and zeros where it grew.
+    /// Applies only the new file length, filling any growth with zeros.
     fn apply_length(&self, content: &mut Vec<u8>) {
         match self {
             Self::Bytes { offset, data } if offset + data.len() > content.len() => {
@@ -360,7 +378,7 @@ impl Content {
         }
     }
 
-    /// Some of its sectors.
+    /// Applies a random subset of the write's sectors.
     fn apply_torn(&self, content: &mut Vec<u8>, random: &mut Random) {
         let Self::Bytes { offset, data } = self else {
             return self.apply(content);

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Three nodes on small disks of their own (tmpfs), of which that of the leader fills up: needs to be allowed to
-# mount, as root or in a user namespace, and about a minute.
+# Runs three nodes, each on its own small disk (tmpfs), and fills the leader's disk. Needs permission to mount, as root
+# or in a user namespace. Takes about a minute.
 #
 #     scripts/crash/full-disk.sh
 #
-# As long as a disk is nearly full, its node takes no entries, and does not lead if another can; the
-# cluster goes on. With room again it catches up. (That a write which fails ends a node with 75 is tested by
-# `cluster-tests/disk.rs`.)
+# While its disk is nearly full, a node accepts no log entries, and doesn't lead if another node can. The cluster keeps
+# working, and the node catches up when it has space again.
+# `cluster-tests/disk.rs` tests that a failed write makes a node exit with code 75.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
@@ -45,7 +45,7 @@ for number in $(seq 20); do
 done
 echo "with room again: it has caught up"
 
-# All of it: what the node writes then is votes, for which there is room in pages that it has.
+# Fill the disk completely. The node then writes only votes, which fit into pages that it has already allocated.
 dd if=/dev/zero of="$ballast" bs=4k status=none 2>/dev/null || true
 for node in 1 2 3; do until_true "the status of node$node tells again" is_full "$node"; done
 for number in $(seq 20); do create "$other" "full-$number" || fail "create $number on a full disk"; done

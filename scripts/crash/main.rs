@@ -1,7 +1,8 @@
-//! The power-cut replay: writes with the real storage while strace records every call that changes
-//! a file, then builds what a power cut would have left at many moments, opens each with the real
-//! storage again, and looks for what had been acknowledged by then. Run it by
-//! `scripts/crash/power-cut.sh`.
+//! Power-cut test for the storage layer. Run it with `scripts/crash/power-cut.sh`.
+//!
+//! The real storage writes while strace records every call that changes a file. The replay then builds the directories
+//! that power cuts at many moments would have left, opens each with the real storage, and checks that everything
+//! acknowledged by then is still there.
 
 #![allow(
     clippy::print_stdout,
@@ -21,7 +22,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// A failure is shown and ends the program; nobody handles it by its kind.
+/// Any error. It is printed and ends the program, so its type doesn't matter.
 type Failure = Box<dyn Error + Send + Sync>;
 
 #[derive(Parser)]
@@ -64,18 +65,18 @@ struct ReplayArgs {
     server: bool,
 }
 
-/// `SplitMix64`: the same numbers for the same seed, everywhere.
+/// `SplitMix64` generator, which gives the same numbers for a seed on every platform.
 struct Random(u64);
 
 impl Random {
-    /// A number below `end`.
+    /// Returns a number below `end`.
     fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^= mixed >> 31;
-        // The remainder is below `end`.
+        // The remainder is below `end`, so the conversion can't fail.
         usize::try_from(mixed % end.max(1) as u64).unwrap_or(0)
     }
 }

@@ -1,16 +1,20 @@
 #!/usr/bin/env bash
-# The power-cut replay: records every call by which the storage changes files (strace), builds what a
-# power cut would have left at many moments, opens each with the real storage, and looks for what had
-# been acknowledged by then. Fails if anything is lost, or if the replay does not notice what would be
-# lost without our own fsync, or without the one that the database engine needs.
+# Simulates power cuts. Records with strace every system call by which the storage changes files, and reconstructs the
+# files that a power cut would have left at many points. Opens each result with the real storage code, and checks that
+# it contains every write acknowledged up to that point.
+# Fails if a write is lost. As a self-test, it also fails if it detects no loss when it omits our own fsync, or the
+# fsync that the database engine needs.
 #
 #     scripts/crash/power-cut.sh [CUTS [SEED]]
 #
-# Records twice: the storage alone, through all that it does in its life (votes, log, truncation,
-# snapshots, installed snapshots, a restart, a new database, times without work), and a cluster of one
-# node that clients create keys in, with a kill -9. Which moments are cut, and what is left, follows from
-# SEED and the recording, which is kept if something is lost. Each recording gets CUTS (default 500), and
-# some more without one of the fsyncs, until the first loss. Takes about a minute.
+# Makes two recordings:
+# - the storage alone, through its whole life cycle (votes, log, truncation, snapshots, installed snapshots,
+#   a restart, a new database, idle periods)
+# - a single-node cluster that is killed with `kill -9` while clients create keys
+#
+# SEED and the recording determine when the power is cut and which data survives. The recording is kept if a write is
+# lost. Each recording is cut CUTS times (default 500). The self-test adds more cuts, until the first loss. Takes about
+# a minute.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
@@ -23,7 +27,7 @@ target=$(realpath "${CARGO_TARGET_DIR:-target}")/debug
 kes=$target/kes
 replay=$target/examples/power-cut
 
-# In memory if that can be: what counts is what was asked of the disk.
+# Work in memory if possible: only the recorded system calls matter, not what reaches a real disk.
 shm=$(df --output=avail /dev/shm 2>/dev/null | tail -n 1 || true)
 if [ -z "${TMPDIR:-}" ] && [ -w /dev/shm ] && [ "${shm:-0}" -gt $((4 << 20)) ]; then export TMPDIR=/dev/shm; fi
 work=$(mktemp -d)
@@ -34,7 +38,7 @@ cleanup() {
 }
 trap cleanup EXIT
 
-# What can change a file. The replay refuses a recording with a call that it does not understand.
+# System calls that can change a file. The replay rejects a recording with a call that it doesn't support.
 calls=open,openat,creat,write,writev,pwrite64,pwritev,pwritev2,read,lseek,ftruncate,truncate,fallocate
 calls+=,fsync,fdatasync,sync_file_range,rename,renameat,renameat2,link,linkat,symlink,symlinkat
 calls+=,unlink,unlinkat,mkdir,mkdirat,rmdir,copy_file_range,sendfile,splice
@@ -49,7 +53,7 @@ cut() { # FOLDER ARGUMENTS...
     local folder=$1
     shift
     echo "=== $(basename "$folder")"
-    # The engine tells of damage on stderr.
+    # Redirect stderr, where the database engine reports damaged files.
     timeout 1200 "$replay" replay "$folder" "$folder/trace" --seed "$seed" --cuts "$cuts" "$@" 2>"$folder/replay.err" && return
     keep=1
     tail -n 3 "$folder/replay.err" >&2
@@ -60,7 +64,7 @@ cut() { # FOLDER ARGUMENTS...
 mkdir "$work/storage" "$work/server"
 record "$work/storage" "$replay" write "$work/storage"
 
-# A cluster of one node, its clients, and a kill -9 in between.
+# Record a single-node cluster that is killed with `kill -9` while clients create keys.
 cd "$work/server"
 umask 077
 "$kes" cluster root-key new --out root.key >/dev/null

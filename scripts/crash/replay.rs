@@ -1,36 +1,37 @@
-//! Plays a recording, and cuts the power again and again.
+//! Replays a recording and simulates many power cuts.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::BufReader;
 
-use super::check::{Acknowledged, Reference, check};
-use super::disk::{Disk, Rules};
+use super::check::{AcknowledgedState, ExpectedLogStates, check};
+use super::disk::{Disk, DurabilityRules};
 use super::trace::{Call, Event, read};
 use super::{Failure, Random, ReplayArgs, workload};
 
-/// Two segments of the file of the database engine: with less, it has hardly overwritten older data.
+/// Size of two segments of the database file. With fewer unsynced bytes, the engine has rarely overwritten older data.
 const UNSYNCED_BYTES: usize = 1 << 20;
 
-/// Rounds of power cuts in which an expected loss must be found. Few moments lose something, and chance picks them.
+/// Maximum number of rounds in which to find an expected data loss. Several may be needed, because power cuts are
+/// random and few of them lose data.
 const ROUNDS_MAX: u64 = 10;
 
-/// Differing findings that are shown.
-const SHOWN_MAX: usize = 10;
+/// Maximum number of findings to print.
+const PRINTED_FINDINGS_MAX: usize = 10;
 
-/// What the recorded syncs are worth, and what must come of it.
+/// Rules for which syncs count, and the expected result.
 struct Case {
     name: &'static str,
-    rules: Rules,
-    /// Whether something must be lost. Otherwise nothing may be.
+    rules: DurabilityRules,
+    /// Whether at least one power cut must lose data. If `false`, no power cut may lose data.
     loses: bool,
 }
 
-/// The cases in which a recording is played. Those that must lose something show that the cuts find such faults.
+/// Returns the cases to replay. Those that must lose data prove that the test can detect missing syncs.
 fn cases(is_server: bool) -> Vec<Case> {
     let case = |name, loses, ranges_count, without_our_fsync, without_engine_sync| Case {
         name,
-        rules: Rules {
+        rules: DurabilityRules {
             ranges_count,
             without_our_fsync,
             without_engine_sync,
@@ -49,24 +50,25 @@ fn cases(is_server: bool) -> Vec<Case> {
         ),
     ];
     if !is_server {
-        // A server with few keys gives the engine no reason to overwrite older data.
+        // Skip this case for the recording of a real server: with few keys, the database engine never overwrites older
+        // data.
         let name = "with the sync_file_range of the C library";
         cases.push(case(name, true, false, false, true));
     }
     cases
 }
 
-/// Cuts the power in all cases, and returns whether each ended as it must.
+/// Runs the power cuts for all cases, and returns whether each had the expected result.
 pub(super) async fn run(args: &ReplayArgs) -> Result<bool, Failure> {
     let folder = args.folder.canonicalize()?;
     let node = folder.join("node").display().to_string();
     let said = folder.join("said").display().to_string();
     let events = read(BufReader::new(File::open(&args.trace)?), &node, &said)?;
-    let mut all = Acknowledged::default();
+    let mut all = AcknowledgedState::default();
     let mut acknowledgements = 0;
     for event in &events {
         if let Call::Said(said) = &event.call {
-            acknowledgements += usize::from(all.hear(said)?);
+            acknowledgements += usize::from(all.record_line(said)?);
         }
     }
     let is_sync =
@@ -79,8 +81,8 @@ pub(super) async fn run(args: &ReplayArgs) -> Result<bool, Failure> {
         all.applied,
     );
     let reference = match args.server {
-        true => Reference::of(&folder.join("node")).await?,
-        false => Reference::new(workload::final_log(all.applied)),
+        true => ExpectedLogStates::of(&folder.join("node")).await?,
+        false => ExpectedLogStates::new(workload::final_log(all.applied)),
     };
     let recording = Recording {
         node,
@@ -92,7 +94,9 @@ pub(super) async fn run(args: &ReplayArgs) -> Result<bool, Failure> {
         let mut findings = Findings::default();
         for round in 0..ROUNDS_MAX {
             let random = Random(args.seed + round);
-            recording.cut(&case, args, random, &mut findings).await?;
+            recording
+                .check_power_cuts(&case, args, random, &mut findings)
+                .await?;
             if !case.loses || findings.lost > 0 {
                 break;
             }
@@ -103,17 +107,17 @@ pub(super) async fn run(args: &ReplayArgs) -> Result<bool, Failure> {
     Ok(is_well)
 }
 
-/// What was recorded, and what the storage must have had in the end.
+/// The recorded calls, and the expected final log and states.
 struct Recording {
-    /// The data directory.
+    /// Path of the data directory.
     node: String,
     events: Vec<Event>,
-    reference: Reference,
+    reference: ExpectedLogStates,
 }
 
 impl Recording {
-    /// Cuts the power again and again while the recording is played.
-    async fn cut(
+    /// Replays the recording under the rules of `case`, and checks a series of power cuts.
+    async fn check_power_cuts(
         &self,
         case: &Case,
         args: &ReplayArgs,
@@ -121,27 +125,27 @@ impl Recording {
         findings: &mut Findings,
     ) -> Result<(), Failure> {
         let events = &self.events;
-        let moments = moments(events, args.cuts, &mut random);
+        let moments = pick_cut_points(events, args.cuts, &mut random);
         let mut disk = Disk::new(&self.node, case.rules);
-        let mut acknowledged = Acknowledged::default();
+        let mut acknowledged = AcknowledgedState::default();
         let mut played = 0;
         for (line, cuts) in moments {
             while let Some(event) = events.get(played).filter(|event| event.end <= line) {
-                disk.play(event)?;
+                disk.replay_call(event)?;
                 if let Call::Said(said) = &event.call {
-                    acknowledged.hear(said)?;
+                    acknowledged.record_line(said)?;
                 }
                 played += 1;
             }
-            let under_way: Vec<&Event> = events[played..]
+            let in_progress: Vec<&Event> = events[played..]
                 .iter()
                 .filter(|event| event.start <= line)
                 .collect();
             for _ in 0..cuts {
                 let target = tempfile::tempdir()?;
                 let path = target.path().join("node");
-                disk.cut(&path, &under_way, &mut random)?;
-                findings.note(line, check(&path, &acknowledged, &self.reference).await);
+                disk.simulate_power_cut(&path, &in_progress, &mut random)?;
+                findings.record_result(line, check(&path, &acknowledged, &self.reference).await);
                 if case.loses && findings.lost > 0 && !args.count {
                     return Ok(());
                 }
@@ -151,10 +155,11 @@ impl Recording {
     }
 }
 
-/// The lines at which the power is cut, and how often: half of them while the engine has written much that the storage
-/// has not synced, as when a snapshot is installed, or while the node is idle and the engine moves data. A quarter is
-/// right after an acknowledgement, and the others are anywhere.
-fn moments(events: &[Event], cuts: usize, random: &mut Random) -> BTreeMap<usize, usize> {
+/// Picks the trace lines at which to cut the power, with the number of cuts for each.
+///
+/// Half of the cuts happen while the engine has a lot of unsynced data, such as while a snapshot is installed or an
+/// idle engine moves data. A quarter follow an acknowledgement, and the rest are anywhere.
+fn pick_cut_points(events: &[Event], cuts: usize, random: &mut Random) -> BTreeMap<usize, usize> {
     let is_said = |event: &&Event| matches!(event.call, Call::Said(_));
     let told: Vec<usize> = events
         .iter()
@@ -165,7 +170,7 @@ fn moments(events: &[Event], cuts: usize, random: &mut Random) -> BTreeMap<usize
         .iter()
         .flat_map(|event| [event.start, event.end])
         .collect();
-    let unsynced = unsynced(events);
+    let unsynced = lines_with_unsynced_data(events);
     let mut moments = BTreeMap::new();
     for number in 0..cuts {
         let lines = match number % 4 {
@@ -181,8 +186,9 @@ fn moments(events: &[Event], cuts: usize, random: &mut Random) -> BTreeMap<usize
     moments
 }
 
-/// The lines at which more than [`UNSYNCED_BYTES`] of the database were written since the storage synced it.
-fn unsynced(events: &[Event]) -> Vec<usize> {
+/// Returns the trace lines at which more than [`UNSYNCED_BYTES`] were written to the database since the storage last
+/// synced it.
+fn lines_with_unsynced_data(events: &[Event]) -> Vec<usize> {
     let (mut bytes, mut lines) = (0, Vec::new());
     for event in events {
         match &event.call {
@@ -205,11 +211,11 @@ struct Findings {
 }
 
 impl Findings {
-    fn note(&mut self, line: usize, checked: Result<(), String>) {
+    fn record_result(&mut self, line: usize, checked: Result<(), String>) {
         self.cuts += 1;
         if let Err(what) = checked {
             self.lost += 1;
-            if self.shown.len() < SHOWN_MAX {
+            if self.shown.len() < PRINTED_FINDINGS_MAX {
                 self.shown
                     .push(format!("power cut after line {}: {what}", line + 1));
             }

@@ -1,5 +1,5 @@
-//! Reads what strace recorded (`strace -f -y -xx`): which calls changed files, and in which order
-//! they began and ended.
+//! Parses the output of `strace -f -y -xx` into the calls that changed files, and the order in which they began and
+//! ended.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -7,19 +7,19 @@ use std::io::BufRead;
 
 use super::Failure;
 
-/// One call that succeeded, or, with `end: None`, one under way when the recording ended.
+/// A system call that completed successfully.
 pub(super) struct Event {
-    /// The line at which it began.
+    /// Trace line at which the call began.
     pub(super) start: usize,
-    /// The line at which it had ended.
+    /// Trace line at which the call ended.
     pub(super) end: usize,
     pub(super) call: Call,
 }
 
-/// What a call did. Files are named by their paths.
+/// The effect of a call. Files are identified by path.
 #[derive(Clone, Debug)]
 pub(super) enum Call {
-    /// Opened, or created if it was not there.
+    /// Opens a file, creating it if it doesn't exist.
     Create {
         path: String,
         truncate: bool,
@@ -37,11 +37,11 @@ pub(super) enum Call {
     Sync {
         path: String,
     },
-    /// `sync_file_range`, which promises less.
+    /// `sync_file_range`, which guarantees less than fsync.
     SyncRange {
         path: String,
     },
-    /// The fdatasync by which `storage::db::engine_sync` replaces a `sync_file_range` of the database engine.
+    /// The fdatasync that `storage::db::engine_sync` substitutes for the database engine's `sync_file_range`.
     EngineSync {
         path: String,
     },
@@ -49,7 +49,7 @@ pub(super) enum Call {
         from: String,
         to: String,
     },
-    /// Two names that changed places in one step.
+    /// Atomically swaps two paths.
     Exchange {
         one: String,
         other: String,
@@ -60,17 +60,17 @@ pub(super) enum Call {
     MakeDirectory {
         path: String,
     },
-    /// What the workload said about itself.
+    /// An acknowledgement line that the workload wrote.
     Said(String),
 }
 
-/// The recorded calls on files below `folder`, in the order in which they ended; what was written to
-/// the file `said` is what the workload says.
+/// Returns the recorded calls on files below `folder`, in the order in which they ended. Writes to the file `said` are
+/// the workload's acknowledgements.
 pub(super) fn read(trace: impl BufRead, folder: &str, said: &str) -> Result<Vec<Event>, Failure> {
     let mut reader = Reader {
         folder: folder.to_owned(),
         said: said.to_owned(),
-        under_way: HashMap::new(),
+        in_progress: HashMap::new(),
         positions: HashMap::new(),
         writable: HashMap::new(),
         events: Vec::new(),
@@ -90,11 +90,11 @@ fn shortened(line: &str) -> String {
 struct Reader {
     folder: String,
     said: String,
-    /// By thread: where the call began, and what is known of it so far.
-    under_way: HashMap<String, (usize, String)>,
-    /// Where `write` goes on, by path: nobody opens a file twice to write to it.
+    /// For each thread with an unfinished call: its first line and its text so far.
+    in_progress: HashMap<String, (usize, String)>,
+    /// Offset of the next `write`, by path. No file is open for writing twice at a time.
     positions: HashMap<String, u64>,
-    /// Whether a file below `folder` was opened to read and write, by the number of its descriptor.
+    /// For each descriptor of a file below `folder`, whether it was opened with `O_RDWR`.
     writable: HashMap<String, bool>,
     events: Vec<Event>,
 }
@@ -108,13 +108,13 @@ impl Reader {
         }
         if let Some(begun) = text.strip_suffix("<unfinished ...>") {
             let begun = (number, begun.to_owned());
-            self.under_way.insert(thread.to_owned(), begun);
+            self.in_progress.insert(thread.to_owned(), begun);
             return Ok(());
         }
         let (start, whole) = match text.strip_prefix("<... ") {
             Some(resumed) => {
                 let (_, rest) = resumed.split_once("resumed>").ok_or("no rest")?;
-                let begun = self.under_way.remove(thread);
+                let begun = self.in_progress.remove(thread);
                 let (start, begun) = begun.ok_or("resumed, but never begun")?;
                 let begun = begun.trim_end().to_owned();
                 (start, begun + rest)
@@ -128,7 +128,7 @@ impl Reader {
         Ok(())
     }
 
-    /// What a whole call did to files of interest.
+    /// Parses a complete call, and returns its effects on the relevant files.
     fn call(&mut self, text: &str) -> Result<Vec<Call>, Box<dyn Error + Send + Sync>> {
         let (name, rest) = text.split_once('(').ok_or("no call")?;
         let (arguments, result) = rest.rsplit_once(" = ").ok_or("no result")?;
@@ -139,10 +139,10 @@ impl Reader {
         }
         let arguments = split(arguments);
         let argument = |index: usize| arguments.get(index).copied().unwrap_or_default();
-        let file = described(argument(0));
+        let file = descriptor_path(argument(0));
         let is_said = file.as_deref() == Some(&self.said);
         if is_said && name == "write" {
-            let text = String::from_utf8(quoted(argument(1))?)?;
+            let text = String::from_utf8(decode_quoted(argument(1))?)?;
             return Ok(text
                 .lines()
                 .map(|line| Call::Said(line.to_owned()))
@@ -154,8 +154,8 @@ impl Reader {
             return Ok(Vec::new());
         }
         let path_at = |directory: usize, path: usize| -> Result<String, Failure> {
-            let path = String::from_utf8(quoted(argument(path))?)?;
-            let base = described(argument(directory)).unwrap_or_default();
+            let path = String::from_utf8(decode_quoted(argument(path))?)?;
+            let base = descriptor_path(argument(directory)).unwrap_or_default();
             Ok(if path.starts_with('/') {
                 path
             } else {
@@ -173,11 +173,11 @@ impl Reader {
             }
             "open" => {
                 let flags = argument(1).to_owned();
-                self.open(String::from_utf8(quoted(argument(0))?)?, &flags)
+                self.open(String::from_utf8(decode_quoted(argument(0))?)?, &flags)
             }
             "write" => {
                 let path = file.ok_or("no file")?;
-                let data = quoted(argument(1))?;
+                let data = decode_quoted(argument(1))?;
                 let written = usize::try_from(value.parse::<u64>()?)?;
                 let offset = self.positions.get(&path).copied().unwrap_or(0);
                 self.positions.insert(path.clone(), offset + written as u64);
@@ -185,7 +185,7 @@ impl Reader {
             }
             "pwrite64" => {
                 let path = file.ok_or("no file")?;
-                let (data, offset) = (quoted(argument(1))?, argument(3).parse()?);
+                let (data, offset) = (decode_quoted(argument(1))?, argument(3).parse()?);
                 self.write(path, offset, data, usize::try_from(value.parse::<u64>()?)?)
             }
             "lseek" => {
@@ -202,7 +202,8 @@ impl Reader {
                 path: file.ok_or("no file")?,
                 length: argument(1).parse()?,
             }],
-            // The storage itself syncs the database by a descriptor that is read-only.
+            // The storage layer syncs through a read-only descriptor, which distinguishes its syncs from those of the
+            // database engine.
             "fdatasync" if self.is_engine(argument(0)) => vec![Call::EngineSync {
                 path: file.ok_or("no file")?,
             }],
@@ -213,8 +214,8 @@ impl Reader {
                 path: file.ok_or("no file")?,
             }],
             "rename" => vec![Call::Rename {
-                from: String::from_utf8(quoted(argument(0))?)?,
-                to: String::from_utf8(quoted(argument(1))?)?,
+                from: String::from_utf8(decode_quoted(argument(0))?)?,
+                to: String::from_utf8(decode_quoted(argument(1))?)?,
             }],
             "renameat2" if argument(4).contains("RENAME_EXCHANGE") => vec![Call::Exchange {
                 one: path_at(0, 1)?,
@@ -225,18 +226,18 @@ impl Reader {
                 to: path_at(2, 3)?,
             }],
             "unlink" => vec![Call::Unlink {
-                path: String::from_utf8(quoted(argument(0))?)?,
+                path: String::from_utf8(decode_quoted(argument(0))?)?,
             }],
             "unlinkat" => vec![Call::Unlink {
                 path: path_at(0, 1)?,
             }],
             "mkdir" => vec![Call::MakeDirectory {
-                path: String::from_utf8(quoted(argument(0))?)?,
+                path: String::from_utf8(decode_quoted(argument(0))?)?,
             }],
             "mkdirat" => vec![Call::MakeDirectory {
                 path: path_at(0, 1)?,
             }],
-            _ if text_names(&arguments, &self.folder) => {
+            _ if mentions_folder(&arguments, &self.folder) => {
                 return Err(format!("`{name}` is not understood").into());
             }
             _ => Vec::new(),
@@ -247,10 +248,10 @@ impl Reader {
             .collect())
     }
 
-    /// Returns whether a descriptor, as `-y` shows it, is that of the database engine for its file.
+    /// Returns whether `descriptor`, as shown by `-y`, is the database engine's descriptor of the database file.
     fn is_engine(&self, descriptor: &str) -> bool {
         let number = descriptor.split('<').next().unwrap_or_default();
-        let is_database = described(descriptor).is_some_and(|path| path.ends_with("/db"));
+        let is_database = descriptor_path(descriptor).is_some_and(|path| path.ends_with("/db"));
         is_database && self.writable.get(number) == Some(&true)
     }
 
@@ -282,7 +283,7 @@ impl Reader {
             Call::Exchange { one, .. } => one,
             Call::Said(_) => return true,
         };
-        // A file without a name is nobody's after a power cut.
+        // An unlinked file doesn't survive a power cut.
         is_below(path, &self.folder) && !path.ends_with("(deleted)")
     }
 }
@@ -292,12 +293,12 @@ fn is_below(path: &str, folder: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-fn text_names(arguments: &[&str], folder: &str) -> bool {
+fn mentions_folder(arguments: &[&str], folder: &str) -> bool {
     let is_in = |argument: &&str| {
-        let quoted = quoted(argument)
+        let quoted = decode_quoted(argument)
             .ok()
             .and_then(|path| String::from_utf8(path).ok());
-        let described = described(argument);
+        let described = descriptor_path(argument);
         quoted
             .or(described)
             .is_some_and(|path| is_below(&path, folder))
@@ -305,30 +306,31 @@ fn text_names(arguments: &[&str], folder: &str) -> bool {
     arguments.iter().any(is_in)
 }
 
-/// The arguments of a call. Text in them is in hexadecimal escapes, so that no comma is inside.
+/// Splits the arguments of a call. Strings are hex-escaped, so they contain no commas.
 fn split(arguments: &str) -> Vec<&str> {
     arguments.split(',').map(str::trim_start).collect()
 }
 
-/// The path of a file descriptor as `-y` shows it: `7<\x2f\x74>`, or `AT_FDCWD<...>`.
-fn described(argument: &str) -> Option<String> {
+/// Extracts the path from a file descriptor as shown by `-y`: `7<\x2f\x74>` or `AT_FDCWD<...>`.
+fn descriptor_path(argument: &str) -> Option<String> {
     let (_, path) = argument.split_once('<')?;
     let (path, rest) = path.split_once('>')?;
-    let mut path = String::from_utf8(unescaped(path).ok()?).ok()?;
+    let mut path = String::from_utf8(decode_escapes(path).ok()?).ok()?;
     path.push_str(rest);
     Some(path)
 }
 
-/// The bytes of a quoted argument.
-fn quoted(argument: &str) -> Result<Vec<u8>, Failure> {
+/// Decodes a quoted argument into bytes.
+fn decode_quoted(argument: &str) -> Result<Vec<u8>, Failure> {
     let inner = argument
         .strip_prefix('"')
         .and_then(|rest| rest.strip_suffix('"'));
-    unescaped(inner.ok_or("no text, or one that was cut")?)
+    decode_escapes(inner.ok_or("no text, or one that was cut")?)
 }
 
-/// Decodes `\x2f\x74`. A loop, because a recording has hundreds of megabytes, and this is not optimized.
-fn unescaped(text: &str) -> Result<Vec<u8>, Failure> {
+/// Decodes escapes such as `\x2f\x74`. It uses a plain loop, because a recording has hundreds of megabytes and this
+/// program is built without optimization.
+fn decode_escapes(text: &str) -> Result<Vec<u8>, Failure> {
     let text = text.as_bytes();
     if !text.starts_with(b"\\x") {
         return Ok(text.to_owned());

@@ -1,4 +1,4 @@
-//! What is done to the storage while it is recorded: all that a node does to its disk in its life.
+//! The workload that runs on the storage during the recording. It covers every kind of disk operation of a node.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -9,35 +9,38 @@ use std::time::Duration;
 
 use keswick::base::clock::Timestamp;
 use keswick::crypto::at_rest::ClusterId;
-use keswick::machine::{Command, KeyRecord, Logged, Op, Proposal, RootEpoch, SealedVersion};
-use keswick::storage::{Entry, LogId, RealDisk, Storage, TypeConfig, Vote};
+use keswick::machine::{
+    Command, KeyRecord, LoggedCommand, Op, Proposal, RootKeyInfo, SealedVersion,
+};
+use keswick::storage::{Entry, LogId, NoopDiskHooks, Storage, TypeConfig, Vote};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt as _, RaftStateMachine};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader, RaftSnapshotBuilder};
 
 use super::Failure;
 
-/// The log is written in so many parts, between which other things happen.
+/// Number of parts in which the log is written. Other operations run between the parts.
 const PARTS: u64 = 10;
 
-/// How long the node is idle after its log was compacted: long enough for the database engine to move data, which it does
-/// every `DB_FLUSH_INTERVAL`.
+/// How long the node is idle after log compaction. It is long enough for the database engine to move data, which
+/// happens every `DB_FLUSH_INTERVAL`.
 const IDLE: Duration = Duration::from_millis(1600);
 
-/// Entries of a term.
+/// Number of entries per term.
 const TERM_ENTRIES: u64 = 30;
 
 fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term, 1), index)
 }
 
-/// The entry at `index`: the first founds a cluster, the others create keys, and delete some.
+/// Returns the entry at `index`. The first two set the membership and found the cluster; the rest create or delete
+/// keys.
 pub(super) fn entry(term: u64, index: u64) -> Entry {
     let op = match index {
         0 => None,
         1 => Some(Op::Found {
             cluster_id: ClusterId([1; 16]),
             keys_elsewhere: false,
-            root: RootEpoch {
+            root: RootKeyInfo {
                 epoch: 1,
                 key_id: [2; 8],
                 check: [3; 32],
@@ -65,8 +68,8 @@ pub(super) fn entry(term: u64, index: u64) -> Entry {
     }
 }
 
-/// A key of a size that a stored one has. Every third has the largest, so that the state fills several segments of the
-/// engine's file.
+/// Returns a key record of realistic size. Every third has the maximum size, so that the state fills several segments
+/// of the database file.
 fn record(term: u64, index: u64) -> KeyRecord {
     let length = if index.is_multiple_of(3) {
         15 << 10
@@ -87,14 +90,14 @@ fn record(term: u64, index: u64) -> KeyRecord {
     }
 }
 
-/// The log as it is in the end, without what was truncated.
+/// Returns the final log, without the entries that were truncated.
 pub(super) fn final_log(entries: u64) -> Vec<Entry> {
     (0..entries)
         .map(|index| entry(term_of(index), index))
         .collect()
 }
 
-/// The terms of the final log: a new leader comes every thirty entries.
+/// Returns the term of the entry at `index` in the final log.
 fn term_of(index: u64) -> u64 {
     1 + index / TERM_ENTRIES
 }
@@ -107,10 +110,10 @@ struct Workload {
     next: u64,
 }
 
-/// Writes a log of so many entries.
+/// Runs the workload, writing a log of `entries` entries.
 pub(super) async fn run(folder: &Path, entries: u64) -> Result<(), Failure> {
     let path = folder.join("node");
-    // Another node, of which a snapshot comes. Not recorded.
+    // A second node, which provides snapshots to install. Its writes are not replayed.
     let mut leader = open(&folder.join("leader"))?;
     let said = File::options()
         .append(true)
@@ -133,12 +136,16 @@ pub(super) async fn run(folder: &Path, entries: u64) -> Result<(), Failure> {
         };
         workload.vote(term_of(part * tenth)).await?;
         match part {
-            // While the state is small: the engine writes a new database many times over.
-            2 => workload.renew().await?,
+            // Replace the database while the state is small, because the engine rewrites a new database many times.
+            2 => workload.replace_database().await?,
             3 => workload.change_leaders(3).await?,
             4 => workload.compact().await?,
             5 => workload.restart().await?,
-            6 | 8 | 9 => workload.install(&mut leader, end - tenth / 2).await?,
+            6 | 8 | 9 => {
+                workload
+                    .install_snapshot(&mut leader, end - tenth / 2)
+                    .await?;
+            }
             7 => workload.compact().await?,
             _ => {}
         }
@@ -149,19 +156,19 @@ pub(super) async fn run(folder: &Path, entries: u64) -> Result<(), Failure> {
 }
 
 fn open(path: &Path) -> Result<Storage, Failure> {
-    Ok(Storage::open(path, Arc::new(RealDisk))?)
+    Ok(Storage::open(path, Arc::new(NoopDiskHooks))?)
 }
 
 impl Workload {
-    fn say(&mut self, what: &str) -> Result<(), Failure> {
+    fn acknowledge(&mut self, what: &str) -> Result<(), Failure> {
         Ok(self.said.write_all(format!("{what}\n").as_bytes())?)
     }
 
-    fn say_last(&mut self, last: LogId) -> Result<(), Failure> {
-        self.say(&format!("last {} {}", last.leader_id.term, last.index))
+    fn acknowledge_last_entry(&mut self, last: LogId) -> Result<(), Failure> {
+        self.acknowledge(&format!("last {} {}", last.leader_id.term, last.index))
     }
 
-    fn part(&self, end: u64) -> Vec<Entry> {
+    fn entries_until(&self, end: u64) -> Vec<Entry> {
         (self.next..end)
             .map(|index| entry(term_of(index), index))
             .collect()
@@ -169,27 +176,27 @@ impl Workload {
 
     async fn vote(&mut self, term: u64) -> Result<(), Failure> {
         self.storage.log.save_vote(&Vote::new(term, 1)).await?;
-        self.say(&format!("vote {term}"))
+        self.acknowledge(&format!("vote {term}"))
     }
 
-    /// Appends and applies, a few entries at a time.
+    /// Appends and applies entries up to `end`, a few at a time.
     async fn write_until(&mut self, end: u64) -> Result<(), Failure> {
         while self.next < end {
-            let some = self.part(end.min(self.next + 1 + self.next % 3));
+            let some = self.entries_until(end.min(self.next + 1 + self.next % 3));
             let Some(last) = some.last().map(|entry| entry.log_id) else {
                 return Ok(());
             };
             self.storage.log.blocking_append(some.clone()).await?;
-            self.say_last(last)?;
+            self.acknowledge_last_entry(last)?;
             self.storage.log.save_committed(Some(last)).await?;
             self.storage.state.apply(some).await?;
-            self.say(&format!("applied {}", last.index))?;
+            self.acknowledge(&format!("applied {}", last.index))?;
             self.next = last.index + 1;
         }
         Ok(())
     }
 
-    /// A leader writes what is never committed, and the next one overrides it.
+    /// Simulates `count` leader changes. Each old leader appends uncommitted entries, which the next leader overwrites.
     async fn change_leaders(&mut self, count: u64) -> Result<(), Failure> {
         for round in 0..count {
             self.write_until((self.next / TERM_ENTRIES + 1) * TERM_ENTRIES)
@@ -202,15 +209,15 @@ impl Workload {
                 ..entry(term, index + 1_000_000)
             });
             self.storage.log.blocking_append(never).await?;
-            // From here on they may be gone.
-            self.say_last(last)?;
+            // From here on, the uncommitted entries may be lost.
+            self.acknowledge_last_entry(last)?;
             self.storage.log.truncate(log_id(term, start)).await?;
             self.write_until(start + 5).await?;
         }
         Ok(())
     }
 
-    /// A snapshot replaces the log, all but the last entries. Then the node is idle for a while.
+    /// Takes a snapshot and purges all but the last log entries, and then stays idle for a while.
     async fn compact(&mut self) -> Result<(), Failure> {
         let mut builder = self.storage.state.get_snapshot_builder().await;
         builder.build_snapshot().await?;
@@ -220,10 +227,10 @@ impl Workload {
         Ok(())
     }
 
-    /// A new database takes the place of the old one.
-    async fn renew(&mut self) -> Result<(), Failure> {
+    /// Replaces the database with a freshly written one.
+    async fn replace_database(&mut self) -> Result<(), Failure> {
         let renewal = self.storage.handle.begin_renewal().await?;
-        // So many that the log ends after the beginning once it is compacted.
+        // Write enough entries that compaction purges the log up to where the replacement of the database began.
         self.write_until(self.next + 6).await?;
         self.compact().await?;
         match renewal.finish().await? {
@@ -243,8 +250,8 @@ impl Workload {
         Ok(())
     }
 
-    /// Another node sends a snapshot up to before `end`, and the log goes on from there.
-    async fn install(&mut self, leader: &mut Storage, end: u64) -> Result<(), Failure> {
+    /// Installs a snapshot from `leader` that covers the entries before `end`. The log continues from there.
+    async fn install_snapshot(&mut self, leader: &mut Storage, end: u64) -> Result<(), Failure> {
         let known = leader.handle.applied().load().last_applied;
         let start = known.map_or(0, |known| known.index + 1);
         let log: Vec<Entry> = final_log(self.entries)
@@ -273,17 +280,17 @@ impl Workload {
             .install_snapshot(&snapshot.meta, Box::new(received))
             .await?;
         self.storage.log.purge(last).await?;
-        self.say_last(last)?;
-        self.say(&format!("applied {}", last.index))?;
+        self.acknowledge_last_entry(last)?;
+        self.acknowledge(&format!("applied {}", last.index))?;
         self.next = end;
         Ok(())
     }
 }
 
-/// The command of an entry, if it is one.
+/// Returns the command of an entry, or `None` for other kinds of entries.
 pub(super) fn command(entry: &Entry) -> Option<&Command> {
     match &entry.payload {
-        EntryPayload::<TypeConfig>::Normal(Logged::Known(command)) => Some(command),
+        EntryPayload::<TypeConfig>::Normal(LoggedCommand::Known(command)) => Some(command),
         _ => None,
     }
 }

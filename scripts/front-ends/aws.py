@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Uses the AWS KMS API of two servers by the library of AWS, and prints where they differ.
+"""Calls the AWS KMS API of two servers with boto3, and prints where their responses differ.
 
     scripts/front-ends/aws.py ENDPOINT OTHER-ENDPOINT
 
-Credentials and certificate authorities are those of the environment. Needs boto3. Ends with 1 if the servers differ in
-anything that is not listed below.
+Credentials and CA certificates come from the environment. Needs boto3. Exits with 1 if the servers differ in
+anything that is not listed in TOLERATED.
 """
 import os
 import sys
@@ -13,7 +13,7 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-# What the documentation explains.
+# Known differences, which the documentation explains.
 TOLERATED = {
     "describe_key of a removed key",
     "encrypt with a removed key",
@@ -22,7 +22,7 @@ TOLERATED = {
 
 
 class Server:
-    """One server, and the names that it has given to keys."""
+    """Client for one server. Records the server's responses and the key IDs that it has assigned."""
 
     def __init__(self, endpoint):
         config = Config(retries={"max_attempts": 1})
@@ -30,7 +30,7 @@ class Server:
         self.keys, self.seen = {}, []
 
     def do(self, title, operation, **arguments):
-        """The answer; what can be compared of it is kept."""
+        """Calls an operation and records the comparable part of the response. Returns `None` on an API error."""
         try:
             answer = getattr(self.kms, operation)(**arguments)
         except ClientError as error:
@@ -44,7 +44,7 @@ class Server:
     def comparable(self, value):
         if isinstance(value, dict):
             members = {name: self.comparable(member) for name, member in value.items()}
-            # Of a ciphertext only that it is there; times and accounts are no matter of clients.
+            # Don't compare ciphertexts, which always differ, or dates and account IDs, which don't matter to clients.
             for name in ("CiphertextBlob", "AWSAccountId", "CreationDate", "DeletionDate"):
                 members.pop(name, None)
             return {name: member for name, member in members.items() if member not in ([], "", None)}
@@ -117,14 +117,14 @@ class Server:
     def do_data_key(self, title, **arguments):
         answer = self.do(title, "generate_data_key", **arguments)
         if answer:
-            # It is random; its length is not.
+            # The plaintext is random, so compare only its length.
             title, seen = self.seen.pop()
             self.seen.append((title, seen | {"Plaintext": len(answer["Plaintext"])}))
         return answer
 
 
 def agree(one, other):
-    """Whether the first says all that the second says; it may say more."""
+    """Returns whether `one` contains everything in `other`. `one` may have additional fields."""
     if isinstance(one, dict) and isinstance(other, dict):
         return all(name in one and agree(one[name], member) for name, member in other.items())
     return one == other

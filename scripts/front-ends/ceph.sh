@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Has a small Ceph store objects with SSE-KMS by the Vault transit API, before and after a rotation of the key and the loss of
-# a node: scripts/front-ends/ceph.sh KES
-# Needs root, Debian's ceph-common, ceph-mon, ceph-osd and radosgw, and Python with boto3, as the variable PYTHON names it.
+# Tests that a small Ceph cluster stores objects with SSE-KMS through the Vault transit API, before and after a key
+# rotation and the loss of a Keswick node.
+# Usage: scripts/front-ends/ceph.sh KES
+# Needs root, Debian's ceph-common, ceph-mon, ceph-osd and radosgw, and Python with boto3 (PYTHON selects it).
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 kes=$(realpath "$1") objects=$PWD/scripts/front-ends/objects.py python=${PYTHON:-python3}
-[[ $python != */* || $python = /* ]] || python=$PWD/$python # not what it links to: that has no libraries
+[[ $python != */* || $python = /* ]] || python=$PWD/$python # keep symlinks: their target lacks the libraries
 
 export DEV_CLUSTER_CONFIG=$'transit:\n  enabled: true\n'
 . scripts/front-ends/cluster.sh
@@ -65,6 +66,6 @@ pids+=($!)
 timeout 60 ceph osd crush add osd.0 1 root=default host=here
 radosgw -n client.rgw -f >rgw.out 2>&1 &
 pids+=($!)
-until (exec 3<>"/dev/tcp/${gateway/:/\/}") 2>/dev/null; do sleep 0.5; done # both would create the same pools
+until (exec 3<>"/dev/tcp/${gateway/:/\/}") 2>/dev/null; do sleep 0.5; done # else radosgw-admin creates the same pools
 timeout 60 radosgw-admin user create --uid=user --display-name=user --access-key=access --secret=secret >/dev/null 2>&1
 "$python" "$objects" "http://$gateway" "$kes key rotate objects && $kill_node" || { tail -20 rgw.out client.rgw.log >&2; exit 1; }

@@ -1,5 +1,5 @@
-# Sourced. Runs three nodes of $kes until the caller ends, and has the variables of `kes` name the second of them.
-# DEV_CLUSTER_CONFIG has more sections for their configuration.
+# Source this file to run three nodes of $kes until the calling script exits. Exports the variables that point the `kes`
+# client at the second node. DEV_CLUSTER_CONFIG is appended to the configuration of each node.
 : "${KES_ISOLATED:?the caller must run in scripts/isolate.sh}"
 work=$(mktemp -d)
 pids=()
@@ -24,14 +24,14 @@ export SSL_CERT_FILE=$work/nodes/server.crt KES_SERVER=$second
 KES_API_KEY=$(cat "$work/nodes/admin-apikey.txt")
 export KES_API_KEY
 
-# Before, a new cluster rotates no keys.
-until "$kes" cluster status | grep -q '^ *Level *2'; do sleep 0.1; done
+# Wait for feature level 2 or higher. Below that level, the cluster can't rotate keys.
+until "$kes" cluster status | grep -q '^ *Level *[2-9]'; do sleep 0.1; done
 
-# Of the admin, for AWS KMS. The key that gives them is created soon after the start.
+# Prints the admin's AWS KMS credentials. Retries, because the key they are derived from is created after startup.
 aws_credentials() {
     until "$kes" identity aws "$("$kes" identity of "$KES_API_KEY")" 2>/dev/null; do sleep 0.1; done
 }
 
-# Kills the first node.
+# Command that kills the first node.
 # shellcheck disable=SC2034 # The caller uses it.
 kill_node=$(sed -n 's/^ *\(kill -9 [0-9]*\)$/\1/p' "$work/cluster.log")

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Has the encryption code of Kubernetes itself use `kes kubernetes-kms`, while the key is rotated and one of three nodes is
-# killed: scripts/front-ends/kubernetes.sh KES
-# Needs Go. Takes up to a minute: as long as an API server needs to notice a rotation.
+# Tests `kes kubernetes-kms` with Kubernetes' own encryption code, while the key is rotated and one of three nodes is
+# killed.
+# Usage: scripts/front-ends/kubernetes.sh KES
+# Needs Go. Takes up to a minute, the time that an API server needs to notice a key rotation.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
@@ -11,7 +12,7 @@ go -C scripts/front-ends/kubernetes build -o "$server" .
 
 . scripts/front-ends/cluster.sh
 "$kes" key create kubernetes
-# As the manual says, but for the place of the socket.
+# Use the configuration from the manual, with a different socket path.
 sed -n '/^ *apiVersion: apiserver/,/^ *```/{/```/d;s/^   //p}' src/docs/kubernetes-secrets.md |
     sed "s|unix:///run/kes-kms|unix://$work|" >"$work/config.yml"
 KES_SERVER=$second,https://127.0.0.1:$first "$kes" kubernetes-kms --key kubernetes --socket "$work/kms.sock" &

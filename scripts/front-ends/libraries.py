@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Encrypts and decrypts by hvac and boto3, and has a node killed half-way.
+"""Encrypts and decrypts with hvac and boto3, and kills a node halfway through.
 
     scripts/front-ends/libraries.py ENDPOINT KILL
 
-KILL is a command. Credentials and the certificate authority are those of the environment. Everything that was encrypted
-must be decrypted by the same library.
+KILL is the command that kills the node. Credentials and the CA certificate come from the environment. Each library
+must be able to decrypt everything that it has encrypted.
 """
 import base64
 import os

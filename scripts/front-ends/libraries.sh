@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Uses the Vault transit and the AWS KMS API by the libraries hvac and boto3, while the key is rotated again and again and one
-# of three nodes is killed: scripts/front-ends/libraries.sh KES
-# Needs Python with both libraries, as the variable PYTHON names it.
+# Tests the Vault transit API with hvac and the AWS KMS API with boto3, while the key is rotated repeatedly and one of
+# three nodes is killed.
+# Usage: scripts/front-ends/libraries.sh KES
+# Needs Python with both libraries. PYTHON selects the interpreter.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/../.."

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Stores objects with SSE-KMS in an object store, runs a command, stores them again, and reads all.
+"""Stores objects with SSE-KMS in an object store, runs a command, stores objects again, and reads all of them.
 
     scripts/front-ends/objects.py ENDPOINT COMMAND
 
-The store knows the access key `access` with the secret `secret`, and its KMS the key `objects`.
+The object store must accept the access key `access` with the secret `secret`. Its KMS must have the key `objects`.
 """
 import os
 import subprocess

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Has OpenBao unseal itself, before and after a rotation of the key and the loss of a node:
-# scripts/front-ends/openbao.sh KES transit|awskms
-# `awskms` needs root. Version 2.6.2 of OpenBao is the last one with that seal; PyPI has it.
+# Tests that OpenBao auto-unseals with Keswick, before and after a key rotation and the loss of a node.
+# Usage: scripts/front-ends/openbao.sh KES transit|awskms
+# `awskms` needs root. It uses OpenBao 2.6.2 from PyPI, the last version that has the awskms seal.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
@@ -56,14 +56,14 @@ export BAO_ADDR=http://127.0.0.1:$port
 
 start_bao() {
     local server=("$tools/bin/bao" server "-config=$work/bao.hcl")
-    # That seal asks the authorities of the system alone, which are others in a mount namespace of its own.
+    # The awskms seal trusts only the system's CA bundle, so replace the bundle in a private mount namespace.
     [ "$seal" != awskms ] || server=(unshare --mount sh -c
         'mount --bind "$0" "$(realpath /etc/ssl/certs/ca-certificates.crt)" && exec "$@"' "$SSL_CERT_FILE" "${server[@]}")
     "${server[@]}" >"$work/bao.log" 2>&1 &
     bao=$!
     pids+=("$bao")
 }
-until_status() { # CODE: 0 if it is unsealed, 2 if it is sealed
+until_status() { # CODE: exit code of `bao status` to wait for (0: unsealed, 2: sealed)
     local attempt code
     for attempt in $(seq 300); do
         code=0

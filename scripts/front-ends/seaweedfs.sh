@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Has SeaweedFS encrypt by the Vault transit API and by the AWS KMS API, while its key is rotated again and again and one of
-# three nodes is killed: scripts/front-ends/seaweedfs.sh KES FOLDER
-# FOLDER has the check of SeaweedFS and its program. Needs Python with boto3, as the variable PYTHON names it.
+# Tests that SeaweedFS encrypts through the Vault transit API and the AWS KMS API, while its key is rotated repeatedly
+# and one of three nodes is killed.
+# Usage: scripts/front-ends/seaweedfs.sh KES FOLDER
+# FOLDER contains check.py and the SeaweedFS binary (weed.xz). Needs Python with boto3 (PYTHON selects it).
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/../.."

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes scripts/grafana/keswick.json: the panels, their queries and units are here, the rest is Grafana's."""
+"""Generates the Grafana dashboard scripts/grafana/keswick.json from the panels, queries and units defined here."""
 
 import json
 import pathlib
@@ -110,7 +110,7 @@ def main():
     }
     path = pathlib.Path(__file__).with_name("keswick.json")
     text = json.dumps(dashboard, indent=2) + "\n"
-    # The tests are built from it: they are not built again if nothing has changed.
+    # Write the file only if it has changed, because a write makes cargo rebuild the tests that include it.
     if not path.exists() or path.read_text() != text:
         path.write_text(text)
 

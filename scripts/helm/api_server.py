@@ -1,4 +1,4 @@
-"""As much of the API of Kubernetes as `lookup` in a chart needs: it finds one StatefulSet."""
+"""Minimal Kubernetes API server that lets the chart's `lookup` function find one StatefulSet."""
 
 import http.server
 import json
@@ -14,7 +14,7 @@ RESOURCES = {
 
 
 def discovery(path):
-    """What exists; `None` for other paths."""
+    """Returns the response to an API discovery request, or `None` if `path` is not a discovery path."""
     if path == "/version":
         return {"major": "1", "minor": "37", "gitVersion": "v1.37.0"}
     if path == "/api":
@@ -39,7 +39,7 @@ def discovery(path):
 
 
 def serve(find):
-    """Serves on a port of this host, and gives its address. `find` gives the StatefulSet or `None`."""
+    """Starts the server on a local port and returns its address. `find` returns the StatefulSet or `None`."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):

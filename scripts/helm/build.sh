@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Builds Helm from its Go module, and prints where the program is: scripts/helm/build.sh
+# Builds Helm from its Go module, and prints the path of the binary: scripts/helm/build.sh
 #
-# Built so, it takes charts to be for Kubernetes 1.20 unless it is told another version.
+# A Helm built this way assumes Kubernetes 1.20 unless you pass --kube-version.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Checks the chart: scripts/helm/check.sh [KES]
+# Checks the Helm chart: scripts/helm/check.sh [KES]
 #
-# Renders it with the real Helm, and validates the result against the schemas of Kubernetes. With a program KES it also
-# runs a cluster: nodes are processes in network namespaces, with the commands, probes, volumes and Jobs of the chart.
-# Needs Go and Python, and for the cluster root.
+# Renders the chart with Helm, and validates the result against the Kubernetes schemas. If the binary KES is given, also
+# runs a cluster whose nodes are processes in network namespaces, with the chart's commands, probes, volumes and Jobs.
+# Needs Go and Python. Running the cluster also needs root.
 set -euo pipefail
 kes=${1:+$(realpath "$1")}
 cd "$(dirname "$0")"
@@ -13,7 +13,7 @@ need() { command -v "$1" >/dev/null 2>&1; }
 work=$(mktemp -d)
 isolate=$(realpath ../isolate.sh)
 trap '"$isolate" rm -rf "$work"' EXIT
-# Nothing of this user is read, and no cluster of his is asked.
+# Keep Helm from reading the user's configuration or contacting the user's Kubernetes clusters.
 export HELM_CONFIG_HOME=$work HELM_CACHE_HOME=$work HELM_DATA_HOME=$work KUBECONFIG=$work/none
 
 step "tools"
@@ -28,7 +28,7 @@ if ! python3 -c 'import jsonschema, yaml' 2>/dev/null; then
 fi
 module() { go mod download -json "$1" | sed -n 's/.*"Dir": "\(.*\)",*$/\1/p'; }
 kubernetes=$(module k8s.io/kubernetes@v1.37.3)
-oldest=$(module k8s.io/kubernetes@v1.30.14) # `kubeVersion` of the chart
+oldest=$(module k8s.io/kubernetes@v1.30.14) # oldest version that the chart's `kubeVersion` allows
 cert_manager=$(module github.com/cert-manager/cert-manager@v1.21.3)
 prometheus=$(module github.com/prometheus-operator/prometheus-operator@v0.91.0)
 crds=("$cert_manager"/deploy/crds/*certificates.yaml "$cert_manager"/deploy/crds/*_issuers.yaml

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Installs, restarts, scales and repairs a cluster as the chart says, with processes: cluster.py HELM KES FOLDER
+"""Installs, restarts, scales and repairs a cluster from the chart, with processes as pods: cluster.py HELM KES FOLDER
 
-What runs is taken from the rendered manifests: commands, probes, volumes, environment. See check.sh.
+Commands, probes, volumes and environment come from the rendered manifests. See check.sh.
 """
 
 import os
@@ -29,7 +29,7 @@ def step(text):
 
 
 def documented(heading, kind="sh"):
-    """The code blocks below a heading of the manual."""
+    """Returns the code blocks below a heading of the manual."""
     with open(PAGE, encoding="utf-8") as file:
         section = file.read().split(f"\n## {heading}\n")[1].split("\n## ")[0]
     blocks = re.findall(rf"^( *)```{kind}\n(.*?)^ *```", section, re.MULTILINE | re.DOTALL)
@@ -37,7 +37,7 @@ def documented(heading, kind="sh"):
 
 
 class Release:
-    """What Helm does, and an admin with the command line."""
+    """Simulates a Helm release, and an admin who manages it from the command line."""
 
     def __init__(self, helm, kes, work):
         self.helm, self.kes = helm, kes
@@ -46,14 +46,14 @@ class Release:
         self.make_secrets()
 
     def command(self, *arguments, **environment):
-        """Runs `kes` with these arguments; gives what it prints."""
+        """Runs `kes` with the given arguments and returns its standard output."""
         done = subprocess.run([self.kes, *arguments], env=environment, capture_output=True, text=True, check=False)
         if done.returncode != 0:
             raise RuntimeError(f"{arguments}: {done.stderr}")
         return done.stdout
 
     def shell(self, code, **environment):
-        """Runs documented commands in the folder of an admin; `kubectl` only notes what it is asked for."""
+        """Runs commands from the manual in the admin's folder, with a stub `kubectl` that records its arguments."""
         folder, notes = f"{self.cluster.work}/admin", f"{self.cluster.work}/kubectl"
         if not os.path.exists(folder):
             os.makedirs(f"{folder}/bin")
@@ -74,7 +74,7 @@ class Release:
 
     @staticmethod
     def secret(folder, kind, options):
-        """The content of the Secret that `kubectl create secret` makes."""
+        """Returns the content of the Secret that `kubectl create secret` would create."""
 
         def read(path):
             with open(f"{folder}/{path}", "rb") as file:
@@ -91,7 +91,7 @@ class Release:
         return content
 
     def make_secrets(self):
-        """The Secrets that an installation begins with, as documented."""
+        """Creates the Secrets that an installation needs, with the commands from the manual."""
         for code in documented("Install")[:2]:
             self.shell(code)
         secrets = self.cluster.secrets
@@ -101,7 +101,7 @@ class Release:
         self.admin_environment = {"KES_API_KEY": api_key, "SSL_CERT_FILE": certificate}
 
     def admin(self, *arguments, node=None):
-        """Runs a command as the admin, at any node that is ready or at this one."""
+        """Runs a `kes` command as the admin against `node`, or by default against any ready node."""
         server = f"https://{node}.keswick-nodes.{NAMESPACE}.svc:7373" if node else SERVER
         return self.command(*arguments, KES_SERVER=server, **self.admin_environment)
 
@@ -119,7 +119,7 @@ class Release:
         self.cluster.until_ready()
 
     def upgrade(self, replicas, *options):
-        """`helm upgrade`; an error if a hook fails, and then nothing has changed."""
+        """Simulates `helm upgrade`. Raises an error and changes nothing if a pre-upgrade hook fails."""
         manifests = self.render(replicas, True, *options)
         jobs = [manifest for manifest in manifests if manifest["kind"] == "Job"]
         hooks = [job for job in jobs if "annotations" in job["metadata"]]
@@ -136,12 +136,12 @@ class Release:
         self.cluster.until_ready()
 
     def members(self):
-        """The voters and their ids, which are those of their volumes."""
+        """Returns the ID of each voter by name. An ID belongs to the node's volume."""
         status = yaml.safe_load(self.admin("cluster", "status", "--json"))
         return {member["name"]: member["id"] for member in status["members"] if member["voter"]}
 
     def check(self, replicas):
-        """All is well with this many nodes, and each has every key. Gives the members."""
+        """Checks that the cluster is healthy with `replicas` nodes that each have every key. Returns the members."""
         status = wait_for(
             "a healthy cluster",
             lambda: "● healthy" in (text := self.admin("cluster", "status")) and text,

@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 4066866526 23694
+# Chart: 170620490 23694
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -10,7 +10,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   podSelector:
     matchLabels:
@@ -38,7 +38,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -55,7 +55,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 data:
   config.yml: |
     address: :7373
@@ -92,7 +92,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   selector:
     app.kubernetes.io/name: keswick
@@ -112,7 +112,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/component: node
 spec:
   clusterIP: None
@@ -137,7 +137,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   replicas: 3
   serviceName: keswick-nodes
@@ -159,7 +159,7 @@ spec:
       labels:
         app.kubernetes.io/name: keswick
         app.kubernetes.io/instance: keswick
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/component: node
       annotations:
         # Most settings can be applied by a restart only: there is nobody to send a signal.
@@ -195,7 +195,7 @@ spec:
       initContainers:
         # A node that was removed, and is wanted again, cannot join with the data on its old volume.
         - name: reset
-          image: "keswick:0.3.0"
+          image: "keswick:0.4.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -232,7 +232,7 @@ spec:
               readOnly: true
       containers:
         - name: kes
-          image: "keswick:0.3.0"
+          image: "keswick:0.4.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:

@@ -1,7 +1,7 @@
-"""Runs the pods of manifests as processes: what kubelet, controllers, network and DNS of Kubernetes do for them.
+"""Runs the pods of manifests as processes, simulating the kubelet, controllers, network and DNS of Kubernetes.
 
-Every pod has a network namespace and, whenever it is started, another address. Containers see the root of the image and
-their volumes, and nothing else. Needs namespaces of its own for mounts, network and processes: see check.sh.
+Every pod has a network namespace and gets a new address at each start. Containers see only the image's root file
+system and their volumes. Must run in separate mount, network and PID namespaces: see check.sh.
 """
 
 import http.client
@@ -17,7 +17,7 @@ import time
 
 NAMESPACE = "kms"
 LIMIT = 120
-# Kubernetes waits longer before it starts a container again, and before it stops one.
+# Delays in seconds before a container is restarted or stopped. Kubernetes waits longer.
 RESTART_PAUSE = 1
 PRE_STOP_SLEEP_MAX = 0.5
 
@@ -38,7 +38,7 @@ def wait_for(what, condition, limit=LIMIT):
 
 
 def image(root, programs):
-    """Fills `root` with programs, given by their paths there, and what they need, as scripts/Dockerfile does."""
+    """Fills `root` with programs and their libraries, like scripts/Dockerfile. `programs` is keyed by image path."""
     for folder in ("etc/kes", "var/lib/kes", "tmp", "dev", "proc"):
         os.makedirs(f"{root}/{folder}")
     for path, program in programs.items():
@@ -55,7 +55,7 @@ def image(root, programs):
 
 
 class Pod:
-    """One pod from its start to its end."""
+    """A single run of a pod, from start to termination."""
 
     serials = itertools.count(1)
 
@@ -95,7 +95,7 @@ class Pod:
         if "emptyDir" in volume:
             return path
         source = volume.get("projected") or {"sources": [volume], **volume.get("secret", {})}
-        # As symbolic links into a folder that can be replaced as a whole.
+        # Like the kubelet, expose the files as symbolic links into a folder that can be replaced as a whole.
         data = f"{path}/..2026"
         os.mkdir(data)
         os.chmod(data, 0o755)
@@ -126,7 +126,7 @@ class Pod:
         return environment
 
     def start(self, container):
-        """Starts a process for the container; what it writes is added to its log."""
+        """Starts a process for the container, and appends its output to the container's log."""
         root = f"{self.folder}/{container['name']}-{time.monotonic_ns()}"
         run("cp", "-al", self.cluster.images[container["image"].split(":")[0]], root)
         mounts = [("/dev", "/dev", False), ("/proc", "/proc", False)]
@@ -160,11 +160,11 @@ class Pod:
             wait_for(f"{self.name}: {container['name']}", lambda c=container: self.start(c).wait(LIMIT) == 0)
 
     def probe(self, kind):
-        """Makes the request of a probe as the kubelet does."""
+        """Sends the HTTP request of a probe like the kubelet, and returns whether it succeeded."""
         container = self.spec["containers"][0]
         request = container[kind]["httpGet"]
         port = next(port for port in container["ports"] if port["name"] == request["port"])
-        context = ssl._create_unverified_context()  # the kubelet verifies nothing
+        context = ssl._create_unverified_context()  # the kubelet doesn't verify certificates
         connection = http.client.HTTPSConnection(
             self.address, port["containerPort"], timeout=container[kind]["timeoutSeconds"], context=context
         )
@@ -178,7 +178,7 @@ class Pod:
             connection.close()
 
     def stop(self, how=signal.SIGTERM):
-        """Ends the server and the pod; orderly, the exit code must be 0."""
+        """Stops the server and the pod. After SIGTERM, the server must exit with code 0."""
         if how == signal.SIGTERM:
             sleep = self.spec["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"]
             time.sleep(min(sleep, PRE_STOP_SLEEP_MAX))
@@ -190,7 +190,7 @@ class Pod:
 
 
 class Cluster:
-    """What there is in one namespace."""
+    """The simulated resources of one Kubernetes namespace."""
 
     def __init__(self, program, work):
         self.work, self.hosts = work, f"{work}/hosts"
@@ -214,17 +214,18 @@ class Cluster:
         image(self.images[name], programs)
 
     def _name_pods(self):
-        """The DNS: each node, ready or not, and the Service that leads to one that is ready."""
+        """Simulates DNS with a hosts file that lists every pod, and points the Service at a ready pod."""
         pods = list(self.pods.values())
         lines = ["127.0.0.1 localhost"]
         for pod in pods:
             service = f"{pod.name}.{self.stateful_set['spec']['serviceName']}"
             lines.append(f"{pod.address} {service} {service}.{NAMESPACE}.svc")
         ready = [pod.address for pod in pods if pod.is_ready]
-        # Any of them may be chosen; the last one is removed first. Nobody listens at the address of the bridge.
+        # The Service may pick any ready pod. Pick the last, which a scale-down removes first. If no pod is ready, use
+        # the address of the bridge, where nothing listens.
         lines.append(f"{ready[-1] if ready else '10.77.0.1'} keswick.{NAMESPACE}.svc")
         text = "\n".join(lines) + "\n"
-        # In place, as it is mounted.
+        # Rewrite the hosts file in place, because it is bind-mounted into the containers.
         with open(self.hosts, "a+", encoding="utf-8") as file:
             file.seek(0)
             if file.read() != text:
@@ -232,7 +233,7 @@ class Cluster:
                 file.write(text)
 
     def _probe(self):
-        """The kubelet's probes. A server that it would start again is noted."""
+        """Runs the kubelet's probes, and records each server that the kubelet would restart."""
         while True:
             for pod in list(self.pods.values()):
                 if pod.server is None:
@@ -254,7 +255,7 @@ class Cluster:
             time.sleep(0.2)
 
     def files(self, source):
-        """What a ConfigMap or a Secret has, by file name."""
+        """Returns the contents of a ConfigMap or Secret by file name."""
         if "configMap" in source:
             content = self.config_maps[source["configMap"]["name"]]
             source = source["configMap"]
@@ -267,7 +268,7 @@ class Cluster:
         return {item["path"]: content[item["key"]] for item in items}
 
     def volume(self, claim):
-        """A persistent volume, created when it is claimed first."""
+        """Returns the path of a persistent volume, and creates the volume on its first claim."""
         path = f"{self.work}/claims/{claim}"
         if not os.path.exists(path):
             os.makedirs(path)
@@ -276,7 +277,7 @@ class Cluster:
         return path
 
     def apply(self, manifests):
-        """Makes it as the manifests say, except for Jobs; as the controllers do, one pod after the other is updated."""
+        """Applies all manifests except Jobs. Updates pods one at a time, like the StatefulSet controller."""
         for manifest in manifests:
             if manifest["kind"] == "ConfigMap":
                 files = {name: text.encode() for name, text in manifest["data"].items()}
@@ -292,7 +293,7 @@ class Cluster:
             self.restart(name)
 
     def start(self, names):
-        """Starts pods beside each other. They need not become ready."""
+        """Starts pods in parallel, without waiting for them to become ready."""
         spec = self.stateful_set["spec"]
         claims = [claim["metadata"]["name"] for claim in spec["volumeClaimTemplates"]]
         started = [Pod(self, name, spec["template"], claims) for name in names]
@@ -317,7 +318,7 @@ class Cluster:
         def guarded(subject):
             try:
                 action(subject)
-            except BaseException as failure:  # told below
+            except BaseException as failure:  # raised after all threads have finished
                 failures.append(failure)
 
         threads = [threading.Thread(target=guarded, args=(subject,)) for subject in subjects]
@@ -329,7 +330,7 @@ class Cluster:
             raise failures[0]
 
     def restart(self, name):
-        """What a drain, an update or a deleted pod does."""
+        """Restarts a pod, as a drain, an update or a pod deletion would."""
         self.stop([name])
         self.start([name])
         self.until_ready([name])
@@ -343,7 +344,7 @@ class Cluster:
             raise AssertionError("\n".join([str(failure), *logs])) from None
 
     def run_pod(self, manifest):
-        """Runs a pod that ends by itself; gives what it wrote."""
+        """Runs a pod to completion and returns its output."""
         pod = Pod(self, manifest["metadata"]["name"], manifest)
         container = pod.spec["containers"][0]
         code = pod.start(container).wait(LIMIT)
@@ -352,7 +353,7 @@ class Cluster:
         return pod.text(container["name"])
 
     def run_job(self, job):
-        """Runs a Job to its end; whether it succeeded, and what it wrote."""
+        """Runs a Job to completion. Returns whether it succeeded, and its output."""
         spec = job["spec"]
         policy = spec["template"]["spec"]["restartPolicy"]
         for _ in range(spec["backoffLimit"] + 1 if policy == "Never" else 1):

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Writes keswick.yaml, the plain manifests of the chart with its default values: scripts/helm/render.sh [--check]
+# Renders the chart with its default values into keswick.yaml: scripts/helm/render.sh [--check]
 #
-# With --check it only tells whether the chart has changed since, and needs no Helm.
+# --check writes nothing, and fails if the chart has changed since keswick.yaml was rendered. It doesn't need Helm.
 set -euo pipefail
 cd "$(dirname "$0")"
 

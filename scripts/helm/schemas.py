@@ -14,7 +14,7 @@ import yaml
 
 
 def strict(schema):
-    """As JSON schema that allows no unknown fields."""
+    """Converts an OpenAPI schema to a JSON schema that rejects unknown fields."""
     if isinstance(schema, list):
         return [strict(item) for item in schema]
     if not isinstance(schema, dict):
@@ -23,7 +23,7 @@ def strict(schema):
         return {"type": ["integer", "string"]}
     result = {}
     for key, value in schema.items():
-        # The name of a field can be that of a keyword.
+        # The keys inside these maps are field names, even if they look like schema keywords.
         if key in ("properties", "definitions"):
             result[key] = {name: strict(field) for name, field in value.items()}
         elif key not in ("default", "description", "example", "format", "enum", "required"):
@@ -37,7 +37,7 @@ def strict(schema):
 
 
 def kinds_of_api(path):
-    """The schemas of Kubernetes by API version and kind."""
+    """Returns the Kubernetes schemas by API version and kind."""
     with open(path, encoding="utf-8") as file:
         definitions = json.load(file)["definitions"]
     quantity = definitions["io.k8s.apimachinery.pkg.api.resource.Quantity"]

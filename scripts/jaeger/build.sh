@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Builds the Jaeger that scripts/jaeger.sh runs, of the version in docker-compose.yml, from its Go module, and prints
-# where the program is: scripts/jaeger/build.sh
+# Builds Jaeger for scripts/jaeger.sh from its Go module, and prints the path of the binary: scripts/jaeger/build.sh
+# The Jaeger version is taken from docker-compose.yml.
 #
-# Left out is what its default configuration does not use, and the client of Elasticsearch: 6 minutes of processor time
-# in place of more than 20.
+# Omits the Elasticsearch client and the components that the default configuration doesn't use. This cuts the build from
+# more than 20 minutes of CPU time to 6.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# What becomes of an object store when its keys are rotated, disabled, deleted and restored, on three nodes:
-# scripts/object-store/keys.sh KES MINIO MC
+# Tests an object store against a three-node cluster while its keys are rotated, disabled, deleted and restored.
+# Usage: scripts/object-store/keys.sh KES MINIO MC
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/../.."
@@ -22,12 +22,12 @@ reads() { # WHEN OBJECT...
     done
     echo "$when: read $*"
 }
-# The store derives its root credentials from such an HMAC.
+# Prints an HMAC made with the default key. The object store derives its root credentials from such an HMAC.
 hmac() {
     curl --silent --show-error --fail --cacert "$SSL_CERT_FILE" --cert "$work/client.crt" --key "$work/client.key" \
         -X PUT -d '{"message":"cm9vdA=="}' "$(server 1)/v1/key/hmac/$default"
 }
-has_users() { # the store never answers while it cannot read them
+has_users() { # needs a timeout: the object store never responds while it can't read its users
     timeout 10 "$mc" --config-dir "$work/mc" admin user list kes 2>/dev/null | grep -q user
 }
 is_rekeyed() { mc batch list kes --type keyrotate --json | grep -q '"status":"completed"'; }
@@ -68,7 +68,7 @@ step "version 1 is disabled"
 "$kes" key version disable "$default" 1
 restart_store
 reads "without version 1" before after
-# src/docs/key-rotation.md says so.
+# src/docs/key-rotation.md states that the object store can't read its users without key version 1.
 ! has_users || fail "the store can read its users without version 1: correct the manual"
 "$kes" key version enable "$default" 1
 restart_store

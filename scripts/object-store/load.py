@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Puts and gets small objects until SIGTERM, then says how that went: load.py URL FAILURES STALL WHAT
+"""Puts and gets small objects until SIGTERM, then prints a summary: load.py URL FAILURES STALL WHAT
 
-URL is a bucket that everybody may write to. The exit code is 1 if more than FAILURES operations failed, or one took
-more than STALL seconds.
+URL is a publicly writable bucket, and WHAT is a title for the output. The exit code is 1 if more than FAILURES
+operations failed, or if one took more than STALL seconds.
 """
 
 import http.client
@@ -15,7 +15,7 @@ import time
 import urllib.parse
 
 WORKERS = 16
-PAUSE = 0.1  # between the operations of a worker
+PAUSE = 0.1  # seconds between the operations of a worker
 TIMEOUT = 60
 
 
@@ -30,7 +30,7 @@ def main(url, failures_max, stall_max, what):
     over = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: over.set())
     print(what, flush=True)
-    operations = []  # seconds, when it began, what went wrong
+    operations = []  # (duration in seconds, start time, error)
 
     def ask(connection, method, path, body=None, expected=None):
         started = time.monotonic()
@@ -42,7 +42,7 @@ def main(url, failures_max, stall_max, what):
             if answer.status != 200:
                 wrong = f"{answer.status} {message(content.decode(errors='replace'))}"
         except (OSError, http.client.HTTPException) as error:
-            connection.close()  # the next request opens it again
+            connection.close()  # the next request reconnects
             wrong = repr(error)
         if expected and not wrong and content != expected:
             wrong = "another content"

@@ -1,5 +1,5 @@
-# Sourced at the top of the repository with the arguments KES MINIO MC: starts three nodes with the policy and the key of
-# an object store, and has functions for both.
+# Starts three nodes with the policy and API key for an object store, and defines functions that control the nodes and
+# the object store. Source it from the repository root, with the arguments KES MINIO MC.
 kes=$(realpath "$1") minio=$(realpath "$2") mc=$(realpath "$3")
 
 : "${KES_ISOLATED:?the caller must run in scripts/isolate.sh}"
@@ -53,7 +53,7 @@ start_cluster
 KES_API_KEY=$(cat "$work/nodes/admin-apikey.txt")
 export KES_API_KEY
 key=$("$kes" identity 2>/dev/null)
-# What the store may do with Docker Compose.
+# Give the object store the same policy as in the Docker Compose setup.
 rules=$(sed -n '/^  minio:/,/identities:/s/^    - \(.*\)/"\1"/p' scripts/docker-init.sh | paste -sd,)
 "$kes" policy create minio - <<<"{\"allow\": [$rules]}"
 "$kes" policy assign minio "$("$kes" identity of "$key")"

@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
-# The part of check.sh for the container image: check-image.sh KES IMAGE
+# Checks the container image, as part of check.sh: check-image.sh KES IMAGE
 #
-# A server runs as deployments of MinIO KES run theirs: as any user, on a read-only file system, with a relative path.
-# KES is its client. Programs for other processors than this one run under emulation, with the libraries of the image.
+# Runs a server the way MinIO KES deployments do: as an arbitrary user, on a read-only file system, with a relative
+# configuration path. The binary KES is the client. Binaries for other architectures run under emulation, with the
+# libraries of the image.
 set -euo pipefail
 kes=$(realpath "$1")
 image=$(realpath "$2")
 isolate=$(realpath "$(dirname "$0")/../isolate.sh")
 
 work=$(mktemp -d)
-# Everything that podman has stays in this folder. crun, its default, does not run on every machine.
+# Keep podman's data in the temporary folder. Use runc, because the default, crun, doesn't run on every machine.
 printf '[storage]\ndriver = "vfs"\ngraphroot = "%s"\nrunroot = "%s"\n' "$work/storage" "$work/run" >"$work/storage.conf"
 export CONTAINERS_STORAGE_CONF=$work/storage.conf
 podman() { command podman --runtime runc "$@"; }

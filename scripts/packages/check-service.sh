@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# The part of check.sh that runs inside of a minimal Debian: both packages and the service, as the manual describes them.
+# Checks the .deb and .rpm packages and the systemd service, following the manual.
+# check.sh runs this script inside a minimal Debian system.
 set -euo pipefail
 cd /release
 
 step() { printf '\n-- %s\n' "$*"; }
 fail() { echo "$*" >&2; journalctl --no-pager -n 30 -u kes; exit 1; }
 
-# The documentation says `sudo`, which a minimal system lacks.
+# Provide a substitute for `sudo`, which the manual uses and a minimal system lacks.
 cat >/usr/local/bin/sudo <<'END'
 #!/bin/sh
 if [ "$1" = -u ]; then
@@ -18,7 +19,7 @@ exec "$@"
 END
 chmod +x /usr/local/bin/sudo
 
-# The shell commands of a section of the manual.
+# Prints the shell commands in a section of the manual.
 commands() { # PAGE TITLE
     awk -v title="## $2" '/^## /{here = $0 == title} /^```/{code = here && /^```sh/; next} code' "$1"
 }
@@ -31,7 +32,7 @@ ready() {
     fail "the server is not ready"
 }
 
-# Installed by the function `install`, removed by `remove`.
+# Installs the package with the function `install`, and checks the first start, the sandbox, restart and upgrade.
 check() {
     step "install"
     install
@@ -39,7 +40,7 @@ check() {
     systemctl is-active kes && fail "it started without a configuration"
 
     step "the documented first start"
-    # Without the installation itself.
+    # Skip the manual's install command, because the package is already installed.
     commands installation.md Packages | grep -v ' install \./' >first-start.sh
     sed -i 's/^kes key create/until kes status --check live --insecure; do sleep 0.1; done\n&/' first-start.sh
     bash -euxo pipefail first-start.sh

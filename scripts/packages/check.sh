@@ -11,7 +11,7 @@ step() { printf '\n== %s (after %d:%02d)\n' "$*" $((SECONDS / 60)) $((SECONDS % 
 fail() { echo "$*" >&2; exit 1; }
 
 work=$(mktemp -d)
-# debootstrap may leave devices of this machine mounted below it.
+# Use --one-file-system, because debootstrap may leave this machine's devices mounted below $work.
 trap 'scripts/isolate.sh rm -rf --one-file-system "$work"' EXIT
 
 step "checksums"
@@ -57,7 +57,7 @@ ExecStart=/release/check-service.sh
 StandardOutput=append:/release/output
 StandardError=append:/release/output
 END
-# Without a systemd outside, and with a network of its own.
+# Boot the container with its own network, and with options that don't require systemd on the host.
 code=0
 SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 unshare --mount --cgroup sh -c 'mount -t tmpfs tmpfs /run && exec "$@"' sh \
     systemd-nspawn --quiet --keep-unit --register=no --link-journal=no --private-network --directory="$root" \

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Writes a container image for several architectures as an OCI archive: image.py OUT DATE NAME ARCH=FOLDER...
 
-The files of each architecture are in FOLDER/base and FOLDER/program, a layer each. The settings are those of the last
-stage of scripts/Dockerfile, health check included, which OCI tools for building images leave out. DATE is in seconds
-since 1970. The same files make the same archive.
+FOLDER/base and FOLDER/program hold the files of an architecture, and each becomes one layer. The settings come from
+the last stage of scripts/Dockerfile, including the health check, which OCI build tools omit. DATE is in seconds
+since 1970. The same files always produce the same archive.
 """
 
 import gzip
@@ -22,7 +22,7 @@ UNITS = {"s": 10**9, "m": 60 * 10**9}
 
 
 def settings():
-    """What containers of the image run, and how."""
+    """Returns the container configuration, parsed from the last stage of the Dockerfile."""
     stage = DOCKERFILE.read_text().replace("\\\n", " ").split("\nFROM ")[-1]
     config = {"Env": [], "Labels": {}, "Volumes": {}, "ExposedPorts": {}}
     for line in stage.splitlines()[1:]:
@@ -61,7 +61,7 @@ def add(archive, name, data, date):
 
 
 def layer(folder, date):
-    """The files below a folder as an archive: owned by root, as old as the release."""
+    """Archives the files below a folder, with root as their owner and `date` as their modification time."""
 
     def neutral(entry):
         entry.uid = entry.gid = 0

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Prints the licences of all libraries in the program: cargo metadata ... | licences.py
 
-Most of them require that their text comes with the program.
+Most of these licences require that their text is distributed with the program.
 """
 
 import json

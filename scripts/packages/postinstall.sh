@@ -1,12 +1,12 @@
 #!/bin/sh
-# Runs after an installation or an upgrade, of both kinds of packages.
+# Runs after the .deb or .rpm package is installed or upgraded.
 set -e
 
 if ! getent passwd kes >/dev/null; then
     useradd --system --user-group --home-dir /var/lib/kes --no-create-home --shell /usr/sbin/nologin kes
 fi
 
-# Neither these directories nor the configuration belong to the package: they have keys, and outlive it.
+# The package doesn't own these directories or the configuration: they hold keys and must survive its removal.
 if [ ! -d /etc/kes ]; then
     install -d -o kes -g kes -m 0700 /etc/kes
 fi
@@ -17,7 +17,7 @@ if [ ! -d /var/lib/kes ]; then
     install -d -o kes -g kes -m 0700 /var/lib/kes
 fi
 
-# A server that runs continues with the new release; none is started otherwise.
+# Restart a running server with the new release. Don't start a stopped one.
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
     systemctl try-restart kes.service

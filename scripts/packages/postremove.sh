@@ -1,6 +1,6 @@
 #!/bin/sh
-# Keeps /etc/kes, /var/lib/kes, /var/log/kes and the user that owns them, also if the package is purged: without its
-# keys, all encrypted data are lost.
+# Runs after the package is removed. Keeps /etc/kes, /var/lib/kes, /var/log/kes and the user that owns them, even on a
+# purge: without the keys, all encrypted data is lost.
 set -e
 
 if [ -d /run/systemd/system ]; then

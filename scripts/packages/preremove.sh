@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs before a package is removed or replaced: Debian says `remove`, rpm 0, if nothing follows.
+# Runs before the package is removed or upgraded. For a removal, dpkg passes `remove` and rpm passes 0.
 set -e
 
 case $1 in

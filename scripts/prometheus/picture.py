@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Draws the panels of the dashboard from what a running Prometheus has, as one SVG.
+"""Draws the panels of the dashboard as one SVG, with data from a running Prometheus.
 
-Usage: picture.py ADDRESS DASHBOARD SECONDS OUT    of the last SECONDS, from the API at ADDRESS
+Usage: picture.py ADDRESS DASHBOARD SECONDS OUT    plots the last SECONDS from the Prometheus API at ADDRESS
 """
 
 import html

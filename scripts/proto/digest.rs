@@ -1,5 +1,4 @@
-//! Digest of the `.proto` files and of the code that was generated from them. It shows whether one was changed without
-//! the other.
+//! Digest of the `.proto` files and their generated code. It detects a change to one without the other.
 
 use std::fmt::Write as _;
 use std::io;
@@ -7,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
-/// Folder of the generated code.
+/// Directory of the generated code.
 pub(crate) const GENERATED: &str = "proto/generated";
 
-/// File with the digest.
+/// File that stores the digest.
 pub(crate) const FILE: &str = "proto/generated/sha256";
 
 /// Returns the digest for the checkout `root`, as a line of hexadecimal digits.
@@ -31,7 +30,7 @@ pub(crate) fn of_files(root: &Path) -> io::Result<String> {
     Ok(line + "\n")
 }
 
-/// Adds the `.proto` files below `folder`, and the generated code.
+/// Adds the paths of the `.proto` files and the generated code below `folder` to `files`.
 fn add_files(folder: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();

@@ -1,21 +1,21 @@
-//! Generates the Rust code of the `.proto` files in `proto/generated`.
+//! Generates the Rust code in `proto/generated` from the `.proto` files.
 
 mod digest;
 
 use std::error::Error;
 use std::path::Path;
 
-/// Values that keystores hold.
+/// Definitions of the values in keystores.
 const STORED: &[&str] = &["proto/kes/stored/v1/key.proto"];
 
-/// Calls between the nodes of a cluster.
+/// Definitions of the RPCs between cluster nodes.
 const CLUSTER: &[&str] = &[
     "proto/kes/cluster/v1/raft.proto",
     "proto/kes/cluster/v1/control.proto",
     "proto/kes/cluster/v1/key_shares.proto",
 ];
 
-/// Calls of a Kubernetes API server.
+/// Definitions of the RPCs that a Kubernetes API server calls.
 const KUBERNETES: &[&str] = &["proto/kubernetes/kms/v2/api.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {

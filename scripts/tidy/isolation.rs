@@ -4,13 +4,13 @@ use std::path::Path;
 
 use regex_lite::Regex;
 
-/// Returns the numbers of the lines of `script` that remove or mount files on the unprotected machine.
+/// Returns the numbers of the lines in `script` that remove or mount files outside the isolated namespace.
 fn unprotected_lines(script: &str) -> Vec<usize> {
     let dangerous = Regex::new(r#"(^\s*|[;&|('"]\s*)(rm|rmdir|u?mount)\s|\s-delete(\s|$)"#);
     let dangerous = dangerous.expect("a pattern");
     let lines = (1..).zip(script.lines());
     let code = lines.filter(|(_, line)| !line.trim_start().starts_with('#'));
-    // A script that checks this variable starts itself again in the namespace, or ends.
+    // A script that checks this variable either re-executes itself in the namespace or exits, so the rest is protected.
     code.take_while(|(_, line)| !line.contains("${KES_ISOLATED:"))
         .filter(|(_, line)| dangerous.is_match(line))
         .filter(|(_, line)| !line.contains("isolate") && !line.contains("unshare --mount"))

@@ -1,42 +1,50 @@
-//! A keystore that asks another one has to pass on what that says of itself. The trait has defaults for these
-//! methods, which mean that there is nothing to know, so that the compiler misses none.
+//! Checks that wrapper keystores forward the optional methods of `KeyStore`. These methods have default
+//! implementations, so the compiler doesn't notice a missing one.
 
 use std::path::Path;
 
 use syn::visit::Visit;
 
-/// Methods that no keystore has to pass on, and why.
-const NEVER_PASSED_ON: &[(&str, &str)] = &[(
-    "tells_of_deletions",
-    "only a cluster hears of them, and says so itself in front of whatever it is",
-)];
+/// Methods that no wrapper has to forward, each with the reason.
+const NEVER_FORWARDED: &[(&str, &str)] = &[
+    ("create", "it calls `change`"),
+    ("delete", "it calls `change`"),
+    ("get_all", "only a keystore with `has_versions` needs it"),
+    (
+        "list_deleted",
+        "only a keystore with `has_versions` needs it",
+    ),
+    (
+        "notifies_of_deletions",
+        "only a cluster hears of them, and says so itself in front of whatever it is",
+    ),
+];
 
-/// Methods that one keystore does not pass on, and why.
-const NOT_PASSED_ON: &[(&str, &str, &str)] = &[
-    ("FrontedKeyStore", "files", NODES_HEAR),
-    ("FrontedKeyStore", "get_newest", OUTERMOST),
-    ("FrontedKeyStore", "versions", ONE_VERSION),
+/// Methods that a particular wrapper doesn't forward: wrapper, method and reason.
+const NOT_FORWARDED: &[(&str, &str, &str)] = &[
+    ("CoordinatedKeyStore", "files", NODES_REPLICATE_DELETIONS),
+    ("CoordinatedKeyStore", "get_newest", OUTERMOST),
+    ("CoordinatedKeyStore", "has_versions", ONE_VERSION),
+    ("FallbackKeyStore", "get_newest", OUTERMOST),
+    ("FallbackKeyStore", "has_versions", ONE_VERSION),
     ("InMemoryKeyStore", "circuit", NO_SERVICE),
     ("InMemoryKeyStore", "files", NO_SERVICE),
     ("InMemoryKeyStore", "get_newest", NO_SERVICE),
-    ("InMemoryKeyStore", "listing_lag", NO_SERVICE),
-    ("LastLook", "get_newest", OUTERMOST),
-    ("LastLook", "versions", ONE_VERSION),
+    ("KeyStoreSelector", "files", NODES_REPLICATE_DELETIONS),
+    ("KeyStoreSelector", "has_versions", ONE_VERSION),
     ("LiveMigration", "get_newest", OUTERMOST),
-    ("LiveMigration", "versions", ONE_VERSION),
-    ("MigratableKeyStore", "files", NODES_HEAR),
+    ("LiveMigration", "has_versions", ONE_VERSION),
+    ("MigratableKeyStore", "files", NODES_REPLICATE_DELETIONS),
     ("MigratableKeyStore", "get_newest", OUTERMOST),
-    ("PlacedKeyStore", "files", NODES_HEAR),
-    ("PlacedKeyStore", "versions", ONE_VERSION),
-    ("SharedKeyStore", "versions", ONE_VERSION),
+    ("SharedKeyStore", "has_versions", ONE_VERSION),
 ];
 const OUTERMOST: &str =
     "only requests read from it; it asks the keystore behind it for the newest value where needed";
 const ONE_VERSION: &str = "an external keystore is behind it, which has one version of each key";
 const NO_SERVICE: &str = "there is nothing but this process behind it";
-const NODES_HEAR: &str = "the nodes of a cluster hear of deletions from each other";
+const NODES_REPLICATE_DELETIONS: &str = "the nodes of a cluster hear of deletions from each other";
 
-/// Whether a path leads to a keystore.
+/// Visitor that records whether any path segment ends in `KeyStore`.
 #[derive(Default)]
 struct FindKeystore(bool);
 
@@ -47,7 +55,7 @@ impl<'ast> Visit<'ast> for FindKeystore {
     }
 }
 
-/// The methods of the trait that have a default.
+/// Returns the methods of the `KeyStore` trait that have a default implementation.
 fn optional_methods(source: &str) -> Vec<String> {
     let file = syn::parse_file(source).expect("a source file");
     let keystore = file.items.into_iter().find_map(|item| match item {
@@ -62,8 +70,9 @@ fn optional_methods(source: &str) -> Vec<String> {
     optional.collect()
 }
 
-/// Which of `methods` the keystores in `source` leave to the default although they hold another keystore.
-fn left_out(source: &str, methods: &[String]) -> Vec<(String, String)> {
+/// Returns the keystores in `source` that wrap another keystore, paired with each of `methods` that they don't
+/// implement.
+fn unforwarded_methods(source: &str, methods: &[String]) -> Vec<(String, String)> {
     let file = syn::parse_file(source).expect("a source file");
     let holds_keystore = |name: &syn::Ident| {
         file.items.iter().any(|item| match item {
@@ -104,38 +113,38 @@ fn left_out(source: &str, methods: &[String]) -> Vec<(String, String)> {
 }
 
 #[test]
-fn keystores_pass_on_what_the_one_behind_them_says_of_itself() {
+fn wrapper_keystores_forward_all_optional_methods() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let read = |path: &Path| std::fs::read_to_string(path).expect("a source file");
     let mut methods = optional_methods(&read(&root.join("keystore/mod.rs")));
-    for (method, _) in NEVER_PASSED_ON {
+    for (method, _) in NEVER_FORWARDED {
         let at = methods.iter().position(|known| known == method);
         methods.remove(at.expect("a method of the trait"));
     }
     let mut files = Vec::new();
     super::files_with(&["rs"], &root, &mut files);
-    // Keystores of tests have nothing to hide.
+    // Keystores in test code are exempt.
     files.retain(|path| {
         let below = path.strip_prefix(&root).expect("below the root");
         !below.to_string_lossy().contains("tests")
     });
     let found = files
         .iter()
-        .flat_map(|path| left_out(&read(path), &methods));
+        .flat_map(|path| unforwarded_methods(&read(path), &methods));
     let mut found: Vec<_> = found.collect();
     found.sort();
-    let allowed = NOT_PASSED_ON.iter();
+    let allowed = NOT_FORWARDED.iter();
     let allowed = allowed.map(|(name, method, _)| ((*name).to_owned(), (*method).to_owned()));
     assert_eq!(found, allowed.collect::<Vec<_>>());
 }
 
 #[test]
-fn a_method_that_is_left_out_is_found() {
+fn an_unforwarded_method_is_detected() {
     let methods = optional_methods("trait KeyStore { fn a(&self); fn b(&self) {} fn c(&self) {} }");
     assert_eq!(methods, ["b", "c"]);
     let keystore = "impl<R> super::KeyStore for Front<R> { fn a(&self) {} fn c(&self) {} }";
     let found = |field: &str| {
-        left_out(
+        unforwarded_methods(
             &format!("struct Front<R> {{ {field} }} {keystore}"),
             &methods,
         )

@@ -1,4 +1,4 @@
-//! Who asks.
+//! The client that sent a request: its address and identity.
 
 use std::net::IpAddr;
 
@@ -7,31 +7,32 @@ use crate::base::identity::Identity;
 /// Why a client cannot be identified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AuthenticationError {
-    /// No certificate of an end entity was presented.
+    /// The client presented no end-entity certificate.
     NoCertificate,
-    /// The certificate is that of a CA.
+    /// The client presented a CA certificate.
     CaCertificate,
-    /// More than one was.
+    /// The client presented more than one end-entity certificate.
     SeveralCertificates,
-    /// What it has sent as its token is no API key.
+    /// The client's token is not an API key.
     InvalidToken,
-    /// It has not signed its request, or not with the secret of who it says it is.
+    /// The request is unsigned, or its signature doesn't match the claimed identity's secret.
     InvalidSignature,
-    /// The admin has signed the request, but a client has created the key that gives the secrets, and may know the admin's.
+    /// The request is signed as the admin, but the signature can't be trusted. All AWS secrets are derived from one
+    /// key, and a non-admin client created that key.
     UntrustedSecret,
 }
 
-/// Who is at the other end of a connection, or behind the proxy there.
+/// The client of a connection, or the client for which a proxy forwards requests.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// Address, if it is known.
+    /// IP address of the client, if known.
     pub ip: Option<IpAddr>,
-    /// Identity, or why there is none.
+    /// Identity of the client, or the reason why authentication failed.
     pub identity: Result<Identity, AuthenticationError>,
 }
 
 impl Peer {
-    /// The identity; unknown if there is none.
+    /// Returns the client's identity, or the unknown identity if authentication failed.
     pub fn identity_or_unknown(&self) -> Identity {
         self.identity
             .clone()

@@ -1,4 +1,4 @@
-//! Changes: they go on if the client goes away, and leave their records in any case.
+//! Runs requests that change state. A change continues if the client disconnects, and always gets an audit record.
 
 use std::future::Future;
 use std::time::Instant;
@@ -9,51 +9,54 @@ use tracing::Instrument as _;
 use super::guard::Guard;
 use super::request::{Failure, Request, outcome_of};
 use crate::audit::{
-    Answer, AuditEvent, Overloaded, RequestOutcome, RequestRecord, Trail, Unwritable,
+    AuditEvent, AuditLog, AuditLogUnwritable, Overloaded, RequestOutcome, RequestRecord,
+    ResponseDelivery,
 };
 use crate::base::clock::Timestamp;
-use crate::telemetry::request::carried;
+use crate::base::task;
+use crate::telemetry::request::with_current_request;
 
-/// The record of a change that goes on if its client goes away. It is left in any case.
-struct ChangeRecord {
-    trail: Trail,
+/// The pending audit record for a state-changing request. Dropping it submits the record, even if the client has
+/// disconnected.
+struct PendingAuditRecord {
+    trail: AuditLog,
     record: Option<RequestRecord<'static>>,
-    /// Whether no policy knows the client. Changes that such a client makes, with a key share for example, always have records.
-    /// Records of its failed attempts are limited.
-    is_stranger: bool,
+    /// Whether the client is unknown, meaning that it has no policy and is not the admin. Audit records for its failed
+    /// requests are rate-limited. Successful changes, such as submitting a key share, are always recorded.
+    is_unknown_client: bool,
     received: Instant,
 }
 
-impl ChangeRecord {
-    /// Notes that the change failed. The record is left if nobody takes it back.
+impl PendingAuditRecord {
+    /// Marks the change as failed. The audit record is submitted on drop, unless it is reattached to the request first.
     fn failed(&mut self, failure: &impl Failure) {
-        self.end(|record| {
+        self.finish_record(|record| {
             record.status = failure.status();
             record.outcome = outcome_of(failure);
         });
     }
 
-    /// Leaves the record of a change that was made.
+    /// Writes the audit record of a successful change.
     ///
     /// # Errors
     ///
-    /// [`Unwritable`] if it must be written, and is not: success must not be told.
-    async fn succeeded(mut self, is_client_there: bool) -> Result<(), Unwritable> {
-        self.end(|record| {
+    /// [`AuditLogUnwritable`] if the record is mandatory and can't be written. The client must not get a success response then.
+    async fn succeeded(mut self, is_client_there: bool) -> Result<(), AuditLogUnwritable> {
+        self.finish_record(|record| {
             record.status = 200;
             record.outcome = RequestOutcome::Allowed;
             if is_client_there {
-                record.answer = Answer::Sent;
+                record.answer = ResponseDelivery::Sent;
             }
         });
         let record = self.record.take();
-        match record.and_then(|record| self.trail.write(&record)) {
+        match record.and_then(|record| self.trail.submit_change(&record)) {
             Some(written) => written.done().await,
             None => Ok(()),
         }
     }
 
-    fn end(&mut self, note: impl FnOnce(&mut RequestRecord<'static>)) {
+    fn finish_record(&mut self, note: impl FnOnce(&mut RequestRecord<'static>)) {
         if let Some(record) = &mut self.record {
             record.time = Timestamp::now();
             record.latency = self.received.elapsed();
@@ -62,46 +65,47 @@ impl ChangeRecord {
     }
 }
 
-impl Drop for ChangeRecord {
+impl Drop for PendingAuditRecord {
     fn drop(&mut self) {
         if let Some(record) = self.record.take()
-            && (!self.is_stranger || self.trail.admits_stranger(record.outcome))
+            && (!self.is_unknown_client || self.trail.should_record_unknown_client(record.outcome))
         {
-            self.trail.leave(&record);
+            self.trail.submit(&record);
         }
     }
 }
 
 impl Request<'_> {
-    /// Takes the duty along to a task that goes on without the request.
-    fn take_along(&self) -> Option<ChangeRecord> {
-        let trail = self.take_duty()?.clone();
-        // What is told of a change whose task panics.
-        let record = self.record(RequestOutcome::Failed, 503, Answer::Lost);
-        Some(ChangeRecord {
+    /// Detaches the audit record from the request, so that a longer-lived task can write it. Returns `None` if no
+    /// record is needed.
+    fn detach_record(&self) -> Option<PendingAuditRecord> {
+        let trail = self.take_audit_obligation()?.clone();
+        // If the task panics, the audit log gets this placeholder outcome.
+        let record = self.record(RequestOutcome::Failed, 503, ResponseDelivery::Lost);
+        Some(PendingAuditRecord {
             trail,
             record: Some(record.into_owned()),
-            is_stranger: self.is_stranger,
+            is_unknown_client: self.is_unknown_client,
             received: self.received,
         })
     }
 
-    /// Takes the duty back from a change that failed.
-    fn take_back(&self, mut change: ChangeRecord) {
+    /// Hands the audit record back to the request after a failed change.
+    fn reattach_record(&self, mut change: PendingAuditRecord) {
         change.record = None;
         self.is_due.set(true);
     }
 }
 
 impl Guard {
-    /// Does `work`, which goes on if the client goes away, and leaves the record of the request when it is done, and
-    /// an audit event with the message that its result gives.
+    /// Runs `work` in a task that continues if the client disconnects, and writes the request's audit record. On
+    /// success, also emits an audit event with the text that `message` returns.
     ///
     /// # Errors
     ///
-    /// Those of `work`; [`Overloaded`] if there is no room for the event, and nothing is done;
-    /// [`Unwritable`] if the record must be written, and is not.
-    pub async fn audited<T, E>(
+    /// The errors of `work`. [`Overloaded`] if the queue of audit events is full, in which case `work` doesn't run.
+    /// [`AuditLogUnwritable`] if the record is mandatory and can't be written.
+    pub async fn run_audited<T, E>(
         &self,
         request: &Request<'_>,
         message: impl FnOnce(&T) -> String + Send + 'static,
@@ -109,7 +113,7 @@ impl Guard {
     ) -> Result<T, E>
     where
         T: Send + 'static,
-        E: Failure + From<Overloaded> + From<Unwritable> + Send + 'static,
+        E: Failure + From<Overloaded> + From<AuditLogUnwritable> + Send + 'static,
     {
         let received = request.received;
         let (method, path) = (request.method.to_owned(), request.path.clone().into_owned());
@@ -126,32 +130,33 @@ impl Guard {
                 duration: received.elapsed(),
             })
         };
-        // In a box, as a change is rare: no other request has to make room for it.
-        self.leaving(event, request, Box::pin(work)).await
+        // Box the future: changes are rare, and it would otherwise enlarge the future of every request.
+        self.run_change(event, request, Box::pin(work)).await
     }
 
-    /// Does `work`, which goes on if the client goes away, and leaves the record of the request, but no event.
+    /// Runs `work` in a task that continues if the client disconnects, and writes the request's audit record. Emits no
+    /// audit event.
     ///
     /// # Errors
     ///
-    /// As [`Self::audited`].
-    pub async fn recorded<T, E>(
+    /// The same errors as [`Self::run_audited`].
+    pub async fn run_recorded<T, E>(
         &self,
         request: &Request<'_>,
         work: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> Result<T, E>
     where
         T: Send + 'static,
-        E: Failure + From<Overloaded> + From<Unwritable> + Send + 'static,
+        E: Failure + From<Overloaded> + From<AuditLogUnwritable> + Send + 'static,
     {
-        self.leaving(|_| None, request, work).await
+        self.run_change(|_| None, request, work).await
     }
 
-    /// Does `work`, and leaves the record and the event that its result gives.
+    /// Runs `work`, writes the audit record, and emits the audit event that `event` returns, if any.
     ///
-    /// Room for an event is taken first, whether there will be one or not, and given back last: a node that
-    /// stops waits for that before it closes its logs. So no change is without its record.
-    async fn leaving<T, E>(
+    /// A slot in the event queue is reserved first and released last, even if there is no event. Shutdown waits for all
+    /// reserved slots before it closes the logs, so no change loses its record.
+    async fn run_change<T, E>(
         &self,
         event: impl FnOnce(&T) -> Option<AuditEvent> + Send + 'static,
         request: &Request<'_>,
@@ -159,16 +164,16 @@ impl Guard {
     ) -> Result<T, E>
     where
         T: Send + 'static,
-        E: Failure + From<Overloaded> + From<Unwritable> + Send + 'static,
+        E: Failure + From<Overloaded> + From<AuditLogUnwritable> + Send + 'static,
     {
         let room = self.audit.reserve()?;
-        let record = request.take_along();
+        let record = request.detach_record();
         let (answer, answered) = oneshot::channel();
-        // Not on this thread, which ends with its connections when the node stops.
+        // Spawn on the shared runtime, because the current thread exits at shutdown as soon as its connections close.
         let task = async move {
             let done = work.await;
             let event = done.as_ref().ok().and_then(event);
-            let told = conclude(done, record, !answer.is_closed()).await;
+            let told = record_change_result(done, record, !answer.is_closed()).await;
             let unused = match event {
                 Some(event) => {
                     room.record(event);
@@ -176,30 +181,35 @@ impl Guard {
                 }
                 None => Some(room),
             };
-            // If nobody waits for it, the record of a failure is left right here.
+            // Ignore the error: the request was cancelled. If the change has failed, dropping the result submits its
+            // audit record.
             let _ = answer.send(told);
             drop(unused);
         };
-        drop(self.runtime.spawn(carried(task.in_current_span())));
+        drop(task::spawn_on(
+            &self.runtime,
+            with_current_request(task.in_current_span()),
+        ));
         match answered.await {
             Ok((done, record)) => {
                 if let Some(record) = record {
-                    request.take_back(record);
+                    request.reattach_record(record);
                 }
                 done
             }
-            // An aborted task ends with the process: what became of the work is not known.
+            // The task was aborted because the process is exiting. The outcome of the work is unknown.
             Err(_) => Err(Overloaded.into()),
         }
     }
 }
 
-/// Leaves the record of what succeeded. That of a failure is handed back: the answer may still change.
-async fn conclude<T, E: Failure + From<Unwritable>>(
+/// Writes the audit record if the change succeeded. If it failed, returns the record unwritten, because the response
+/// status may still change.
+async fn record_change_result<T, E: Failure + From<AuditLogUnwritable>>(
     done: Result<T, E>,
-    record: Option<ChangeRecord>,
+    record: Option<PendingAuditRecord>,
     is_client_there: bool,
-) -> (Result<T, E>, Option<ChangeRecord>) {
+) -> (Result<T, E>, Option<PendingAuditRecord>) {
     match (done, record) {
         (Ok(done), Some(record)) => {
             let recorded = record.succeeded(is_client_there).await;

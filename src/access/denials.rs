@@ -1,4 +1,4 @@
-//! Which refusals operators were told of: who lacks a right asks again and again.
+//! Deduplicates warnings about denied requests, because a client that lacks a permission keeps retrying.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
@@ -6,52 +6,54 @@ use std::sync::{Mutex, TryLockError};
 use std::time::Instant;
 
 use crate::base::identity::Identity;
-use crate::base::limits::{DENIALS_TOLD_INTERVAL, DENIALS_TOLD_MAX};
+use crate::base::limits::{DENIAL_WARNING_INTERVAL, DENIAL_WARNINGS_MAX};
 
-/// The refusals that were told lately, each by the hash of who asked for what.
+/// Recently logged denials, each stored as a hash of identity and path.
 #[derive(Default)]
-pub(super) struct Denials {
+pub(super) struct DenialLogDeduplicator {
     hasher: RandomState,
-    told: Mutex<Told>,
+    told: Mutex<LoggedDenials>,
 }
 
 #[derive(Default)]
-struct Told {
+struct LoggedDenials {
     since: Option<Instant>,
-    /// To clients that are under a policy.
+    /// Recent denials for clients that have a policy.
     known: HashSet<u64>,
-    /// To all others, who must neither fill the log nor take the place of those.
+    /// Recent denials for clients without a policy. These are tracked separately, so that they can't flood the log or
+    /// crowd out other clients.
     strangers: HashSet<u64>,
 }
 
-impl Denials {
-    /// Whether operators have not heard lately that `identity` was refused `path`. They have now.
-    pub(super) fn is_news(
+impl DenialLogDeduplicator {
+    /// Returns whether to log a warning for this denied request. If so, remembers the identity and path to suppress
+    /// repeats.
+    pub(super) fn should_warn(
         &self,
         identity: &Identity,
         path: &str,
-        is_stranger: bool,
+        is_unknown_client: bool,
         now: Instant,
     ) -> bool {
         let refusal = self.hasher.hash_one((identity, path));
-        // Nobody waits to be refused. Whoever has it now tells of a refusal, too.
+        // Don't make the request wait for the lock. The thread that holds it is reporting a denial anyway.
         let mut told = match self.told.try_lock() {
             Ok(told) => told,
             Err(TryLockError::Poisoned(told)) => told.into_inner(),
             Err(TryLockError::WouldBlock) => return false,
         };
-        let is_over = |since| now.saturating_duration_since(since) >= DENIALS_TOLD_INTERVAL;
+        let is_over = |since| now.saturating_duration_since(since) >= DENIAL_WARNING_INTERVAL;
         if told.since.is_none_or(is_over) {
-            *told = Told {
+            *told = LoggedDenials {
                 since: Some(now),
-                ..Told::default()
+                ..LoggedDenials::default()
             };
         }
-        let told = match is_stranger {
+        let told = match is_unknown_client {
             true => &mut told.strangers,
             false => &mut told.known,
         };
-        told.len() < DENIALS_TOLD_MAX && told.insert(refusal)
+        told.len() < DENIAL_WARNINGS_MAX && told.insert(refusal)
     }
 }
 
@@ -60,25 +62,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_news_once_in_a_while() {
-        let (denials, now) = (Denials::default(), Instant::now());
-        let is_news = |who: &str, path: &str, now| denials.is_news(&who.into(), path, false, now);
+    fn a_repeated_denial_is_logged_once_per_interval() {
+        let (denials, now) = (DenialLogDeduplicator::default(), Instant::now());
+        let is_news =
+            |who: &str, path: &str, now| denials.should_warn(&who.into(), path, false, now);
         assert!(is_news("app", "/v1/key/create/a", now));
         assert!(!is_news("app", "/v1/key/create/a", now));
         assert!(is_news("app", "/v1/key/create/b", now));
         assert!(is_news("other", "/v1/key/create/a", now));
-        let later = now + DENIALS_TOLD_INTERVAL;
+        let later = now + DENIAL_WARNING_INTERVAL;
         assert!(is_news("app", "/v1/key/create/a", later));
         assert!(!is_news("app", "/v1/key/create/a", later));
     }
 
     #[test]
-    fn strangers_cannot_fill_the_log_nor_hide_others() {
-        let (denials, now) = (Denials::default(), Instant::now());
-        let told = (0..3 * DENIALS_TOLD_MAX)
+    fn unknown_clients_cannot_flood_the_log_or_hide_other_denials() {
+        let (denials, now) = (DenialLogDeduplicator::default(), Instant::now());
+        let told = (0..3 * DENIAL_WARNINGS_MAX)
             .map(|number| Identity::from(format!("{number:064x}")))
-            .filter(|stranger| denials.is_news(stranger, "/v1/status", true, now));
-        assert_eq!(told.count(), DENIALS_TOLD_MAX);
-        assert!(denials.is_news(&"app".into(), "/v1/status", false, now));
+            .filter(|stranger| denials.should_warn(stranger, "/v1/status", true, now));
+        assert_eq!(told.count(), DENIAL_WARNINGS_MAX);
+        assert!(denials.should_warn(&"app".into(), "/v1/status", false, now));
     }
 }

@@ -1,6 +1,6 @@
-//! The decision about every request.
+//! Decides whether a request may proceed.
 //!
-//! Hot path: what `authz` does for it, and a look at three numbers of the durable log if there is one.
+//! Hot path: the policy check in `authz`, plus three reads to check the audit log's health, if there is an audit log.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,42 +8,43 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 use super::caller::AuthenticationError;
-use super::denials::Denials;
-use super::request::{Asked, Failure, Request};
-use crate::audit::{AuditSink, Unwritable};
-use crate::authz::{Authorizer, Denied, Permit};
+use super::denials::DenialLogDeduplicator;
+use super::request::{Failure, Request, RequestInfo};
+use crate::audit::{AuditLogUnwritable, AuditSink};
+use crate::authz::{AccessDenied, Authorizer, Permit};
 use crate::base::identity::Identity;
 use crate::telemetry::metrics::Rejection;
 use crate::wire::error::NOT_ALLOWED;
 
-/// Who may ask for something.
+/// Which clients may call a route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
-    /// Everybody; nobody is even identified.
+    /// All clients. The client is not identified.
     Public,
-    /// Everybody; the caller is identified if possible.
+    /// All clients. The client is identified if possible.
     Identified,
-    /// Whom the policies allow.
+    /// Clients that the policies allow.
     Authorized,
-    /// The admin, whatever policies say.
+    /// Only the admin, regardless of policies.
     Admin,
 }
 
-/// Why a request goes no further.
+/// Why a request is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
     /// The client cannot be identified.
     NotAuthenticated(AuthenticationError),
-    /// The client may not do this.
+    /// The client lacks the permission.
     NotAllowed,
-    /// The client may not do this as far as is known here, and the cluster may have changed that.
+    /// This node's copy of the cluster's policies may be outdated. The node must catch up with the leader before it can
+    /// decide.
     Undecided,
-    /// The audit log cannot be written, and must be.
+    /// The audit log is mandatory and can't be written.
     Unrecorded,
 }
 
 impl Refusal {
-    /// What it counts as in metrics.
+    /// Returns the rejection reason to report in metrics.
     pub fn rejection(self) -> Rejection {
         match self {
             Self::NotAuthenticated(_) => Rejection::Identity,
@@ -54,7 +55,7 @@ impl Refusal {
 }
 
 impl fmt::Display for Refusal {
-    /// What the client is told.
+    /// Formats the error message for the client.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NotAuthenticated(AuthenticationError::SeveralCertificates) => {
@@ -82,20 +83,20 @@ impl Failure for Refusal {
     }
 }
 
-impl From<Unwritable> for Refusal {
-    fn from(_: Unwritable) -> Self {
+impl From<AuditLogUnwritable> for Refusal {
+    fn from(_: AuditLogUnwritable) -> Self {
         Self::Unrecorded
     }
 }
 
-/// Why the policies do not allow a request, for the log.
-struct Reason<'a> {
-    denied: Denied<'a>,
-    /// Whether a `deny` rule matches only if the case of the key name is ignored.
+/// Why the policies deny a request, formatted for the log.
+struct DenialReason<'a> {
+    denied: AccessDenied<'a>,
+    /// Whether a `deny` rule matched only because key names are compared case-insensitively.
     ignores_case: bool,
 }
 
-impl fmt::Display for Reason<'_> {
+impl fmt::Display for DenialReason<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.denied.fmt(f)?;
         match self.ignores_case {
@@ -105,21 +106,24 @@ impl fmt::Display for Reason<'_> {
     }
 }
 
-/// Decides about requests, and sees to it that they leave their records. Clones share what it decides by.
+/// Authorizes requests and ensures that they get audit records. Clones share their state.
 #[derive(Clone)]
 pub struct Guard {
     pub(super) authorizer: Authorizer,
     pub(super) audit: AuditSink,
-    /// Where changes are made.
+    /// Runtime for state-changing requests.
     pub(super) runtime: Handle,
-    /// What operators were told of.
-    denials: Arc<Denials>,
-    /// Returns whether the keystore ignores the case of names.
+    /// Denials that were logged recently.
+    denials: Arc<DenialLogDeduplicator>,
+    /// Returns whether key names are case-insensitive in the keystore.
     ignores_case: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Returns whether only the admin may use the key with this name.
+    is_reserved: Arc<dyn Fn(&str) -> bool + Send + Sync>,
 }
 
 impl Guard {
-    /// Decides by the policies of `authorizer`; records go to `audit`. Changes are made on `runtime`.
+    /// Creates a guard that applies the policies of `authorizer`, sends records to `audit`, and runs changes on
+    /// `runtime`.
     pub fn new(authorizer: Authorizer, audit: AuditSink, runtime: Handle) -> Self {
         Self {
             authorizer,
@@ -127,41 +131,62 @@ impl Guard {
             runtime,
             denials: Arc::default(),
             ignores_case: Arc::new(|| false),
+            is_reserved: Arc::new(|_| false),
         }
     }
 
-    /// Has `deny` rules ignore the case of key names whenever `ignores_case` returns true. That is called for each
-    /// request.
-    pub fn ignoring_case_if(self, ignores_case: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+    /// Makes `deny` rules ignore the case of key names whenever `ignores_case` returns true. The function is called for
+    /// each request.
+    pub fn with_ignore_case_check(
+        self,
+        ignores_case: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
         Self {
             ignores_case: Arc::new(ignores_case),
             ..self
         }
     }
 
-    /// Whether `identity` is the admin's.
+    /// Restricts keys to the admin if `is_reserved` returns true for their name. No policy can grant access to them.
+    pub fn with_reserved_key_check(
+        self,
+        is_reserved: impl Fn(&str) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            is_reserved: Arc::new(is_reserved),
+            ..self
+        }
+    }
+
+    /// Returns whether only the admin may use the key `name`.
+    pub fn is_reserved(&self, name: &str) -> bool {
+        (self.is_reserved)(name)
+    }
+
+    /// Returns whether `identity` is the admin.
     pub fn is_admin(&self, identity: &Identity) -> bool {
         self.authorizer.policies().is_admin(identity)
     }
 
-    /// A request about which nothing is decided yet, and that owes no record.
-    pub fn receive<'a>(&'a self, asked: Asked<'a>) -> Request<'a> {
-        Request::new(asked, self.audit.trail())
+    /// Wraps an incoming request. It is not authorized or audited until `check` is called.
+    pub fn receive<'a>(&'a self, asked: RequestInfo<'a>) -> Request<'a> {
+        Request::new(asked, self.audit.audit_log())
     }
 
-    /// Decides whether the request may go on. It owes its record from here on, unless everybody may ask without
-    /// being known.
+    /// Decides whether the request may proceed. After this call, every request to a non-public route must get an audit
+    /// record.
     ///
     /// # Errors
     ///
-    /// [`Refusal`]. The front end tells the client, and [`Request::failed`].
+    /// [`Refusal`] if the request is rejected. The front end must respond to the client and call [`Request::failed`].
     pub fn check(&self, request: &mut Request<'_>, access: Access) -> Result<(), Refusal> {
         if access == Access::Public {
             return Ok(());
         }
         if let Some(trail) = request.trail {
-            // Before anything is done that would have no record. How the node is must be told all the same.
-            if !request.only_observes {
+            // Check the audit log first, so that nothing happens without a record. Status requests must work even if
+            // the audit log doesn't.
+            if !request.is_status_only {
                 trail.check(request.received)?;
             }
             request.is_due.set(true);
@@ -170,15 +195,18 @@ impl Guard {
             Access::Public => {}
             Access::Identified => {
                 request.identity = request.peer.identity_or_unknown();
-                request.is_stranger = !self.authorizer.knows(&request.identity);
+                request.is_unknown_client = !self.authorizer.is_known_identity(&request.identity);
             }
-            Access::Authorized => self.authorize(request)?,
-            Access::Admin => {
+            Access::Authorized | Access::Admin => {
                 self.authorize(request)?;
-                // No policy can allow this.
-                if !self.authorizer.policies().is_admin(&request.identity) {
+                let needs_admin = match request.key_at {
+                    Some(at) if self.is_reserved(&request.path[at..]) => true,
+                    _ => access == Access::Admin,
+                };
+                // No policy can grant what is restricted to the admin.
+                if needs_admin && !self.is_admin(&request.identity) {
                     request.is_authorized = false;
-                    self.tell(request, &"the client is not the admin", false);
+                    self.log_rejection(request, &"the client is not the admin", false);
                     return Err(Refusal::NotAllowed);
                 }
             }
@@ -186,11 +214,12 @@ impl Guard {
         Ok(())
     }
 
-    /// Decides again about a request that was [`Refusal::Undecided`], after a read barrier.
+    /// Catches up with the leader's policies and checks the request again. Call this after [`Refusal::Undecided`].
     ///
     /// # Errors
     ///
-    /// As [`Self::check`]. [`Refusal::Undecided`] if this node cannot know the policies of the cluster.
+    /// The same errors as [`Self::check`]. [`Refusal::Undecided`] if this node can't get the cluster's current
+    /// policies.
     pub async fn check_again(
         &self,
         request: &mut Request<'_>,
@@ -201,26 +230,26 @@ impl Guard {
         if checked == Err(Refusal::Undecided) {
             let reason =
                 "without a quorum of the cluster, this node cannot know the rights of the client";
-            self.tell(request, &reason, request.is_stranger);
+            self.log_rejection(request, &reason, request.is_unknown_client);
         }
         checked
     }
 
-    /// Has a request leave a record that the front end refuses before it can be decided about, because it is not
-    /// known for whom its peer asks.
-    pub fn note_unidentified(&self, request: &mut Request<'_>) {
+    /// Ensures that a request gets an audit record even though it never reaches authorization. Front ends call this
+    /// when they can't identify the real client.
+    pub fn mark_unidentified(&self, request: &mut Request<'_>) {
         request.identity = request.peer.identity_or_unknown();
-        request.is_stranger = true;
+        request.is_unknown_client = true;
         request.is_due.set(request.trail.is_some());
     }
 
     fn authorize(&self, request: &mut Request<'_>) -> Result<(), Refusal> {
-        let _span = request.step("authorize");
+        let _span = request.step_span("authorize");
         match &request.peer.identity {
             Ok(identity) => request.identity = identity.clone(),
             Err(error) => {
                 let refusal = Refusal::NotAuthenticated(*error);
-                request.is_stranger = true;
+                request.is_unknown_client = true;
                 let reason = match error {
                     AuthenticationError::CaCertificate => {
                         "the client's certificate is that of a CA (CA:TRUE)"
@@ -238,40 +267,57 @@ impl Guard {
                     AuthenticationError::NoCertificate
                     | AuthenticationError::SeveralCertificates => "the client has no identity",
                 };
-                self.tell(request, &reason, true);
+                self.log_rejection(request, &reason, true);
                 return Err(refusal);
             }
         }
         let decided = self.decide(&request.identity, &request.path);
-        let is_stranger = matches!(&decided, Err(reason) if matches!(reason.denied, Denied::UnknownIdentity { .. }));
+        let is_unknown_client = matches!(&decided, Err(reason) if matches!(reason.denied, AccessDenied::UnknownIdentity { .. }));
         if self.is_undecided(request, &decided) {
-            request.is_stranger = is_stranger;
+            request.is_unknown_client = is_unknown_client;
             return Err(Refusal::Undecided);
         }
         let denied = match decided {
             Ok(_permit) => {
                 request.is_authorized = true;
-                request.is_stranger = false;
+                request.is_unknown_client = false;
                 return Ok(());
             }
             Err(denied) => denied,
         };
-        self.tell(request, &denied, is_stranger);
-        request.is_stranger = is_stranger;
+        self.log_rejection(request, &denied, is_unknown_client);
+        request.is_unknown_client = is_unknown_client;
         Err(Refusal::NotAllowed)
     }
 
-    /// Returns whether the decision needs a read barrier that has not been made for this request.
-    fn is_undecided(&self, request: &Request<'_>, decided: &Result<Permit, Reason<'_>>) -> bool {
-        !request.has_current_policies && self.authorizer.is_unsure_of(&request.identity, decided)
+    /// Returns whether this node must fetch the leader's latest policies before it can decide on this request.
+    fn is_undecided(
+        &self,
+        request: &Request<'_>,
+        decided: &Result<Permit, DenialReason<'_>>,
+    ) -> bool {
+        !request.has_current_policies
+            && self
+                .authorizer
+                .needs_read_barrier(&request.identity, decided)
     }
 
-    /// Whether who has sent `request` may also do what has the path `path`.
+    /// Checks that the client of `request` may also use a second key, which the request body names. `operation` is the
+    /// API path without the key name.
     ///
     /// # Errors
     ///
-    /// [`Refusal`].
-    pub async fn check_also(&self, request: &Request<'_>, path: &str) -> Result<(), Refusal> {
+    /// [`Refusal`] if the client may not use the key, or if this node can't get the current policies.
+    pub async fn check_second_key(
+        &self,
+        request: &Request<'_>,
+        operation: &str,
+        key: &str,
+    ) -> Result<(), Refusal> {
+        if self.is_reserved(key) && !self.is_admin(&request.identity) {
+            return Err(Refusal::NotAllowed);
+        }
+        let path = &format!("{operation}{key}");
         let mut decided = self.decide(&request.identity, path);
         if self.is_undecided(request, &decided) {
             if !self.authorizer.catch_up().await {
@@ -285,17 +331,18 @@ impl Guard {
         })
     }
 
-    /// As [`Self::check_also`], for what the client has not asked for. Does not wait: what is not certain is not allowed.
+    /// Returns whether the client would be allowed to call another `path`. Unlike [`Self::check_second_key`], this
+    /// never waits for the leader, and returns false if the policies may be outdated.
     pub fn allows(&self, request: &Request<'_>, path: &str) -> bool {
         let decided = self.decide(&request.identity, path);
         decided.is_ok() && !self.is_undecided(request, &decided)
     }
 
-    /// Decides whether `identity` may call `path`. Only `deny` rules can ignore case: an `allow` rule is for the names that
-    /// it was written for.
-    fn decide<'p>(&self, identity: &Identity, path: &'p str) -> Result<Permit, Reason<'p>> {
+    /// Decides whether `identity` may call `path`. `deny` rules may match case-insensitively, but `allow` rules are
+    /// always case-sensitive.
+    fn decide<'p>(&self, identity: &Identity, path: &'p str) -> Result<Permit, DenialReason<'p>> {
         let decided = self.authorizer.authorize(identity, path);
-        let permit = decided.map_err(|denied| Reason {
+        let permit = decided.map_err(|denied| DenialReason {
             denied,
             ignores_case: false,
         })?;
@@ -306,13 +353,13 @@ impl Guard {
         if policies.is_admin(identity) {
             return Ok(permit);
         }
-        let Some(assigned) = policies.assigned(identity) else {
+        let Some(assigned) = policies.assigned_policy(identity) else {
             return Ok(permit);
         };
-        match assigned.policy.denying_in_any_case(path) {
+        match assigned.policy.matching_deny_rule_ignoring_case(path) {
             None => Ok(permit),
-            Some(rule) => Err(Reason {
-                denied: Denied::Rule {
+            Some(rule) => Err(DenialReason {
+                denied: AccessDenied::Rule {
                     policy: Arc::clone(assigned.name),
                     rule: rule.clone(),
                 },
@@ -321,17 +368,23 @@ impl Guard {
         }
     }
 
-    /// Tells operators why a request failed that its client takes for its own mistake, so that they see it the first time.
-    pub fn tell_cause(&self, request: &Request<'_>, cause: &str) {
-        self.tell(request, &cause, false);
+    /// Logs the real cause of a failure that the response presents as a client error. The first occurrence is logged as
+    /// a warning.
+    pub fn log_hidden_cause(&self, request: &Request<'_>, cause: &str) {
+        self.log_rejection(request, &cause, false);
     }
 
-    /// Tells operators why a request is refused, so that they see it the first time.
-    fn tell(&self, request: &Request<'_>, reason: &dyn fmt::Display, is_stranger: bool) {
+    /// Logs why a request is rejected: as a warning the first time, and at debug level for repetitions.
+    fn log_rejection(
+        &self,
+        request: &Request<'_>,
+        reason: &dyn fmt::Display,
+        is_unknown_client: bool,
+    ) {
         let (identity, path) = (&request.identity, &request.path);
         let is_news = self
             .denials
-            .is_news(identity, path, is_stranger, request.received);
+            .should_warn(identity, path, is_unknown_client, request.received);
         request.log_denied(reason, is_news);
     }
 }

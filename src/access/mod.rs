@@ -1,8 +1,8 @@
-//! A request as such, whatever front end took it and whatever it asks for: who asks, whether they may, and
-//! the one record that it leaves.
+//! Request handling that all front ends share: client identity, authorization, and one audit record per request.
 //!
-//! A front end tells [`Guard::receive`] what was asked, and [`Guard::check`] decides. From then on the request owes
-//! its record: it is left when the request succeeds or fails, when a change that it began ends, or when it is dropped.
+//! A front end passes the request to [`Guard::receive`], and [`Guard::check`] authorizes it. From then on, the request
+//! needs an audit record. The record is written when the request succeeds or fails, when a change that it started ends,
+//! or when the request is dropped.
 
 mod caller;
 mod change;
@@ -14,4 +14,4 @@ mod tests;
 
 pub use caller::{AuthenticationError, Peer};
 pub use guard::{Access, Guard, Refusal};
-pub use request::{Asked, Failure, Request};
+pub use request::{Failure, Request, RequestInfo};

@@ -1,9 +1,10 @@
-//! A request, and the duty to leave its record in the durable audit log.
+//! A request and its pending audit record.
 //!
-//! Each request that reaches authentication leaves one record, whatever becomes of it: whoever takes the duty
-//! ([`Request::take_duty`]) leaves it, and a request that is dropped half-way does so itself.
+//! Each request that reaches authentication gets one record, whatever its outcome. The caller of
+//! [`Request::take_audit_obligation`] must write the record. A request that is dropped before completion writes the
+//! record itself.
 //!
-//! Hot path: without a durable log this is one comparison; with one, no allocation.
+//! Hot path: one comparison if the audit log is disabled, and no allocation if it is enabled.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -15,20 +16,21 @@ use tracing::{Instrument as _, Span};
 
 use super::caller::Peer;
 use crate::audit::{
-    Answer, CLIENT_GONE, RequestOutcome, RequestRecord, Trail, Unwritable, Written,
+    AuditLog, AuditLogUnwritable, CLIENT_CLOSED_REQUEST, PendingWrite, RequestOutcome,
+    RequestRecord, ResponseDelivery,
 };
 use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
-use crate::base::redaction::without_keys;
+use crate::base::redaction::redact_keys;
 use crate::base::trace::RequestTrace;
 use crate::telemetry::traces::SPAN_TARGET;
 
-/// Logs a text about a request on a level, which has to be known to the compiler.
+/// Logs a message with the fields of a request. This is a macro because `tracing` needs the level at compile time.
 macro_rules! log {
     ($level:ident, $request:expr, $text:expr) => {
         tracing::$level!(
             req.method = $request.method,
-            req.path = &*without_keys(&$request.path),
+            req.path = &*redact_keys(&$request.path),
             req.ip = %DisplayIp($request.peer),
             req.identity = %DisplayIdentity(&$request.identity),
             req.id = %$request.trace.request,
@@ -39,87 +41,89 @@ macro_rules! log {
     };
 }
 
-/// Why a request was not done, as its record shows it.
+/// An error that can be reported in an audit record.
 pub trait Failure {
-    /// Status of the answer.
+    /// Returns the HTTP status of the response.
     fn status(&self) -> u16;
 
-    /// Whether who asked is not known, or may not do this.
+    /// Returns whether the client is unauthenticated or lacks the permission.
     fn is_denied(&self) -> bool {
         self.status() == 403
     }
 }
 
-/// What a front end knows of a request before anything is decided.
-pub struct Asked<'a> {
+/// What a front end knows about a request before authorization.
+pub struct RequestInfo<'a> {
     /// HTTP method.
     pub method: &'a str,
     /// Percent-decoded path, as policies match it.
     pub path: Cow<'a, str>,
-    /// Where in the path the name of a key begins, if there is one.
+    /// Byte offset of the key name in `path`, or `None` if the path names no key.
     pub key_at: Option<usize>,
-    /// Whether it only asks how the node is. Operators need that most when nothing else works.
-    pub only_observes: bool,
-    /// Who sent it.
+    /// Whether the request only reads the node's status. Such requests are served even if the audit log can't be
+    /// written.
+    pub is_status_only: bool,
+    /// The client that sent the request.
     pub peer: &'a Peer,
-    /// Identifiers for spans, log lines and records.
+    /// Request and trace IDs for spans, log lines and audit records.
     pub trace: RequestTrace,
-    /// Disabled if it leaves no trace.
+    /// Span of the request. Disabled if the request is not traced.
     pub span: Span,
-    /// When it arrived.
+    /// When the request arrived.
     pub received: Instant,
 }
 
-/// A request, and what was decided about it.
+/// A request and the result of its authorization.
 pub struct Request<'a> {
-    asked: Asked<'a>,
+    asked: RequestInfo<'a>,
     pub(super) identity: Identity,
-    /// Whether a policy allowed it, or the client is the admin.
+    /// Whether a policy allowed the request, or the client is the admin.
     pub(super) is_authorized: bool,
-    /// Whether this node had caught up with the policies of the cluster when the request was decided about.
+    /// Whether this node had caught up with the cluster's policies when it checked the request.
     pub(super) has_current_policies: bool,
-    /// Whether the client is neither under a policy nor the admin, as far as this node knows. Only a limited number of its
-    /// requests gets audit records.
-    pub(super) is_stranger: bool,
-    /// The durable audit log, if there is one.
-    pub(super) trail: Option<&'a Trail>,
-    /// Whether the record for it is still to be left.
+    /// Whether the client is unknown to this node, meaning that it has no policy and is not the admin. Audit records
+    /// for unknown clients are rate-limited.
+    pub(super) is_unknown_client: bool,
+    /// The audit log, if one is configured.
+    pub(super) trail: Option<&'a AuditLog>,
+    /// Whether the request's audit record still has to be written.
     pub(super) is_due: Cell<bool>,
 }
 
 impl<'a> Deref for Request<'a> {
-    type Target = Asked<'a>;
+    type Target = RequestInfo<'a>;
 
-    fn deref(&self) -> &Asked<'a> {
+    fn deref(&self) -> &RequestInfo<'a> {
         &self.asked
     }
 }
 
 impl<'a> Request<'a> {
-    pub(super) fn new(asked: Asked<'a>, trail: Option<&'a Trail>) -> Self {
+    pub(super) fn new(asked: RequestInfo<'a>, trail: Option<&'a AuditLog>) -> Self {
         Self {
             asked,
             identity: Identity::unknown(),
             is_authorized: false,
             has_current_policies: false,
-            is_stranger: false,
+            is_unknown_client: false,
             trail,
             is_due: Cell::new(false),
         }
     }
 
-    /// Who asks; unknown before that is decided, and if it does not matter.
+    /// Returns the client's identity. It is unknown before authorization and on public routes.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Whether a policy allowed it, or the client is the admin.
+    /// Returns whether a policy allowed the request, or the client is the admin.
     pub fn is_authorized(&self) -> bool {
         self.is_authorized
     }
 
-    /// Takes the duty to leave the record: the log, if there is one and nobody else has taken it.
-    pub(super) fn take_duty(&self) -> Option<&'a Trail> {
+    /// Takes over the job of writing this request's audit record, and returns the audit log. Returns `None` if auditing
+    /// is disabled or no record is pending.
+    pub(super) fn take_audit_obligation(&self) -> Option<&'a AuditLog> {
         match self.is_due.replace(false) {
             true => self.trail,
             false => None,
@@ -130,7 +134,7 @@ impl<'a> Request<'a> {
         &self,
         outcome: RequestOutcome,
         status: u16,
-        answer: Answer,
+        answer: ResponseDelivery,
     ) -> RequestRecord<'_> {
         RequestRecord {
             time: Timestamp::now(),
@@ -147,50 +151,59 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Leaves the record of a request that was not done, before the client is told. Nobody waits for it: a refusal
-    /// may be told without a record.
+    /// Submits the audit record of a failed request. Call this before responding. Doesn't wait for the write, because
+    /// an error response may be sent without a record.
     pub fn failed(&self, failure: &impl Failure) {
-        self.leave_failure(outcome_of(failure), failure.status(), Answer::Sent);
+        self.submit_failure(
+            outcome_of(failure),
+            failure.status(),
+            ResponseDelivery::Sent,
+        );
     }
 
-    /// Leaves the record, if there is still one to leave.
-    fn leave_failure(&self, outcome: RequestOutcome, status: u16, answer: Answer) {
-        let Some(trail) = self.take_duty() else {
+    /// Submits the audit record for a failed request, if the record is still pending.
+    fn submit_failure(&self, outcome: RequestOutcome, status: u16, answer: ResponseDelivery) {
+        let Some(trail) = self.take_audit_obligation() else {
             return;
         };
-        if !self.is_stranger || trail.admits_stranger(outcome) {
-            trail.leave(&self.record(outcome, status, answer));
+        if !self.is_unknown_client || trail.should_record_unknown_client(outcome) {
+            trail.submit(&self.record(outcome, status, answer));
         }
     }
 
-    /// Leaves the record of a request that was done, before the client is told so with `status`.
+    /// Submits the audit record of a successful request. Call this before responding with `status`.
     ///
     /// # Errors
     ///
-    /// [`Unwritable`] if it must be written, and is not: success must not be told.
-    pub async fn succeeded(&self, status: u16) -> Result<(), Unwritable> {
-        match self.leave_success(status) {
+    /// [`AuditLogUnwritable`] if the record is mandatory and can't be written. The client must not get a success response then.
+    pub async fn succeeded(&self, status: u16) -> Result<(), AuditLogUnwritable> {
+        match self.submit_success(status) {
             None => Ok(()),
-            Some(written) => written.done().instrument(self.step("audit write")).await,
+            Some(written) => {
+                written
+                    .done()
+                    .instrument(self.step_span("audit write"))
+                    .await
+            }
         }
     }
 
-    /// Gives what to wait for, if there is a reason to.
-    fn leave_success(&self, status: u16) -> Option<Written> {
-        let trail = self.take_duty()?;
-        if self.is_stranger && !trail.admits_stranger(RequestOutcome::Allowed) {
+    /// Submits the audit record for a successful request. Returns the pending write if the response must wait for it.
+    fn submit_success(&self, status: u16) -> Option<PendingWrite> {
+        let trail = self.take_audit_obligation()?;
+        if self.is_unknown_client && !trail.should_record_unknown_client(RequestOutcome::Allowed) {
             return None;
         }
-        let record = self.record(RequestOutcome::Allowed, status, Answer::Sent);
-        if self.only_observes {
-            trail.leave(&record);
+        let record = self.record(RequestOutcome::Allowed, status, ResponseDelivery::Sent);
+        if self.is_status_only {
+            trail.submit(&record);
             return None;
         }
-        trail.leave_success(&record)
+        trail.submit_success(&record)
     }
 
-    /// The span of a step of the request.
-    pub(super) fn step(&self, name: &'static str) -> Span {
+    /// Creates a child span for one step of the request.
+    pub(super) fn step_span(&self, name: &'static str) -> Span {
         match self.span.is_disabled() {
             true => Span::none(),
             false => {
@@ -199,12 +212,12 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Tells operators why the request failed: what the client is not told.
+    /// Logs the cause of a failure, which the response doesn't reveal to the client.
     pub fn log_failure(&self, cause: &str) {
         log!(error, self, cause);
     }
 
-    /// Tells operators why the request is refused: those who look for it, or all if it is news.
+    /// Logs why the request was rejected. Logs a warning if `is_news` is true, and a debug message otherwise.
     pub(super) fn log_denied(&self, reason: &dyn fmt::Display, is_news: bool) {
         match is_news {
             true => log!(warn, self, reason),
@@ -213,14 +226,18 @@ impl<'a> Request<'a> {
     }
 }
 
-/// The client has gone, or its connection was cut.
+/// Records a request that was cancelled because the client disconnected or the connection was closed.
 impl Drop for Request<'_> {
     fn drop(&mut self) {
-        self.leave_failure(RequestOutcome::Failed, CLIENT_GONE, Answer::Lost);
+        self.submit_failure(
+            RequestOutcome::Failed,
+            CLIENT_CLOSED_REQUEST,
+            ResponseDelivery::Lost,
+        );
     }
 }
 
-/// What a failure is to the audit log.
+/// Maps an error to its audit log outcome.
 pub(super) fn outcome_of(failure: &impl Failure) -> RequestOutcome {
     match failure.is_denied() {
         true => RequestOutcome::Denied,

@@ -1,4 +1,4 @@
-//! Tests of what is decided about a request, and of the one record that it leaves.
+//! Tests of request authorization, and that each request gets one audit record.
 
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,18 +10,18 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tracing::Span;
 
-use super::{Access, Asked, AuthenticationError, Failure, Guard, Peer, Refusal, Request};
-use crate::audit::recorder::Recorder;
-use crate::audit::{Overloaded, Unwritable};
+use super::{Access, AuthenticationError, Failure, Guard, Peer, Refusal, Request, RequestInfo};
+use crate::audit::recorder::CapturingAuditSink;
+use crate::audit::{AuditLogUnwritable, Overloaded};
 use crate::authz::policy::Policy;
-use crate::authz::policy_set::{Defined, Origin, PolicySet};
+use crate::authz::policy_set::{Origin, PolicyDefinition, PolicySet};
 use crate::authz::replicated::{Assignment, ReplicatedChange, ReplicatedPolicies};
-use crate::authz::{Authorizer, PolicySource};
+use crate::authz::{Authorizer, ClusterPolicySource};
 use crate::base::clock::Timestamp;
 use crate::base::polling;
-use crate::base::snapshot::Published;
+use crate::base::published::Published;
 use crate::base::trace::RequestTrace;
-use crate::telemetry::error_log::tests::listening;
+use crate::telemetry::error_log::tests::capture_log_lines;
 use crate::telemetry::levels::Levels;
 use crate::telemetry::slog::{Format, Severity};
 
@@ -37,8 +37,8 @@ fn peer(who: &str) -> Peer {
     }
 }
 
-/// `root` is the admin, and `app` may do everything that a policy can allow.
-fn guard(recorder: &Recorder) -> Guard {
+/// Creates a guard where `root` is the admin and `app` may do everything that a policy can allow.
+fn guard(recorder: &CapturingAuditSink) -> Guard {
     let allow = vec!["/*".to_owned()];
     let app = ("app".to_owned(), allow, Vec::new(), vec!["app".into()]);
     let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
@@ -47,11 +47,11 @@ fn guard(recorder: &Recorder) -> Guard {
 }
 
 fn receive<'a>(guard: &'a Guard, peer: &'a Peer, path: &'a str) -> Request<'a> {
-    guard.receive(Asked {
+    guard.receive(RequestInfo {
         method: "PUT",
         path: path.into(),
         key_at: None,
-        only_observes: false,
+        is_status_only: false,
         peer,
         trace: RequestTrace::begin(None),
         span: Span::none(),
@@ -59,31 +59,31 @@ fn receive<'a>(guard: &'a Guard, peer: &'a Peer, path: &'a str) -> Request<'a> {
     })
 }
 
-/// The status of a failure.
+/// A failure with this HTTP status.
 #[derive(Debug, PartialEq)]
-struct Failed(u16);
+struct FakeFailure(u16);
 
-impl Failure for Failed {
+impl Failure for FakeFailure {
     fn status(&self) -> u16 {
         self.0
     }
 }
 
-impl From<Overloaded> for Failed {
+impl From<Overloaded> for FakeFailure {
     fn from(_: Overloaded) -> Self {
         Self(503)
     }
 }
 
-impl From<Unwritable> for Failed {
-    fn from(_: Unwritable) -> Self {
+impl From<AuditLogUnwritable> for FakeFailure {
+    fn from(_: AuditLogUnwritable) -> Self {
         Self(500)
     }
 }
 
 #[tokio::test]
-async fn what_is_refused_is_recorded_and_told_to_operators() {
-    let recorder = Recorder::start(1);
+async fn rejected_requests_are_recorded_and_logged() {
+    let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
     let check = |peer: &Peer, access| {
         let mut request = receive(&guard, peer, "/v1/backup");
@@ -98,8 +98,8 @@ async fn what_is_refused_is_recorded_and_told_to_operators() {
         decided
     };
     let no_certificate = Refusal::NotAuthenticated(AuthenticationError::NoCertificate);
-    let lines = listening(|log| {
-        log.configure(Levels::everywhere(Severity::DEBUG), Format::Text);
+    let lines = capture_log_lines(|log| {
+        log.configure(Levels::uniform(Severity::DEBUG), Format::Text);
         assert_eq!(check(&peer("app"), Access::Authorized), Ok(()));
         assert_eq!(check(&peer("root"), Access::Admin), Ok(()));
         assert_eq!(check(&UNKNOWN, Access::Identified), Ok(()));
@@ -123,7 +123,7 @@ async fn what_is_refused_is_recorded_and_told_to_operators() {
         assert!(line.contains(told), "{line}");
     }
     let requests = [
-        // These were dropped half-way.
+        // These requests were dropped before completion.
         "/v1/backup - app failed 499 lost",
         "/v1/backup - root failed 499 lost",
         "/v1/backup - - failed 499 lost",
@@ -134,16 +134,16 @@ async fn what_is_refused_is_recorded_and_told_to_operators() {
     assert_eq!(recorder.requests().await, requests);
 }
 
-/// A cluster that assigned a policy to `amy`.
+/// A fake cluster that assigned a policy to `amy`.
 #[derive(Clone, Default)]
-struct FakeSource {
+struct FakePolicySource {
     is_outdated: Arc<AtomicBool>,
-    /// What the cluster has decided in the meantime, or `None` without a quorum.
+    /// The cluster's current policies, or `None` if it has no quorum.
     news: Arc<Mutex<Option<ReplicatedPolicies>>>,
     policies: Option<Published<PolicySet>>,
 }
 
-impl PolicySource for FakeSource {
+impl ClusterPolicySource for FakePolicySource {
     fn is_outdated(&self) -> bool {
         self.is_outdated.load(Ordering::Relaxed)
     }
@@ -159,14 +159,14 @@ impl PolicySource for FakeSource {
     }
 }
 
-/// What a cluster says that has these identities under a policy for keys.
-fn assigned(identities: &[&str]) -> ReplicatedPolicies {
+/// Returns replicated policies that allow `identities` all key operations.
+fn policies_allowing(identities: &[&str]) -> ReplicatedPolicies {
     let origin = || Origin {
         is_replicated: true,
         created_at: Timestamp::ZERO,
         created_by: "root".into(),
     };
-    let policy = Defined {
+    let policy = PolicyDefinition {
         policy: Arc::new(Policy::new(["/v1/key/*"], [])),
         origin: origin(),
     };
@@ -181,19 +181,19 @@ fn assigned(identities: &[&str]) -> ReplicatedPolicies {
     std::iter::once(policy).chain(assignments).collect()
 }
 
-/// Clients take a denial for final, and the cluster may have changed their rights in the meantime.
+/// Clients treat a denial as final, so the node first checks whether the cluster has changed their permissions.
 #[tokio::test]
-async fn rights_from_the_cluster_are_confirmed() {
+async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
     const KEY: &str = "/v1/key/create/x";
-    let recorder = Recorder::start(1);
+    let recorder = CapturingAuditSink::start(1);
     let configured = guard(&recorder).authorizer.policies();
-    let policies = Published::new(configured.with_replicated(assigned(&["amy"])));
+    let policies = Published::new(configured.with_replicated(policies_allowing(&["amy"])));
     let authorizer = Authorizer::new(policies.clone());
-    let source = FakeSource {
+    let source = FakePolicySource {
         policies: Some(policies),
-        ..FakeSource::default()
+        ..FakePolicySource::default()
     };
-    authorizer.follow(source.clone());
+    authorizer.set_policy_source(source.clone());
     let guard = Guard::new(authorizer, recorder.sink(), Handle::current());
     let check = async |who: &str| {
         let peer = peer(who);
@@ -204,7 +204,11 @@ async fn rights_from_the_cluster_are_confirmed() {
             decided => decided,
         };
         let also = match last {
-            Ok(()) => guard.check_also(&request, "/v1/policy/read/x").await,
+            Ok(()) => {
+                guard
+                    .check_second_key(&request, "/v1/policy/read/", "x")
+                    .await
+            }
             Err(_) => Ok(()),
         };
         (first, last, also)
@@ -220,24 +224,24 @@ async fn rights_from_the_cluster_are_confirmed() {
     assert_eq!(check("app").await, (Ok(()), Ok(()), Ok(())));
     assert_eq!(check("amy").await, (undecided, undecided, Ok(())));
 
-    // With one, and nothing new.
-    *source.news.lock().expect("news") = Some(assigned(&["amy"]));
+    // With a quorum and unchanged policies.
+    *source.news.lock().expect("news") = Some(policies_allowing(&["amy"]));
     assert_eq!(check("amy").await, (undecided, Ok(()), denied));
     assert_eq!(check("ben").await, (undecided, denied, Ok(())));
-    *source.news.lock().expect("news") = Some(assigned(&["ben"]));
+    *source.news.lock().expect("news") = Some(policies_allowing(&["ben"]));
     assert_eq!(check("amy").await, (undecided, denied, Ok(())));
     assert_eq!(check("ben").await, (undecided, Ok(()), denied));
 }
 
-/// Without a quorum, clients that no policy knows cannot push the records of others out either.
+/// Clients without a policy can't push other clients' records out of the audit log, even without a quorum.
 #[tokio::test]
-async fn strangers_leave_few_records_without_a_quorum() {
+async fn records_of_unknown_clients_are_rate_limited_without_a_quorum() {
     const TIMES: usize = 2000;
-    let recorder = Recorder::start(1);
+    let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
-    guard.authorizer.follow(FakeSource {
+    guard.authorizer.set_policy_source(FakePolicySource {
         policies: Some(Published::new((*guard.authorizer.policies()).clone())),
-        ..FakeSource::default()
+        ..FakePolicySource::default()
     });
     let other = peer("other");
     for _ in 0..TIMES {
@@ -252,27 +256,27 @@ async fn strangers_leave_few_records_without_a_quorum() {
 }
 
 #[tokio::test]
-async fn a_refusal_before_the_decision_is_recorded_too() {
-    let recorder = Recorder::start(1);
+async fn a_rejection_before_authorization_is_recorded() {
+    let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
     let app = peer("app");
     let mut request = receive(&guard, &app, "/v1/status");
-    request.failed(&Failed(421));
-    guard.note_unidentified(&mut request);
-    request.failed(&Failed(403));
+    request.failed(&FakeFailure(421));
+    guard.mark_unidentified(&mut request);
+    request.failed(&FakeFailure(403));
     let requests = ["/v1/status - app denied 403 sent"];
     assert_eq!(recorder.requests().await, requests);
 }
 
 #[tokio::test]
-async fn a_change_without_its_client_leaves_the_record_of_what_became_of_it() {
-    let recorder = Recorder::start(1);
+async fn the_outcome_of_a_change_is_recorded_after_its_client_disconnects() {
+    let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
     let app = peer("app");
     for (path, outcome) in [
         ("/done", Ok(())),
-        ("/absent", Err(Failed(404))),
-        ("/denied", Err(Failed(403))),
+        ("/absent", Err(FakeFailure(404))),
+        ("/denied", Err(FakeFailure(403))),
     ] {
         let mut request = receive(&guard, &app, path);
         let checked = guard.check(&mut request, Access::Authorized);
@@ -283,14 +287,14 @@ async fn a_change_without_its_client_leaves_the_record_of_what_became_of_it() {
             begun.send(()).expect("the test waits");
             ended.await.expect("an outcome")
         };
-        let change = guard.recorded(&request, work);
+        let change = guard.run_recorded(&request, work);
         tokio::select! {
             done = change => panic!("it cannot end yet: {done:?}"),
             begun = is_begun => begun.expect("it has begun"),
         }
         drop(request);
         end.send(outcome).expect("it goes on");
-        while recorder.sink().waiting() > 0 {
+        while recorder.sink().queue_len() > 0 {
             polling::pause().await;
         }
     }
@@ -302,11 +306,11 @@ async fn a_change_without_its_client_leaves_the_record_of_what_became_of_it() {
     assert_eq!(recorder.requests().await, requests);
 }
 
-/// Strangers cannot push the records of others out, and what they are refused is told once.
+/// Clients without a policy can't push other clients' records out of the audit log, and each denial is logged once.
 #[tokio::test]
-async fn strangers_leave_few_records_and_clients_under_a_policy_all() {
+async fn only_records_of_unknown_clients_are_rate_limited() {
     const TIMES: usize = 2000;
-    let recorder = Recorder::start(1);
+    let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
     let refuse = |who: &str| {
         let peer = peer(who);
@@ -314,7 +318,7 @@ async fn strangers_leave_few_records_and_clients_under_a_policy_all() {
         let refused = guard.check(&mut request, Access::Admin);
         request.failed(&refused.expect_err("a refusal"));
     };
-    let lines = listening(|_| {
+    let lines = capture_log_lines(|_| {
         for who in ["other", "app"] {
             (0..TIMES).for_each(|_| refuse(who));
         }
@@ -339,16 +343,16 @@ async fn strangers_leave_few_records_and_clients_under_a_policy_all() {
 
 #[tokio::test]
 async fn the_log_says_that_a_rule_ignores_case() {
-    let recorder = Recorder::start(1);
+    let recorder = CapturingAuditSink::start(1);
     let rules = |rule: &str| vec![rule.to_owned()];
     let (allow, deny) = (rules("/v1/key/*"), rules("/v1/key/delete/prod*"));
     let app = ("app".to_owned(), allow, deny, vec!["app".into()]);
     let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
     let authorizer = Authorizer::new(Published::new(policies.expect("policies")));
     let guard = Guard::new(authorizer, recorder.sink(), Handle::current());
-    let guard = guard.ignoring_case_if(|| true);
-    let lines = listening(|log| {
-        log.configure(Levels::everywhere(Severity::DEBUG), Format::Text);
+    let guard = guard.with_ignore_case_check(|| true);
+    let lines = capture_log_lines(|log| {
+        log.configure(Levels::uniform(Severity::DEBUG), Format::Text);
         for path in ["/v1/key/delete/prod-1", "/v1/key/delete/PROD-1"] {
             let client = peer("app");
             let mut request = receive(&guard, &client, path);
@@ -361,12 +365,12 @@ async fn the_log_says_that_a_rule_ignores_case() {
     assert!(says_so.eq([false, true]), "{lines:?}");
 }
 
-/// Requests that succeed for everybody must not remove the records of others from the log. They have a limit of their own:
-/// a monitor without a certificate must not take the records of denied requests. Changes always have records.
+/// Requests that succeed for any client must not push other records out of the audit log. Their records have a separate
+/// rate limit, so that health checks don't use up the limit for denied requests. Changes are always recorded.
 #[tokio::test]
-async fn unknown_clients_that_succeed_leave_few_records() {
+async fn success_records_of_unknown_clients_are_rate_limited() {
     const TIMES: usize = 2000;
-    let recorder = Recorder::start(1);
+    let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
     let path = "/v1/identity/self/describe";
     for who in ["other", "app"] {
@@ -384,7 +388,7 @@ async fn unknown_clients_that_succeed_leave_few_records() {
     for _ in 0..TIMES {
         let mut request = receive(&guard, &other, "/v1/cluster/unseal");
         assert_eq!(guard.check(&mut request, Access::Identified), Ok(()));
-        let change = guard.recorded(&request, async { Ok::<_, Failed>(()) });
+        let change = guard.run_recorded(&request, async { Ok::<_, FakeFailure>(()) });
         assert_eq!(change.await, Ok(()));
     }
     let requests = recorder.requests().await;
@@ -399,13 +403,15 @@ async fn unknown_clients_that_succeed_leave_few_records() {
     assert!((1..TIMES).contains(&recorded), "{recorded}");
 }
 
-/// A node that is cut off can't know whether the cluster has given the client a policy since.
+/// A partitioned node can't know whether the cluster has assigned a policy to the client in the meantime.
 #[tokio::test]
-async fn unknown_clients_leave_few_records_on_a_node_that_is_cut_off() {
+async fn records_of_unknown_clients_are_rate_limited_on_a_partitioned_node() {
     const TIMES: usize = 2000;
-    let recorder = Recorder::start(1);
+    let recorder = CapturingAuditSink::start(1);
     let guard = guard(&recorder);
-    guard.authorizer.follow(FakeSource::default());
+    guard
+        .authorizer
+        .set_policy_source(FakePolicySource::default());
     let other = peer("other");
     for _ in 0..TIMES {
         let mut request = receive(&guard, &other, "/v1/status");

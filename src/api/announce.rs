@@ -1,29 +1,29 @@
-//! What others hear of this node without a request: the other nodes what it can do, receivers its metrics.
+//! Reports this node's readiness to the other nodes, and provides metrics to exporters.
 
 use super::context::{Api, Context};
 use super::phase;
-use super::store_view::figures;
+use super::store_view::metric_values;
 use crate::base::phase::Phase;
-use crate::telemetry::metrics::Snapshot;
+use crate::telemetry::metrics::MetricsSnapshot;
 
 impl Api {
-    /// The API over these handles. Other nodes of the cluster hear from now on what this one can do.
+    /// Creates the API, and starts reporting this node's readiness to the other cluster nodes.
     pub fn new(context: Context) -> Self {
-        let api = Self::over(context);
+        let api = Self::from_context(context);
         if let Some(cluster) = &api.cluster {
-            // What the cluster holds must not hold the cluster.
+            // Use a weak reference to avoid a cycle: the API holds the cluster, which holds this closure.
             let weak = api.downgrade();
-            cluster.tell_phase(move || match weak.upgrade() {
-                Some(api) => phase::known(&api),
+            cluster.set_phase_provider(move || match weak.upgrade() {
+                Some(api) => phase::last_known(&api),
                 None => Phase::Draining,
             });
         }
         api
     }
 
-    /// Takes snapshots of the metrics, as `/v1/metrics` tells them.
-    pub fn snapshots(&self) -> impl Fn() -> Snapshot + Send + 'static {
+    /// Returns a function that takes a snapshot of the metrics that `/v1/metrics` reports.
+    pub fn metrics_snapshot_fn(&self) -> impl Fn() -> MetricsSnapshot + Send + 'static {
         let api = self.clone();
-        move || api.metrics.snapshot(&figures(&api))
+        move || api.metrics.snapshot(&metric_values(&api))
     }
 }

@@ -1,38 +1,41 @@
-//! Changes that handlers make, and their audit records: see [`Guard`](crate::access::Guard).
+//! Helpers that run a state-changing request and write its audit record. They delegate to
+//! [`Guard`](crate::access::Guard).
 
 use std::future::Future;
 
-use super::admitted::Admitted;
 use super::context::Api;
 use super::error::ApiError;
 use super::reply::Reply;
+use super::routed_request::RoutedRequest;
 
-/// Makes a change that has no result, with the audit event `message`.
-pub(super) async fn audited(
+/// Runs `change`, emits an audit event with `message`, and returns an empty response.
+pub(super) async fn run_audited(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     message: String,
     change: impl Future<Output = Result<(), ApiError>> + Send + 'static,
 ) -> Result<Reply, ApiError> {
-    audited_with(api, request, |()| message, change).await?;
+    run_audited_with(api, request, |()| message, change).await?;
     Ok(Reply::empty())
 }
 
-/// Does `work`, and leaves an audit event with the message that its result gives.
-pub(super) async fn audited_with<T: Send + 'static>(
+/// Runs `work`, and emits an audit event with the text that `message` builds from the result.
+pub(super) async fn run_audited_with<T: Send + 'static>(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     message: impl FnOnce(&T) -> String + Send + 'static,
     work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
 ) -> Result<T, ApiError> {
-    api.guard().audited(&request.common, message, work).await
+    api.guard()
+        .run_audited(&request.common, message, work)
+        .await
 }
 
-/// Does `work`, and leaves no audit event.
-pub(super) async fn recorded<T: Send + 'static>(
+/// Runs `work` and writes the request's audit record, but emits no audit event.
+pub(super) async fn run_recorded<T: Send + 'static>(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
 ) -> Result<T, ApiError> {
-    api.guard().recorded(&request.common, work).await
+    api.guard().run_recorded(&request.common, work).await
 }

@@ -1,48 +1,51 @@
-//! Handlers of `/v1/cluster/snapshot` and `/v1/cluster/restore/`: for the admin of a node that is
-//! part of a cluster.
+//! Handlers of `/v1/cluster/snapshot` and `/v1/cluster/restore/`. They require a cluster and are restricted to the
+//! admin.
 
 use futures_util::stream;
 
-use super::admitted::{Admitted, Body};
-use super::audited::{audited_with, recorded};
+use super::audited::{run_audited_with, run_recorded};
 use super::cluster::cluster;
 use super::context::Api;
 use super::error::ApiError;
-use super::reply::{CutOff, Reply, ReplyBody, StreamBody};
+use super::incoming::Body;
+use super::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
+use super::routed_request::RoutedRequest;
 use crate::base::clock::Timestamp;
-use crate::cluster::{BackupStream, Merged, RestoreError};
+use crate::cluster::{BackupStream, MergeReport, RestoreError};
 use crate::machine::RestoreId;
 use crate::wire::cluster::{
-    KeyNames, MergeSummary, RestoreBegun, RestoreSummary, SNAPSHOT_CONTENT_TYPE, SnapshotSummary,
+    MergeSummary, RestoreBeginResponse, RestoreSummary, SNAPSHOT_CONTENT_TYPE, SnapshotSummary,
+    TruncatedKeyList,
 };
 use crate::wire::go_json::to_go_json;
 
-pub(super) async fn save(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn save(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let backups = cluster(api)?.backups().clone();
     let begun = async move { Ok(backups.begin().await?) };
     let message = |_: &BackupStream| "cluster snapshot taken".to_owned();
-    let backup = audited_with(api, request, message, begun).await?;
-    Ok(streamed(backup))
+    let backup = run_audited_with(api, request, message, begun).await?;
+    Ok(backup_reply(backup))
 }
 
-/// A backup of what this node has, which may be old: `Last-Modified` says how old.
-pub(super) async fn save_alone(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+/// Streams a snapshot file built from this node's local data, which may be stale. It includes all changes up to the
+/// time in the `Last-Modified` header.
+pub(super) async fn save_local(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let backups = cluster(api)?.backups().clone();
-    let begun = async move { Ok(backups.begin_alone()?) };
+    let begun = async move { Ok(backups.begin_from_local_state()?) };
     let message =
         |_: &(BackupStream, Option<Timestamp>)| "snapshot of this node alone taken".to_owned();
-    let (backup, complete_until) = audited_with(api, request, message, begun).await?;
-    let mut reply = streamed(backup);
+    let (backup, complete_until) = run_audited_with(api, request, message, begun).await?;
+    let mut reply = backup_reply(backup);
     if let Some(time) = complete_until {
         reply.headers.push(("Last-Modified", time.to_http_date()));
     }
     Ok(reply)
 }
 
-fn streamed(backup: BackupStream) -> Reply {
+fn backup_reply(backup: BackupStream) -> Reply {
     let pieces = stream::unfold(backup, |mut backup| async move {
         let piece = backup.next().await?;
-        Some((piece.map_err(|_broken_off| CutOff), backup))
+        Some((piece.map_err(|_broken_off| StreamAborted), backup))
     });
     Reply {
         content_type: Some(SNAPSHOT_CONTENT_TYPE),
@@ -51,7 +54,7 @@ fn streamed(backup: BackupStream) -> Reply {
     }
 }
 
-/// Tells what is in a backup, of which the client sends the beginning.
+/// Describes a snapshot file, given its first bytes as the request body.
 pub(super) fn inspect(api: &Api, body: &Body) -> Result<Reply, ApiError> {
     let Body::Complete(head) = body else {
         return Err(ApiError::InvalidBody);
@@ -65,22 +68,29 @@ pub(super) fn inspect(api: &Api, body: &Body) -> Result<Reply, ApiError> {
         keys: count(found.counts.keys),
         policies: count(found.counts.policies),
         identities: count(found.counts.identities),
-        keys_elsewhere: backups.has_keys_elsewhere(found.cluster_id),
-        problem: backups.problem_of(found.root_key_id).unwrap_or_default(),
+        keys_elsewhere: backups.uses_external_keystore(found.cluster_id),
+        problem: backups
+            .root_key_problem(found.root_key_id)
+            .unwrap_or_default(),
     })))
 }
 
-pub(super) async fn begin_restore(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn begin_restore(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+) -> Result<Reply, ApiError> {
     let restores = cluster(api)?.restores().clone();
     let begun = async move { Ok(restores.begin().await?) };
     let message = |id: &RestoreId| format!("snapshot upload '{}' started", to_text(*id));
-    let id = audited_with(api, request, message, begun).await?;
-    Ok(Reply::json(to_go_json(&RestoreBegun { id: to_text(id) })))
+    let id = run_audited_with(api, request, message, begun).await?;
+    Ok(Reply::json(to_go_json(&RestoreBeginResponse {
+        id: to_text(id),
+    })))
 }
 
-pub(super) async fn take_piece(
+pub(super) async fn upload_chunk(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let Body::Complete(piece) = body else {
@@ -90,11 +100,17 @@ pub(super) async fn take_piece(
     let (id, offset) = place.ok_or(ApiError::UnknownRestore)?;
     let id = parse(id).ok_or(ApiError::UnknownRestore)?;
     let offset = parse_offset(offset).ok_or(ApiError::InvalidOffset)?;
-    cluster(api)?.restores().take(id, offset, piece).await?;
+    cluster(api)?
+        .restores()
+        .write_chunk(id, offset, piece)
+        .await?;
     Ok(Reply::empty())
 }
 
-pub(super) async fn commit_restore(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn commit_restore(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+) -> Result<Reply, ApiError> {
     let id = parse(request.resource()).ok_or(ApiError::UnknownRestore)?;
     let restores = cluster(api)?.restores().clone();
     let restored = async move {
@@ -114,43 +130,54 @@ pub(super) async fn commit_restore(api: &Api, request: &Admitted<'_>) -> Result<
             restored.keys, restored.policies, restored.identities
         )
     };
-    let restored = audited_with(api, request, message, restored).await?;
+    let restored = run_audited_with(api, request, message, restored).await?;
     Ok(Reply::json(to_go_json(&restored)))
 }
 
-pub(super) async fn begin_merge(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn begin_merge(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let restores = cluster(api)?.restores().clone();
     let begun = async move { Ok(restores.begin_merge().await?) };
-    let id = recorded(api, request, begun).await?;
-    Ok(Reply::json(to_go_json(&RestoreBegun { id: to_text(id) })))
+    let id = run_recorded(api, request, begun).await?;
+    Ok(Reply::json(to_go_json(&RestoreBeginResponse {
+        id: to_text(id),
+    })))
 }
 
-pub(super) async fn compare_merge(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn compare_merge(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+) -> Result<Reply, ApiError> {
     let id = parse(request.resource()).ok_or(ApiError::UnknownRestore)?;
     let restores = cluster(api)?.restores().clone();
     let compared = async move { Ok(restores.compare(id).await?) };
-    let merged = recorded(api, request, compared).await?;
+    let merged = run_recorded(api, request, compared).await?;
     Ok(Reply::json(to_go_json(&summary_of(&merged))))
 }
 
-pub(super) async fn commit_merge(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn commit_merge(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+) -> Result<Reply, ApiError> {
     let id = parse(request.resource()).ok_or(ApiError::UnknownRestore)?;
     let restores = cluster(api)?.restores().clone();
     let merged = async move {
         let merged = restores.merge(id).await;
         Ok(merged.inspect_err(|error| tracing::warn!(%error, "failed to merge the snapshot"))?)
     };
-    let message = |merged: &Merged| format!("snapshot merged: {} keys added", merged.missing.len());
-    let merged = audited_with(api, request, message, merged).await?;
+    let message =
+        |merged: &MergeReport| format!("snapshot merged: {} keys added", merged.missing.len());
+    let merged = run_audited_with(api, request, message, merged).await?;
     Ok(Reply::json(to_go_json(&summary_of(&merged))))
 }
 
-fn summary_of(merged: &Merged) -> MergeSummary {
+fn summary_of(merged: &MergeReport) -> MergeSummary {
     MergeSummary {
-        missing: KeyNames::of(&merged.missing),
-        deleted: KeyNames::of(&merged.deleted),
-        conflicts: KeyNames::of(&merged.conflicts),
+        missing: TruncatedKeyList::of(&merged.missing),
+        deleted: TruncatedKeyList::of(&merged.deleted),
+        conflicts: TruncatedKeyList::of(&merged.conflicts),
         same: merged.same as u64,
+        removed: TruncatedKeyList::of(&merged.removed),
+        reasons: merged.reasons.iter().map(ToString::to_string).collect(),
     }
 }
 
@@ -158,7 +185,7 @@ fn to_text(id: RestoreId) -> String {
     format!("{id:032x}")
 }
 
-/// Reads what [`to_text`] wrote, and nothing else.
+/// Parses a restore ID. Accepts only the exact format that [`to_text`] writes.
 fn parse(text: &str) -> Option<RestoreId> {
     let id = RestoreId::from_str_radix(text, 16).ok()?;
     (to_text(id) == text).then_some(id)
@@ -174,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_and_offsets_have_one_form() {
+    fn ids_and_offsets_must_be_in_canonical_form() {
         let id = to_text(7);
         assert_eq!(id.len(), 32);
         assert_eq!(parse(&id), Some(7));

@@ -1,23 +1,24 @@
-//! Handlers of `/v1/cluster/`: for the admin of a node that is part of a cluster.
+//! Handlers of `/v1/cluster/`. They require a cluster and are restricted to the admin.
 
 use std::future::Future;
 use std::pin::Pin;
 
-use super::admitted::{Admitted, Body};
-use super::audited::recorded;
+use super::audited::run_recorded;
 use super::context::Api;
 use super::error::ApiError;
+use super::incoming::Body;
 use super::reply::Reply;
+use super::routed_request::RoutedRequest;
 use crate::base::name::is_valid_name;
 use crate::base::phase::Phase;
 use crate::base::version::VERSION;
-use crate::cluster::{ClusterAdmin, Health, Overview};
+use crate::cluster::{ClusterAdmin, ClusterStatusView, Health};
 use crate::machine::level::supported;
-use crate::machine::{MigrationStep, Place, Requirement};
-use crate::raft::{LevelView, MemberView, MembershipError, Role, Waiting};
+use crate::machine::{KeyLocation, MigrationStep, MinimumRelease};
+use crate::raft::{FeatureLevelStatus, LevelWaitReason, MemberView, MembershipError, Role};
 use crate::wire::cluster::{
     self as wire, ClusterHealth, ClusterStatus, MemberRole, MemberStatus, MigrationStatus,
-    NextLevel, RootKeyStatus, RotationSummary, UpgradeSummary,
+    PendingFeatureLevel, RootKeyStatus, RotationSummary, UpgradeSummary,
 };
 use crate::wire::go_json::to_go_json;
 
@@ -26,14 +27,17 @@ pub(super) async fn status(api: &Api) -> Result<Reply, ApiError> {
     Ok(Reply::json(to_go_json(&to_wire(&overview))))
 }
 
-/// Query of a rotation that may return to a root key that the cluster has replaced.
+/// Query parameter that allows rotating back to a previously used root key.
 const ALLOW_FORMER_KEY: &str = "allow_former_key";
 
-pub(super) async fn rotate_root_key(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn rotate_root_key(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
-    let allow_former = request.query == Some(ALLOW_FORMER_KEY);
+    let allow_former = request.head.query == Some(ALLOW_FORMER_KEY);
     let rotating = async move { Ok(cluster.rotate_root_key(allow_former).await?) };
-    let rotation = recorded(api, request, rotating).await?;
+    let rotation = run_recorded(api, request, rotating).await?;
     tracing::info!(
         epoch = rotation.epoch,
         key_id = %rotation.key_id,
@@ -47,19 +51,19 @@ pub(super) async fn rotate_root_key(api: &Api, request: &Admitted<'_>) -> Result
     })))
 }
 
-pub(super) async fn raise_level(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn raise_level(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
     let raising = async move { Ok(cluster.raise_level().await?) };
-    let level = recorded(api, request, raising).await?;
+    let level = run_recorded(api, request, raising).await?;
     Ok(Reply::json(to_go_json(&UpgradeSummary {
         level: level.into(),
     })))
 }
 
-pub(super) async fn migrate(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn migrate(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
     let action = request.resource().to_owned();
-    recorded(api, request, async move {
+    run_recorded(api, request, async move {
         match action.as_str() {
             "into-cluster" => cluster.begin_migration(true).await?,
             "to-keystore" => cluster.begin_migration(false).await?,
@@ -74,7 +78,11 @@ pub(super) async fn migrate(api: &Api, request: &Admitted<'_>) -> Result<Reply, 
     .await
 }
 
-pub(super) async fn join(api: &Api, request: &Admitted<'_>, body: Body) -> Result<Reply, ApiError> {
+pub(super) async fn join(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    body: Body,
+) -> Result<Reply, ApiError> {
     let Body::Complete(body) = body else {
         return Err(ApiError::InvalidBody);
     };
@@ -83,7 +91,7 @@ pub(super) async fn join(api: &Api, request: &Admitted<'_>, body: Body) -> Resul
         return Err(ApiError::InvalidBody);
     }
     let (name, address) = (member.name, member.address);
-    changed(api, request, "add member", name, move |cluster, name| {
+    run_membership_change(api, request, "add member", name, move |cluster, name| {
         Box::pin(async move { cluster.join(name, &address, !member.learner).await })
     })
     .await
@@ -91,11 +99,11 @@ pub(super) async fn join(api: &Api, request: &Admitted<'_>, body: Body) -> Resul
 
 pub(super) async fn promote(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: &Body,
 ) -> Result<Reply, ApiError> {
     let (name, force) = (request.resource().to_owned(), is_forced(body));
-    changed(
+    run_membership_change(
         api,
         request,
         "promote member",
@@ -107,11 +115,11 @@ pub(super) async fn promote(
 
 pub(super) async fn remove(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: &Body,
 ) -> Result<Reply, ApiError> {
     let (name, force) = (request.resource().to_owned(), is_forced(body));
-    changed(api, request, "remove member", name, move |cluster, name| {
+    run_membership_change(api, request, "remove member", name, move |cluster, name| {
         Box::pin(cluster.remove(name, force))
     })
     .await
@@ -119,11 +127,11 @@ pub(super) async fn remove(
 
 pub(super) async fn leave(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: &Body,
 ) -> Result<Reply, ApiError> {
     let (name, force) = ("this node".to_owned(), is_forced(body));
-    changed(api, request, "remove", name, move |cluster, _| {
+    run_membership_change(api, request, "remove", name, move |cluster, _| {
         Box::pin(cluster.leave(force))
     })
     .await
@@ -138,16 +146,16 @@ fn is_forced(body: &Body) -> bool {
 
 type Change<'a> = Pin<Box<dyn Future<Output = Result<(), MembershipError>> + Send + 'a>>;
 
-/// Changes the membership. Goes on if the client goes away.
-async fn changed(
+/// Runs a membership change, which continues if the client disconnects.
+async fn run_membership_change(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     what: &'static str,
     name: String,
     change: impl for<'a> FnOnce(&'a ClusterAdmin, &'a str) -> Change<'a> + Send + 'static,
 ) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
-    recorded(api, request, async move {
+    run_recorded(api, request, async move {
         tracing::info!("received request to {what} {name}");
         let changed = change(&cluster, &name).await;
         if let Err(error) = &changed {
@@ -158,12 +166,12 @@ async fn changed(
     .await
 }
 
-/// The dispatcher lets nobody come here without a cluster.
+/// Returns the cluster handle. The dispatcher already rejects cluster routes on a node without a cluster.
 pub(super) fn cluster(api: &Api) -> Result<&ClusterAdmin, ApiError> {
-    api.cluster.as_ref().ok_or_else(|| api.without_cluster())
+    api.cluster.as_ref().ok_or_else(|| api.no_cluster_error())
 }
 
-fn to_wire(overview: &Overview) -> ClusterStatus {
+fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
     let view = &overview.view;
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     ClusterStatus {
@@ -187,12 +195,12 @@ fn to_wire(overview: &Overview) -> ClusterStatus {
             Health::Restoring => ClusterHealth::Restoring,
         },
         applied: view.applied_index,
-        // What is applied here is committed; more is not known for certain.
+        // Report the applied index, because it is the highest index that is known for certain to be committed.
         committed: view.applied_index,
         keys: count(overview.counts.keys),
         policies: count(overview.counts.policies),
         identities: count(overview.counts.identities),
-        keys_elsewhere: overview.place != Place::InCluster,
+        keys_elsewhere: overview.place != KeyLocation::InCluster,
         migration: migration_status(overview),
         pending: count(overview.counts.reservations),
         root_key: overview.root.map_or_else(RootKeyStatus::default, |root| {
@@ -216,31 +224,31 @@ fn to_wire(overview: &Overview) -> ClusterStatus {
     }
 }
 
-fn next_level(levels: &LevelView) -> NextLevel {
+fn next_level(levels: &FeatureLevelStatus) -> PendingFeatureLevel {
     let Some((level, waiting)) = &levels.next else {
-        return NextLevel::default();
+        return PendingFeatureLevel::default();
     };
-    let required = Requirement::of(*level);
-    let next = NextLevel {
+    let required = MinimumRelease::of(*level);
+    let next = PendingFeatureLevel {
         level: (*level).into(),
         release: required.map_or_else(String::new, |required| required.release),
-        ..NextLevel::default()
+        ..PendingFeatureLevel::default()
     };
     match waiting {
-        Waiting::Members(members) => NextLevel {
+        LevelWaitReason::Members(members) => PendingFeatureLevel {
             members: members.clone(),
             ..next
         },
-        Waiting::Time(left) => NextLevel {
+        LevelWaitReason::Time(left) => PendingFeatureLevel {
             seconds: left.as_secs(),
             ..next
         },
-        Waiting::Order => NextLevel { held: true, ..next },
+        LevelWaitReason::Order => PendingFeatureLevel { held: true, ..next },
     }
 }
 
-fn migration_status(overview: &Overview) -> MigrationStatus {
-    let Place::Migrating(migration) = overview.place else {
+fn migration_status(overview: &ClusterStatusView) -> MigrationStatus {
+    let KeyLocation::Migrating(migration) = overview.place else {
         return MigrationStatus::default();
     };
     let copying = overview.copying.clone().unwrap_or_default();
@@ -265,7 +273,7 @@ fn migration_status(overview: &Overview) -> MigrationStatus {
     }
 }
 
-fn member_status(overview: &Overview, known: &MemberView) -> MemberStatus {
+fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStatus {
     let view = &overview.view;
     let is_own = known.id == view.node_id;
     let is_leader = view.leader.as_ref().is_some_and(|(id, _)| *id == known.id);
@@ -278,7 +286,7 @@ fn member_status(overview: &Overview, known: &MemberView) -> MemberStatus {
         true => overview.is_disk_full,
         false => asked.is_some_and(|member| member.is_disk_full),
     };
-    // What the member says itself, or what the leader knows that it has.
+    // Prefer the index that the member reports. Fall back to the index that the leader has replicated to it.
     let applied = match is_own {
         true => Some(view.applied_index),
         false => asked.and_then(|member| member.applied).or(known.matched),
@@ -320,9 +328,9 @@ fn member_status(overview: &Overview, known: &MemberView) -> MemberStatus {
     }
 }
 
-/// The newest entry that this node knows of. A follower may not have heard of the last ones, but those
-/// who have applied them tell.
-fn newest_index(overview: &Overview) -> u64 {
+/// Returns the highest log index that this node knows of. A follower's own log may lag, so the applied indexes of
+/// reachable members count too.
+fn newest_index(overview: &ClusterStatusView) -> u64 {
     let applied = overview
         .reachable
         .iter()

@@ -1,80 +1,86 @@
-//! What handlers may use, and what the ingress tells about a request.
+//! The state that all request handlers share.
 
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 use super::drain::Draining;
 use super::error::ApiError;
-use super::route::RouteTable;
+use super::route::RouteSettingsTable;
 use crate::access::Guard;
 use crate::audit::AuditSink;
 use crate::authz::Authorizer;
-use crate::base::pulse::Pulse;
-use crate::base::snapshot::Published;
+use crate::base::published::Published;
+use crate::base::pulse::ThreadHeartbeat;
 use crate::cache::KeyCache;
-use crate::cluster::{ClusterAdmin, KeyHolders, PolicyAdmin, Sealed};
-use crate::gateway::Gateway;
+use crate::cluster::{ClusterAdmin, KeyShareCollector, PolicyAdmin, Sealed};
+use crate::gateway::KeystoreHandle;
 use crate::keys::Keys;
 use crate::telemetry::error_log::ErrorLog;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::process::Uptime;
-use crate::telemetry::traces::Traces;
+use crate::telemetry::traces::TracingState;
 
-/// The API of a node. Clones share it.
+/// The API of a node. Clones share their state.
 #[derive(Clone)]
-pub struct Api(Arc<Shared>);
+pub struct Api(Arc<ApiState>);
 
-/// The API of a node as long as somebody else holds it.
-pub(super) struct WeakApi(Weak<Shared>);
+/// A weak reference to an `Api`.
+pub(super) struct WeakApi(Weak<ApiState>);
 
-struct Shared {
+struct ApiState {
     context: Context,
     guard: Guard,
     keys: Keys,
 }
 
-/// The handles that handlers use.
+/// Shared components used by request handlers.
 pub struct Context {
-    /// Decides who may do what.
+    /// Checks requests against the policies.
     pub authorizer: Authorizer,
-    /// Keys in the clear.
+    /// Cache of decrypted keys.
     pub cache: KeyCache,
-    /// The keystore.
-    pub gateway: Gateway,
-    /// The cluster that this node is part of. A sealed node has none yet.
+    /// Access to the keystore.
+    pub gateway: KeystoreHandle,
+    /// Cluster handle. `None` on a standalone server, or while the node is waiting for key shares.
     pub cluster: Option<ClusterAdmin>,
-    /// Who has shares of its root keys; `None` if the node is not of a cluster.
-    pub key_holders: Option<KeyHolders>,
-    /// The cluster's policies.
+    /// Collects root key shares. `None` on a standalone server.
+    pub key_holders: Option<KeyShareCollector>,
+    /// Changes the policies that are stored in the cluster.
     pub policies: Option<PolicyAdmin>,
-    /// Where audit records go.
+    /// Destination of audit records and audit events.
     pub audit: AuditSink,
-    /// Where failures go.
+    /// The error log.
     pub error_log: ErrorLog,
-    /// Counters.
+    /// The server's metrics.
     pub metrics: Arc<Metrics>,
-    /// Which requests leave a trace.
-    pub traces: Traces,
-    /// Routes with the configuration's changes.
-    pub routes: Published<RouteTable>,
-    /// Since when the process runs.
+    /// Decides which requests are traced.
+    pub traces: TracingState,
+    /// The routes, with the overrides from the configuration.
+    pub routes: Published<RouteSettingsTable>,
+    /// Uptime of the process.
     pub uptime: Uptime,
-    /// Whether the node is going down.
+    /// Whether the node is shutting down.
     pub draining: Draining,
-    /// Of the threads that do not answer requests.
-    pub pulses: Vec<Pulse>,
+    /// Heartbeats from background threads, for the liveness check.
+    pub pulses: Vec<ThreadHeartbeat>,
 }
 
 impl Api {
-    pub(super) fn over(context: Context) -> Self {
+    pub(super) fn from_context(context: Context) -> Self {
         let runtime = context.gateway.runtime().clone();
         let guard = Guard::new(context.authorizer.clone(), context.audit.clone(), runtime);
         let gateway = context.gateway.clone();
-        let guard = guard.ignoring_case_if(move || gateway.ignores_case());
+        let guard = guard.with_ignore_case_check(move || gateway.ignores_case());
+        let (gateway, routes) = (context.gateway.clone(), context.routes.clone());
+        let is_reserved = move |name: &str| {
+            routes
+                .load()
+                .is_admin_only_key(name, gateway.ignores_case())
+        };
+        let guard = guard.with_reserved_key_check(is_reserved);
         let metrics = Arc::clone(&context.metrics);
         let keys = Keys::new(context.cache.clone(), guard.clone(), metrics);
-        Self(Arc::new(Shared {
+        Self(Arc::new(ApiState {
             context,
             guard,
             keys,
@@ -85,31 +91,31 @@ impl Api {
         WeakApi(Arc::downgrade(&self.0))
     }
 
-    /// Whether the node is of a cluster, sealed or not.
+    /// Returns whether the node belongs to a cluster, even if it still waits for key shares.
     pub(super) fn is_clustered(&self) -> bool {
         self.key_holders.is_some()
     }
 
-    /// Why the node is no part of its cluster yet, if it waits for key shares.
-    pub(super) fn sealed(&self) -> Option<Sealed> {
+    /// Returns the unseal status if the node waits for key shares, otherwise `None`.
+    pub(super) fn seal_status(&self) -> Option<Sealed> {
         match self.cluster {
             Some(_) => None,
-            None => self.key_holders.as_ref().map(KeyHolders::sealed),
+            None => self.key_holders.as_ref().map(KeyShareCollector::sealed),
         }
     }
 
-    /// What is told to who asks for something of the cluster, if this node is no part of one, or not yet.
-    pub(super) fn without_cluster(&self) -> ApiError {
-        self.sealed()
+    /// Returns the error to report when a request needs the cluster but this node is standalone or still sealed.
+    pub(super) fn no_cluster_error(&self) -> ApiError {
+        self.seal_status()
             .map_or(ApiError::NotAvailable, ApiError::Sealed)
     }
 
-    /// Decides about requests.
+    /// Returns the guard that authorizes requests.
     pub(super) fn guard(&self) -> &Guard {
         &self.0.guard
     }
 
-    /// What can be done with keys.
+    /// Returns the service that performs key operations.
     pub(super) fn keys(&self) -> &Keys {
         &self.0.keys
     }
@@ -127,37 +133,4 @@ impl Deref for Api {
     fn deref(&self) -> &Context {
         &self.0.context
     }
-}
-
-/// The head of a request, whatever protocol brought it.
-pub struct RequestHead<'a> {
-    /// Method.
-    pub method: &'a str,
-    /// Percent-encoded path.
-    pub path: &'a str,
-    /// Query, without its `?`.
-    pub query: Option<&'a str>,
-    /// Version of HTTP, as `1.1` or `2`.
-    pub version: &'static str,
-    /// Length of the body as declared; `None` if it is not known beforehand.
-    pub body_bytes: Option<u64>,
-    /// The caller's place in a trace, as the header `traceparent` has it.
-    pub traceparent: Option<&'a str>,
-    /// What the caller understands, as the header `Accept` has it.
-    pub accept: Option<&'a str>,
-    /// What only a client of the Vault transit API sends.
-    pub vault: VaultHeaders<'a>,
-    /// Whom the client has asked, if HTTP/2 says so in place of the header `Host`.
-    pub authority: Option<&'a str>,
-    /// When the head was complete.
-    pub received: Instant,
-}
-
-/// Headers that the Vault transit API has.
-#[derive(Clone, Copy, Default)]
-pub struct VaultHeaders<'a> {
-    /// Who asks, if not the owner of the client certificate.
-    pub token: Option<&'a str>,
-    /// Where the path begins.
-    pub namespace: Option<&'a str>,
 }

@@ -1,15 +1,15 @@
-//! A time-out that costs nothing when there is nothing to wait for.
+//! A timeout that costs nothing if the future is ready immediately.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-/// Runs `future` for at most `timeout`, zero meaning for ever; `None` if the time is over.
+/// Runs `future` for at most `timeout`, where zero means no limit. Returns `None` on timeout.
 ///
-/// Hot path: the timer is made only if the future is not ready at once. A large future is best given as
-/// `pin!(future)`: then this has no room for another one.
-pub async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
+/// Hot path: the timer is created only if the future is not ready immediately. Pass a large future as `pin!(future)`,
+/// so that this function's future doesn't reserve space for a second copy.
+pub async fn with_lazy_timeout<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     match poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await {
         Poll::Ready(value) => Some(value),

@@ -1,25 +1,25 @@
-//! Whether the node is going down: asked by every request, waited for by every open connection.
+//! The shutdown signal. Every request checks it, and every open connection waits for it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
-/// The reading end. Clones share it.
+/// Receiver of the shutdown signal. Clones observe the same signal.
 #[derive(Clone)]
 pub struct Draining {
-    /// What `told` tells, without its lock.
+    /// Lock-free copy of the watch channel's value.
     flag: Arc<AtomicBool>,
     told: watch::Receiver<bool>,
 }
 
-/// The writing end; there is one.
+/// The only sender of the shutdown signal.
 pub struct DrainSignal {
     flag: Arc<AtomicBool>,
     tell: watch::Sender<bool>,
 }
 
-/// Both ends for a node that is not going down.
+/// Creates the sender and a receiver of a shutdown signal that is not yet set.
 pub fn drain_signal() -> (DrainSignal, Draining) {
     let flag = Arc::new(AtomicBool::new(false));
     let (tell, told) = watch::channel(false);
@@ -31,7 +31,7 @@ pub fn drain_signal() -> (DrainSignal, Draining) {
 }
 
 impl DrainSignal {
-    /// Tells everybody that the node is going down.
+    /// Notifies all receivers that the node is shutting down.
     pub fn begin(&self) {
         self.flag.store(true, Ordering::Release);
         self.tell.send_replace(true);
@@ -39,15 +39,15 @@ impl DrainSignal {
 }
 
 impl Draining {
-    /// Whether the node is going down.
+    /// Returns whether the node is shutting down.
     ///
     /// Hot path: one atomic load.
     pub fn has_begun(&self) -> bool {
         self.flag.load(Ordering::Acquire)
     }
 
-    /// Waits until the node is going down; one whose signal is gone is.
-    pub async fn begun(mut self) {
+    /// Waits until shutdown begins or the sender is dropped.
+    pub async fn wait_until_begun(mut self) {
         let _ = self.told.wait_for(|begun| *begun).await;
     }
 }

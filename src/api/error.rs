@@ -1,108 +1,109 @@
-//! What can go wrong with a request, independent of how it is told to the client.
+//! Request errors, independent of how an API reports them to the client.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::access::Refusal;
-use crate::audit::{Overloaded, Unwritable};
+use crate::audit::{AuditLogUnwritable, Overloaded};
 use crate::base::phase::Phase;
 use crate::cluster::{
     BackupError, MigrationError, PolicyChangeError, RestoreError, RotationError, Sealed,
-    UselessShare,
+    UnusableShare,
 };
 use crate::crypto::at_rest::KeyShareError;
 use crate::keys::KeyError;
 use crate::raft::MembershipError;
 use crate::telemetry::metrics::Rejection;
 
-/// Why a request got no answer of its own. `error_reply.rs` says how each is told.
+/// Why a request failed. `error_reply.rs` maps each variant to a response.
 #[derive(Debug)]
 pub enum ApiError {
-    /// It was refused whatever it asks for.
+    /// The request was rejected before its handler ran.
     Refused(Refusal),
-    /// An operation on keys was not done.
+    /// A key operation failed.
     Key(KeyError),
-    /// A TLS proxy did not say for whom it asks.
+    /// A TLS proxy forwarded no client certificate.
     NoForwardedCertificate,
-    /// A TLS proxy named several clients.
+    /// A TLS proxy forwarded more than one client certificate.
     SeveralForwardedCertificates,
-    /// What a TLS proxy forwarded is no certificate.
+    /// A TLS proxy forwarded a value that is not a certificate.
     InvalidForwardedCertificate,
     /// A forwarded certificate is not trusted.
     UntrustedForwardedCertificate,
-    /// The method is not the route's.
+    /// The route doesn't accept this HTTP method.
     MethodNotAllowed {
-        /// What was received.
+        /// Method of the request.
         received: String,
-        /// What the route takes.
+        /// Method that the route accepts.
         expected: &'static str,
     },
-    /// Not a valid name for a policy.
+    /// The policy name is invalid.
     InvalidPolicyName(String),
-    /// Not a valid identity.
+    /// The identity is invalid.
     InvalidIdentity(String),
-    /// Not a valid pattern of a list call.
+    /// The pattern of a list request is invalid.
     InvalidPattern(String),
-    /// A pattern of a policy has characters that deceive who reads it.
+    /// A policy pattern contains control characters or invisible characters.
     DeceptivePattern(String),
-    /// The body is not what the route takes.
+    /// The request body is invalid.
     InvalidBody,
-    /// The body of an import is not what the route takes.
+    /// The body of a key import request is invalid.
     InvalidImportBody,
-    /// What was sent cannot be used, for this reason.
+    /// The request is invalid. Contains the message for the client.
     Unusable(Cow<'static, str>),
-    /// A ciphertext was made with another key than the one that is named.
+    /// The ciphertext was not encrypted with the requested key.
     WrongKey,
-    /// The key cannot be had that gives the secrets of AWS clients. What became of it says nothing of the keys that they ask for.
+    /// The key used to derive AWS client secrets is unavailable. This is separate from `Key`, so that clients don't
+    /// blame the key they requested.
     NoClientsKey(KeyError),
     /// There is no such policy.
     PolicyNotFound,
     /// There is no such identity.
     IdentityNotFound,
-    /// The keystore cannot be reached, on a readiness check.
+    /// The readiness check could not reach the keystore.
     NotReachable,
-    /// The keystore answers, but not well, on a readiness check.
+    /// The readiness check got an error from the keystore, or the request needs a cluster and the node has none.
     NotAvailable,
-    /// A bound is reached; the client may try again.
+    /// A capacity limit is reached. The client may retry.
     Overloaded,
-    /// The time of the route is over.
+    /// The request timed out.
     TimedOut,
     /// The body did not arrive in time.
     BodyTimedOut,
-    /// The membership of the cluster was not changed.
+    /// A change of the cluster membership failed.
     Membership(MembershipError),
-    /// No backup was made.
+    /// Creating a snapshot file failed.
     NoBackup(Arc<BackupError>),
-    /// A backup was not restored.
+    /// Restoring a snapshot file failed.
     NotRestored(Arc<RestoreError>),
-    /// There is no such part of the program to log more or less of.
+    /// The log module is unknown.
     UnknownLogModule(String),
-    /// Not a level of the log.
+    /// The log level is invalid.
     InvalidLogLevel(String),
-    /// The node is not ready, and the keystore is not the reason.
+    /// The node is not ready, for a reason other than the keystore.
     NotReady(Phase),
-    /// The node waits for key shares.
+    /// The node is sealed and waiting for key shares.
     Sealed(Sealed),
-    /// A key share is of no use here.
-    UselessShare(UselessShare),
-    /// What was sent is no key share.
+    /// This node can't use the submitted key share.
+    UselessShare(UnusableShare),
+    /// The submitted value is not a key share.
     InvalidShare(KeyShareError),
-    /// There is no restore of that name.
+    /// There is no restore with this ID.
     UnknownRestore,
-    /// The place of a piece of a backup is no number.
+    /// The chunk offset in a snapshot file upload is not a number.
     InvalidOffset,
-    /// The root key was not rotated.
+    /// Rotating the root key failed.
     RootKeyNotRotated(Arc<RotationError>),
-    /// A migration of the keys did not begin or end.
+    /// Starting or finishing a key migration failed.
     NotMigrated(Arc<MigrationError>),
-    /// A policy or an assignment was not changed.
+    /// Changing a policy or a policy assignment failed.
     PolicyNotChanged(Arc<PolicyChangeError>),
-    /// The metrics cannot be written.
+    /// Encoding the metrics failed.
     MetricsFailed,
 }
 
 impl ApiError {
-    /// Why the request was turned away, if it was.
+    /// Returns the rejection reason to report in metrics, or `None` if this error is not a rejection.
     pub fn rejection(&self) -> Option<Rejection> {
         Some(match self {
             Self::Refused(refusal) => refusal.rejection(),
@@ -120,19 +121,21 @@ impl ApiError {
         })
     }
 
-    /// The cause that goes to the error log: what the client is not told.
+    /// Returns the cause for the error log, or `None` if there is nothing to log.
     pub(super) fn cause(&self) -> Option<String> {
         match self {
             Self::Key(error) => error.cause(),
             Self::NoClientsKey(error) => {
-                let cause = error.cause().unwrap_or_else(|| error.told().1.into_owned());
+                let cause = error
+                    .cause()
+                    .unwrap_or_else(|| error.status_and_message().1.into_owned());
                 Some(format!(
                     "failed to use the key 'aws_kms.clients_key': {cause}"
                 ))
             }
             Self::InvalidBody | Self::InvalidImportBody => Some("invalid request body".to_owned()),
             Self::NoBackup(error) => Some(error.to_string()),
-            // What becomes of a restore is logged where it ends, whether the client is still there or not.
+            // The task that runs the restore logs the outcome, even if the client has disconnected.
             Self::NotRestored(_) => None,
             Self::RootKeyNotRotated(error) => Some(error.to_string()),
             Self::NotMigrated(error) => Some(error.to_string()),
@@ -205,8 +208,8 @@ impl From<Overloaded> for ApiError {
     }
 }
 
-impl From<Unwritable> for ApiError {
-    fn from(error: Unwritable) -> Self {
+impl From<AuditLogUnwritable> for ApiError {
+    fn from(error: AuditLogUnwritable) -> Self {
         Self::Refused(error.into())
     }
 }

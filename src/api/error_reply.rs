@@ -1,4 +1,4 @@
-//! The one place that maps errors to HTTP. The texts are wire protocol: clients compare them.
+//! Maps errors to HTTP responses. The messages are part of the wire protocol, because clients compare them.
 
 use std::borrow::Cow;
 
@@ -8,30 +8,30 @@ use super::error::ApiError;
 use super::reply::{Reply, ReplyBody};
 use crate::access::Failure;
 use crate::base::phase::Phase;
-use crate::base::printable::shown;
+use crate::base::printable::escape_for_display;
 use crate::cluster::{
-    BackupError, MigrationError, NotCutOver, OpenBackupError, PolicyChangeError, RestoreError,
+    BackupError, CutOverError, MigrationError, OpenBackupError, PolicyChangeError, RestoreError,
     RotationError, SealError, UploadError,
 };
 use crate::crypto::at_rest::BackupError as SealedBackupError;
-use crate::keys::{DISK_FULL, OVERLOADED, Told, no_answer};
+use crate::keys::{DISK_FULL, OVERLOADED, StatusAndMessage, cluster_error_response};
 use crate::raft::{ClusterError, MembershipError, ProposeError};
 use crate::telemetry::levels::Module;
 use crate::wire;
 use crate::wire::error::{ROUTE_NOT_FOUND, invalid_name, invalid_pattern};
 
-/// The answer that tells `error`.
+/// Returns the KES API response for `error`.
 pub fn error_reply(error: &ApiError) -> Reply {
     let (status, message) = status_and_message(error);
     let mut reply = Reply {
         status,
-        ..Reply::of_type(
+        ..Reply::with_content_type(
             "application/json",
             Bytes::from(wire::error::error_body(&message)),
         )
     };
     match error {
-        // RFC 9110 wants Allow; the original says Accept.
+        // RFC 9110 requires `Allow`, and MinIO KES sends `Accept`.
         ApiError::MethodNotAllowed { expected, .. } => {
             reply.headers.push(("Allow", (*expected).to_owned()));
             reply.headers.push(("Accept", (*expected).to_owned()));
@@ -44,31 +44,31 @@ pub fn error_reply(error: &ApiError) -> Reply {
     reply
 }
 
-/// 404 for paths without a route: plain text, as the original's router.
+/// Returns the 404 response for a path without a route. It is plain text, as in MinIO KES.
 pub(super) fn route_not_found() -> Reply {
     Reply {
         status: 404,
         headers: vec![("X-Content-Type-Options", "nosniff".to_owned())],
-        ..Reply::of_type(
+        ..Reply::with_content_type(
             "text/plain; charset=utf-8",
             Bytes::from_static(ROUTE_NOT_FOUND.as_bytes()),
         )
     }
 }
 
-/// 400 for a request target that is no path.
+/// Returns the 400 response for a request target that is not a path.
 pub(super) fn malformed_target() -> Reply {
     Reply {
         status: 400,
         close: true,
-        ..Reply::of_type(
+        ..Reply::with_content_type(
             "text/plain; charset=utf-8",
             Bytes::from_static(b"400 Bad Request"),
         )
     }
 }
 
-/// 400 for a request for the server as a whole (`OPTIONS *`): without a body, as the original.
+/// Returns the 400 response for the request target `*` (`OPTIONS *`). It has no body, as in MinIO KES.
 pub(super) fn no_target() -> Reply {
     Reply {
         status: 400,
@@ -77,7 +77,7 @@ pub(super) fn no_target() -> Reply {
     }
 }
 
-/// 301 to `location`, with the small page that browsers want on GET.
+/// Returns a 301 redirect to `location`. For GET, the body is a small HTML page with a link.
 pub(super) fn redirect(method: &str, location: String) -> Reply {
     let mut reply = Reply {
         status: 301,
@@ -116,11 +116,11 @@ impl Failure for ApiError {
     }
 }
 
-pub(super) fn status_and_message(error: &ApiError) -> Told {
+pub(super) fn status_and_message(error: &ApiError) -> StatusAndMessage {
     let fixed = |status: u16, message: &'static str| (status, Cow::Borrowed(message));
     match error {
         ApiError::Refused(refusal) => (refusal.status(), refusal.to_string().into()),
-        ApiError::Key(error) => error.told(),
+        ApiError::Key(error) => error.status_and_message(),
         ApiError::NoForwardedCertificate => fixed(400, "no client certificate is present"),
         ApiError::SeveralForwardedCertificates => {
             fixed(400, "too many client certificates are present")
@@ -135,7 +135,7 @@ pub(super) fn status_and_message(error: &ApiError) -> Told {
         ApiError::InvalidIdentity(name) => (400, invalid_name("identity", name).into()),
         ApiError::InvalidPattern(pattern) => (400, invalid_pattern(pattern).into()),
         ApiError::DeceptivePattern(pattern) => {
-            let pattern = shown(pattern);
+            let pattern = escape_for_display(pattern);
             let text =
                 format!("pattern '{pattern}' contains control characters or invisible characters");
             (400, text.into())
@@ -145,8 +145,8 @@ pub(super) fn status_and_message(error: &ApiError) -> Told {
         ApiError::Unusable(text) => (400, text.clone()),
         ApiError::NoClientsKey(_) => fixed(503, "clients cannot be identified at the moment"),
         ApiError::WrongKey => fixed(400, "the ciphertext was encrypted with another key"),
-        ApiError::PolicyNotFound => fixed(404, "policy does not exist"),
-        ApiError::IdentityNotFound => fixed(404, "identity does not exist"),
+        ApiError::PolicyNotFound => fixed(404, wire::error::POLICY_NOT_FOUND),
+        ApiError::IdentityNotFound => fixed(404, wire::error::IDENTITY_NOT_FOUND),
         ApiError::Membership(error) => membership_error(error),
         ApiError::NoBackup(error) => backup_error(error),
         ApiError::NotRestored(error) => restore_error(error),
@@ -174,7 +174,7 @@ pub(super) fn status_and_message(error: &ApiError) -> Told {
     }
 }
 
-/// The texts are for the admin who asked.
+/// Maps a failed membership change to a response. The message is detailed, because the client is the admin.
 fn membership_error(error: &MembershipError) -> (u16, Cow<'static, str>) {
     let status = match error {
         MembershipError::Cluster(_) | MembershipError::Unreachable(_) => 503,
@@ -184,7 +184,7 @@ fn membership_error(error: &MembershipError) -> (u16, Cow<'static, str>) {
     (status, error.to_string().into())
 }
 
-/// Whoever rotates is the admin, who may know what is in the way.
+/// Maps a failed root key rotation to a response. The message is detailed, because the client is the admin.
 fn rotation_error(error: &RotationError) -> (u16, Cow<'static, str>) {
     let status = match error {
         RotationError::NothingNew(_)
@@ -199,33 +199,36 @@ fn rotation_error(error: &RotationError) -> (u16, Cow<'static, str>) {
     (status, error.to_string().into())
 }
 
-/// Whoever migrates is the admin, who may know what is in the way.
+/// Maps a failed key migration to a response. The message is detailed, because the client is the admin.
 fn migration_error(error: &MigrationError) -> (u16, Cow<'static, str>) {
     let status = match error {
         MigrationError::NotEverywhere(_)
         | MigrationError::NotShared(_)
         | MigrationError::Rotated(_)
         | MigrationError::There
-        | MigrationError::UnderWay
+        | MigrationError::InProgress
         | MigrationError::None
         | MigrationError::Incomplete
-        | MigrationError::NotCutOver(NotCutOver::NotShared(_) | NotCutOver::Differs(_)) => 409,
+        | MigrationError::NotCutOver(CutOverError::NotShared(_) | CutOverError::Differs(_)) => 409,
         MigrationError::Waiting(_)
         | MigrationError::Comparing(_)
-        | MigrationError::NotCutOver(NotCutOver::NotCompared(_) | NotCutOver::OldKeystoreAway(_))
+        | MigrationError::NotCutOver(
+            CutOverError::NotCompared(_) | CutOverError::SourceUnreachable(_),
+        )
         | MigrationError::Propose(_) => 503,
     };
     (status, error.to_string().into())
 }
 
-/// What the client may know of a refusal is its text; what the cluster suffers from is not.
+/// Maps a failed policy change to a response. The client learns why a change was rejected, but no details of cluster
+/// failures.
 fn policy_change_error(error: &PolicyChangeError) -> (u16, Cow<'static, str>) {
     let status = match error {
         PolicyChangeError::PolicyNotFound | PolicyChangeError::IdentityNotFound => 404,
         PolicyChangeError::UnknownIdentity
         | PolicyChangeError::AssignAdmin
         | PolicyChangeError::DeleteAdmin => 400,
-        PolicyChangeError::Oneself => 403,
+        PolicyChangeError::SelfAssignment => 403,
         PolicyChangeError::ConfiguredPolicy(_)
         | PolicyChangeError::ConfiguredIdentity(_)
         | PolicyChangeError::InUse { .. }
@@ -237,7 +240,9 @@ fn policy_change_error(error: &PolicyChangeError) -> (u16, Cow<'static, str>) {
         PolicyChangeError::Propose(ProposeError::Cluster(ClusterError::DiskFull(_))) => {
             return DISK_FULL;
         }
-        PolicyChangeError::Propose(ProposeError::Cluster(error)) => return no_answer(error),
+        PolicyChangeError::Propose(ProposeError::Cluster(error)) => {
+            return cluster_error_response(error);
+        }
         PolicyChangeError::Propose(_) => return (502, Cow::Borrowed("failed to change policies")),
     };
     (status, error.to_string().into())
@@ -253,7 +258,7 @@ fn backup_error(error: &BackupError) -> (u16, Cow<'static, str>) {
     (status, error.to_string().into())
 }
 
-/// What the admin who restores can change is 4xx.
+/// Maps a failed restore to a response. Errors that the admin can correct are 4xx.
 fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
     let status = match error {
         RestoreError::Unknown => 404,
@@ -266,7 +271,7 @@ fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
         RestoreError::Upload(error) => match error {
             UploadError::OutOfOrder { .. } | UploadError::Differs => 409,
             UploadError::TooLarge => 413,
-            UploadError::NoRoom => 507,
+            UploadError::InsufficientSpace => 507,
             UploadError::Io(_) => 500,
         },
         RestoreError::Open(error) => match error {
@@ -287,7 +292,8 @@ fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
 mod tests {
     use super::*;
     use crate::cache::LoadError;
-    use crate::keys::{KeyError, Verb};
+    use crate::gateway::StoreCall;
+    use crate::keys::KeyError;
     use crate::keystore::StoreError;
 
     fn assert_overloaded(error: &ApiError) {
@@ -317,7 +323,7 @@ mod tests {
                 "identity is unknown",
             ),
             (
-                PolicyChangeError::Oneself,
+                PolicyChangeError::SelfAssignment,
                 403,
                 "identity cannot assign policy to itself",
             ),
@@ -359,9 +365,14 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_that_is_reached_is_503_wherever_it_is() {
+    fn every_exceeded_capacity_limit_maps_to_503() {
         let full = || StoreError::Overloaded { store: "fs" };
-        for verb in [Verb::Create, Verb::Read, Verb::Delete, Verb::List] {
+        for verb in [
+            StoreCall::Create,
+            StoreCall::Get,
+            StoreCall::Delete,
+            StoreCall::List,
+        ] {
             assert_overloaded(&KeyError::store(verb, full()).into());
         }
         assert_overloaded(&KeyError::from(LoadError::from(full())).into());

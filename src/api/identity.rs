@@ -1,11 +1,11 @@
 //! Handlers of `/v1/identity/`.
 
-use super::admitted::Admitted;
-use super::audited::audited;
+use super::audited::run_audited;
 use super::context::Api;
 use super::error::ApiError;
-use super::policy::{Source, pattern, policies_with, policy_admin, rules};
+use super::policy::{Source, pattern, policies_for_lookup, policy_admin, rules};
 use super::reply::Reply;
+use super::routed_request::RoutedRequest;
 use crate::authz::policy_set::PolicySet;
 use crate::base::identity::Identity;
 use crate::base::name::is_valid_name;
@@ -13,12 +13,12 @@ use crate::wire::go_json::to_go_json;
 use crate::wire::identity::{IdentityDescription, IdentityList, SelfDescription};
 use crate::wire::policy::Patterns;
 
-pub(super) async fn describe(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let written = named_identity(request)?;
-    let meant = Identity::typed(written.as_str());
+    let meant = Identity::from_user_input(written.as_str());
     let find =
         |policies: &PolicySet| source(policies, &written).or_else(|| source(policies, &meant));
-    let policies = policies_with(api, find).await?;
+    let policies = policies_for_lookup(api, find).await?;
     let identity = match source(&policies, &written) {
         Some(_) => written,
         None => meant,
@@ -34,7 +34,7 @@ pub(super) async fn describe(api: &Api, request: &Admitted<'_>) -> Result<Reply,
         return Ok(Reply::json(to_go_json(&described)));
     }
     let assigned = policies
-        .assigned(&identity)
+        .assigned_policy(&identity)
         .ok_or(ApiError::IdentityNotFound)?;
     Ok(Reply::json(to_go_json(&IdentityDescription {
         admin: false,
@@ -44,17 +44,17 @@ pub(super) async fn describe(api: &Api, request: &Admitted<'_>) -> Result<Reply,
     })))
 }
 
-pub(super) async fn delete(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let identity = named_identity(request)?;
     let policies = policy_admin(api)?.clone();
     let message = format!("identity '{identity}' deleted");
     let delete = async move { Ok(policies.delete_identity(&identity).await?) };
-    audited(api, request, message, delete).await
+    run_audited(api, request, message, delete).await
 }
 
-pub(super) async fn list(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let pattern = pattern(request)?;
-    let policies = policies_with(api, |_| None).await?;
+    let policies = policies_for_lookup(api, |_| None).await?;
     let identities = policies
         .identities(pattern.prefix)
         .map(Identity::to_string)
@@ -65,9 +65,12 @@ pub(super) async fn list(api: &Api, request: &Admitted<'_>) -> Result<Reply, Api
     })))
 }
 
-pub(super) async fn describe_self(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn describe_self(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+) -> Result<Reply, ApiError> {
     let who = request.common.identity();
-    let policies = policies_with(api, |policies| source(policies, who)).await?;
+    let policies = policies_for_lookup(api, |policies| source(policies, who)).await?;
     let identity = request.common.identity().to_string();
     if policies.is_admin(request.common.identity()) {
         let created_at = policies.created_at().to_rfc3339_local();
@@ -83,7 +86,7 @@ pub(super) async fn describe_self(api: &Api, request: &Admitted<'_>) -> Result<R
         return Ok(Reply::json(to_go_json(&described)));
     }
     let assigned = policies
-        .assigned(request.common.identity())
+        .assigned_policy(request.common.identity())
         .ok_or(ApiError::IdentityNotFound)?;
     Ok(Reply::json(to_go_json(&SelfDescription {
         identity,
@@ -100,14 +103,14 @@ fn source(policies: &PolicySet, identity: &Identity) -> Option<Source> {
     if policies.is_admin(identity) {
         return Some(Source::Configuration);
     }
-    let assigned = policies.assigned(identity)?;
+    let assigned = policies.assigned_policy(identity)?;
     Some(assigned.origin.into())
 }
 
-fn named_identity(request: &Admitted<'_>) -> Result<Identity, ApiError> {
+fn named_identity(request: &RoutedRequest<'_>) -> Result<Identity, ApiError> {
     let identity = request.resource();
     if is_valid_name(identity) {
-        // It may be an entry of older versions, which kept identities as they were typed.
+        // Don't normalize the identity, because older versions stored identities as they were typed.
         Ok(Identity::from(identity))
     } else {
         Err(ApiError::InvalidIdentity(identity.to_owned()))

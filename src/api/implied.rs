@@ -1,28 +1,28 @@
-//! Rights that a policy gives without naming them. The original has no routes that change policies, so that its
-//! users write `/v1/policy/*` for *may read*; in a cluster that covers writing, too.
+//! Finds permissions that a policy grants through a wildcard without naming them. MinIO KES has no routes that change
+//! policies, so its users write `/v1/policy/*` to grant read access. In a cluster, that rule also grants write access.
 
 use super::route::{ROUTES, Route};
 use crate::access::Access;
 use crate::authz::policy::Policy;
 
-/// A rule with a wildcard that allows more in a cluster than it did without one.
+/// A wildcard rule that grants extra permissions when the server runs as a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ImpliedRight {
-    /// The rule.
+pub struct ImplicitClusterGrant {
+    /// Pattern of the `allow` rule.
     pub pattern: String,
-    /// The routes that it reaches without naming them, and that no rule names or denies.
+    /// Cluster-only routes that the wildcard matches, and that no rule explicitly allows or denies.
     pub routes: Vec<&'static str>,
 }
 
-/// What `policy` allows without naming it, of what only a cluster has.
-pub fn implied_rights(policy: &Policy) -> Vec<ImpliedRight> {
+/// Returns the wildcard rules of `policy` that implicitly allow cluster-only routes.
+pub fn implied_permissions(policy: &Policy) -> Vec<ImplicitClusterGrant> {
     let changes = || {
         ROUTES
             .iter()
             .filter(|route| route.clustered && route.access == Access::Authorized)
-            .filter(|route| !is_settled(policy, route))
+            .filter(|route| !has_explicit_rule(policy, route))
     };
-    let allowed = policy.allow().iter().map(|pattern| ImpliedRight {
+    let allowed = policy.allow().iter().map(|pattern| ImplicitClusterGrant {
         pattern: pattern.as_str().to_owned(),
         routes: changes()
             .map(|route| route.path)
@@ -32,27 +32,27 @@ pub fn implied_rights(policy: &Policy) -> Vec<ImpliedRight> {
     allowed.filter(|right| !right.routes.is_empty()).collect()
 }
 
-/// Whether the policy says itself what becomes of the route.
-fn is_settled(policy: &Policy, route: &Route) -> bool {
+/// Returns whether `policy` explicitly allows `route` or denies it entirely.
+fn has_explicit_rule(policy: &Policy, route: &Route) -> bool {
     let mut denied = policy.deny().iter().map(|pattern| pattern.as_str());
     let mut allowed = policy.allow().iter().map(|pattern| pattern.as_str());
     denied.any(|pattern| covers(pattern, route.path))
-        || allowed.any(|pattern| names(pattern, route.path))
+        || allowed.any(|pattern| names_route(pattern, route.path))
 }
 
-/// Whether everything below `path` falls under `pattern`.
+/// Returns whether `pattern` matches every path that starts with `path`.
 fn covers(pattern: &str, path: &str) -> bool {
     pattern
         .strip_suffix('*')
         .is_some_and(|prefix| path.starts_with(prefix))
 }
 
-/// Whether whoever wrote `pattern` must have known of the route `path`.
-fn names(pattern: &str, path: &str) -> bool {
+/// Returns whether `pattern` names the route explicitly, which shows that the policy's author knew about it.
+fn names_route(pattern: &str, path: &str) -> bool {
     pattern.starts_with(path.trim_end_matches('/'))
 }
 
-impl std::fmt::Display for ImpliedRight {
+impl std::fmt::Display for ImplicitClusterGrant {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let routes: Vec<String> = self
             .routes
@@ -80,8 +80,8 @@ mod tests {
     const FORGET: &str = "/v1/identity/delete/";
 
     #[test]
-    fn only_rights_that_are_not_named_are_implied() {
-        /// What is allowed, what is denied, and each rule with the routes that it implies.
+    fn only_permissions_without_an_explicit_rule_are_implied() {
+        /// A test case: `allow` rules, `deny` rules, and the expected wildcard rules with their implied routes.
         type Case<'a> = (&'a [&'a str], &'a [&'a str], &'a [(&'a str, &'a [&'a str])]);
         let cases: &[Case<'_>] = &[
             (
@@ -113,7 +113,7 @@ mod tests {
         ];
         for (allow, deny, expected) in cases {
             let policy = Policy::new(allow.iter().copied(), deny.iter().copied());
-            let found = implied_rights(&policy);
+            let found = implied_permissions(&policy);
             let found: Vec<_> = found
                 .iter()
                 .map(|right| (right.pattern.as_str(), right.routes.as_slice()))

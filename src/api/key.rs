@@ -1,20 +1,20 @@
-//! Handlers of `/v1/key/`: they parse, have [`Keys`](crate::keys::Keys) do it, and write the answer.
+//! Handlers of `/v1/key/`. Each parses the request, calls [`Keys`](crate::keys::Keys), and writes the response.
 //!
-//! Hot path: encrypt, decrypt, generate and HMAC with a cached key wait for nothing.
+//! Hot path: encrypt, decrypt, generate and HMAC never wait if the key is cached.
 
-use super::admitted::{Admitted, Body};
 use super::context::Api;
 use super::error::ApiError;
-use super::lifecycle;
+use super::incoming::Body;
 use super::reply::Reply;
+use super::routed_request::RoutedRequest;
 use crate::base::secret::SecretBytes;
 use crate::crypto::cipher::Cipher;
 use crate::keys::{
     Create, Decrypt, Delete, Describe, Encrypt, Generate, Hmac, Import, List, Permission, Rewrap,
-    Rotate, by_size,
+    Rotate, offload_if_large,
 };
 use crate::wire::go_json::to_go_json;
-use crate::wire::key::{KeyList, KeyRotation, WITH_VERSIONS};
+use crate::wire::key::{KeyList, KeyRotationResponse, WITH_VERSIONS};
 use crate::wire::request::{
     InvalidBody, parse_decrypt, parse_encrypt, parse_generate, parse_hmac, parse_import,
 };
@@ -22,101 +22,102 @@ use crate::wire::response;
 
 pub(super) async fn encrypt(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
-    let body = parsed(body, parse_encrypt).await?;
+    let body = parse_body(body, parse_encrypt).await?;
     let encrypt = Encrypt {
         plaintext: body.plaintext,
         context: body.context,
     };
-    let ciphertext = api.keys().encrypt(permission, encrypt).await?.ciphertext;
-    encrypted(ciphertext).await
+    let ciphertext = api.keys().use_key(permission, encrypt).await?.ciphertext;
+    ciphertext_reply(ciphertext).await
 }
 
 pub(super) async fn decrypt(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
-    let body = parsed(body, parse_decrypt).await?;
+    let body = parse_body(body, parse_decrypt).await?;
     let decrypt = Decrypt {
         ciphertext: body.ciphertext,
         context: body.context,
     };
-    let plaintext = api.keys().decrypt(permission, decrypt).await?.plaintext;
+    let plaintext = api.keys().use_key(permission, decrypt).await?.plaintext;
     let bytes = plaintext.expose().len();
-    let write = move || secret(response::plaintext(plaintext.expose()));
-    Ok(by_size(bytes, write).await?)
+    let write = move || secret_reply(response::plaintext(plaintext.expose()));
+    Ok(offload_if_large(bytes, write).await?)
 }
 
 pub(super) async fn generate(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
-    // A body of unknown length must be there: a client that fails over sends an empty one by
-    // mistake, and must not get a data key that is bound to the wrong context.
-    let context = match request.body_bytes {
+    // Accept an empty body only if the client declared a length of zero. A client may send an empty body by mistake
+    // during failover, and would then get a data key bound to the wrong context.
+    let context = match request.head.body_bytes {
         Some(0) => Vec::new(),
-        _ => parsed(body, parse_generate).await?.context,
+        _ => parse_body(body, parse_generate).await?.context,
     };
     let generate = Generate { context };
-    let key = api.keys().generate(permission, generate).await?;
+    let key = api.keys().use_key(permission, generate).await?;
     let key = response::data_key(&*key.plaintext, &key.ciphertext);
-    Ok(secret(key))
+    Ok(secret_reply(key))
 }
 
-pub(super) async fn hmac(api: &Api, request: &Admitted<'_>, body: Body) -> Result<Reply, ApiError> {
+pub(super) async fn hmac(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    body: Body,
+) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
-    let message = parsed(body, parse_hmac).await?.message;
-    let mac = api.keys().hmac(permission, Hmac { message }).await?;
-    Ok(secret(response::hmac(&mac.sum)))
+    let message = parse_body(body, parse_hmac).await?.message;
+    let mac = api.keys().use_key(permission, Hmac { message }).await?;
+    Ok(secret_reply(response::hmac(&mac.sum)))
 }
 
-pub(super) async fn describe(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Describe>::of(&request.common)?;
-    let with_versions = request.query == WITH_VERSIONS.strip_prefix('?');
+    let with_versions = request.head.query == WITH_VERSIONS.strip_prefix('?');
     let known = api.keys().describe(permission, with_versions).await?;
-    Ok(Reply::json(to_go_json(&lifecycle::description(known))))
+    Ok(Reply::json(to_go_json(&known)))
 }
 
-pub(super) async fn rotate(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn rotate(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Rotate>::of(&request.common)?;
-    let version = api.keys().rotate(permission).await?;
-    Ok(Reply::json(to_go_json(&KeyRotation { version })))
+    let version = api.keys().change(permission, Rotate).await?.version;
+    Ok(Reply::json(to_go_json(&KeyRotationResponse { version })))
 }
 
 pub(super) async fn rewrap(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
-    let body = parsed(body, parse_decrypt).await?;
+    let body = parse_body(body, parse_decrypt).await?;
     let rewrap = Rewrap {
         ciphertext: body.ciphertext,
         context: body.context,
     };
-    let ciphertext = api.keys().rewrap(permission, rewrap).await?.ciphertext;
-    encrypted(ciphertext).await
+    let ciphertext = api.keys().use_key(permission, rewrap).await?.ciphertext;
+    ciphertext_reply(ciphertext).await
 }
 
-pub(super) async fn create(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn create(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Create>::of(&request.common)?;
-    match api.is_reserved(permission.name().as_str()) {
-        true => api.keys().create_clients_key(permission).await?,
-        false => api.keys().create(permission).await?,
-    }
+    api.keys().change(permission, Create).await?;
     Ok(Reply::empty())
 }
 
 pub(super) async fn import(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Import>::of(&request.common)?;
@@ -131,20 +132,24 @@ pub(super) async fn import(
         algorithm: parsed.cipher,
         key: parsed.key,
     };
-    match api.is_reserved(permission.name().as_str()) {
-        true => api.keys().import_clients_key(permission, import).await?,
-        false => api.keys().import(permission, import).await?,
-    }
+    api.keys().change(permission, import).await?;
     Ok(Reply::empty())
 }
 
-pub(super) async fn delete(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Delete>::of(&request.common)?;
-    api.keys().delete(permission).await?;
+    api.keys()
+        .change(
+            permission,
+            Delete {
+                only_if_restorable: false,
+            },
+        )
+        .await?;
     Ok(Reply::empty())
 }
 
-pub(super) async fn list(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<List>::of(&request.common)?;
     let listing = api.keys().list(permission).await?;
     Ok(Reply::json(to_go_json(&KeyList {
@@ -153,21 +158,21 @@ pub(super) async fn list(api: &Api, request: &Admitted<'_>) -> Result<Reply, Api
     })))
 }
 
-pub(super) async fn parsed<T: Send + 'static>(
+pub(super) async fn parse_body<T: Send + 'static>(
     body: Body,
     parse: fn(&[u8]) -> Result<T, InvalidBody>,
 ) -> Result<T, ApiError> {
     let body = body.complete()?;
-    let parsed = by_size(body.len(), move || parse(&body)).await?;
+    let parsed = offload_if_large(body.len(), move || parse(&body)).await?;
     parsed.map_err(|_| ApiError::InvalidBody)
 }
 
-async fn encrypted(ciphertext: Vec<u8>) -> Result<Reply, ApiError> {
+async fn ciphertext_reply(ciphertext: Vec<u8>) -> Result<Reply, ApiError> {
     let bytes = ciphertext.len();
     let write = move || Reply::json(response::ciphertext(&ciphertext));
-    Ok(by_size(bytes, write).await?)
+    Ok(offload_if_large(bytes, write).await?)
 }
 
-fn secret(body: Vec<u8>) -> Reply {
+fn secret_reply(body: Vec<u8>) -> Reply {
     Reply::secret_json(SecretBytes::new(body))
 }

@@ -1,25 +1,26 @@
-//! Handlers of the routes below `/v1/key/` that decide whether keys and their versions can be used, and what becomes of
-//! deleted ones.
+//! Handlers of the key lifecycle routes under `/v1/key/`: schedule rotation, disable, enable, remove, restore, purge,
+//! and list removed keys.
 
-use super::admitted::{Admitted, Body};
 use super::context::Api;
 use super::error::ApiError;
+use super::incoming::Body;
 use super::reply::Reply;
+use super::routed_request::RoutedRequest;
 use crate::base::name::KeyName;
 use crate::keys::{
-    self, Deleted, Description, Disable, Enable, LastUse, ListDeleted, MemberCheck, Permission,
-    Purge, Remove, Restore, RestoreHow, Schedule, VersionDescription,
+    self, Deleted, Disable, Enable, ListDeleted, Permission, Purge, PurgePrecondition, Remove,
+    Restore, RestoreHow, Schedule,
 };
 use crate::wire::go_json::to_go_json;
 use crate::wire::key::{
-    DeletedKeyDescription, DeletedKeyList, KeyDescription, KeyLastUse, KeyPurge,
-    KeyVersionDescription, RestoreRequest, ScheduleRequest, VersionRequest,
+    DeletedKeyDescription, DeletedKeyList, KeyPurgeResponse, KeyVersionChangeRequest,
+    RestoreOrPurgeRequest, RotationScheduleRequest,
 };
 
-/// Answers a request for one of these operations.
-pub(super) async fn answer(
+/// Responds to a request for a key lifecycle operation.
+pub(super) async fn handle_operation(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     operation: keys::Operation,
     body: Body,
 ) -> Result<Reply, ApiError> {
@@ -27,45 +28,42 @@ pub(super) async fn answer(
     match operation {
         keys::Operation::Schedule => {
             let permission = Permission::of(request)?;
-            let every = parsed::<ScheduleRequest>(body)?.every_hours;
-            keys.schedule(permission, Schedule { every }).await?;
+            let every = parse_body::<RotationScheduleRequest>(body)?.every_hours;
+            keys.change(permission, Schedule { every }).await?;
         }
         keys::Operation::Disable => {
             let permission = Permission::of(request)?;
-            let version = parsed::<VersionRequest>(body)?.version;
-            keys.disable(permission, Disable { version }).await?;
+            let version = parse_body::<KeyVersionChangeRequest>(body)?.version;
+            keys.change(permission, Disable { version }).await?;
         }
         keys::Operation::Enable => {
             let permission = Permission::of(request)?;
-            let version = parsed::<VersionRequest>(body)?.version;
-            keys.enable(permission, Enable { version }).await?;
+            let version = parse_body::<KeyVersionChangeRequest>(body)?.version;
+            keys.change(permission, Enable { version }).await?;
         }
         keys::Operation::Remove => {
             let permission = Permission::of(request)?;
-            let version = parsed::<VersionRequest>(body)?.version;
+            let version = parse_body::<KeyVersionChangeRequest>(body)?.version;
             let version = version.ok_or(ApiError::InvalidBody)?;
-            keys.remove(permission, Remove { version }).await?;
+            keys.change(permission, Remove { version }).await?;
         }
         keys::Operation::Restore => {
             let permission = Permission::of(request)?;
-            let restore = restore(parsed(body)?)?;
-            if let RestoreHow::As(to) = &restore.how {
-                api.check_key_in_body(request, to)?;
-            }
-            keys.restore(permission, restore).await?;
+            let restore = parse_restore(parse_body(body)?)?;
+            keys.change(permission, restore).await?;
         }
         keys::Operation::Purge => {
             let permission = Permission::of(request)?;
-            let request: RestoreRequest = parsed(body)?;
+            let request: RestoreOrPurgeRequest = parse_body(body)?;
             let purge = Purge {
-                deleted: deleted(&request)?,
+                deleted: parse_deleted_target(&request)?,
                 check: match request.skip_member_check {
-                    true => MemberCheck::Skipped,
-                    false => MemberCheck::Required,
+                    true => PurgePrecondition::Skipped,
+                    false => PurgePrecondition::Required,
                 },
             };
-            let pending = keys.purge(permission, purge).await?;
-            return Ok(Reply::json(to_go_json(&KeyPurge { pending })));
+            let pending = keys.change(permission, purge).await?.unwiped_nodes;
+            return Ok(Reply::json(to_go_json(&KeyPurgeResponse { pending })));
         }
         _ => return list(api, request).await,
     }
@@ -90,8 +88,8 @@ async fn list(api: &Api, request: &crate::access::Request<'_>) -> Result<Reply, 
     })))
 }
 
-/// An empty body is as good as an empty object.
-fn parsed<T: serde::de::DeserializeOwned>(body: Body) -> Result<T, ApiError> {
+/// Parses a JSON body. An empty body is treated as `{}`.
+fn parse_body<T: serde::de::DeserializeOwned>(body: Body) -> Result<T, ApiError> {
     let body = body.complete()?;
     let body: &[u8] = match body.is_empty() {
         true => b"{}",
@@ -100,7 +98,7 @@ fn parsed<T: serde::de::DeserializeOwned>(body: Body) -> Result<T, ApiError> {
     serde_json::from_slice(body).map_err(|_| ApiError::InvalidBody)
 }
 
-fn deleted(request: &RestoreRequest) -> Result<Deleted, ApiError> {
+fn parse_deleted_target(request: &RestoreOrPurgeRequest) -> Result<Deleted, ApiError> {
     match (request.version, &request.id) {
         (Some(version), None) => Ok(Deleted::Version(version)),
         (None, Some(id)) => {
@@ -111,10 +109,10 @@ fn deleted(request: &RestoreRequest) -> Result<Deleted, ApiError> {
     }
 }
 
-fn restore(request: RestoreRequest) -> Result<Restore, ApiError> {
-    let deleted = deleted(&request)?;
+fn parse_restore(request: RestoreOrPurgeRequest) -> Result<Restore, ApiError> {
+    let deleted = parse_deleted_target(&request)?;
     let how = match (request.to, request.add, request.hmac) {
-        (None, false, false) => RestoreHow::AsItWas,
+        (None, false, false) => RestoreHow::OriginalName,
         (None, true, gives_hmac) => RestoreHow::AddToKey { gives_hmac },
         (Some(to), false, false) => match KeyName::parse(&to) {
             Some(_) => RestoreHow::As(to),
@@ -127,46 +125,5 @@ fn restore(request: RestoreRequest) -> Result<Restore, ApiError> {
             Err(ApiError::InvalidBody)
         }
         _ => Ok(Restore { deleted, how }),
-    }
-}
-
-/// What is told of a key. Servers of before had the first members alone.
-pub(super) fn description(known: Description) -> KeyDescription {
-    KeyDescription {
-        id: known.id,
-        name: known.name,
-        algorithm: known.algorithm,
-        created_at: known.created_at,
-        created_by: known.created_by,
-        versions: known.versions.into_iter().map(version).collect(),
-        state: match known.is_disabled {
-            true => "disabled".to_owned(),
-            false => String::new(),
-        },
-        rotate_every_hours: known.schedule.map(|schedule| schedule.every),
-        rotate_in_hours: known.schedule.map(|schedule| schedule.next),
-        last_use: known.last_use.map(last_use),
-    }
-}
-
-fn version(known: VersionDescription) -> KeyVersionDescription {
-    KeyVersionDescription {
-        version: known.version,
-        algorithm: known.algorithm,
-        created_at: known.created_at,
-        created_by: known.created_by,
-        state: match known.state.as_str() {
-            "enabled" => String::new(),
-            _ => known.state,
-        },
-        purge_in_hours: known.hours,
-        last_use: known.last_use.map(last_use),
-    }
-}
-
-fn last_use(known: LastUse) -> KeyLastUse {
-    KeyLastUse {
-        at: known.at,
-        operations: known.operations,
     }
 }

@@ -1,6 +1,6 @@
-//! Handlers of `/v1/log/`: streams of events from now on, until the client or the server goes.
+//! Handlers of `/v1/log/`. They stream new events until the client disconnects or the server shuts down.
 //!
-//! A subscriber that is slower than the events loses the oldest; it never slows anybody down.
+//! A slow subscriber loses the oldest events. It never slows down the server.
 
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use tokio::sync::broadcast::error::RecvError;
 use super::context::Api;
 use super::drain::Draining;
 use super::error::ApiError;
-use super::reply::{CutOff, Reply, ReplyBody, StreamBody};
+use super::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
 use crate::audit::AuditEvent;
 use crate::wire;
 
-/// Content type of the streams.
+/// Content type of the log streams.
 const STREAM_TYPE: &str = "application/x-ndjson";
 
 pub(super) fn errors(api: &Api) -> Result<Reply, ApiError> {
     let lines = api.error_log.subscribe().ok_or(ApiError::Overloaded)?;
-    Ok(streamed(lines, api, |text: Arc<str>| {
+    Ok(stream_reply(lines, api, |text: Arc<str>| {
         wire::log::ErrorEvent {
             message: text.to_string(),
         }
@@ -32,7 +32,7 @@ pub(super) fn errors(api: &Api) -> Result<Reply, ApiError> {
 
 pub(super) fn audit(api: &Api) -> Result<Reply, ApiError> {
     let events = api.audit.subscribe().ok_or(ApiError::Overloaded)?;
-    Ok(streamed(events, api, |event: Arc<AuditEvent>| {
+    Ok(stream_reply(events, api, |event: Arc<AuditEvent>| {
         let event = wire::log::AuditEvent {
             time: event.time.to_rfc3339_local(),
             request: wire::log::AuditRequest {
@@ -49,7 +49,7 @@ pub(super) fn audit(api: &Api) -> Result<Reply, ApiError> {
     }))
 }
 
-fn streamed<T: Clone + Send + 'static>(
+fn stream_reply<T: Clone + Send + 'static>(
     events: Receiver<T>,
     api: &Api,
     to_line: impl Fn(T) -> Vec<u8> + Send + 'static,
@@ -66,13 +66,13 @@ fn until_drained<T: Clone + Send + 'static>(
     events: Receiver<T>,
     draining: Draining,
     to_line: impl Fn(T) -> Vec<u8> + Send + 'static,
-) -> impl Stream<Item = Result<Bytes, CutOff>> + Send {
+) -> impl Stream<Item = Result<Bytes, StreamAborted>> + Send {
     stream::unfold(
         (events, draining, to_line),
         |(mut events, draining, to_line)| async move {
             loop {
                 tokio::select! {
-                    () = draining.clone().begun() => return None,
+                    () = draining.clone().wait_until_begun() => return None,
                     event = events.recv() => match event {
                         Ok(event) => {
                             let line = Bytes::from(to_line(event));

@@ -1,18 +1,23 @@
-//! The handler of `/v1/log/level`: what the error log of this node keeps, for a time.
+//! Handler of `/v1/log/level`, which temporarily changes the log level of a module on this node.
 
 use std::time::{Duration, Instant};
 
-use super::admitted::Body;
 use super::context::Api;
 use super::error::ApiError;
+use super::incoming::Body;
 use super::reply::Reply;
-use crate::base::limits::{LOG_LEVEL_CHANGE, LOG_LEVEL_CHANGE_MAX};
-use crate::telemetry::levels::{LevelsInForce, Module, Temporary};
+use crate::telemetry::levels::{EffectiveLevels, Module, TemporaryLevel};
 use crate::telemetry::slog::Severity;
 use crate::wire::go_json::to_go_json;
 use crate::wire::log_level::{LogLevels, ModuleLevel, parse_change};
 
-/// Changes a level if the body says so; answers with what holds then.
+/// Default duration of a temporary log level.
+const LOG_LEVEL_DURATION_DEFAULT: Duration = Duration::from_secs(10 * 60);
+
+/// Maximum duration of a temporary log level. Longer changes belong in the configuration.
+const LOG_LEVEL_DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Changes a log level if the body names a module, and responds with the levels in effect.
 pub(super) fn change(api: &Api, body: &Body) -> Result<Reply, ApiError> {
     let Body::Complete(body) = body else {
         return Err(ApiError::InvalidBody);
@@ -24,11 +29,11 @@ pub(super) fn change(api: &Api, body: &Body) -> Result<Reply, ApiError> {
         let severity = Severity::parse(&change.level)
             .ok_or_else(|| ApiError::InvalidLogLevel(change.level))?;
         let time = match change.seconds {
-            0 => LOG_LEVEL_CHANGE,
-            seconds => Duration::from_secs(seconds).min(LOG_LEVEL_CHANGE_MAX),
+            0 => LOG_LEVEL_DURATION_DEFAULT,
+            seconds => Duration::from_secs(seconds).min(LOG_LEVEL_DURATION_MAX),
         };
         let seconds = time.as_secs();
-        api.error_log.change_level(Temporary {
+        api.error_log.change_level(TemporaryLevel {
             module,
             severity,
             until: Instant::now() + time,
@@ -38,7 +43,7 @@ pub(super) fn change(api: &Api, body: &Body) -> Result<Reply, ApiError> {
     Ok(Reply::json(to_go_json(&to_wire(&api.error_log.levels()))))
 }
 
-fn to_wire(levels: &LevelsInForce) -> LogLevels {
+fn to_wire(levels: &EffectiveLevels) -> LogLevels {
     let configured = levels.configured.modules.iter();
     let configured = configured.map(|(module, severity)| ModuleLevel {
         module: module.name().to_owned(),
@@ -49,9 +54,9 @@ fn to_wire(levels: &LevelsInForce) -> LogLevels {
     let temporary = temporary.map(|change| ModuleLevel {
         module: change.module.name().to_owned(),
         level: change.severity.to_string(),
-        // What is left of a second is not over.
+        // Round up, so that a change that is still active doesn't show as expired.
         seconds: change
-            .left()
+            .time_left()
             .as_millis()
             .div_ceil(1000)
             .try_into()

@@ -1,7 +1,6 @@
-//! The KES HTTP API: routes, order of checks, handlers, answers; and the APIs of Vault transit and AWS KMS on top of it. No sockets: the ingress
-//! brings requests and takes answers, over whatever protocol.
+//! The KES HTTP API (routes, order of checks, handlers and responses), and the Vault transit and AWS KMS APIs that
+//! build on it. This module has no sockets: the `ingress` module passes requests in and sends the responses.
 
-mod admitted;
 mod announce;
 mod audited;
 mod aws;
@@ -13,9 +12,12 @@ mod dispatch;
 mod drain;
 mod error;
 mod error_reply;
-mod front_end;
+mod front_ends;
 mod identity;
 mod implied;
+mod incoming;
+mod ineffective_rules;
+mod kes;
 mod key;
 mod lifecycle;
 mod log;
@@ -25,6 +27,8 @@ mod phase;
 mod policy;
 mod reply;
 mod route;
+mod routed_request;
+mod settings;
 mod span;
 mod status;
 mod store_view;
@@ -32,17 +36,14 @@ mod store_view;
 mod tests;
 mod transit;
 mod unseal;
-mod void_rule;
 
-pub use admitted::{Admitted, Body};
-pub use aws::AwsSettings;
-pub use context::{Api, Context, RequestHead, VaultHeaders};
-pub use dispatch::Admission;
+pub use context::{Api, Context};
 pub use drain::{DrainSignal, Draining, drain_signal};
 pub use error::ApiError;
 pub use error_reply::error_reply;
-pub use implied::{ImpliedRight, implied_rights};
-pub use reply::{CutOff, Reply, ReplyBody, StreamBody};
-pub use route::{RouteOverride, RouteTable, measured_routes};
-pub use transit::{TransitSettings, identity_of_token};
-pub use void_rule::{VoidRule, void_rules};
+pub use implied::{ImplicitClusterGrant, implied_permissions};
+pub use incoming::{Body, BodyReceiver, Client, Headers, RequestHead, TokenIdentityCache};
+pub use ineffective_rules::{IneffectiveRule, ineffective_rules};
+pub use reply::{Reply, ReplyBody, StreamAborted, StreamBody};
+pub use route::{RouteOverride, RouteSettingsTable, measured_routes};
+pub use settings::{AwsSettings, TransitSettings};

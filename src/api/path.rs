@@ -1,12 +1,12 @@
-//! Request paths: cleaning, percent-decoding, and where the router sends a client instead.
+//! Cleans and percent-decodes request paths. The router redirects a path that is not clean.
 //!
-//! The rules are those of Go's `net/http` request multiplexer, because clients depend on its
-//! redirects. Cleaning works on the encoded path: an encoded dot is an ordinary character.
+//! The rules are those of Go's `net/http` request multiplexer, because clients depend on its redirects. Cleaning works
+//! on the encoded path, so an encoded dot is an ordinary character.
 
 use std::borrow::Cow;
 
-/// Removes empty, `.` and `..` segments from the encoded `path`; a final slash stays. Borrowed if
-/// there is nothing to do.
+/// Removes empty, `.` and `..` segments from the encoded `path`, and keeps a trailing slash. Borrows `path` if it is
+/// already clean.
 pub(super) fn clean(path: &str) -> Cow<'_, str> {
     if is_clean(path) {
         return Cow::Borrowed(path);
@@ -46,9 +46,9 @@ fn is_clean(path: &str) -> bool {
     true
 }
 
-/// Percent-decodes `text`; `None` if an escape is malformed. Bytes that are no UTF-8 become U+FFFD.
+/// Percent-decodes `text`. Returns `None` if an escape is malformed. Invalid UTF-8 becomes U+FFFD.
 ///
-/// Hot path: borrowed if there is no escape.
+/// Hot path: doesn't allocate if `text` has no escapes.
 pub(super) fn decode(text: &str) -> Option<Cow<'_, str>> {
     if !text.contains('%') {
         return Some(Cow::Borrowed(text));
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cleaning_follows_the_multiplexer() {
+    fn paths_are_cleaned_as_in_go_net_http() {
         for (path, cleaned) in [
             ("/", "/"),
             ("//", "/"),

@@ -1,4 +1,4 @@
-//! What a node can do at present, told by `/v1/ready` and `/v1/status` alike.
+//! Determines the node's phase (whether it can serve requests, and if not, why) for `/v1/ready` and `/v1/status`.
 
 use std::time::{Duration, Instant};
 
@@ -8,8 +8,8 @@ use crate::cluster::ClusterAdmin;
 use crate::keystore::StoreError;
 
 impl Phase {
-    /// Why requests are refused with 503; `None` if they are not, or if the keystore is the reason,
-    /// for which the original has answers.
+    /// Returns the 503 error message for a node that is not ready. Returns `None` if the node is ready, and for
+    /// keystore failures, which use the MinIO KES responses.
     pub(super) fn refusal(self) -> Option<&'static str> {
         Some(match self {
             Self::Draining => "server is shutting down",
@@ -28,23 +28,23 @@ impl Phase {
     }
 }
 
-/// What the node can do now, and how long the keystore took to say so, or what it said.
+/// Checks whether the node can serve requests. Also returns the keystore's latency or error, if it was probed.
 pub(super) async fn current(api: &Api) -> (Phase, Option<Result<Duration, StoreError>>) {
     if api.draining.has_begun() {
         return (Phase::Draining, None);
     }
-    if is_unrecorded(api) {
+    if is_audit_log_unwritable(api) {
         return (Phase::Unrecorded, None);
     }
-    if api.sealed().is_some() {
+    if api.seal_status().is_some() {
         return (Phase::Sealed, None);
     }
     if let Some(cluster) = &api.cluster {
         let asked = Instant::now();
-        // Where the cluster is the keystore, what the last probe gave does not matter, nor does another.
+        // If keys are stored in the cluster, use the cluster's readiness instead of probing the keystore.
         match cluster.phase().await {
             Some(Phase::Ready) => {
-                api.gateway.hear_that_it_works();
+                api.gateway.probe_if_offline();
                 return (Phase::Ready, Some(Ok(asked.elapsed())));
             }
             Some(phase) => return (phase, None),
@@ -52,35 +52,36 @@ pub(super) async fn current(api: &Api) -> (Phase, Option<Result<Duration, StoreE
         }
     }
     let probed = api.gateway.probe_now().await;
-    let phase = probed.as_ref().err().map_or(Phase::Ready, of_store);
+    let phase = probed.as_ref().err().map_or(Phase::Ready, from_store_error);
     (phase, Some(probed))
 }
 
-/// The same as far as it is known without asking anybody: for metrics, and for the other nodes.
-pub(super) fn known(api: &Api) -> Phase {
+/// Returns the node's last known readiness, without querying the keystore or the cluster. Used for metrics and for
+/// reports to other nodes.
+pub(super) fn last_known(api: &Api) -> Phase {
     if api.draining.has_begun() {
         return Phase::Draining;
     }
-    if is_unrecorded(api) {
+    if is_audit_log_unwritable(api) {
         return Phase::Unrecorded;
     }
-    if api.sealed().is_some() {
+    if api.seal_status().is_some() {
         return Phase::Sealed;
     }
-    let of_cluster = api.cluster.as_ref().and_then(ClusterAdmin::known_phase);
+    let of_cluster = api.cluster.as_ref().and_then(ClusterAdmin::local_phase);
     of_cluster.unwrap_or_else(|| {
         let failure = api.gateway.known_failure();
-        failure.as_ref().map_or(Phase::Ready, of_store)
+        failure.as_ref().map_or(Phase::Ready, from_store_error)
     })
 }
 
-fn is_unrecorded(api: &Api) -> bool {
-    let trail = api.audit.trail();
+fn is_audit_log_unwritable(api: &Api) -> bool {
+    let trail = api.audit.audit_log();
     trail.is_some_and(|trail| trail.refuses(Instant::now()))
 }
 
-/// What a node is whose keystore fails with `error`.
-fn of_store(error: &StoreError) -> Phase {
+/// Maps a keystore error to the readiness phase that the node reports.
+fn from_store_error(error: &StoreError) -> Phase {
     match error {
         StoreError::Unreachable { .. } => Phase::StoreUnreachable,
         StoreError::Overloaded { .. } => Phase::Overloaded,

@@ -2,28 +2,29 @@
 
 use std::sync::Arc;
 
-use super::admitted::{Admitted, Body};
-use super::audited::{audited, audited_with};
+use super::audited::{run_audited, run_audited_with};
 use super::context::Api;
 use super::error::ApiError;
-use super::implied::implied_rights;
+use super::implied::implied_permissions;
+use super::incoming::Body;
+use super::ineffective_rules::ineffective_rules;
 use super::reply::Reply;
-use super::void_rule::void_rules;
+use super::routed_request::RoutedRequest;
 use crate::authz::pattern::Pattern;
 use crate::authz::policy::Policy;
 use crate::authz::policy_set::{Origin, PolicySet};
 use crate::base::identity::Identity;
 use crate::base::name::{ListPattern, is_valid_name};
 use crate::base::printable::is_deceptive;
-use crate::cluster::{Assignees, PolicyAdmin};
-use crate::keys::by_size;
+use crate::cluster::{AssignedIdentities, PolicyAdmin};
+use crate::keys::offload_if_large;
 use crate::wire::go_json::to_go_json;
 use crate::wire::policy::{Patterns, PolicyDescription, PolicyList, PolicyResponse};
 use crate::wire::policy_request::{ONLY_UNUSED, parse_assign_request, parse_policy_request};
 
-pub(super) async fn describe(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let name = policy_name(request)?;
-    let policies = policies_with(api, |policies| source(policies, name)).await?;
+    let policies = policies_for_lookup(api, |policies| source(policies, name)).await?;
     let defined = policies.policy(name).ok_or(ApiError::PolicyNotFound)?;
     Ok(Reply::json(to_go_json(&PolicyDescription {
         name: name.to_owned(),
@@ -32,9 +33,9 @@ pub(super) async fn describe(api: &Api, request: &Admitted<'_>) -> Result<Reply,
     })))
 }
 
-pub(super) async fn read(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let name = policy_name(request)?;
-    let policies = policies_with(api, |policies| source(policies, name)).await?;
+    let policies = policies_for_lookup(api, |policies| source(policies, name)).await?;
     let defined = policies.policy(name).ok_or(ApiError::PolicyNotFound)?;
     Ok(Reply::json(to_go_json(&PolicyResponse {
         name: name.to_owned(),
@@ -45,10 +46,10 @@ pub(super) async fn read(api: &Api, request: &Admitted<'_>) -> Result<Reply, Api
     })))
 }
 
-pub(super) async fn list(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let pattern = pattern(request)?;
-    // A listing claims absence, too.
-    let policies = policies_with(api, |_| None).await?;
+    // A listing must be complete, so always catch up with the leader first.
+    let policies = policies_for_lookup(api, |_| None).await?;
     let names = policies
         .policy_names(pattern.prefix)
         .map(str::to_owned)
@@ -61,12 +62,12 @@ pub(super) async fn list(api: &Api, request: &Admitted<'_>) -> Result<Reply, Api
 
 pub(super) async fn write(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let name = policy_name(request)?.to_owned();
     let body = body.complete()?;
-    let parsed = by_size(body.len(), move || parse_policy_request(&body)).await?;
+    let parsed = offload_if_large(body.len(), move || parse_policy_request(&body)).await?;
     let rules = parsed.map_err(|_| ApiError::InvalidBody)?;
     let mut patterns = rules.allow.0.iter().chain(&rules.deny.0);
     if let Some(pattern) = patterns.find(|pattern| pattern.contains(is_deceptive)) {
@@ -82,53 +83,53 @@ pub(super) async fn write(
         let deny: Vec<String> = rules.deny.0.into_iter().collect();
         let policy = Policy::new(allow.clone(), deny.clone());
         policies.write(&name, allow, deny, &by).await?;
-        for right in implied_rights(&policy) {
+        for right in implied_permissions(&policy) {
             tracing::warn!("policy '{name}': {right}");
         }
-        for rule in void_rules(&policy) {
+        for rule in ineffective_rules(&policy) {
             tracing::warn!("policy '{name}': {rule}");
         }
         Ok(())
     };
-    audited(api, request, message, write).await
+    run_audited(api, request, message, write).await
 }
 
 pub(super) async fn assign(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let name = policy_name(request)?.to_owned();
     let parsed = parse_assign_request(&body.complete()?).map_err(|_| ApiError::InvalidBody)?;
-    // Nobody has an answer of its own.
+    // Let an empty identity through, because it gets a more specific error later.
     if !parsed.identity.is_empty() && !is_valid_name(&parsed.identity) {
         return Err(ApiError::InvalidIdentity(parsed.identity));
     }
-    let identity = Identity::typed(&parsed.identity);
+    let identity = Identity::from_user_input(&parsed.identity);
     let (policies, by) = (
         policy_admin(api)?.clone(),
         request.common.identity().clone(),
     );
     let message = format!("policy '{name}' assigned to identity '{identity}'");
     let assign = async move { Ok(policies.assign(&name, &identity, &by).await?) };
-    audited(api, request, message, assign).await
+    run_audited(api, request, message, assign).await
 }
 
-pub(super) async fn delete(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let name = policy_name(request)?.to_owned();
     let policies = policy_admin(api)?.clone();
-    let only_unused = request.query == Some(ONLY_UNUSED);
+    let only_unused = request.head.query == Some(ONLY_UNUSED);
     let deleted = format!("policy '{name}' deleted");
-    let message = |assignees: &Assignees| match assignees.is_empty() {
+    let message = |assignees: &AssignedIdentities| match assignees.is_empty() {
         true => deleted,
         false => format!("{deleted}, and unassigned from {assignees}"),
     };
     let delete = async move { Ok(policies.delete(&name, only_unused).await?) };
-    audited_with(api, request, message, delete).await?;
+    run_audited_with(api, request, message, delete).await?;
     Ok(Reply::empty())
 }
 
-/// Who says what a request asks for.
+/// Where a policy or an assignment is defined.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     Configuration,
@@ -144,9 +145,11 @@ impl From<&Origin> for Source {
     }
 }
 
-/// The policies in force, for a request that asks for what `find` finds in them. What the configuration says is
-/// certain. Everything else is as the cluster has agreed on it; if no quorum can tell, what is known here must do.
-pub(super) async fn policies_with(
+/// Returns an up-to-date policy set for looking up one policy or identity with `find`.
+///
+/// Entries from the configuration file are always current. For all others, this first catches up with the leader. If
+/// that fails, it falls back to the local copy, provided that the copy has the entry and is not stale.
+pub(super) async fn policies_for_lookup(
     api: &Api,
     find: impl Fn(&PolicySet) -> Option<Source>,
 ) -> Result<Arc<PolicySet>, ApiError> {
@@ -166,25 +169,25 @@ fn source(policies: &PolicySet, name: &str) -> Option<Source> {
     Some((&defined.origin).into())
 }
 
-/// What changes policies. The dispatcher lets nobody come here without a cluster.
+/// Returns the handle for changing policies. On a standalone server, the dispatcher has already rejected the request.
 pub(super) fn policy_admin(api: &Api) -> Result<&PolicyAdmin, ApiError> {
     api.policies.as_ref().ok_or(ApiError::NotAvailable)
 }
 
-/// Patterns as the members of a JSON object, sorted.
+/// Converts patterns to their wire format, a JSON object with the patterns as sorted keys.
 pub(super) fn rules(patterns: &[Pattern]) -> Patterns {
     patterns.iter().map(Pattern::as_str).collect()
 }
 
-/// The pattern of a list call.
-pub(super) fn pattern<'a>(request: &'a Admitted<'_>) -> Result<ListPattern<'a>, ApiError> {
-    // Only key listings are continued.
+/// Parses the pattern of a list request.
+pub(super) fn pattern<'a>(request: &'a RoutedRequest<'_>) -> Result<ListPattern<'a>, ApiError> {
+    // Only key listings support continuation tokens.
     ListPattern::parse(request.resource())
         .filter(|pattern| !pattern.is_token())
         .ok_or_else(|| ApiError::InvalidPattern(request.resource().to_owned()))
 }
 
-fn policy_name<'a>(request: &'a Admitted<'_>) -> Result<&'a str, ApiError> {
+fn policy_name<'a>(request: &'a RoutedRequest<'_>) -> Result<&'a str, ApiError> {
     let name = request.resource();
     if is_valid_name(name) {
         Ok(name)

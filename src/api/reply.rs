@@ -1,4 +1,4 @@
-//! Answers, as the ingress sends them over whatever protocol.
+//! HTTP responses, independent of the HTTP version.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -8,47 +8,47 @@ use futures_core::Stream;
 
 use crate::base::secret::SecretBytes;
 
-/// An answer.
+/// An HTTP response.
 pub struct Reply {
     /// HTTP status.
     pub status: u16,
     /// `Content-Type`, if there is one.
     pub content_type: Option<&'static str>,
-    /// Further headers.
+    /// Additional headers.
     pub headers: Vec<(&'static str, String)>,
-    /// What follows the head.
+    /// Response body.
     pub body: ReplyBody,
-    /// Whether an HTTP/1 connection must be closed after it.
+    /// Whether an HTTP/1 connection must be closed after this response.
     pub close: bool,
 }
 
-/// The body of an answer.
+/// The body of a response.
 pub enum ReplyBody {
-    /// None.
+    /// No body.
     Empty,
-    /// All of it.
+    /// A body that is completely in memory.
     Bytes(Bytes),
-    /// Chunks until the server or the client ends it.
+    /// A body that is streamed in chunks until the server or the client ends it.
     Stream(StreamBody),
 }
 
-/// The rest of a streamed answer will not come: the client must not take what it got for all.
+/// Error that aborts a streamed response, so that the client doesn't mistake the partial body for a complete one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("response is incomplete")]
-pub struct CutOff;
+pub struct StreamAborted;
 
-/// Chunks of a streamed answer.
-pub struct StreamBody(Pin<Box<dyn Stream<Item = Result<Bytes, CutOff>> + Send>>);
+/// The chunks of a streamed response.
+pub struct StreamBody(Pin<Box<dyn Stream<Item = Result<Bytes, StreamAborted>> + Send>>);
 
 impl StreamBody {
-    /// Streams `chunks`. After [`CutOff`] the connection, or the stream of it, is broken off.
-    pub fn new(chunks: impl Stream<Item = Result<Bytes, CutOff>> + Send + 'static) -> Self {
+    /// Creates a body from `chunks`. A [`StreamAborted`] error aborts the connection, or the HTTP/2 stream.
+    pub fn new(chunks: impl Stream<Item = Result<Bytes, StreamAborted>> + Send + 'static) -> Self {
         Self(Box::pin(chunks))
     }
 }
 
 impl Stream for StreamBody {
-    type Item = Result<Bytes, CutOff>;
+    type Item = Result<Bytes, StreamAborted>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.0.as_mut().poll_next(context)
@@ -56,7 +56,7 @@ impl Stream for StreamBody {
 }
 
 impl Reply {
-    /// 200 without a body.
+    /// Creates a 200 response without a body.
     pub fn empty() -> Self {
         Self {
             status: 200,
@@ -67,18 +67,18 @@ impl Reply {
         }
     }
 
-    /// 200 with JSON.
+    /// Creates a 200 response with a JSON body.
     pub fn json(body: Vec<u8>) -> Self {
-        Self::of_type("application/json", Bytes::from(body))
+        Self::with_content_type("application/json", Bytes::from(body))
     }
 
-    /// 200 with JSON that holds key material: wiped once it is sent.
+    /// Creates a 200 response whose JSON body contains key material. The body is wiped from memory after sending.
     pub fn secret_json(body: SecretBytes) -> Self {
-        Self::of_type("application/json", Bytes::from_owner(body))
+        Self::with_content_type("application/json", Bytes::from_owner(body))
     }
 
-    /// 200 with a body of the given content type.
-    pub fn of_type(content_type: &'static str, body: Bytes) -> Self {
+    /// Creates a 200 response with a body of the given content type.
+    pub fn with_content_type(content_type: &'static str, body: Bytes) -> Self {
         Self {
             content_type: Some(content_type),
             body: ReplyBody::Bytes(body),

@@ -1,25 +1,27 @@
-//! The route table. It routes, sets limits, and answers `/v1/api`.
+//! The route table. It maps paths to operations, defines their limits, and is listed by `/v1/api`.
 
 use std::borrow::Cow;
 use std::time::Duration;
 
-use super::aws::AwsSettings;
 use super::path;
-use super::transit::TransitSettings;
+use super::settings::{AwsSettings, TransitSettings};
 use crate::access::Access;
-use crate::base::limits::{ASSIGN_BODY_BYTES_MAX, BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX};
+use crate::base::limits::{BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX};
 use crate::crypto::at_rest::BACKUP_HEAD_BYTES;
 use crate::keys;
 use crate::telemetry::metrics::MeasuredRoute;
 use crate::wire::cluster::RESTORE_CHUNK_BYTES_MAX;
 
-/// Largest body that tells how to change a key.
+/// Maximum body size of a policy assignment.
+const ASSIGN_BODY_BYTES_MAX: usize = 1 << 10;
+
+/// Maximum body size of a key lifecycle request, such as disable or restore.
 const CHANGE_BYTES_MAX: usize = 4096;
 
-/// Longest text with a share of a root key, and what people leave around it.
+/// Maximum size of a root key share as text, including any surrounding whitespace.
 const KEY_SHARE_BYTES_MAX: usize = 256;
 
-/// What a route does; the dispatcher has one handler for each.
+/// What a route does. Each operation has one handler.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Operation {
     Version,
@@ -63,25 +65,17 @@ pub(super) enum Operation {
 }
 
 impl Operation {
-    /// Where in `path`, which is one of this operation, the name of a key begins; `None` if there is none.
+    /// Returns the byte offset of the key name in a request path, or `None` if the path has no key name.
     pub(super) fn key_at(self, path: &str) -> Option<usize> {
         match self {
-            Self::Key(operation) => operation.key_at(path),
+            Self::Key(operation) => operation.key_name_offset(path),
             _ => None,
         }
     }
 
-    /// Whether it needs nothing of the cluster.
-    pub(super) fn works_sealed(self) -> bool {
-        self.only_observes()
-            || matches!(
-                self,
-                Self::Version | Self::Live | Self::ListRoutes | Self::LogLevel | Self::Unseal
-            )
-    }
-
-    /// Whether it only tells how the node is. Operators need that most when nothing else works.
-    pub(super) fn only_observes(self) -> bool {
+    /// Returns whether the operation only reads the node's status. Such operations stay available when the node can't
+    /// serve other requests.
+    pub(super) fn is_status_only(self) -> bool {
         matches!(
             self,
             Self::Ready
@@ -94,27 +88,27 @@ impl Operation {
     }
 }
 
-/// One row of the table.
+/// One entry of the route table.
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) operation: Operation,
     pub(super) method: &'static str,
-    /// With a final slash: a subtree, and what follows is the resource.
+    /// Route path. A path that ends in a slash matches as a prefix, and the remainder is the resource name.
     pub(super) path: &'static str,
     pub(super) access: Access,
-    /// Only a node that is part of a cluster has the route.
+    /// Whether the route exists only on nodes of a cluster.
     pub(super) clustered: bool,
     pub(super) body_bytes_max: usize,
-    /// Zero: none.
+    /// Timeout of the handler. Zero means no timeout.
     pub(super) timeout: Duration,
-    /// Whether its requests count in the request metrics.
+    /// Whether requests to this route count in the request metrics.
     pub(super) counted: bool,
-    /// Whether the configuration may open it to everybody.
+    /// Whether the configuration may open this route to unauthenticated clients.
     pub(super) may_skip_auth: bool,
 }
 
 impl Route {
-    /// Whether a node has the route that is part of a cluster or not.
+    /// Returns whether this route is available. Cluster-only routes require `is_clustered`.
     pub(super) fn exists(&self, is_clustered: bool) -> bool {
         is_clustered || !self.clustered
     }
@@ -139,7 +133,7 @@ const fn route(
     }
 }
 
-/// The routes of keys: their paths are those that policies match, whatever front end is asked.
+/// Defines a route for a key operation. Policies are matched against this path, whichever API the client uses.
 const fn key_route(
     operation: keys::Operation,
     method: &'static str,
@@ -149,7 +143,7 @@ const fn key_route(
     route(Operation::Key(operation), method, path, body_bytes_max)
 }
 
-/// The routes of the server itself: not counted, and some may be opened.
+/// Defines a route that concerns the server itself. It doesn't count in the request metrics.
 const fn server_route(
     operation: Operation,
     path: &'static str,
@@ -164,7 +158,7 @@ const fn server_route(
     }
 }
 
-/// The routes of a cluster.
+/// Defines an admin-only route that exists only in a cluster.
 const fn cluster_route(
     operation: Operation,
     method: &'static str,
@@ -180,7 +174,7 @@ const fn cluster_route(
     }
 }
 
-/// The routes that change who belongs to the cluster.
+/// Defines a route that changes the cluster membership.
 const fn member_route(operation: Operation, path: &'static str) -> Route {
     Route {
         body_bytes_max: 4096,
@@ -188,7 +182,7 @@ const fn member_route(operation: Operation, path: &'static str) -> Route {
     }
 }
 
-/// The routes that change what the cluster says about policies: for whom the policies allow them.
+/// Defines a route that changes the cluster's policies. Access to it is itself controlled by policy.
 const fn policy_route(
     operation: Operation,
     method: &'static str,
@@ -201,7 +195,7 @@ const fn policy_route(
     }
 }
 
-/// All routes; the ones that are called most stand first.
+/// All routes. The most frequently called ones come first.
 pub(super) static ROUTES: [Route; 55] = [
     key_route(keys::Operation::Decrypt, "PUT", BODY_BYTES_MAX),
     key_route(keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
@@ -323,7 +317,7 @@ pub(super) static ROUTES: [Route; 55] = [
     ),
     cluster_route(Operation::Migrate, "POST", "/v1/cluster/migrate/", 60),
     cluster_route(Operation::RaiseLevel, "POST", "/v1/cluster/upgrade", 15),
-    // Who has a share of the root key proves that by the share.
+    // This route needs no permission, because the key share itself is the credential.
     Route {
         access: Access::Identified,
         body_bytes_max: KEY_SHARE_BYTES_MAX,
@@ -350,7 +344,7 @@ pub(super) static ROUTES: [Route; 55] = [
     ),
 ];
 
-/// All routes as metrics show them, in the order of the table.
+/// Returns the metrics descriptor for each route, in table order.
 pub fn measured_routes() -> impl Iterator<Item = MeasuredRoute> {
     ROUTES.iter().map(|route| MeasuredRoute {
         path: route.path,
@@ -358,59 +352,59 @@ pub fn measured_routes() -> impl Iterator<Item = MeasuredRoute> {
     })
 }
 
-/// What the configuration changes about a route.
+/// Configured overrides for one route.
 #[derive(Clone, Debug)]
 pub struct RouteOverride {
-    /// Exact path of the route, with its final slash if it has one. Unknown paths have no effect.
+    /// Exact path of the route, including any trailing slash. An unknown path has no effect.
     pub path: String,
-    /// Opens the route to everybody, where that is possible.
+    /// Whether to open the route to unauthenticated clients. Ignored for routes that can't be opened.
     pub skip_auth: bool,
-    /// Replaces the route's time-out.
+    /// Timeout that replaces the route's default.
     pub timeout: Option<Duration>,
 }
 
-/// The routes with the configuration's changes.
+/// The routes with the configured overrides applied.
 #[derive(Debug)]
-pub struct RouteTable {
+pub struct RouteSettingsTable {
     settings: Vec<RouteSettings>,
-    /// How the Vault transit API is spoken, if it is.
+    /// Settings of the Vault transit API, or `None` if it is disabled.
     transit: Option<TransitSettings>,
-    /// The same of the AWS KMS API. Its key is guarded wherever the API is off as well.
+    /// Settings of the AWS KMS API. Its `clients_key` is restricted to the admin even if the API is disabled.
     aws: AwsSettings,
 }
 
-/// Effective settings of one route, in the order of the table.
+/// Effective settings of one route.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RouteSettings {
     pub(super) access: Access,
     pub(super) timeout: Duration,
-    /// Clients without a certificate may call it, too.
+    /// Whether the configuration has opened the route to clients without a certificate.
     is_opened: bool,
 }
 
 impl RouteSettings {
-    /// Whether everybody may call the route, known or not.
+    /// Returns whether unauthenticated clients may call the route.
     pub(super) fn is_open(self) -> bool {
         self.access == Access::Public || self.is_opened
     }
 }
 
-/// Where a request goes.
+/// Result of matching a request path against the routes.
 #[derive(Debug)]
 pub(super) enum RouteMatch<'a> {
     Route {
         index: usize,
         path: Cow<'a, str>,
     },
-    /// To this path, which keeps the request's query.
+    /// Redirect to this path. The caller appends the request's query.
     Redirect(String),
     NotFound,
     /// The path has a malformed escape.
     Malformed,
 }
 
-impl RouteTable {
-    /// Applies `overrides` to the table, and has those other APIs beside it for which there are settings.
+impl RouteSettingsTable {
+    /// Applies `overrides` to the routes, and stores the settings of the Vault transit and AWS KMS APIs.
     pub fn new(
         overrides: &[RouteOverride],
         transit: Option<TransitSettings>,
@@ -444,51 +438,35 @@ impl RouteTable {
         }
     }
 
-    /// Whether a route has this path, in the form in which [`RouteOverride`] names it.
+    /// Returns whether a route has exactly this path, written as in [`RouteOverride`].
     pub fn has(path: &str) -> bool {
         ROUTES.iter().any(|route| route.path == path)
     }
 
-    /// Whether the configuration opened a route to clients without a certificate.
+    /// Returns whether the configuration has opened any route to clients without a certificate.
     pub fn is_any_open(&self) -> bool {
         self.settings.iter().any(|settings| settings.is_opened)
     }
 
-    /// The Vault transit API, if the encoded `path` is one of it.
-    pub(super) fn transit(&self, path: &str) -> Option<&TransitSettings> {
-        self.transit.as_ref().filter(|transit| transit.has(path))
+    /// Returns the settings of the Vault transit API, or `None` if it is disabled.
+    pub(super) fn transit(&self) -> Option<&TransitSettings> {
+        self.transit.as_ref()
     }
 
-    /// The AWS KMS API, if it is enabled.
+    /// Returns the settings of the AWS KMS API, or `None` if it is disabled.
     pub(super) fn aws(&self) -> Option<&AwsSettings> {
         Some(&self.aws).filter(|aws| aws.is_enabled)
     }
 
-    /// The settings of a route for one of its paths. The keystore ignores the case of names if `ignores_case`.
-    pub(super) fn settings_of(
-        &self,
-        index: usize,
-        path: &str,
-        ignores_case: bool,
-    ) -> RouteSettings {
-        let mut settings = self.settings(index);
-        let operation = ROUTES.get(index).map(|route| route.operation);
-        let key = || path.get(operation?.key_at(path)?..);
-        if key().is_some_and(|key| self.is_for_admin(key, ignores_case)) {
-            settings.access = Access::Admin;
-        }
-        settings
-    }
-
-    /// Whether only the admin may do anything with the key `name`. Who has the key that gives the secrets of clients can
-    /// act as everybody.
-    pub(super) fn is_for_admin(&self, name: &str, ignores_case: bool) -> bool {
+    /// Returns whether only the admin may use the named key. This is true for the key used to derive AWS client
+    /// secrets, because it allows impersonating any client.
+    pub(super) fn is_admin_only_key(&self, name: &str, ignores_case: bool) -> bool {
         let reserved = &self.aws.clients_key;
         reserved == name || ignores_case && reserved.eq_ignore_ascii_case(name)
     }
 
     pub(super) fn settings(&self, index: usize) -> RouteSettings {
-        // The indices come from the table that the settings were made from.
+        // The fallback is unreachable: `index` refers to `ROUTES`, from which the settings were built.
         self.settings.get(index).copied().unwrap_or(RouteSettings {
             access: Access::Authorized,
             timeout: Duration::from_secs(15),
@@ -496,18 +474,18 @@ impl RouteTable {
         })
     }
 
-    /// Every route with its settings.
+    /// Iterates over all routes with their settings.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&'static Route, RouteSettings)> {
         ROUTES.iter().zip(self.settings.iter().copied())
     }
 }
 
-/// The place of the route of `operation` in [`ROUTES`].
+/// Returns the index in [`ROUTES`] of the route for `operation`.
 pub(super) fn index_of(operation: Operation) -> Option<usize> {
     ROUTES.iter().position(|route| route.operation == operation)
 }
 
-/// Finds the route of the encoded path `raw`, on a node that is part of a cluster or not.
+/// Finds the route for a percent-encoded path. Cluster-only routes match only if `is_clustered` is true.
 pub(super) fn find(raw: &str, is_clustered: bool) -> RouteMatch<'_> {
     let cleaned = path::clean(raw);
     let was_clean = matches!(cleaned, Cow::Borrowed(_));
@@ -526,8 +504,8 @@ pub(super) fn find(raw: &str, is_clustered: bool) -> RouteMatch<'_> {
     }
 }
 
-/// Matches a clean path. Escapes in the fixed part are decoded segment by segment, so that an
-/// encoded slash never separates segments.
+/// Matches a normalized path against the routes. The route prefix is decoded segment by segment, so that an encoded
+/// slash never acts as a separator.
 fn match_routes(raw: &str, is_clustered: bool) -> Option<RouteMatch<'_>> {
     let Some(decoded) = path::decode(raw) else {
         return Some(RouteMatch::Malformed);
@@ -552,7 +530,7 @@ fn match_routes(raw: &str, is_clustered: bool) -> Option<RouteMatch<'_>> {
     None
 }
 
-/// Whether the segments of the encoded path are those of the route, each decoded on its own.
+/// Returns whether the encoded path `raw` starts with the segments of `route`, decoding each segment separately.
 fn fixed_part_matches(raw: &str, route: &str) -> bool {
     let mut segments = raw.split('/');
     let fixed = route.strip_suffix('/').unwrap_or(route);
@@ -569,7 +547,7 @@ mod tests {
     use serde::Deserialize;
 
     use super::*;
-    use crate::wire::cluster::is_clustered;
+    use crate::wire::cluster::is_cluster_only_path;
 
     #[derive(Deserialize)]
     struct Vector {
@@ -580,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn every_recorded_path_goes_where_it_should() {
+    fn recorded_paths_match_their_expected_routes() {
         let vectors: Vec<Vector> =
             serde_json::from_str(include_str!("testdata/routes.json")).expect("vectors");
         assert!(vectors.len() > 300);
@@ -603,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn some_routes_are_those_of_a_cluster() {
+    fn cluster_routes_exist_only_in_a_cluster() {
         for path in [
             "/v1/cluster/status",
             "/v1/policy/write/x",
@@ -617,9 +595,14 @@ mod tests {
                 "{path}"
             );
         }
-        // The client tells by the path why there is no such route.
+        // The client library uses `is_cluster_only_path` to explain a 404, so that function must agree with the route table.
         for route in &ROUTES {
-            assert_eq!(route.clustered, is_clustered(route.path), "{}", route.path);
+            assert_eq!(
+                route.clustered,
+                is_cluster_only_path(route.path),
+                "{}",
+                route.path
+            );
         }
         let without_slash = "/v1/policy/write";
         assert!(matches!(find(without_slash, false), RouteMatch::NotFound));
@@ -627,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn an_encoded_slash_separates_nothing() {
+    fn an_encoded_slash_is_not_a_path_separator() {
         let find = |raw: &'static str| find(raw, false);
         assert!(matches!(find("/v1%2Fkey/create/x"), RouteMatch::NotFound));
         assert!(matches!(
@@ -645,7 +628,7 @@ mod tests {
             skip_auth: true,
             timeout: Some(Duration::from_secs(3)),
         };
-        let table = RouteTable::new(
+        let table = RouteSettingsTable::new(
             &[open("/v1/ready"), open("/v1/key/decrypt/"), open("/nope")],
             None,
             AwsSettings::default(),

@@ -1,22 +1,23 @@
-//! The span of a request, by the semantic conventions of OpenTelemetry for HTTP servers:
-//! <https://opentelemetry.io/docs/specs/semconv/http/http-spans/>. Ours begin with `kes.`.
+//! The tracing span of a request. It follows the OpenTelemetry semantic conventions for HTTP servers:
+//! <https://opentelemetry.io/docs/specs/semconv/http/http-spans/>. Custom attributes start with `kes.`.
 //!
-//! No attribute has anything of a body or of a header; paths have names of keys, policies and
-//! identities, and nothing secret.
+//! No attribute contains data from a body or a header. Paths contain names of keys, policies and identities, but no
+//! secrets.
 
 use tracing::Span;
 use tracing::field::Empty;
 
-use super::context::RequestHead;
+use super::incoming::RequestHead;
 use super::route::{Operation, Route};
 use crate::access::{Peer, Request};
-use crate::base::redaction::without_keys;
+use crate::base::redaction::redact_keys;
 use crate::base::trace::RequestTrace;
-use crate::telemetry::traces::{Traces, entry_span};
+use crate::telemetry::traces::{TracingState, entry_span};
 
-/// Begins the span of a request of `route` with the decoded `path`; a disabled one if it is not recorded.
+/// Starts the span of a request for `route` with the decoded `path`. Returns a disabled span if the request is not
+/// traced.
 pub(super) fn begin(
-    traces: &Traces,
+    traces: &TracingState,
     trace: &RequestTrace,
     head: &RequestHead<'_>,
     peer: &Peer,
@@ -24,7 +25,7 @@ pub(super) fn begin(
     path: &str,
 ) -> Span {
     traces.begin(trace, || {
-        let path = &*without_keys(path);
+        let path = &*redact_keys(path);
         let pattern = route.path;
         let resource = if pattern.ends_with('/') { "{name}" } else { "" };
         let key = matches!(route.operation, Operation::Key(_));
@@ -56,21 +57,23 @@ pub(super) fn begin(
     })
 }
 
-/// Notes whose request it is, once that is known.
+/// Adds the client's identity to the span, if it is known.
 pub(super) fn identify(request: &Request<'_>) {
-    let identity = request.identity();
-    if !request.span.is_disabled() && !identity.is_unknown() {
-        request.span.record("kes.identity", identity.as_str());
+    if !request.span.is_disabled() && !request.identity().is_unknown() {
+        request
+            .span
+            .record("kes.identity", request.identity().as_str());
     }
 }
 
-/// Notes how the request ended. Its span ends with the last part of it.
-pub(super) fn end(span: &Span, status: u16) {
+/// Adds the response status to the span. The span itself ends when its last handle is dropped.
+pub(super) fn end(request: &Request<'_>, status: u16) {
+    let span = &request.span;
     if span.is_disabled() {
         return;
     }
     span.record("http.response.status_code", i64::from(status));
-    // By the conventions, what a client did wrong is no error of the server.
+    // The OpenTelemetry conventions don't count client errors (4xx) as errors of a server span.
     if status >= 500 {
         span.record("otel.status_code", "ERROR");
         span.record("error.type", status.to_string());

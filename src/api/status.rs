@@ -4,23 +4,26 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::admitted::Admitted;
 use super::context::Api;
 use super::error::ApiError;
 use super::phase;
 use super::reply::Reply;
 use super::route::Operation;
-use super::store_view::{cache_status, figures, keystore_status};
-use crate::base::limits::PULSE_AGE_MAX;
+use super::routed_request::RoutedRequest;
+use super::store_view::{cache_status, keystore_status, metric_values};
 use crate::base::phase::Phase;
 use crate::base::version::{COMMIT, VERSION};
 use crate::cluster::ClusterAdmin;
-use crate::keys::{self, KeyError, Verb};
+use crate::gateway::StoreCall;
+use crate::keys::{self, KeyError};
 use crate::keystore::StoreError;
 use crate::telemetry::metrics::Format;
-use crate::telemetry::process::{ProcessFigures, processors, usable_processors};
+use crate::telemetry::process::{ProcessStats, processors, usable_processors};
 use crate::wire::go_json::to_go_json;
 use crate::wire::status::{ApiRoute, NodeStatus, StatusResponse, VersionResponse};
+
+/// A thread counts as hung if its last heartbeat is older than this.
+const PULSE_AGE_MAX: Duration = Duration::from_secs(15);
 
 pub(super) fn version() -> Reply {
     Reply::json(to_go_json(&VersionResponse {
@@ -29,8 +32,8 @@ pub(super) fn version() -> Reply {
     }))
 }
 
-/// For orchestrators: whether the threads of this process get to their work. Whoever asks hears nothing
-/// else, and the thread that answers has shown that it works.
+/// Liveness check for orchestrators: responds with 503 if a monitored thread hangs, and reveals nothing else. The
+/// thread that serves this request proves its own liveness by responding.
 pub(super) fn live(api: &Api) -> Reply {
     let hangs = api.pulses.iter().any(|pulse| pulse.age() > PULSE_AGE_MAX);
     Reply {
@@ -40,7 +43,7 @@ pub(super) fn live(api: &Api) -> Reply {
 }
 
 pub(super) async fn ready(api: &Api) -> Result<Reply, ApiError> {
-    if let Some(sealed) = api.sealed() {
+    if let Some(sealed) = api.seal_status() {
         return Err(ApiError::Sealed(sealed));
     }
     match phase::current(api).await {
@@ -50,26 +53,27 @@ pub(super) async fn ready(api: &Api) -> Result<Reply, ApiError> {
     }
 }
 
-/// The original's answers for a keystore that does not do well.
+/// Maps a failed keystore probe to the readiness error that MinIO KES returns.
 fn not_ready(api: &Api, error: StoreError) -> ApiError {
     let is_bound = matches!(
         error,
         StoreError::Overloaded { .. } | StoreError::Full { .. }
     );
-    if !is_bound && api.gateway.note_failure(&error) {
+    if !is_bound && api.gateway.record_failure(&error) {
         tracing::warn!("{error}");
     }
     match error {
         StoreError::Unreachable { .. } => ApiError::NotReachable,
-        error @ StoreError::Unavailable { .. } => KeyError::store(Verb::Read, error).into(),
-        error if is_bound => KeyError::store(Verb::Read, error).into(),
+        error @ StoreError::Unavailable { .. } => KeyError::store(StoreCall::Get, error).into(),
+        error if is_bound => KeyError::store(StoreCall::Get, error).into(),
         _ => ApiError::NotAvailable,
     }
 }
 
-/// Whoever needs no permission to ask gets what the original tells, and not where keys are.
-pub(super) async fn status(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
-    let figures = ProcessFigures::read();
+/// Responds with the server status. Unauthorized clients get only the MinIO KES fields, which don't reveal where keys
+/// are stored.
+pub(super) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let figures = ProcessStats::read();
     let mut status = StatusResponse {
         version: VERSION.to_owned(),
         os: os().to_owned(),
@@ -86,7 +90,7 @@ pub(super) async fn status(api: &Api, request: &Admitted<'_>) -> Result<Reply, A
         (Phase::Ready, Some(Ok(latency))) => {
             status.keystore_latency = rounded_millis(*latency).max(1);
         }
-        // It still serves those who are connected, and the keystore is not the reason if it does not.
+        // A node that is shutting down still serves its open connections, and the keystore is not at fault.
         (Phase::Draining, _) => {}
         (phase, _) => {
             status.keystore_unavailable = true;
@@ -102,7 +106,7 @@ pub(super) async fn status(api: &Api, request: &Admitted<'_>) -> Result<Reply, A
     Ok(Reply::json(to_go_json(&status)))
 }
 
-/// What this node knows of its part, without asking the others.
+/// Returns this node's own view of its cluster role, without querying other nodes.
 fn cluster_status(cluster: &ClusterAdmin) -> NodeStatus {
     let (name, view) = cluster.own_view();
     let leader = view.leader.as_ref().map(|(_, member)| member.name.clone());
@@ -116,21 +120,27 @@ fn cluster_status(cluster: &ClusterAdmin) -> NodeStatus {
     }
 }
 
-pub(super) fn metrics(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
-    let format = Format::negotiate(request.accept);
+pub(super) fn metrics(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let [accept, _] = request.head.headers.values("accept");
+    let format = Format::negotiate(accept.and_then(|value| std::str::from_utf8(value).ok()));
     let text = api
         .metrics
-        .snapshot(&figures(api))
+        .snapshot(&metric_values(api))
         .render(format)
         .map_err(|_| ApiError::MetricsFailed)?;
-    Ok(Reply::of_type(format.content_type(), Bytes::from(text)))
+    Ok(Reply::with_content_type(
+        format.content_type(),
+        Bytes::from(text),
+    ))
 }
 
 pub(super) fn routes(api: &Api) -> Reply {
     let (table, has_cluster) = (api.routes.load(), api.is_clustered());
     let routes: Vec<ApiRoute> = table
         .iter()
-        .filter(|(route, _)| api.has_route(route) && is_listed(route.operation, has_cluster))
+        .filter(|(route, _)| {
+            route.exists(api.is_clustered()) && is_listed(route.operation, has_cluster)
+        })
         .map(|(route, settings)| ApiRoute {
             method: route.method.to_owned(),
             path: route.path.to_owned(),
@@ -141,7 +151,7 @@ pub(super) fn routes(api: &Api) -> Reply {
     Reply::json(to_go_json(&routes))
 }
 
-/// Without a cluster the list is that of the original.
+/// Returns whether `/v1/api` lists the operation. A standalone server lists the same routes as MinIO KES.
 fn is_listed(operation: Operation, has_cluster: bool) -> bool {
     match operation {
         Operation::Live => false,
@@ -173,7 +183,7 @@ fn rounded_millis(latency: Duration) -> u64 {
     u64::try_from((latency.as_micros() + 500) / 1000).unwrap_or(u64::MAX)
 }
 
-/// The operating system in Go's spelling.
+/// Returns the operating system as Go names it.
 fn os() -> &'static str {
     match std::env::consts::OS {
         "macos" => "darwin",
@@ -181,7 +191,7 @@ fn os() -> &'static str {
     }
 }
 
-/// The processor architecture in Go's spelling.
+/// Returns the processor architecture as Go names it.
 fn arch() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

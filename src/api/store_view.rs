@@ -1,4 +1,4 @@
-//! What status and metrics tell of the keystore and of the cache.
+//! Collects the state of the keystore and the key cache for `/v1/status` and the metrics.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use super::phase;
 use crate::base::clock::Timestamp;
 use crate::cache::KeyCache;
 use crate::cluster::ClusterAdmin;
-use crate::gateway::{StoreStatus, StoreView};
+use crate::gateway::{KeystoreStatusSnapshot, StoreStatus};
 use crate::migration::MigrationView;
-use crate::telemetry::keystore::{CallFigures, KeystoreFigures, RemoteFigures};
-use crate::telemetry::metrics::Figures;
+use crate::telemetry::keystore::{KeystoreCallStats, KeystoreStats, RemoteKeystoreStats};
+use crate::telemetry::metrics::NodeStats;
 use crate::wire::status::{CacheStatus, KeystoreMigration, KeystoreStatus};
 
-/// What is known of the store. A circuit that is open explains more than the failure it is due to.
-pub(super) fn keystore_status(view: &StoreView) -> KeystoreStatus {
+/// Returns the status of the keystore. An open circuit breaker takes precedence over the failure that opened it.
+pub(super) fn keystore_status(view: &KeystoreStatusSnapshot) -> KeystoreStatus {
     let circuit = view.circuit.as_ref();
-    let open_for = view.left_alone_for();
+    let open_for = view.circuit_open_for();
     let failure = view.health.failure.as_ref();
     let (state, since) = match (open_for, failure) {
         (Some(open_for), _) => ("circuit open", Some(open_for)),
@@ -29,12 +29,16 @@ pub(super) fn keystore_status(view: &StoreView) -> KeystoreStatus {
         kind: view.description.kind.to_owned(),
         location: view.description.location.clone(),
         state: state.to_owned(),
-        since: since.map(ago).unwrap_or_default(),
+        since: since.map(timestamp_ago).unwrap_or_default(),
         error: failure
             .map(|failure| failure.text.clone())
             .or_else(|| open_for.and_then(|_| circuit?.last_failure.clone()))
             .unwrap_or_default(),
-        last_success: view.health.last_success.map(ago).unwrap_or_default(),
+        last_success: view
+            .health
+            .last_success
+            .map(timestamp_ago)
+            .unwrap_or_default(),
         migration: view.migration.as_ref().map(migration_status),
     }
 }
@@ -54,51 +58,58 @@ fn migration_status(view: &MigrationView) -> KeystoreMigration {
     }
 }
 
-/// What is known of the cache.
+/// Returns the status of the key cache.
 pub(super) fn cache_status(cache: &KeyCache) -> CacheStatus {
     let offline = cache.offline();
     let until = offline.and_then(|offline| offline.until);
     CacheStatus {
         keys: cache.len() as u64,
         offline_since: offline
-            .map(|offline| ago(offline.since.elapsed()))
+            .map(|offline| timestamp_ago(offline.since.elapsed()))
             .unwrap_or_default(),
-        offline_until: until.map(time_of).unwrap_or_default(),
+        offline_until: until.map(timestamp_of).unwrap_or_default(),
     }
 }
 
-/// What metrics tell beside what they count themselves.
-pub(super) fn figures(api: &Api) -> Figures {
-    Figures {
-        phase: phase::known(api),
+/// Collects the statistics that other components maintain, for a metrics scrape.
+pub(super) fn metric_values(api: &Api) -> NodeStats {
+    NodeStats {
+        phase: phase::last_known(api),
         error_events: api.error_log.events(),
-        keystore: keystore_figures(api),
-        audit_queue: api.audit.waiting() as u64,
-        audit_file_queue: api.audit.trail().map(|trail| trail.waiting_bytes() as u64),
+        keystore: keystore_metric_values(api),
+        audit_queue: api.audit.queue_len() as u64,
+        audit_file_queue: api
+            .audit
+            .audit_log()
+            .map(|trail| trail.buffered_bytes() as u64),
         cluster: api.cluster.as_ref().map(ClusterAdmin::metrics),
     }
 }
 
-fn keystore_figures(api: &Api) -> KeystoreFigures {
+fn keystore_metric_values(api: &Api) -> KeystoreStats {
     let view = api.gateway.view();
-    let calls = api.gateway.calls().into_iter().map(|count| CallFigures {
-        operation: count.operation,
-        outcome: count.outcome,
-        times: count.times,
-    });
+    let calls = api
+        .gateway
+        .calls()
+        .into_iter()
+        .map(|count| KeystoreCallStats {
+            operation: count.operation,
+            outcome: count.outcome,
+            times: count.times,
+        });
     let left = |until: Option<Instant>| {
         until.map_or(Duration::ZERO, |until| {
             until.saturating_duration_since(Instant::now())
         })
     };
-    KeystoreFigures {
+    KeystoreStats {
         is_up: api.gateway.status() == StoreStatus::Online,
-        is_circuit_open: view.left_alone_for().is_some(),
+        is_circuit_open: view.circuit_open_for().is_some(),
         latency: view.health.latency.unwrap_or_default(),
         last_success: view.health.last_success,
         calls: calls.collect(),
         cache_age: api.cache.age(),
-        remote: view.circuit.as_ref().map(|circuit| RemoteFigures {
+        remote: view.circuit.as_ref().map(|circuit| RemoteKeystoreStats {
             retries: circuit.retries,
             circuit_opened: circuit.opened,
         }),
@@ -109,22 +120,23 @@ fn keystore_figures(api: &Api) -> KeystoreFigures {
     }
 }
 
-/// The time of day that is `time` ago.
-fn ago(time: Duration) -> String {
+/// Returns the current time minus `time` as an RFC 3339 timestamp.
+fn timestamp_ago(time: Duration) -> String {
     let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-    from_now(seconds.saturating_neg())
+    timestamp_from_now(seconds.saturating_neg())
 }
 
-fn time_of(moment: Instant) -> String {
+fn timestamp_of(moment: Instant) -> String {
     let now = Instant::now();
     match moment.checked_duration_since(now) {
-        Some(left) => from_now(i64::try_from(left.as_secs()).unwrap_or(i64::MAX)),
-        None => ago(now.saturating_duration_since(moment)),
+        Some(left) => timestamp_from_now(i64::try_from(left.as_secs()).unwrap_or(i64::MAX)),
+        None => timestamp_ago(now.saturating_duration_since(moment)),
     }
 }
 
-/// In whole seconds: the clock may be set meanwhile, so that more would only pretend.
-fn from_now(seconds: i64) -> String {
+/// Returns the RFC 3339 timestamp `seconds` from now. It has whole seconds only, because clock adjustments would make
+/// more precision misleading.
+fn timestamp_from_now(seconds: i64) -> String {
     let time = Timestamp {
         seconds: Timestamp::now().seconds.saturating_add(seconds),
         nanos: 0,
@@ -141,8 +153,8 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    fn view(failure: Option<CallOutcome>, refuses: Option<bool>) -> StoreView {
-        StoreView {
+    fn view(failure: Option<CallOutcome>, refuses: Option<bool>) -> KeystoreStatusSnapshot {
+        KeystoreStatusSnapshot {
             description: StoreDescription {
                 kind: "Test",
                 location: "https://host".to_owned(),
@@ -171,10 +183,10 @@ mod tests {
     }
 
     #[test]
-    fn the_state_is_the_most_telling_one() {
+    fn the_keystore_status_shows_the_most_significant_state() {
         for (failure, refuses, state, error) in [
             (None, None, "ok", ""),
-            // It came back, and nobody has asked for anything since.
+            // The keystore has recovered, and there has been no request since.
             (None, Some(false), "ok", ""),
             (None, Some(true), "circuit open", "another reason"),
             (Some(CallOutcome::Failed), None, "failed", "a reason"),
@@ -199,12 +211,12 @@ mod tests {
     }
 
     #[test]
-    fn times_are_told_by_the_clock_in_whole_seconds() {
+    fn times_are_reported_as_timestamps_in_whole_seconds() {
         let parsed = |text: String| Timestamp::parse_rfc3339(&text).expect("a time");
         let now = Timestamp::now().seconds;
-        let before = parsed(ago(MINUTE)).seconds;
+        let before = parsed(timestamp_ago(MINUTE)).seconds;
         assert!((now - 60..=now - 59).contains(&before), "{before} {now}");
-        let after = parsed(time_of(Instant::now() + MINUTE)).seconds;
+        let after = parsed(timestamp_of(Instant::now() + MINUTE)).seconds;
         assert!((now + 59..now + 62).contains(&after), "{after} {now}");
     }
 }

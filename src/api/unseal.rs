@@ -1,17 +1,18 @@
-//! Handler of `/v1/cluster/unseal`: takes a share of a root key, from whoever has one.
+//! Handler of `/v1/cluster/unseal`, which accepts a root key share from any client.
 
-use super::admitted::{Admitted, Body};
-use super::audited::audited_with;
+use super::audited::run_audited_with;
 use super::context::Api;
 use super::error::ApiError;
+use super::incoming::Body;
 use super::reply::Reply;
+use super::routed_request::RoutedRequest;
 use crate::crypto::at_rest::KeyShare;
 use crate::wire::cluster::KeyShareStatus;
 use crate::wire::go_json::to_go_json;
 
 pub(super) async fn enter_share(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let holders = api.key_holders.clone().ok_or(ApiError::NotAvailable)?;
@@ -20,8 +21,8 @@ pub(super) async fn enter_share(
     let share = KeyShare::parse(text).map_err(ApiError::InvalidShare)?;
     let (root_key, number) = (share.root_key(), share.number());
     let message = move |_: &_| format!("share {number} of root key {root_key} entered");
-    let entering = async move { holders.enter(share).map_err(ApiError::UselessShare) };
-    let entered = audited_with(api, request, message, entering).await?;
+    let entering = async move { holders.add_share(share).map_err(ApiError::UselessShare) };
+    let entered = run_audited_with(api, request, message, entering).await?;
     tracing::info!(
         "share {number} of root key {root_key} entered: {} of {}",
         entered.shares,

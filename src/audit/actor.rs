@@ -1,4 +1,4 @@
-//! The audit actor: takes records in order, writes them and hands them to subscribers.
+//! The audit actor. It writes audit events to the console in order and forwards them to subscribers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
@@ -9,22 +9,22 @@ use tokio::sync::{broadcast, mpsc};
 
 use super::event::AuditEvent;
 use super::handle::AuditSink;
-use crate::base::exit::DeathWatch;
+use crate::base::exit::ActorExitGuard;
 use crate::base::limits::{LOG_SUBSCRIBER_QUEUE, MAILBOX_CAPACITY};
 use crate::telemetry::console::Console;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::slog::{Format, Severity};
 
-/// What the operator can change while the actor runs.
+/// Console settings of the audit actor, which can be changed while it runs.
 #[derive(Clone)]
-pub(crate) struct AuditSettings(Arc<Settings>);
+pub(crate) struct AuditConsoleSettings(Arc<Settings>);
 
 struct Settings {
     threshold: AtomicI32,
     json: AtomicBool,
 }
 
-impl AuditSettings {
+impl AuditConsoleSettings {
     pub(crate) fn new() -> Self {
         Self(Arc::new(Settings {
             threshold: AtomicI32::new(Severity::INFO.0),
@@ -32,29 +32,29 @@ impl AuditSettings {
         }))
     }
 
-    /// Changes which records are written and how. Records are of severity INFO.
+    /// Sets the severity threshold and the format for the console. Audit events have severity INFO.
     pub(crate) fn configure(&self, threshold: Severity, format: Format) {
         self.0.threshold.store(threshold.0, Ordering::Relaxed);
         self.0.json.store(format == Format::Json, Ordering::Relaxed);
     }
 }
 
-/// Owns the order of records.
+/// Actor that puts audit events in order by processing them one at a time.
 pub(crate) struct AuditActor {
     console: Console,
-    settings: AuditSettings,
+    settings: AuditConsoleSettings,
     metrics: Arc<Metrics>,
     subscribers: broadcast::Sender<Arc<AuditEvent>>,
-    _watch: DeathWatch,
+    _watch: ActorExitGuard,
 }
 
 impl AuditActor {
     /// Starts the actor on the current actix system.
     pub(crate) fn start_with(
         console: Console,
-        settings: AuditSettings,
+        settings: AuditConsoleSettings,
         metrics: Arc<Metrics>,
-        watch: DeathWatch,
+        watch: ActorExitGuard,
     ) -> AuditSink {
         let (queue, records) = mpsc::channel(MAILBOX_CAPACITY);
         let (subscribers, _) = broadcast::channel(LOG_SUBSCRIBER_QUEUE);
@@ -82,15 +82,15 @@ impl Actor for AuditActor {
 
 impl StreamHandler<AuditEvent> for AuditActor {
     fn handle(&mut self, event: AuditEvent, _: &mut Self::Context) {
-        self.metrics.audit_event();
-        // Subscribers get every event; the threshold is for the console alone.
+        self.metrics.count_audit_event();
+        // The threshold applies only to the console. Subscribers get every event.
         if Severity::INFO.0 >= self.settings.0.threshold.load(Ordering::Relaxed) {
             let json = self.settings.0.json.load(Ordering::Relaxed);
             let format = if json { Format::Json } else { Format::Text };
             self.console.write_line(event.to_record().to_line(format));
         }
         if self.subscribers.receiver_count() > 0 {
-            // Fails only if the last subscriber has just gone.
+            // Ignore the error: it only means that the last subscriber has just disconnected.
             let _ = self.subscribers.send(Arc::new(event));
         }
     }

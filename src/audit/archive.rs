@@ -1,5 +1,5 @@
-//! Older files: compressed, and removed when there are too many. In a thread of its own, which gives way
-//! to others.
+//! Compresses rotated audit files and deletes the oldest ones when there are too many. Runs in a low-priority
+//! background thread.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -14,14 +14,15 @@ use zstd::bulk::Compressor;
 use super::settings::FileSettings;
 use crate::base::background;
 
-/// The fastest of zstd's levels that is not much worse than the next.
+/// zstd compression level. Level 1 is fast and compresses almost as well as level 2.
 const COMPRESSION_LEVEL: i32 = 1;
 
-/// Text that is compressed by itself: in one piece it takes a fifth less time, and hardly more room.
+/// Input size per zstd frame. Compressing whole frames takes 20% less time than streaming, and the output is barely
+/// larger.
 const FRAME_BYTES: u64 = 128 << 10;
 
-/// Takes care of the files that are not written any more.
-pub(super) struct Archive {
+/// Compresses and deletes rotated audit files.
+pub(super) struct RotatedFileArchiver {
     path: PathBuf,
     compress: bool,
     keep_files: usize,
@@ -29,14 +30,14 @@ pub(super) struct Archive {
     is_busy: Arc<AtomicBool>,
 }
 
-/// An older file.
-struct Older {
+/// A rotated audit file.
+struct RotatedFile {
     path: PathBuf,
     bytes: u64,
     is_compressed: bool,
 }
 
-impl Archive {
+impl RotatedFileArchiver {
     pub(super) fn new(settings: &FileSettings) -> Self {
         Self {
             path: settings.path.clone(),
@@ -47,8 +48,9 @@ impl Archive {
         }
     }
 
-    /// Has the older files looked after, unless that is being done: then the next time will do.
-    pub(super) fn tidy_up(&self) {
+    /// Starts compressing and deleting rotated files in the background. Does nothing if a cleanup is already running;
+    /// the next cleanup handles any remaining files.
+    pub(super) fn start_cleanup(&self) {
         if self.is_busy.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -56,7 +58,7 @@ impl Archive {
         let (keep_files, keep_bytes) = (self.keep_files, self.keep_bytes);
         let is_busy = Arc::clone(&self.is_busy);
         let started = background::spawn("audit-archive", move || {
-            let tidied = tidy(&path, compress, keep_files, keep_bytes);
+            let tidied = compress_and_prune(&path, compress, keep_files, keep_bytes);
             is_busy.store(false, Ordering::Relaxed);
             if let Err(error) = tidied {
                 tracing::warn!("failed to compress or delete rotated audit files: {error}");
@@ -68,11 +70,16 @@ impl Archive {
     }
 }
 
-fn tidy(path: &Path, compress: bool, keep_files: usize, keep_bytes: u64) -> io::Result<()> {
-    // First what is too much: there may be no room to compress anything.
+fn compress_and_prune(
+    path: &Path,
+    compress: bool,
+    keep_files: usize,
+    keep_bytes: u64,
+) -> io::Result<()> {
+    // Delete excess files first, because the disk may be too full to compress anything.
     remove_oldest(path, keep_files, keep_bytes)?;
     if compress {
-        for file in older_files(path)? {
+        for file in rotated_files(path)? {
             if !file.is_compressed {
                 compress_file(&file.path)?;
             }
@@ -83,7 +90,7 @@ fn tidy(path: &Path, compress: bool, keep_files: usize, keep_bytes: u64) -> io::
 }
 
 fn remove_oldest(path: &Path, keep_files: usize, keep_bytes: u64) -> io::Result<()> {
-    let files = older_files(path)?;
+    let files = rotated_files(path)?;
     let mut bytes: u64 = files.iter().map(|file| file.bytes).sum();
     let mut count = files.len();
     for file in files {
@@ -98,8 +105,8 @@ fn remove_oldest(path: &Path, keep_files: usize, keep_bytes: u64) -> io::Result<
     Ok(())
 }
 
-/// The older files of the log at `path`, the oldest first.
-fn older_files(path: &Path) -> io::Result<Vec<Older>> {
+/// Lists the rotated files of the audit log at `path`, oldest first.
+fn rotated_files(path: &Path) -> io::Result<Vec<RotatedFile>> {
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
@@ -109,8 +116,8 @@ fn older_files(path: &Path) -> io::Result<Vec<Older>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
-        if let Some(is_compressed) = older_kind(&entry.file_name(), &prefix) {
-            files.push(Older {
+        if let Some(is_compressed) = rotated_file_is_compressed(&entry.file_name(), &prefix) {
+            files.push(RotatedFile {
                 path: entry.path(),
                 bytes: entry.metadata()?.len(),
                 is_compressed,
@@ -121,8 +128,8 @@ fn older_files(path: &Path) -> io::Result<Vec<Older>> {
     Ok(files)
 }
 
-/// Whether `name` is that of an older file, and of a compressed one.
-fn older_kind(name: &OsString, prefix: &OsString) -> Option<bool> {
+/// Returns whether the rotated file `name` is compressed, or `None` if `name` is not a rotated file.
+fn rotated_file_is_compressed(name: &OsString, prefix: &OsString) -> Option<bool> {
     let number = name.to_str()?.strip_prefix(prefix.to_str()?)?;
     let (number, is_compressed) = match number.strip_suffix(".zst") {
         Some(number) => (number, true),
@@ -132,7 +139,7 @@ fn older_kind(name: &OsString, prefix: &OsString) -> Option<bool> {
     is_number.then_some(is_compressed)
 }
 
-/// Replaces a file by its compressed form.
+/// Replaces a file with its compressed version.
 fn compress_file(path: &Path) -> io::Result<()> {
     let named = |ending: &str| {
         let mut name = path.as_os_str().to_owned();
@@ -149,7 +156,7 @@ fn compress_file(path: &Path) -> io::Result<()> {
         .open(&temporary)?;
     let copied = compress(&mut source, &out).and_then(|()| out.sync_all());
     if let Err(error) = copied {
-        // Half of it helps nobody, and the room may be needed.
+        // Remove the partial file to free disk space.
         let _ = std::fs::remove_file(&temporary);
         return Err(error);
     }
@@ -157,7 +164,7 @@ fn compress_file(path: &Path) -> io::Result<()> {
     std::fs::remove_file(path)
 }
 
-/// Writes zstd frames, one after the other (RFC 8878).
+/// Compresses `source` into a sequence of zstd frames (RFC 8878).
 fn compress(source: &mut File, mut out: &File) -> io::Result<()> {
     let mut compressor = Compressor::new(COMPRESSION_LEVEL)?;
     let mut text = Vec::new();

@@ -1,23 +1,23 @@
-//! The chain: every line has the hash of the one before it, and some are signed.
+//! The hash chain of the audit log. Every line contains the hash of the previous line, and some lines are signed.
 
 use super::envelope::{SIGNED_CONTEXT, hash};
-use super::line::{self, Clock, Hash, LineType, SIGNATURE_FIELD};
-use super::record::Answer;
+use super::line::{self, Hash, LineType, SIGNATURE_FIELD, TimestampFormatter};
+use super::record::ResponseDelivery;
 use crate::base::clock::Timestamp;
 use crate::crypto::signature::SigningKey;
 
-/// Where a chain is.
+/// The current position in a hash chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Place {
+pub(super) struct ChainPosition {
     /// Sequence number of the next line.
     pub(super) next: u64,
-    /// Hash of the last line; zeros if there is none.
+    /// Hash of the last line, or zeros if the chain is empty.
     pub(super) last: Hash,
-    /// Lines since the last one that is signed.
+    /// Number of lines since the last signed line.
     pub(super) unsealed: u64,
 }
 
-impl Place {
+impl ChainPosition {
     pub(super) const START: Self = Self {
         next: 0,
         last: [0; 32],
@@ -25,19 +25,19 @@ impl Place {
     };
 }
 
-/// Writes the lines of one chain.
+/// Formats audit log lines and links them into a hash chain.
 pub(super) struct Chain {
-    /// Names the chain; random.
+    /// Random ID of the chain.
     pub(super) id: [u8; 16],
-    pub(super) place: Place,
+    pub(super) place: ChainPosition,
     key: SigningKey,
     /// Name of the node, as a JSON string.
     node: Vec<u8>,
-    clock: Clock,
+    clock: TimestampFormatter,
 }
 
 impl Chain {
-    pub(super) fn new(id: [u8; 16], place: Place, key: SigningKey, node: &str) -> Self {
+    pub(super) fn new(id: [u8; 16], place: ChainPosition, key: SigningKey, node: &str) -> Self {
         let mut quoted = Vec::new();
         line::string(&mut quoted, node);
         Self {
@@ -45,7 +45,7 @@ impl Chain {
             place,
             key,
             node: quoted,
-            clock: Clock::default(),
+            clock: TimestampFormatter::default(),
         }
     }
 
@@ -53,8 +53,8 @@ impl Chain {
         self.key.public_key()
     }
 
-    /// Appends a request, whose fields but for the last are `text`.
-    pub(super) fn request(&mut self, out: &mut Vec<u8>, text: &[u8], answer: Answer) {
+    /// Appends the audit log line for a request. `text` holds the preformatted fields, except for `answer`.
+    pub(super) fn request(&mut self, out: &mut Vec<u8>, text: &[u8], answer: ResponseDelivery) {
         let from = out.len();
         line::begin(out, self.place.next, &self.place.last, LineType::Request);
         out.extend_from_slice(text);
@@ -63,10 +63,10 @@ impl Chain {
         self.place.unsealed += 1;
     }
 
-    /// Appends the header of a file.
+    /// Appends the header, which is the first line of a file.
     pub(super) fn header(&mut self, out: &mut Vec<u8>, reason: &str) {
         let (id, key, node) = (self.id, self.public_key(), self.node.clone());
-        self.signed(out, LineType::Header, |out| {
+        self.append_signed(out, LineType::Header, |out| {
             line::number_field(out, "format", 1);
             line::hex_field(out, "chain", &id);
             out.extend_from_slice(b",\"node\":");
@@ -76,23 +76,23 @@ impl Chain {
         });
     }
 
-    /// Appends a signature of all that stands before it.
+    /// Appends a `seal` line, whose signature covers all previous lines through the hash chain.
     pub(super) fn seal(&mut self, out: &mut Vec<u8>) {
         let records = self.place.unsealed;
-        self.signed(out, LineType::Seal, |out| {
+        self.append_signed(out, LineType::Seal, |out| {
             line::number_field(out, "records", records);
         });
     }
 
-    /// Appends the last line of a file.
+    /// Appends the `close` line, which ends a file.
     pub(super) fn close(&mut self, out: &mut Vec<u8>, reason: &str) {
-        self.signed(out, LineType::Close, |out| {
+        self.append_signed(out, LineType::Close, |out| {
             line::text_field(out, "reason", reason);
         });
     }
 
-    /// Appends a line that is signed, with more fields.
-    pub(super) fn signed(
+    /// Appends a signed line of the given type. The `fields` callback writes the type-specific fields.
+    pub(super) fn append_signed(
         &mut self,
         out: &mut Vec<u8>,
         kind: LineType,
@@ -107,7 +107,8 @@ impl Chain {
         self.place.unsealed = 0;
     }
 
-    /// The head: what is in the file beside the log, without a line break.
+    /// Builds and signs the contents of the head file, which records where the audit log ends. The result has no
+    /// trailing newline.
     pub(super) fn head(&mut self, seq: u64, last: &Hash, file: &str) -> Vec<u8> {
         let mut out = b"{\"type\":\"head\"".to_vec();
         line::hex_field(&mut out, "chain", &self.id);
@@ -125,7 +126,7 @@ impl Chain {
         out.push(b'"');
     }
 
-    /// Ends the line that begins at `from`, but for its line break, with its signature.
+    /// Signs the line that starts at offset `from` and appends the signature field. Doesn't append a newline.
     fn sign(&self, out: &mut Vec<u8>, from: usize) {
         let line = out.get(from..).unwrap_or_default();
         let signature = self.key.sign(&[SIGNED_CONTEXT, line].concat());

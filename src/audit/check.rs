@@ -1,30 +1,31 @@
-//! Looks whether a durable log could be gone on with, and changes nothing.
+//! Checks whether the server could resume an existing audit log, without modifying any files.
 
 use std::fs::OpenOptions;
 
-use super::error::TrailError;
+use super::error::AuditLogError;
 use super::key;
-use super::recovery::{self, End};
-use super::settings::TrailSettings;
+use super::recovery::{self, FileEnding};
+use super::settings::AuditLogSettings;
 
-/// Reads the key and the log of `settings` as a start does. Whether new files can be created is not asked.
+/// Reads the signing key and the audit log as the server does at startup. Doesn't check whether new files can be
+/// created.
 ///
 /// # Errors
 ///
-/// [`TrailError`], as a start would end with.
-pub fn check(settings: &TrailSettings) -> Result<(), TrailError> {
+/// The [`AuditLogError`] that would make startup fail.
+pub fn check(settings: &AuditLogSettings) -> Result<(), AuditLogError> {
     let log = &settings.file.path;
     let Some((_, key)) = key::find(&settings.key, log)? else {
         return Ok(());
     };
-    let found = recovery::find(log, &key.public_key())?;
+    let found = recovery::inspect_log(log, &key.public_key())?;
     match found.file.map(|file| file.end) {
-        // It is written on; any other is only renamed.
-        Some(End::Open | End::Torn(_)) => {
+        // An unclosed log file must be writable, because the server appends to it. Any other log file is only renamed.
+        Some(FileEnding::Open | FileEnding::Torn(_)) => {
             let opened = OpenOptions::new().append(true).open(log);
             opened
                 .map(drop)
-                .map_err(|source| TrailError::io("open", log, source))
+                .map_err(|source| AuditLogError::io("open", log, source))
         }
         _ => Ok(()),
     }

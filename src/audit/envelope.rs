@@ -1,26 +1,27 @@
-//! What every line of the durable log has: its place in the chain, its type, and maybe a signature.
-//! Only the one form that [`super::line`] writes is read.
+//! Parses the fields that all audit log lines share: position in the hash chain, type, and optional signature. Accepts
+//! only the exact format that [`super::line`] writes.
 
 use sha2::{Digest, Sha256};
 
 use super::line::{Hash, LineType, SIGNATURE_FIELD, from_hex};
 use crate::crypto::signature::{SIGNATURE_BYTES, is_signed_by};
 
-/// What signatures are of: this, then the line up to its signature. Nobody else signs such a thing.
+/// Domain separation prefix for signatures. The signed message is this prefix followed by the line up to its signature
+/// field.
 pub(super) const SIGNED_CONTEXT: &[u8] = b"keswick audit log v1\n";
 
-/// A line that is well-formed up to its type.
+/// An audit log line with a well-formed prefix: sequence number, previous hash and line type.
 #[derive(Clone, Copy)]
-pub(super) struct Envelope<'a> {
+pub(super) struct ChainedLine<'a> {
     pub(super) seq: u64,
     pub(super) previous: Hash,
     pub(super) kind: LineType,
-    /// All of it, without the line break.
+    /// The whole line, without the newline.
     pub(super) line: &'a [u8],
 }
 
-impl<'a> Envelope<'a> {
-    /// Reads a line without its line break.
+impl<'a> ChainedLine<'a> {
+    /// Parses a line without its newline. Returns `None` if the line is malformed.
     pub(super) fn parse(line: &'a [u8]) -> Option<Self> {
         let rest = line.strip_prefix(b"{\"seq\":")?;
         let (seq, rest) = parse_number(rest)?;
@@ -34,7 +35,8 @@ impl<'a> Envelope<'a> {
         let kind = LineType::ALL
             .into_iter()
             .find(|kind| kind.as_str().as_bytes() == word)?;
-        let is_whole = rest.starts_with(b"\",") && rest.ends_with(b"}") && !has_another(rest);
+        let is_whole =
+            rest.starts_with(b"\",") && rest.ends_with(b"}") && !contains_another_line(rest);
         is_whole.then_some(Self {
             seq,
             previous,
@@ -43,17 +45,17 @@ impl<'a> Envelope<'a> {
         })
     }
 
-    /// The hash that the next line refers to.
+    /// Returns the hash of this line, which the next line must contain.
     pub(super) fn hash(&self) -> Hash {
         hash(self.line)
     }
 
-    /// Whether the line has a signature that is valid. Requests have none.
+    /// Returns whether the line has a valid signature. Request lines are never signed.
     pub(super) fn is_signed_by(&self, public_key: &[u8; 32]) -> bool {
         is_line_signed_by(self.line, public_key)
     }
 
-    /// A field of a line that is signed.
+    /// Parses all fields of a signed line. Returns `None` if the line is not a JSON object.
     pub(super) fn fields(&self) -> Option<serde_json::Map<String, serde_json::Value>> {
         serde_json::from_slice(self.line).ok()
     }
@@ -63,7 +65,7 @@ pub(super) fn hash(line: &[u8]) -> Hash {
     Sha256::digest(line).into()
 }
 
-/// Whether `line` ends with a valid signature of what stands before it.
+/// Returns whether `line` ends with a valid signature over the rest of the line.
 pub(super) fn is_line_signed_by(line: &[u8], public_key: &[u8; 32]) -> bool {
     let Some(rest) = line.strip_suffix(b"\"}") else {
         return false;
@@ -80,15 +82,15 @@ pub(super) fn is_line_signed_by(line: &[u8], public_key: &[u8; 32]) -> bool {
         && is_signed_by(public_key, &[SIGNED_CONTEXT, signed].concat(), &signature)
 }
 
-/// Whether another line begins within `text`: the break between them was changed. Strings cannot look
-/// like that, as their quotes are escaped.
-fn has_another(text: &[u8]) -> bool {
+/// Returns whether `text` contains the start of another audit log line, which means that a newline was overwritten.
+/// JSON strings can't cause a false match, because their quotes are escaped.
+fn contains_another_line(text: &[u8]) -> bool {
     let braces = text.iter().enumerate().filter(|(_, byte)| **byte == b'{');
     let mut rests = braces.filter_map(|(at, _)| text.get(at..));
     rests.any(|rest| rest.starts_with(b"{\"seq\":"))
 }
 
-/// A decimal number without leading zeros, and what follows it.
+/// Parses a decimal number without leading zeros, and returns it with the remaining text.
 fn parse_number(text: &[u8]) -> Option<(u64, &[u8])> {
     let length = text.iter().position(|byte| !byte.is_ascii_digit())?;
     let (digits, rest) = text.split_at(length);

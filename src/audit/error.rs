@@ -1,4 +1,4 @@
-//! Why there is no durable log.
+//! Errors of the audit log.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,43 +7,43 @@ use crate::base::os_error;
 use crate::crypto::random::RandomError;
 use crate::crypto::signature::SigningKeyError;
 
-/// Why the durable log cannot be opened.
+/// Why the audit log can't be opened.
 #[derive(Debug, thiserror::Error)]
-pub enum TrailError {
-    /// A file cannot be used.
+pub enum AuditLogError {
+    /// A file operation failed.
     #[error("audit: {}", os_error::describe(operation, path, source))]
     Io {
-        /// What was tried.
+        /// The operation that failed, such as `open`.
         operation: &'static str,
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// What happened.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The key file is none.
+    /// The key file doesn't contain a valid signing key.
     #[error("audit: {}: {source}", path.display())]
     Key {
-        /// The file.
+        /// Path of the key file.
         path: PathBuf,
-        /// What is wrong.
+        /// Why the key is invalid.
         source: SigningKeyError,
     },
-    /// There is a log, and no key to go on with.
+    /// An audit log exists, but its signing key is missing.
     #[error(
         "audit: {missing} is missing, and {signed} was signed with it; restore the key from a \
          copy, or move {signed} and {signed}.head away to start a new chain",
         missing = key.display(), signed = log.display()
     )]
     NoKey {
-        /// Where the key should be.
+        /// Expected path of the key file.
         key: PathBuf,
-        /// The log.
+        /// Path of the audit log.
         log: PathBuf,
     },
-    /// Others than the owner may read or write the key file.
+    /// Users other than the owner can access the key file.
     #[error("audit: {}: the key must be readable only by its owner (mode 0600)", .0.display())]
     OpenKey(PathBuf),
-    /// The file is not a log of this kind.
+    /// The file is not an audit log.
     #[error("audit: {}: not an audit log; move the file away", .0.display())]
     NotALog(PathBuf),
     /// The file was signed with another key.
@@ -53,15 +53,15 @@ pub enum TrailError {
         .0.display()
     )]
     OtherKey(PathBuf),
-    /// No random numbers.
+    /// The random number generator failed.
     #[error(transparent)]
     Random(#[from] RandomError),
-    /// The thread that writes cannot be started.
+    /// The writer thread can't be started.
     #[error("audit: failed to start a thread: {0}")]
     Thread(io::Error),
 }
 
-impl TrailError {
+impl AuditLogError {
     pub(super) fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {
         Self::Io {
             operation,
@@ -70,8 +70,8 @@ impl TrailError {
         }
     }
 
-    /// Whether waiting, or making room, may mend it.
-    pub fn is_passing(&self) -> bool {
+    /// Returns whether the error may go away after waiting or freeing disk space.
+    pub fn is_transient(&self) -> bool {
         let Self::Io { source, .. } = self else {
             return false;
         };
@@ -85,7 +85,7 @@ impl TrailError {
     }
 }
 
-/// The record of a request cannot be written, and must be.
+/// The request requires an audit record, but the audit log can't be written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("audit log not writable")]
-pub struct Unwritable;
+pub struct AuditLogUnwritable;

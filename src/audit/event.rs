@@ -1,4 +1,4 @@
-//! What an audit record holds.
+//! Audit events, which are shown on the console and streamed by `/v1/log/audit`.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -8,29 +8,29 @@ use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
 use crate::telemetry::slog::{Record, Severity};
 
-/// One successful call that changed a key.
+/// Audit event for a successful change, such as creating a key.
 #[derive(Clone, Debug)]
 pub struct AuditEvent {
-    /// When it was answered.
+    /// When the request completed.
     pub time: Timestamp,
-    /// What was done, for people: `secret key 'k' created`.
+    /// Human-readable description, such as `secret key 'k' created`.
     pub message: String,
     /// HTTP method of the request.
     pub method: String,
     /// Percent-decoded path of the request.
     pub path: String,
-    /// Address of the client; `None` if it is not known.
+    /// IP address of the client, if known.
     pub ip: Option<IpAddr>,
     /// Identity of the client.
     pub identity: Identity,
-    /// Status of the answer.
+    /// HTTP status of the response.
     pub status: u16,
-    /// Time from the request's arrival to its answer.
+    /// Time from the request's arrival to its response.
     pub duration: Duration,
 }
 
 impl AuditEvent {
-    /// The record as the console shows it.
+    /// Converts the event to a log record for the console.
     pub fn to_record(&self) -> Record {
         let ip = self
             .ip
@@ -55,7 +55,7 @@ impl AuditEvent {
     }
 }
 
-/// A short duration as Go prints it: `176.692µs`, `1.5ms`, `2s`.
+/// Formats a short duration as Go does: `176.692µs`, `1.5ms`, `2s`.
 fn go_duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     let (unit, scale): (&str, u128) = match nanos {
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_console_form_is_what_scripts_parse() {
+    fn the_console_format_is_stable_for_scripts() {
         let event = AuditEvent {
             time: Timestamp {
                 seconds: 0,

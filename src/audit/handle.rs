@@ -1,34 +1,35 @@
-//! How the API leaves records: through a bounded queue that refuses rather than drops.
+//! The handle that the API uses to submit audit events. If the bounded queue is full, requests are rejected so that no
+//! event is dropped.
 
 use std::sync::Arc;
 
 use tokio::sync::{broadcast, mpsc};
 
+use super::audit_log::AuditLog;
 use super::event::AuditEvent;
-use super::trail::Trail;
 use crate::base::limits::LOG_SUBSCRIBERS_MAX;
 
-/// No room for another record: the call must not be made.
+/// The audit event queue is full, so the audited operation must not run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the audit log is overloaded")]
 pub struct Overloaded;
 
-/// Room for one record, taken before the audited call is made.
+/// A slot in the audit event queue, reserved before the audited operation runs.
 pub struct AuditPermit(mpsc::OwnedPermit<AuditEvent>);
 
 impl AuditPermit {
-    /// Leaves the record.
+    /// Submits `event` in the reserved slot.
     pub fn record(self, event: AuditEvent) {
         self.0.send(event);
     }
 }
 
-/// Where records go. Clones share it.
+/// Handle for submitting audit events and audit records. Clones share the event queue.
 #[derive(Clone)]
 pub struct AuditSink {
     queue: mpsc::Sender<AuditEvent>,
     subscribers: broadcast::Sender<Arc<AuditEvent>>,
-    trail: Option<Trail>,
+    trail: Option<AuditLog>,
 }
 
 impl AuditSink {
@@ -43,21 +44,21 @@ impl AuditSink {
         }
     }
 
-    /// The same, with a durable log of all requests.
-    pub fn with_trail(self, trail: Option<Trail>) -> Self {
+    /// Sets the audit log, which records all requests.
+    pub fn with_audit_log(self, trail: Option<AuditLog>) -> Self {
         Self { trail, ..self }
     }
 
-    /// The durable log, if there is one.
-    pub fn trail(&self) -> Option<&Trail> {
+    /// Returns the audit log, if one is configured.
+    pub fn audit_log(&self) -> Option<&AuditLog> {
         self.trail.as_ref()
     }
 
-    /// Takes room for one record.
+    /// Reserves a queue slot for one audit event.
     ///
     /// # Errors
     ///
-    /// [`Overloaded`] if the queue is full, or the audit actor is gone.
+    /// [`Overloaded`] if the queue is full or the audit actor has stopped.
     pub fn reserve(&self) -> Result<AuditPermit, Overloaded> {
         self.queue
             .clone()
@@ -66,23 +67,23 @@ impl AuditSink {
             .map_err(|_| Overloaded)
     }
 
-    /// How many records wait to be taken, or have room reserved.
-    pub fn waiting(&self) -> usize {
+    /// Returns the number of queued events plus reserved slots.
+    pub fn queue_len(&self) -> usize {
         self.queue.max_capacity() - self.queue.capacity()
     }
 
-    /// Waits until every record for which there was room reserved is left or given up, and the
-    /// actor has taken all of them. While this waits there is no room for others.
+    /// Waits until all reserved queue slots are used or released and the audit actor has received all events. New
+    /// reservations fail in the meantime.
     ///
-    /// The actor writes a record in the same step in which it takes it: whoever runs on the
-    /// actor's thread finds all of them written.
-    pub async fn drained(&self) {
-        // Fails only if the actor is gone, and the records with it.
+    /// The actor writes each event as soon as it receives it. For a caller on the actor's thread, all events have
+    /// therefore been written when this returns.
+    pub async fn wait_until_drained(&self) {
+        // Ignore the error: it means that the actor has stopped and its queue no longer exists.
         let _ = self.queue.reserve_many(self.queue.max_capacity()).await;
     }
 
-    /// Events from now on; `None` if there are too many subscribers. A subscriber that is slower
-    /// than the events loses the oldest.
+    /// Subscribes to future audit events. Returns `None` if there are too many subscribers. A slow subscriber loses the
+    /// oldest events.
     pub fn subscribe(&self) -> Option<broadcast::Receiver<Arc<AuditEvent>>> {
         (self.subscribers.receiver_count() < LOG_SUBSCRIBERS_MAX)
             .then(|| self.subscribers.subscribe())
@@ -96,6 +97,7 @@ mod tests {
     use super::*;
     use crate::base::clock::Timestamp;
     use crate::base::identity::Identity;
+    use crate::base::task;
 
     fn event() -> AuditEvent {
         AuditEvent {
@@ -111,14 +113,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn drained_means_that_every_record_was_taken() {
+    async fn draining_waits_until_every_event_is_received() {
         let (queue, mut records) = mpsc::channel(3);
         let sink = AuditSink::new(queue, broadcast::channel(1).0);
-        sink.drained().await;
+        sink.wait_until_drained().await;
         let permit = sink.reserve().expect("room");
         let given_up = sink.reserve().expect("room");
         let waiting = sink.clone();
-        let drained = tokio::spawn(async move { waiting.drained().await });
+        let drained = task::spawn(async move { waiting.wait_until_drained().await });
         tokio::task::yield_now().await;
         assert!(sink.reserve().is_err(), "no new records while it waits");
         permit.record(event());

@@ -1,8 +1,8 @@
-//! The head: a small file beside the log that says how far it goes, so that a log that was cut off at
-//! its end is noticed.
+//! The head file, a small file next to the audit log. It identifies the last log line so that truncation can be
+//! detected.
 //!
-//! It is replaced after what it tells is on the disk. A crash in between leaves a log that goes
-//! further than its head, which is no loss; a head that goes further than its log is one.
+//! The head file is updated only after that line is on disk. A crash between the two writes leaves the head file behind
+//! the log, which is harmless. If the head file is ahead of the log, records were lost.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use super::envelope::is_line_signed_by;
 use super::line::{Hash, from_hex};
 
-/// What a head tells.
+/// Content of a head file: the chain ID, and the sequence number and hash of the last line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) chain: [u8; 16],
@@ -20,7 +20,7 @@ pub(super) struct Head {
     pub(super) hash: Hash,
 }
 
-/// The head of the log at `path`.
+/// Returns the path of the head file for the audit log at `path`.
 pub(super) fn head_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".head");
@@ -28,7 +28,7 @@ pub(super) fn head_path(path: &Path) -> PathBuf {
 }
 
 impl Head {
-    /// Reads a head; `None` if it is malformed or not signed by the holder of `public_key`.
+    /// Parses a head file. Returns `None` if it is malformed or its signature doesn't match `public_key`.
     pub(super) fn parse(text: &[u8], public_key: &[u8; 32]) -> Option<Self> {
         let line = text.strip_suffix(b"\n")?;
         if !line.starts_with(b"{\"type\":\"head\",") || !is_line_signed_by(line, public_key) {
@@ -45,7 +45,7 @@ impl Head {
     }
 }
 
-/// Replaces the head of the log at `path`.
+/// Atomically replaces the head file of the audit log at `path`. Syncs it to disk if `is_synced` is set.
 pub(super) fn replace(path: &Path, line: &[u8], is_synced: bool) -> io::Result<()> {
     let target = head_path(path);
     let mut name = target.clone().into_os_string();
@@ -69,7 +69,7 @@ pub(super) fn replace(path: &Path, line: &[u8], is_synced: bool) -> io::Result<(
     Ok(())
 }
 
-/// Makes the names in the directory of `path` durable.
+/// Syncs the directory that contains `path`, so that its entries survive a crash.
 pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,

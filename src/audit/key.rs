@@ -1,59 +1,62 @@
-//! The key that signs the durable log, and its file.
+//! Loads and stores the audit log's signing key.
 
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use super::error::TrailError;
+use super::error::AuditLogError;
 use super::head::head_path;
 use crate::base::secret::SecretBytes;
 use crate::crypto::signature::SigningKey;
 
-/// The file with the key of a log that is being written: PKCS#8 in PEM, for the owner only. Without it the log
-/// cannot be gone on with after the next start, so it is written again if somebody removes it.
+/// The audit log's signing key file, in PKCS#8 PEM format and accessible only to its owner.
+///
+/// A deleted key file is recreated, because the server needs it to resume the audit log after a restart.
 pub(super) struct KeyFile {
     path: PathBuf,
     text: SecretBytes,
-    /// That of the file when it was opened.
+    /// Device and inode numbers of the parent directory, recorded when the key file was opened.
     directory: Option<(u64, u64)>,
-    /// It is gone and cannot be written again, and that was told.
+    /// Whether a failure to recreate the missing key file has already been logged.
     is_lost: bool,
 }
 
 impl KeyFile {
-    /// Reads the key at `path`. It is created if there is none, and no log at `log` that it could be the key of.
+    /// Loads the signing key from `path`. Generates a new key if there is no key file and no audit log yet.
     ///
     /// # Errors
     ///
-    /// [`TrailError`] if there is no such key and none can be created, or others may read it.
-    pub(super) fn open(path: &Path, log: &Path) -> Result<(Self, SigningKey), TrailError> {
+    /// [`AuditLogError`] if the key is invalid, can't be read or created, or is accessible to other users. Also fails
+    /// if an audit log exists but the key is missing.
+    pub(super) fn open(path: &Path, log: &Path) -> Result<(Self, SigningKey), AuditLogError> {
         let (text, key) = match find(path, log)? {
             Some(found) => found,
             None => {
                 let (key, pem) = SigningKey::generate()?;
                 let text = SecretBytes::new(pem.expose().as_bytes().to_vec());
-                write(path, &text).map_err(|source| TrailError::io("create", path, source))?;
+                write(path, &text).map_err(|source| AuditLogError::io("create", path, source))?;
                 (text, key)
             }
         };
         let file = Self {
             path: path.to_owned(),
             text,
-            directory: directory_of(path),
+            directory: directory_inode(path),
             is_lost: false,
         };
         Ok((file, key))
     }
 
-    /// Writes the file again if it is not there.
-    pub(super) fn keep(&mut self) {
-        // Where its volume is not mounted, it is not gone.
+    /// Rewrites the key file if it is missing.
+    pub(super) fn rewrite_if_missing(&mut self) {
+        // If the directory's device or inode has changed, the volume is probably unmounted and the key file still
+        // exists on it.
         let is_gone = matches!(
             self.path.symlink_metadata(),
             Err(error) if error.kind() == ErrorKind::NotFound
         );
-        if !is_gone || directory_of(&self.path) != self.directory {
+        if !is_gone || directory_inode(&self.path) != self.directory {
             self.is_lost = false;
             return;
         }
@@ -74,19 +77,19 @@ impl KeyFile {
     }
 }
 
-/// Reads the key at `path`; `None` if there is none, and no log at `log` that it could be the key of.
+/// Loads the signing key from `path`. Returns `None` if there is no key file and no audit log yet.
 ///
 /// # Errors
 ///
-/// As [`KeyFile::open`].
+/// The same read errors as [`KeyFile::open`].
 pub(super) fn find(
     path: &Path,
     log: &Path,
-) -> Result<Option<(SecretBytes, SigningKey)>, TrailError> {
+) -> Result<Option<(SecretBytes, SigningKey)>, AuditLogError> {
     match read(path) {
-        Err(TrailError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {
-            match has_begun(log) {
-                true => Err(TrailError::NoKey {
+        Err(AuditLogError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {
+            match log_exists(log) {
+                true => Err(AuditLogError::NoKey {
                     key: path.to_owned(),
                     log: log.to_owned(),
                 }),
@@ -97,31 +100,32 @@ pub(super) fn find(
     }
 }
 
-/// Reads the key at `path`.
+/// Reads the audit log's signing key from `path`.
 ///
 /// # Errors
 ///
-/// [`TrailError`] if there is none, or others may read it.
-pub fn load_key(path: &Path) -> Result<SigningKey, TrailError> {
+/// [`AuditLogError`] if the file is missing, unreadable, invalid, or accessible to other users.
+pub fn load_key(path: &Path) -> Result<SigningKey, AuditLogError> {
     read(path).map(|(_, key)| key)
 }
 
-fn read(path: &Path) -> Result<(SecretBytes, SigningKey), TrailError> {
-    let failed = |source| TrailError::io("read", path, source);
+fn read(path: &Path) -> Result<(SecretBytes, SigningKey), AuditLogError> {
+    let failed = |source| AuditLogError::io("read", path, source);
     let text = SecretBytes::new(std::fs::read(path).map_err(failed)?);
     let mode = std::fs::metadata(path).map_err(failed)?.mode();
     if mode & 0o077 != 0 {
-        return Err(TrailError::OpenKey(path.to_owned()));
+        return Err(AuditLogError::OpenKey(path.to_owned()));
     }
-    let key = SigningKey::from_pem(text.expose()).map_err(|source| TrailError::Key {
+    let key = SigningKey::from_pem(text.expose()).map_err(|source| AuditLogError::Key {
         path: path.to_owned(),
         source,
     })?;
     Ok((text, key))
 }
 
-/// Which directory a file is in, whatever is mounted there.
-fn directory_of(path: &Path) -> Option<(u64, u64)> {
+/// Returns the device and inode of the directory that contains `path`. They change if a volume is mounted or unmounted
+/// there.
+fn directory_inode(path: &Path) -> Option<(u64, u64)> {
     let parent = path
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty());
@@ -129,18 +133,18 @@ fn directory_of(path: &Path) -> Option<(u64, u64)> {
     Some((found.dev(), found.ino()))
 }
 
-/// Whether there is anything that was signed: a log, or a head of one. An empty file is none.
-fn has_begun(log: &Path) -> bool {
+/// Returns whether the audit log or its head file exists and is not empty.
+fn log_exists(log: &Path) -> bool {
     let has_text = |path: &Path| path.metadata().is_ok_and(|found| found.len() > 0);
     has_text(log) || has_text(&head_path(log))
 }
 
-/// Whole, or not there: half a key would keep the node from its next start.
+/// Writes the key file atomically, because a partial key would prevent the next start.
 fn write(path: &Path, text: &SecretBytes) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
     let temporary = Path::new(&name);
-    // What an interrupted start has left may be readable for others, or a link.
+    // Remove any leftover from an interrupted start, because it may be a symlink or readable by other users.
     match std::fs::remove_file(temporary) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -162,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_for_its_owner_whatever_an_interrupted_start_has_left() {
+    fn the_key_file_is_private_despite_leftovers_of_an_interrupted_start() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("audit.key");
         let left = directory.path().join("audit.key.new");

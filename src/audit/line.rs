@@ -1,38 +1,37 @@
-//! The lines of the durable log: how they are written. The format is in the documentation,
-//! `docs::audit_format`.
+//! Formats the lines of the audit log. `docs::audit_format` specifies the format.
 //!
-//! Hot path: one request record is written with no allocation beyond that of the buffer, its fields by
-//! the thread that answers the request, what links it to others by the thread that writes.
+//! Hot path: formatting a request record allocates nothing beyond the buffer. The request's thread writes the record's
+//! fields, and the writer thread adds the fields of the hash chain.
 
 use std::io::Write as _;
 use std::net::IpAddr;
 
-use super::record::{Answer, RequestRecord};
+use super::record::{RequestRecord, ResponseDelivery};
 use crate::base::clock::Timestamp;
 use crate::base::printable::is_deceptive;
-use crate::base::redaction::without_keys;
+use crate::base::redaction::redact_keys;
 
-/// A SHA-256.
+/// A SHA-256 hash.
 pub(super) type Hash = [u8; 32];
 
-/// What stands before the signature of a signed line.
+/// Text that precedes the signature in a signed line.
 pub(super) const SIGNATURE_FIELD: &str = ",\"sig\":\"";
 
-/// Longest path that a record repeats; of a longer one it has the beginning and the length.
+/// Maximum path length in a record. A longer path is truncated, and the record includes its full length.
 const PATH_BYTES: usize = 512;
 
-/// What the line is about.
+/// The type of an audit log line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LineType {
     /// The first line of a file.
     Header,
-    /// A request.
+    /// The record of a request.
     Request,
-    /// A signature of all that stands before it.
+    /// A signature that covers all previous lines.
     Seal,
-    /// The node found an end that it had not written as one.
+    /// Reports that the node found the audit log in an unclean state at startup.
     Recovered,
-    /// Requests that have no record.
+    /// Reports requests that were not recorded.
     Lost,
     /// The last line of a file.
     Close,
@@ -59,13 +58,13 @@ impl LineType {
         }
     }
 
-    /// Whether a line of this type ends with a signature.
+    /// Returns whether lines of this type end with a signature.
     pub(super) fn is_signed(self) -> bool {
         self != Self::Request
     }
 }
 
-/// Begins a line: its place in the chain, and what it is about.
+/// Writes the start of a line: sequence number, hash of the previous line, and type.
 pub(super) fn begin(out: &mut Vec<u8>, seq: u64, previous: &Hash, kind: LineType) {
     out.extend_from_slice(b"{\"seq\":");
     number(out, seq);
@@ -76,12 +75,12 @@ pub(super) fn begin(out: &mut Vec<u8>, seq: u64, previous: &Hash, kind: LineType
     out.push(b'"');
 }
 
-/// The fields of a request, but for its `answer`.
+/// Writes all fields of an audit record except `answer`.
 pub(super) fn request(
     out: &mut Vec<u8>,
     record: &RequestRecord<'_>,
     node: &[u8],
-    clock: &mut Clock,
+    clock: &mut TimestampFormatter,
 ) {
     out.extend_from_slice(b",\"time\":\"");
     clock.write(out, record.time);
@@ -92,14 +91,14 @@ pub(super) fn request(
     out.extend_from_slice(b",\"method\":");
     string(out, &record.method);
     out.extend_from_slice(b",\"path\":");
-    string(out, &without_keys(cut(&record.path)));
+    string(out, &redact_keys(truncate_path(&record.path)));
     if record.path.len() > PATH_BYTES {
         out.extend_from_slice(b",\"path_bytes\":");
         number(out, as_u64(record.path.len()));
     }
     if let Some(key) = record.key_at.and_then(|at| record.path.get(at..)) {
         out.extend_from_slice(b",\"key\":");
-        string(out, &without_keys(cut(key)));
+        string(out, &redact_keys(truncate_path(key)));
     }
     out.extend_from_slice(b",\"outcome\":\"");
     out.extend_from_slice(record.outcome.as_str().as_bytes());
@@ -120,17 +119,17 @@ pub(super) fn request(
     out.push(b'"');
 }
 
-/// The end of a request's line, without a line break.
-pub(super) fn end_request(out: &mut Vec<u8>, answer: Answer) {
+/// Finishes a request line with the optional `answer` field and the closing brace. Doesn't append a newline.
+pub(super) fn end_request(out: &mut Vec<u8>, answer: ResponseDelivery) {
     out.extend_from_slice(match answer {
-        Answer::Sent => b"}",
-        Answer::Lost => b",\"answer\":\"lost\"}",
-        Answer::Withheld => b",\"answer\":\"withheld\"}",
+        ResponseDelivery::Sent => b"}",
+        ResponseDelivery::Lost => b",\"answer\":\"lost\"}",
+        ResponseDelivery::Withheld => b",\"answer\":\"withheld\"}",
     });
 }
 
-/// The beginning of `text` that a record repeats.
-fn cut(text: &str) -> &str {
+/// Truncates `text` to at most `PATH_BYTES`, at a character boundary.
+fn truncate_path(text: &str) -> &str {
     let mut end = text.len().min(PATH_BYTES);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -138,19 +137,19 @@ fn cut(text: &str) -> &str {
     &text[..end]
 }
 
-/// One more field with a text.
+/// Appends a string field.
 pub(super) fn text_field(out: &mut Vec<u8>, name: &str, text: &str) {
     field(out, name);
     string(out, text);
 }
 
-/// One more field with a number.
+/// Appends a number field.
 pub(super) fn number_field(out: &mut Vec<u8>, name: &str, value: u64) {
     field(out, name);
     number(out, value);
 }
 
-/// One more field with bytes in hexadecimal.
+/// Appends a field with `bytes` in hexadecimal.
 pub(super) fn hex_field(out: &mut Vec<u8>, name: &str, bytes: &[u8]) {
     field(out, name);
     out.push(b'"');
@@ -164,10 +163,10 @@ fn field(out: &mut Vec<u8>, name: &str) {
     out.extend_from_slice(b"\":");
 }
 
-/// Lower-case hexadecimal digits.
+/// Appends `bytes` in lowercase hexadecimal.
 pub(super) fn hex(out: &mut Vec<u8>, bytes: &[u8]) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    // In pieces: to make room for each digit costs more than the digit.
+    // Append in chunks, because checking the capacity for each digit costs more than encoding it.
     for piece in bytes.chunks(16) {
         let mut digits = [0; 32];
         for (pair, byte) in digits.chunks_exact_mut(2).zip(piece) {
@@ -178,8 +177,8 @@ pub(super) fn hex(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
-/// Reads lower-case hexadecimal digits into `out`; `None` if they are anything else, or not as many
-/// as fit. No other spelling is read: a record has one form only.
+/// Decodes lowercase hexadecimal into `out`. Returns `None` if the length is wrong or `digits` contains any other
+/// character. Uppercase is rejected so that each record has exactly one encoding.
 pub(super) fn from_hex(digits: &[u8], out: &mut [u8]) -> Option<()> {
     if digits.len() != out.len() * 2 {
         return None;
@@ -200,7 +199,7 @@ pub(super) fn number(out: &mut Vec<u8>, mut value: u64) {
     let mut at = digits.len();
     loop {
         at -= 1;
-        // A remainder of ten fits.
+        // A decimal digit always fits in a `u8`.
         digits[at] = b'0' + u8::try_from(value % 10).unwrap_or(0);
         value /= 10;
         if value == 0 {
@@ -225,20 +224,20 @@ fn address(out: &mut Vec<u8>, address: IpAddr) {
     }
 }
 
-/// A JSON string.
+/// Appends `text` as a JSON string.
 pub(super) fn string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
-    // Nearly always there is nothing to escape, which is seen many bytes at a time.
+    // Most strings need no escaping. This `fold` has no early exit, so it can check many bytes at a time.
     let bytes = text.as_bytes().iter();
-    match bytes.fold(false, |has, byte| has | is_suspect(byte)) {
+    match bytes.fold(false, |has, byte| has | may_need_escaping(byte)) {
         true => escape(out, text),
         false => out.extend_from_slice(text.as_bytes()),
     }
     out.push(b'"');
 }
 
-/// Whether a character with this byte may have to be escaped.
-fn is_suspect(byte: &u8) -> bool {
+/// Returns whether this byte may be part of a character that needs JSON escaping.
+fn may_need_escaping(byte: &u8) -> bool {
     matches!(byte, 0..0x20 | b'"' | b'\\' | 0x7f..)
 }
 
@@ -261,15 +260,15 @@ fn as_u64(value: usize) -> u64 {
     u64::try_from(value).unwrap_or(u64::MAX)
 }
 
-/// Writes times, and remembers the second: the calendar is asked once for it.
+/// Formats timestamps. Caches the text of the current second, so that the date is computed only once per second.
 #[derive(Default)]
-pub(super) struct Clock {
+pub(super) struct TimestampFormatter {
     second: Option<i64>,
     text: Vec<u8>,
 }
 
-impl Clock {
-    /// RFC 3339 in UTC with nine digits of the second.
+impl TimestampFormatter {
+    /// Appends `time` as RFC 3339 in UTC, with nine fractional digits.
     pub(super) fn write(&mut self, out: &mut Vec<u8>, time: Timestamp) {
         if self.second != Some(time.seconds) {
             let whole = Timestamp { nanos: 0, ..time };
@@ -311,7 +310,7 @@ mod tests {
             key_at: Some("/v1/key/create/".len()),
             outcome: RequestOutcome::Allowed,
             status: 200,
-            answer: Answer::Sent,
+            answer: ResponseDelivery::Sent,
             latency: Duration::from_micros(1234),
             remote: Some(IpAddr::from([127, 0, 0, 1])),
             trace: RequestTrace::begin(Some(TRACE)),
@@ -321,7 +320,12 @@ mod tests {
     fn line(record: &RequestRecord<'_>) -> String {
         let mut out = Vec::new();
         begin(&mut out, 7, &[0xab; 32], LineType::Request);
-        request(&mut out, record, b"\"node1\"", &mut Clock::default());
+        request(
+            &mut out,
+            record,
+            b"\"node1\"",
+            &mut TimestampFormatter::default(),
+        );
         end_request(&mut out, record.answer);
         String::from_utf8(out).expect("UTF-8")
     }
@@ -363,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn hexadecimal_has_one_spelling() {
+    fn only_lowercase_hexadecimal_is_accepted() {
         let mut text = Vec::new();
         hex(&mut text, &[0, 0x1f, 0xff]);
         assert_eq!(text, b"001fff");

@@ -1,7 +1,6 @@
-//! The file that is written: groups of lines, seals, rotation.
+//! Appends batches of lines to the current audit log file, signs them, and rotates the file.
 //!
-//! A group is in the file as a whole or not at all as far as the chain goes: what a failed write
-//! left is cut off again before anything else is written. Everything here blocks.
+//! Batches are all-or-nothing: a partial write is truncated before the next write. All functions in this module block.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -9,85 +8,86 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use super::archive::Archive;
-use super::chain::{Chain, Place};
-use super::error::TrailError;
+use super::archive::RotatedFileArchiver;
+use super::chain::{Chain, ChainPosition};
+use super::error::AuditLogError;
 use super::head::{self, sync_directory};
 use super::line::{self, LineType};
-use super::recovery::{self, End, Found, FoundHead};
-use super::room::Room;
-use super::settings::{FileSettings, Mode, Sync};
+use super::preallocation::Preallocation;
+use super::recovery::{self, ExistingLog, FileEnding, HeadFileState};
+use super::settings::{FileSettings, Mode, SyncPolicy};
 use super::syslog::Syslog;
 use crate::base::unwritten;
 use crate::crypto::random;
 use crate::crypto::signature::SigningKey;
 
-/// More than a header has.
+/// Upper bound on the size of a header line.
 const TORN_START_BYTES: u64 = 4096;
 
-/// The log of a node.
+/// The audit log file of a node.
 pub(super) struct LogFile {
     settings: FileSettings,
     chain: Chain,
-    open: Option<Open>,
-    /// Why the next file is begun.
+    open: Option<OpenFile>,
+    /// Reason for starting the next log file, which is recorded in that file's header.
     reason: &'static str,
-    /// What the next group begins with: what was found at the start.
-    finding: Option<Finding>,
+    /// Audit log damage or unclean shutdown detected at startup. The next batch reports it in a `recovered` line.
+    finding: Option<RecoveryFinding>,
     buffer: Vec<u8>,
-    /// Something was written that is not synced, or not in the head.
+    /// Whether any written lines still need a sync or a head file update.
     is_dirty: bool,
-    /// Sequence number of the header of a file that is ended, and has still the name of the log.
+    /// Set if a finished log file still has to be renamed for rotation. Holds the sequence number of that file's
+    /// header.
     aside: Option<u64>,
-    /// The file that was moved away last, and its first line: it may come back, as it does when a disk
-    /// was mounted over it.
+    /// Identifies the last log file that was moved away: device, inode and header sequence number. The file may
+    /// reappear, for example if it was only hidden by a mount.
     moved: Option<((u64, u64), u64)>,
     syslog: Option<Syslog>,
-    archive: Archive,
+    archive: RotatedFileArchiver,
 }
 
-struct Open {
+struct OpenFile {
     file: File,
-    /// Length up to which it is good. Zero: it has no header yet.
+    /// Length of the valid content. Zero if the file has no header yet.
     bytes: u64,
-    /// The file may be longer than that.
+    /// Whether the file may have invalid data after `bytes`.
     is_torn: bool,
     first: u64,
     inode: (u64, u64),
     since: Instant,
-    room: Room,
+    room: Preallocation,
 }
 
-impl Open {
-    /// Cuts off what is behind the good end, room that is set aside as well.
-    fn cut(&mut self) -> io::Result<()> {
-        self.room = Room::default();
+impl OpenFile {
+    /// Truncates the file to its valid length. This also releases preallocated space.
+    fn truncate_to_valid(&mut self) -> io::Result<()> {
+        self.room = Preallocation::default();
         self.file.set_len(self.bytes)?;
         self.is_torn = false;
         Ok(())
     }
 }
 
-/// What a `recovered` line tells.
-struct Finding {
+/// The content of a `recovered` line.
+struct RecoveryFinding {
     cut_bytes: u64,
     missing: Option<(u64, u64)>,
-    head: FoundHead,
+    head: HeadFileState,
 }
 
 impl LogFile {
-    /// Takes up the log where it was left, without writing anything yet.
+    /// Opens the audit log to continue after its last valid line. Writes no lines yet.
     pub(super) fn open(
         settings: FileSettings,
         key: SigningKey,
         node: &str,
         syslog: Option<Syslog>,
-        archive: Archive,
-    ) -> Result<Self, TrailError> {
-        let found = recovery::find(&settings.path, &key.public_key())?;
+        archive: RotatedFileArchiver,
+    ) -> Result<Self, AuditLogError> {
+        let found = recovery::inspect_log(&settings.path, &key.public_key())?;
         if found.file.is_some()
-            && settings.sync != Sync::Never
-            && let Err(error) = unwritten::write_again(&settings.path)
+            && settings.sync != SyncPolicy::Never
+            && let Err(error) = unwritten::rewrite_lost_pages(&settings.path)
         {
             tracing::warn!(
                 file = %settings.path.display(),
@@ -114,15 +114,15 @@ impl LogFile {
             syslog,
             archive,
         };
-        log.take_up(&found)
-            .map_err(|source| TrailError::io("open", &log.settings.path, source))?;
+        log.resume_existing(&found)
+            .map_err(|source| AuditLogError::io("open", &log.settings.path, source))?;
         Ok(log)
     }
 
-    fn take_up(&mut self, found: &Found) -> io::Result<()> {
+    fn resume_existing(&mut self, found: &ExistingLog) -> io::Result<()> {
         let Some(file) = found.file else {
-            if found.head != FoundHead::Missing && found.head != FoundHead::Agrees {
-                self.finding = Some(Finding {
+            if found.head != HeadFileState::Missing && found.head != HeadFileState::Agrees {
+                self.finding = Some(RecoveryFinding {
                     cut_bytes: 0,
                     missing: found.missing,
                     head: found.head,
@@ -130,31 +130,32 @@ impl LogFile {
             }
             return Ok(());
         };
-        // A crash between a new file and its head: nothing but the header can be there.
-        let is_new = found.head == FoundHead::Missing && found.place.next == file.first + 1;
-        let is_well = found.missing.is_none() && (found.head == FoundHead::Agrees || is_new);
-        // The head may be older than the end of the file.
+        // If the node crashed after creating the log file but before writing the head file, the log contains only a
+        // header.
+        let is_new = found.head == HeadFileState::Missing && found.place.next == file.first + 1;
+        let is_well = found.missing.is_none() && (found.head == HeadFileState::Agrees || is_new);
+        // The head file may lag behind the log.
         self.is_dirty = true;
-        if file.end == End::Closed && is_well {
+        if file.end == FileEnding::Closed && is_well {
             self.aside = Some(file.first);
             return Ok(());
         }
         let cut_bytes = match file.end {
-            End::Torn(bytes) => bytes,
+            FileEnding::Torn(bytes) => bytes,
             _ => 0,
         };
-        self.finding = Some(Finding {
+        self.finding = Some(RecoveryFinding {
             cut_bytes,
             missing: found.missing,
             head: if is_new {
-                FoundHead::Agrees
+                HeadFileState::Agrees
             } else {
                 found.head
             },
         });
-        if matches!(file.end, End::Closed | End::Damaged) {
+        if matches!(file.end, FileEnding::Closed | FileEnding::Damaged) {
             self.reason = match file.end {
-                End::Damaged => "damaged",
+                FileEnding::Damaged => "damaged",
                 _ => "started",
             };
             self.aside = Some(file.first);
@@ -172,13 +173,13 @@ impl LogFile {
         self.chain.public_key()
     }
 
-    /// Whether [`Self::sync`] has something to do.
+    /// Returns whether [`Self::sync`] has work to do.
     pub(super) fn is_dirty(&self) -> bool {
         self.is_dirty
     }
 
-    /// Writes a group of lines that `lines` makes, into the file that is due. The group is there as a
-    /// whole, or the log is as it was before.
+    /// Appends the lines that the `lines` callback produces, rotating the file first if necessary. On failure, none of
+    /// the lines are appended.
     pub(super) fn write(&mut self, lines: impl FnOnce(&mut Chain, &mut Vec<u8>)) -> io::Result<()> {
         self.prepare()?;
         let before = self.chain.place;
@@ -190,17 +191,17 @@ impl LogFile {
         match written {
             Ok(()) => {
                 self.finding = None;
-                self.copy(&buffer);
+                self.copy_to_syslog(&buffer);
             }
             Err(_) => self.chain.place = before,
         }
-        // One large group must not keep its memory for ever.
+        // Release the memory that an unusually large batch has allocated.
         buffer.shrink_to(1 << 20);
         self.buffer = buffer;
         written
     }
 
-    /// Seals what was written, forces it to the disk if that is wanted, and then the head.
+    /// Signs any unsigned lines, syncs the audit log if configured to, and updates the head file.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         if self.chain.place.unsealed > 0 {
             self.write(Chain::seal)?;
@@ -208,7 +209,7 @@ impl LogFile {
         self.sync_sealed()
     }
 
-    /// Forces what was written to the disk.
+    /// Syncs the written data to disk.
     pub(super) fn sync_data(&mut self) -> io::Result<()> {
         let Some(open) = &self.open else {
             return match self.aside {
@@ -219,29 +220,31 @@ impl LogFile {
         let first = open.first;
         let synced = open.file.sync_data();
         if synced.is_err() {
-            // What the system has given up of it is not known: a new file, and no second try.
-            self.give_up("sync failed");
+            // After a failed sync, it is unknown which data the kernel has discarded. Start a new file instead of
+            // retrying.
+            self.abandon_file("sync failed");
             self.aside = Some(first);
         }
         synced
     }
 
-    /// Makes sure that there is room on the disk for what may be on its way; `false` if that cannot be.
+    /// Preallocates disk space for the audit records of in-flight requests. Returns `false` if space can't be
+    /// preallocated.
     pub(super) fn reserve(&mut self, mode: Mode) -> io::Result<bool> {
-        self.look_for_room(0, mode)
+        self.ensure_space(0, mode)
     }
 
-    /// Makes sure that the disk has room left for the neighbor when `next` more bytes are written. Without one, records
-    /// may take all there is.
-    pub(super) fn leave_room(&mut self, next: u64) -> io::Result<()> {
+    /// Checks that writing `next` more bytes leaves enough disk space for the cluster storage (`settings.neighbor`).
+    /// Without cluster storage, the audit log may fill the disk.
+    pub(super) fn check_free_space(&mut self, next: u64) -> io::Result<()> {
         if self.settings.neighbor.is_none() {
             return Ok(());
         }
         self.prepare()?;
-        self.look_for_room(next, Mode::BestEffort).map(drop)
+        self.ensure_space(next, Mode::BestEffort).map(drop)
     }
 
-    fn look_for_room(&mut self, next: u64, mode: Mode) -> io::Result<bool> {
+    fn ensure_space(&mut self, next: u64, mode: Mode) -> io::Result<bool> {
         let Some(open) = &mut self.open else {
             return Ok(false);
         };
@@ -250,7 +253,7 @@ impl LogFile {
             .ensure(&open.file, (open.bytes, next), mode, neighbor)
     }
 
-    /// Ends the file, so that the next start begins another.
+    /// Ends the file with a `close` line, so that the next start begins a new file.
     pub(super) fn close(&mut self) -> io::Result<()> {
         self.end_file("stopped")?;
         self.sync_sealed()
@@ -260,12 +263,12 @@ impl LogFile {
         if !self.is_dirty {
             return Ok(());
         }
-        let is_synced = self.settings.sync != Sync::Never;
+        let is_synced = self.settings.sync != SyncPolicy::Never;
         if is_synced {
             self.sync_data()?;
         }
         let name = self.settings.path.file_name().unwrap_or_default();
-        let Place { next, last, .. } = self.chain.place;
+        let ChainPosition { next, last, .. } = self.chain.place;
         let seq = next.saturating_sub(1);
         let head = self.chain.head(seq, &last, &name.to_string_lossy());
         head::replace(&self.settings.path, &head, is_synced)?;
@@ -273,52 +276,54 @@ impl LogFile {
         Ok(())
     }
 
-    /// Makes sure that the file is the one to write to: there, its own, not too large nor too old.
+    /// Ensures that a usable log file is open. Starts a new file if the current one is too large or too old, or if
+    /// another process has moved, deleted or modified it.
     fn prepare(&mut self) -> io::Result<()> {
         if let Some(open) = &self.open {
             let due = open.bytes >= self.settings.rotate_bytes
                 || open.since.elapsed() >= self.settings.rotate_age;
-            match self.lookup()? {
-                Lookup::Own if due && open.bytes > 0 && !open.is_torn => {
+            match self.check_path()? {
+                PathState::Own if due && open.bytes > 0 && !open.is_torn => {
                     let first = open.first;
                     self.end_file("rotated")?;
-                    // It has its last line: nothing may follow it there, whatever comes of the head.
+                    // The `close` line has been written, so nothing may be appended even if the head file update fails.
                     let synced = self.sync_sealed();
                     if self.open.is_some() {
-                        self.give_up("rotated");
+                        self.abandon_file("rotated");
                     }
                     self.aside = Some(first);
                     synced?;
                 }
-                Lookup::Own => {}
-                Lookup::Moved => {
+                PathState::Own => {}
+                PathState::Moved => {
                     tracing::warn!(
                         file = %self.settings.path.display(),
                         "audit log renamed by another process; starting a new file"
                     );
                     self.moved = Some((open.inode, open.first));
-                    // It is whole where it is now. If it can take no more, the next header tells.
+                    // The moved file is intact, so try to close it cleanly. Ignore the error: the next file's header
+                    // also records why the file was replaced.
                     let _ = self
                         .end_file("moved away")
                         .and_then(|()| self.sync_sealed());
-                    self.give_up("moved away");
+                    self.abandon_file("moved away");
                 }
-                Lookup::Removed => {
+                PathState::Removed => {
                     tracing::error!(
                         file = %self.settings.path.display(),
                         "audit log deleted by another process; its records are lost, starting a \
                          new file"
                     );
-                    self.give_up("removed");
+                    self.abandon_file("removed");
                 }
-                Lookup::Changed => {
+                PathState::Changed => {
                     tracing::error!(
                         file = %self.settings.path.display(),
                         "audit log modified by another process; renaming the file and starting a \
                          new one"
                     );
                     let first = open.first;
-                    self.give_up("changed");
+                    self.abandon_file("changed");
                     self.aside = Some(first);
                 }
             }
@@ -331,11 +336,12 @@ impl LogFile {
             self.aside = Some(first);
         }
         if let Some(first) = self.aside {
-            // Until the next file has its header, the head alone tells where the chain goes on.
+            // Update the head file first. Until the next file has a header, only the head file records where the chain
+            // continues.
             self.sync_sealed()?;
-            self.set_aside(first)?;
+            self.rename_to_rotated(first)?;
             self.aside = None;
-            self.archive.tidy_up();
+            self.archive.start_cleanup();
         }
         if self.open.is_none() {
             self.open = Some(self.open_new()?);
@@ -344,20 +350,20 @@ impl LogFile {
             return Ok(());
         };
         match open.is_torn {
-            true => open.cut(),
+            true => open.truncate_to_valid(),
             false => Ok(()),
         }
     }
 
-    fn give_up(&mut self, reason: &'static str) {
+    fn abandon_file(&mut self, reason: &'static str) {
         self.open = None;
         self.reason = reason;
     }
 
-    /// What is under the name of the log.
-    fn lookup(&self) -> io::Result<Lookup> {
+    /// Checks whether the audit log's path still refers to the open file, and whether that file is unmodified.
+    fn check_path(&self) -> io::Result<PathState> {
         let Some(open) = &self.open else {
-            return Ok(Lookup::Own);
+            return Ok(PathState::Own);
         };
         let there = match std::fs::metadata(&self.settings.path) {
             Ok(there) => Some(there),
@@ -370,18 +376,18 @@ impl LogFile {
             let is_changed =
                 there.len() < open.bytes || (there.len() > open.bytes && !open.is_torn);
             return Ok(match is_changed {
-                true => Lookup::Changed,
-                false => Lookup::Own,
+                true => PathState::Changed,
+                false => PathState::Own,
             });
         }
         Ok(match open.file.metadata()?.nlink() {
-            0 => Lookup::Removed,
-            _ => Lookup::Moved,
+            0 => PathState::Removed,
+            _ => PathState::Moved,
         })
     }
 
-    /// Begins a file. What somebody else has put there is not touched.
-    fn open_new(&self) -> io::Result<Open> {
+    /// Starts a new file. Fails instead of overwriting an unrelated file at the same path.
+    fn open_new(&self) -> io::Result<OpenFile> {
         let open = self.open_file()?;
         if open.is_torn && !is_torn_start(&self.settings.path)? {
             let message = "another file has the name of the audit log; move that file away";
@@ -390,8 +396,8 @@ impl LogFile {
         Ok(open)
     }
 
-    /// Opens the file under the name of the log.
-    fn open_file(&self) -> io::Result<Open> {
+    /// Opens or creates the file at the audit log's path.
+    fn open_file(&self) -> io::Result<OpenFile> {
         let path = &self.settings.path;
         let file = OpenOptions::new()
             .append(true)
@@ -399,21 +405,21 @@ impl LogFile {
             .mode(0o640)
             .open(path)?;
         let metadata = file.metadata()?;
-        if self.settings.sync != Sync::Never {
+        if self.settings.sync != SyncPolicy::Never {
             sync_directory(path)?;
         }
-        Ok(Open {
+        Ok(OpenFile {
             inode: inode(&metadata),
             is_torn: metadata.len() > 0,
             file,
             bytes: 0,
             first: self.chain.place.next,
             since: Instant::now(),
-            room: Room::default(),
+            room: Preallocation::default(),
         })
     }
 
-    /// A header if the file has none, and what was found at the start.
+    /// Appends a header if the log file is new, and a `recovered` line if the audit log was unclean at startup.
     fn preamble(&mut self, buffer: &mut Vec<u8>) {
         let is_new = self.open.as_ref().is_none_or(|open| open.bytes == 0);
         if is_new {
@@ -424,20 +430,21 @@ impl LogFile {
             }
         }
         let Some(finding) = &self.finding else { return };
-        self.chain.signed(buffer, LineType::Recovered, |out| {
-            line::number_field(out, "cut_bytes", finding.cut_bytes);
-            if let Some((from, to)) = finding.missing {
-                line::number_field(out, "missing_from", from);
-                line::number_field(out, "missing_to", to);
-            }
-            let head = match finding.head {
-                FoundHead::Agrees => "agrees",
-                FoundHead::Missing => "missing",
-                FoundHead::Invalid => "invalid",
-                FoundHead::Contradicts => "contradicts",
-            };
-            line::text_field(out, "head", head);
-        });
+        self.chain
+            .append_signed(buffer, LineType::Recovered, |out| {
+                line::number_field(out, "cut_bytes", finding.cut_bytes);
+                if let Some((from, to)) = finding.missing {
+                    line::number_field(out, "missing_from", from);
+                    line::number_field(out, "missing_to", to);
+                }
+                let head = match finding.head {
+                    HeadFileState::Agrees => "agrees",
+                    HeadFileState::Missing => "missing",
+                    HeadFileState::Invalid => "invalid",
+                    HeadFileState::Contradicts => "contradicts",
+                };
+                line::text_field(out, "head", head);
+            });
     }
 
     fn append(&mut self, buffer: &[u8]) -> io::Result<()> {
@@ -449,8 +456,8 @@ impl LogFile {
         }
         if let Err(error) = open.file.write_all(buffer) {
             open.is_torn = true;
-            // If that fails, it is tried again before anything else is written.
-            let _ = open.cut();
+            // Ignore the error: the truncation is retried before the next write.
+            let _ = open.truncate_to_valid();
             return Err(error);
         }
         open.bytes += u64::try_from(buffer.len()).unwrap_or(u64::MAX);
@@ -458,8 +465,7 @@ impl LogFile {
         Ok(())
     }
 
-    /// Writes the last line of the file that is open, whatever its name is now, and gives back the
-    /// room that was set aside for it.
+    /// Appends the `close` line to the open file, even if it was renamed, and releases its preallocated space.
     fn end_file(&mut self, reason: &str) -> io::Result<()> {
         if self.open.as_ref().is_none_or(|open| open.bytes == 0) {
             return Ok(());
@@ -467,7 +473,7 @@ impl LogFile {
         if let Some(open) = &mut self.open
             && open.is_torn
         {
-            open.cut()?;
+            open.truncate_to_valid()?;
         }
         let before = self.chain.place;
         let mut buffer = Vec::new();
@@ -476,15 +482,15 @@ impl LogFile {
             self.chain.place = before;
             return Err(error);
         }
-        self.copy(&buffer);
+        self.copy_to_syslog(&buffer);
         if let Some(open) = &mut self.open {
-            // If it stays, no harm is done.
-            let _ = open.cut();
+            // Ignore the error: leftover preallocated space is harmless.
+            let _ = open.truncate_to_valid();
         }
         Ok(())
     }
 
-    fn copy(&self, lines: &[u8]) {
+    fn copy_to_syslog(&self, lines: &[u8]) {
         if let Some(syslog) = &self.syslog
             && !lines.is_empty()
         {
@@ -492,29 +498,33 @@ impl LogFile {
         }
     }
 
-    /// Gives the file under the name of the log the name that it keeps.
-    fn set_aside(&self, first: u64) -> io::Result<()> {
-        std::fs::rename(&self.settings.path, older_name(&self.settings.path, first))?;
-        if self.settings.sync != Sync::Never {
+    /// Renames the current audit log file to its rotated name.
+    fn rename_to_rotated(&self, first: u64) -> io::Result<()> {
+        std::fs::rename(
+            &self.settings.path,
+            rotated_name(&self.settings.path, first),
+        )?;
+        if self.settings.sync != SyncPolicy::Never {
             sync_directory(&self.settings.path)?;
         }
         Ok(())
     }
 }
 
-enum Lookup {
-    /// The file that is open.
+enum PathState {
+    /// The path refers to the open file, which is unmodified.
     Own,
-    /// Another or none: the one that is open has another name.
+    /// The open file was renamed.
     Moved,
-    /// Another or none: the one that is open has no name.
+    /// The open file was deleted.
     Removed,
-    /// The file that is open, and somebody cut or wrote it.
+    /// Another process has truncated or appended to the open file.
     Changed,
 }
 
-/// The name of an older file: by the sequence number of its header, so that names sort.
-pub(super) fn older_name(path: &Path, first: u64) -> PathBuf {
+/// Returns the path for a rotated log file. The suffix is the header's zero-padded sequence number, so that file names
+/// sort by age.
+pub(super) fn rotated_name(path: &Path, first: u64) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{first:016}"));
     PathBuf::from(name)
@@ -524,7 +534,7 @@ fn inode(metadata: &Metadata) -> (u64, u64) {
     (metadata.dev(), metadata.ino())
 }
 
-/// Whether the file holds nothing but the beginning of a first line: the rest of a write that failed.
+/// Returns whether the file contains only an incomplete first line, left by a failed write.
 fn is_torn_start(path: &Path) -> io::Result<bool> {
     let mut start = Vec::new();
     File::open(path)?
@@ -537,13 +547,14 @@ fn is_torn_start(path: &Path) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use crate::audit::tests::{Log, write};
+    use crate::audit::tests::{TestLog, write};
     use crate::audit::verify::Problem;
 
-    /// Killed after the last line of a file and before its head, and again before the next file has its header.
+    /// Simulates two crashes during rotation. The first occurs between the `close` line and the head file update, the
+    /// second before the new file's header is written.
     #[test]
-    fn a_chain_goes_on_after_a_kill_at_any_step_between_two_files() {
-        let log = Log::new();
+    fn the_chain_continues_after_a_kill_at_any_step_of_a_rotation() {
+        let log = TestLog::new();
         let mut file = log.open();
         write(&mut file, 0..2);
         let head = log.head();
@@ -562,7 +573,7 @@ mod tests {
         file.close().expect("ended");
         let report = log.verify();
         assert_eq!((report.finding, report.requests), (None, 9));
-        // Whoever empties the file is found out.
+        // Verification detects a file that was emptied.
         log.put(b"");
         let finding = log.verify().finding.expect("a finding");
         assert_eq!(finding.problem, Problem::CutOff);

@@ -1,15 +1,14 @@
-//! Who did what.
+//! Audit events and the audit log, which record which client did what.
 //!
-//! Two things come of a request: an [`AuditEvent`] of each call that changed a key, for the console and
-//! the subscribers of `/v1/log/audit`, and, where a durable log is configured, one [`RequestRecord`]
-//! of each request that reached authentication. The durable log is a chain of signed groups in a file;
-//! `docs::audit_format` specifies it, [`verify`] checks it.
+//! Each successful change emits an [`AuditEvent`] to the console and to the subscribers of `/v1/log/audit`. If an audit
+//! log is configured, each request that reaches authentication also gets one [`RequestRecord`]. The audit log is a file
+//! with a hash chain of signed batches. `docs::audit_format` specifies it, and [`verify`] checks it.
 //!
-//! Neither ever holds key material, plaintext or ciphertext.
+//! Neither events nor records ever contain key material, plaintext or ciphertext.
 
 pub(crate) mod actor;
-mod allowance;
 mod archive;
+mod audit_log;
 mod chain;
 mod check;
 mod envelope;
@@ -21,25 +20,27 @@ mod intake;
 mod key;
 mod line;
 mod log_file;
+mod preallocation;
+mod rate_limit;
 mod record;
 #[cfg(test)]
 pub(crate) mod recorder;
 mod recovery;
-mod room;
 mod settings;
 mod slot;
 mod syslog;
 #[cfg(test)]
 mod tests;
-mod trail;
 pub mod verify;
 pub mod writer;
 
+pub use audit_log::{AuditLog, PendingWrite};
 pub use check::check;
-pub use error::{TrailError, Unwritable};
+pub use error::{AuditLogError, AuditLogUnwritable};
 pub use event::AuditEvent;
 pub use handle::{AuditPermit, AuditSink, Overloaded};
 pub use key::load_key;
-pub use record::{Answer, CLIENT_GONE, RequestOutcome, RequestRecord};
-pub use settings::{FileSettings, Mode, Sync, SyslogSettings, SyslogTarget, TrailSettings};
-pub use trail::{Trail, Written};
+pub use record::{CLIENT_CLOSED_REQUEST, RequestOutcome, RequestRecord, ResponseDelivery};
+pub use settings::{
+    AuditLogSettings, FileSettings, Mode, SyncPolicy, SyslogSettings, SyslogTarget,
+};

@@ -1,4 +1,4 @@
-//! What the durable log tells of one request.
+//! The audit record for a single request.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -7,19 +7,19 @@ use std::time::Duration;
 use crate::base::clock::Timestamp;
 use crate::base::trace::RequestTrace;
 
-/// What became of a request.
+/// The outcome of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RequestOutcome {
-    /// It was allowed, and done.
+    /// The request was allowed and succeeded.
     Allowed,
-    /// Who asked is not known, or may not do this.
+    /// The client is unauthenticated or lacks the permission.
     Denied,
-    /// It was allowed, and not done.
+    /// The request failed for a reason other than a denial.
     Failed,
 }
 
 impl RequestOutcome {
-    /// The word for it in a record.
+    /// Returns the value of the `outcome` field in a record.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Allowed => "allowed",
@@ -29,49 +29,50 @@ impl RequestOutcome {
     }
 }
 
-/// Whether the client got the answer.
+/// Whether the client got the response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Answer {
-    /// It was given to the connection.
+pub enum ResponseDelivery {
+    /// The response was passed to the connection.
     Sent,
-    /// Nobody waited for it any more: the client went away, or its time was over.
+    /// The client had disconnected, or the request had timed out.
     Lost,
-    /// The client was told 503, because this record could not be written in time.
+    /// The client received a 503 instead of the response, because the audit record could not be written in time.
     Withheld,
 }
 
-/// Status of a request whose client went away before there was one: what nginx logs then.
-pub const CLIENT_GONE: u16 = 499;
+/// Status recorded if the client disconnected before the response. nginx logs the same code.
+pub const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-/// One request that reached authentication. Holds no body, no query and no key material.
+/// Audit record for a request that reached the authentication step. It never contains the body, the query or key
+/// material.
 #[derive(Clone, Debug)]
 pub struct RequestRecord<'a> {
-    /// When it ended.
+    /// When the request ended.
     pub time: Timestamp,
-    /// Who asked; empty if the client has no identity.
+    /// Identity of the client, or empty if it has none.
     pub identity: Cow<'a, str>,
     /// HTTP method.
     pub method: Cow<'a, str>,
     /// Percent-decoded path.
     pub path: Cow<'a, str>,
-    /// Where in the path the name of a key begins, if there is one.
+    /// Byte offset of the key name in `path`, or `None` if the path has no key name.
     pub key_at: Option<usize>,
-    /// What became of it.
+    /// Outcome of the request.
     pub outcome: RequestOutcome,
-    /// Status of the answer; [`CLIENT_GONE`] if there was none.
+    /// HTTP status of the response, or [`CLIENT_CLOSED_REQUEST`] if there was no response.
     pub status: u16,
-    /// Whether the client got it.
-    pub answer: Answer,
-    /// From the request's arrival to its end.
+    /// Whether the client got the response.
+    pub answer: ResponseDelivery,
+    /// Time from the request's arrival to its end.
     pub latency: Duration,
-    /// Address of the client, if it is known.
+    /// IP address of the client, if known.
     pub remote: Option<IpAddr>,
-    /// Identifiers of the request and its trace.
+    /// Request ID and trace ID.
     pub trace: RequestTrace,
 }
 
 impl RequestRecord<'_> {
-    /// The same, for a task that outlives the request.
+    /// Converts the record to an owned one, for a task that outlives the request.
     pub fn into_owned(self) -> RequestRecord<'static> {
         RequestRecord {
             identity: Cow::Owned(self.identity.into_owned()),

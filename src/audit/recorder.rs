@@ -1,4 +1,4 @@
-//! A durable log and audit events that tests of other modules look at.
+//! Test helper that captures audit records and audit events for the tests of other modules.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,18 +8,19 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::sync::{broadcast, mpsc};
 
+use super::audit_log::AuditLog;
 use super::event::AuditEvent;
 use super::handle::AuditSink;
-use super::settings::{FileSettings, Mode, Sync, TrailSettings};
-use super::trail::Trail;
+use super::settings::{AuditLogSettings, FileSettings, Mode, SyncPolicy};
 use super::writer;
-use crate::base::exit::DeathWatch;
+use crate::base::exit::ActorExitGuard;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::process::Uptime;
 
-/// A durable log with all its files in `dir`, none of which is ever replaced.
-pub(super) fn trail_settings(dir: &Path, mode: Mode) -> TrailSettings {
-    TrailSettings {
+/// Returns test settings for an audit log in `dir`, with limits that a test never reaches, so files aren't rotated or
+/// deleted.
+pub(super) fn audit_log_settings(dir: &Path, mode: Mode) -> AuditLogSettings {
+    AuditLogSettings {
         mode,
         key: dir.join("key"),
         file: FileSettings {
@@ -29,7 +30,7 @@ pub(super) fn trail_settings(dir: &Path, mode: Mode) -> TrailSettings {
             keep_files: usize::MAX,
             keep_bytes: u64::MAX,
             compress: false,
-            sync: Sync::Never,
+            sync: SyncPolicy::Never,
             neighbor: None,
         },
         syslog: None,
@@ -37,22 +38,22 @@ pub(super) fn trail_settings(dir: &Path, mode: Mode) -> TrailSettings {
     }
 }
 
-/// Keeps what a [`AuditSink`] is given. Records are required.
-pub(crate) struct Recorder {
+/// Captures everything that is sent to an [`AuditSink`]. Its audit log runs in required mode.
+pub(crate) struct CapturingAuditSink {
     dir: TempDir,
-    trail: Trail,
+    trail: AuditLog,
     queue: mpsc::Sender<AuditEvent>,
     events: mpsc::Receiver<AuditEvent>,
 }
 
-impl Recorder {
-    /// With room for so many events that nobody has looked at.
+impl CapturingAuditSink {
+    /// Starts a recorder with a queue capacity of `room` audit events.
     pub(crate) fn start(room: usize) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let metrics = Metrics::new(Uptime::start(), std::iter::empty()).expect("metrics");
-        let settings = trail_settings(dir.path(), Mode::Required);
-        let figures = Arc::new(metrics.audit_figures().expect("figures"));
-        let watch = DeathWatch::new("audit log", |_| {});
+        let settings = audit_log_settings(dir.path(), Mode::Required);
+        let figures = Arc::new(metrics.register_audit_metrics().expect("figures"));
+        let watch = ActorExitGuard::new("audit log", |_| {});
         let started = writer::start(settings, figures, watch).expect("a log");
         let (queue, events) = mpsc::channel(room);
         Self {
@@ -65,17 +66,17 @@ impl Recorder {
 
     pub(crate) fn sink(&self) -> AuditSink {
         let subscribers = broadcast::channel(1).0;
-        AuditSink::new(self.queue.clone(), subscribers).with_trail(Some(self.trail.clone()))
+        AuditSink::new(self.queue.clone(), subscribers).with_audit_log(Some(self.trail.clone()))
     }
 
-    /// The next event, for which this waits: its message, path and identity.
+    /// Waits for the next event and returns its message, path and identity.
     pub(crate) async fn event(&mut self) -> String {
         let event = self.events.recv().await.expect("an event");
         assert_eq!((event.status, event.method.as_str()), (200, "PUT"));
         format!("{}, {}, {}", event.message, event.path, event.identity)
     }
 
-    /// Whether there is an event that nobody has looked at.
+    /// Returns whether there is an unread event.
     pub(crate) fn has_event(&self) -> bool {
         !self.events.is_empty()
     }
@@ -84,14 +85,14 @@ impl Recorder {
         self.dir.path().join("audit.jsonl")
     }
 
-    /// Nothing more can be written.
-    pub(crate) fn obstruct(&self) {
+    /// Makes all further writes to the audit log fail.
+    pub(crate) fn make_unwritable(&self) {
         std::fs::rename(self.path(), self.dir.path().join("moved")).expect("moved");
         std::fs::create_dir(self.path()).expect("in the way");
     }
 
-    /// Ends the log. Gives its requests in their order: path, key, identity, outcome, status, and whether the client
-    /// got the answer.
+    /// Closes the audit log and returns one summary per request, in order. A summary lists the path, key, identity,
+    /// outcome, status and response delivery.
     pub(crate) async fn requests(&self) -> Vec<String> {
         self.trail.close(Duration::from_secs(10)).await;
         let text = std::fs::read_to_string(self.path()).expect("the log");

@@ -1,83 +1,86 @@
-//! What a node finds of its log when it starts: where the chain is, and whether it ended well.
+//! Inspects an existing audit log at startup to find the end of its hash chain and detect an unclean shutdown.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::path::Path;
 
-use super::chain::Place;
-use super::envelope::Envelope;
-use super::error::TrailError;
+use super::chain::ChainPosition;
+use super::envelope::ChainedLine;
+use super::error::AuditLogError;
 use super::head::{Head, head_path};
 use super::line::{LineType, from_hex};
 
-/// A log that was found.
-pub(super) struct Found {
+/// Result of inspecting the audit log at startup.
+pub(super) struct ExistingLog {
     pub(super) chain: Option<[u8; 16]>,
-    /// Where the chain goes on.
-    pub(super) place: Place,
-    /// The file that is there, if it is one of the chain.
-    pub(super) file: Option<FoundFile>,
-    /// Sequence numbers of lines that the head knows of, and that are gone.
+    /// Position at which the hash chain continues.
+    pub(super) place: ChainPosition,
+    /// The current log file, or `None` if it is missing or has no complete header.
+    pub(super) file: Option<ExistingFile>,
+    /// Inclusive range of sequence numbers that are missing from the audit log, according to the head file.
     pub(super) missing: Option<(u64, u64)>,
-    /// What there is to say of the head.
-    pub(super) head: FoundHead,
+    /// Result of comparing the head file with the audit log.
+    pub(super) head: HeadFileState,
 }
 
-/// The head, as it was found.
+/// Result of comparing the audit log with its head file, which identifies the last log line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum FoundHead {
-    /// It is there, and does not contradict the file.
+pub(super) enum HeadFileState {
+    /// The head file exists and doesn't contradict the log.
     Agrees,
-    /// There is none, and should be.
+    /// The head file doesn't exist.
     Missing,
-    /// It is not of this key, or no head.
+    /// The head file is malformed or signed with another key.
     Invalid,
-    /// It has another hash for a line that is in the file.
+    /// The head file belongs to another hash chain, or its hash doesn't match the corresponding log line.
     Contradicts,
 }
 
-/// A file that was found under the name of the log.
+/// The file that was found at the audit log's path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct FoundFile {
-    /// Sequence number of its header.
+pub(super) struct ExistingFile {
+    /// Sequence number of the file's header.
     pub(super) first: u64,
-    /// Up to where it is a chain.
+    /// Length in bytes of the file prefix that forms a valid hash chain.
     pub(super) good_bytes: u64,
-    /// What follows: the beginning of one line, or anything.
-    pub(super) end: End,
+    /// What follows the valid part of the file.
+    pub(super) end: FileEnding,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum End {
-    /// With its last line.
+pub(super) enum FileEnding {
+    /// The file ends with its `close` line.
     Closed,
-    /// After some line: the node was killed.
+    /// The file ends after a complete line other than `close`, because the node was killed.
     Open,
-    /// Within a line, of which so many bytes are there.
+    /// The file ends with an incomplete line of this many bytes.
     Torn(u64),
-    /// There are lines that do not belong there.
+    /// The file has lines that don't continue the hash chain.
     Damaged,
 }
 
-/// Looks what is there of the log at `path`.
-pub(super) fn find(path: &Path, public_key: &[u8; 32]) -> Result<Found, TrailError> {
+/// Inspects the audit log at `path` and its head file.
+pub(super) fn inspect_log(
+    path: &Path,
+    public_key: &[u8; 32],
+) -> Result<ExistingLog, AuditLogError> {
     let head_file = head_path(path);
     let (head, mut found_head) = match std::fs::read(&head_file) {
         Ok(text) => match Head::parse(&text, public_key) {
-            Some(head) => (Some(head), FoundHead::Agrees),
-            None => (None, FoundHead::Invalid),
+            Some(head) => (Some(head), HeadFileState::Agrees),
+            None => (None, HeadFileState::Invalid),
         },
-        Err(error) if error.kind() == io::ErrorKind::NotFound => (None, FoundHead::Missing),
-        Err(error) => return Err(TrailError::io("read", &head_file, error)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => (None, HeadFileState::Missing),
+        Err(error) => return Err(AuditLogError::io("read", &head_file, error)),
     };
     let scan = match File::open(path) {
         Ok(file) => scan(path, file, public_key, head.as_ref())?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => return Err(TrailError::io("open", path, error)),
+        Err(error) => return Err(AuditLogError::io("open", path, error)),
     };
-    let mut found = Found {
+    let mut found = ExistingLog {
         chain: None,
-        place: Place::START,
+        place: ChainPosition::START,
         file: None,
         missing: None,
         head: found_head,
@@ -87,14 +90,14 @@ pub(super) fn find(path: &Path, public_key: &[u8; 32]) -> Result<Found, TrailErr
         found.place = scan.place;
         found.file = Some(scan.file);
         if scan.contradicts {
-            found_head = FoundHead::Contradicts;
+            found_head = HeadFileState::Contradicts;
         }
     }
     let Some(head) = head else { return Ok(found) };
     found.head = found_head;
-    // A head of another chain is that of a log that was moved away without it.
+    // The chain IDs can differ if an earlier audit log was moved away without its head file.
     if found.chain.is_some_and(|chain| chain != head.chain) {
-        found.head = FoundHead::Contradicts;
+        found.head = HeadFileState::Contradicts;
         return Ok(found);
     }
     if head.seq >= found.place.next {
@@ -112,19 +115,19 @@ pub(super) fn find(path: &Path, public_key: &[u8; 32]) -> Result<Found, TrailErr
 
 struct Scan {
     chain: [u8; 16],
-    place: Place,
-    file: FoundFile,
+    place: ChainPosition,
+    file: ExistingFile,
     contradicts: bool,
 }
 
-/// Follows the chain of a file from its header as far as it goes. `None` if the file is empty.
+/// Follows a file's hash chain from the header to the last valid line. Returns `None` if the file has no complete line.
 fn scan(
     path: &Path,
     file: File,
     public_key: &[u8; 32],
     head: Option<&Head>,
-) -> Result<Option<Scan>, TrailError> {
-    let failed = |source| TrailError::io("read", path, source);
+) -> Result<Option<Scan>, AuditLogError> {
+    let failed = |source| AuditLogError::io("read", path, source);
     let mut reader = BufReader::with_capacity(1 << 18, file);
     let mut line = Vec::new();
     let mut read_line = |line: &mut Vec<u8>| {
@@ -135,17 +138,17 @@ fn scan(
         return Ok(None);
     }
     if !line.ends_with(b"\n") && line.starts_with(b"{\"seq\":") {
-        // The very first write was cut off: there is nothing in the file yet.
+        // The first write was interrupted, so treat the file as empty.
         return Ok(None);
     }
-    let not_a_log = || TrailError::NotALog(path.to_owned());
+    let not_a_log = || AuditLogError::NotALog(path.to_owned());
     let header = line.strip_suffix(b"\n").ok_or_else(not_a_log)?;
-    let header = Envelope::parse(header).ok_or_else(not_a_log)?;
+    let header = ChainedLine::parse(header).ok_or_else(not_a_log)?;
     if header.kind != LineType::Header {
         return Err(not_a_log());
     }
     if !header.is_signed_by(public_key) {
-        return Err(TrailError::OtherKey(path.to_owned()));
+        return Err(AuditLogError::OtherKey(path.to_owned()));
     }
     let mut chain = [0; 16];
     let fields = header.fields().ok_or_else(not_a_log)?;
@@ -153,15 +156,15 @@ fn scan(
     from_hex(id.unwrap_or_default().as_bytes(), &mut chain).ok_or_else(not_a_log)?;
     let mut scan = Scan {
         chain,
-        place: Place {
+        place: ChainPosition {
             next: header.seq + 1,
             last: header.hash(),
             unsealed: 0,
         },
-        file: FoundFile {
+        file: ExistingFile {
             first: header.seq,
             good_bytes: length(&line),
-            end: End::Open,
+            end: FileEnding::Open,
         },
         contradicts: false,
     };
@@ -172,15 +175,15 @@ fn scan(
             return Ok(Some(scan));
         }
         let Some(text) = line.strip_suffix(b"\n") else {
-            scan.file.end = End::Torn(length(&line));
+            scan.file.end = FileEnding::Torn(length(&line));
             return Ok(Some(scan));
         };
-        let next = Envelope::parse(text).filter(|next| {
+        let next = ChainedLine::parse(text).filter(|next| {
             let follows = next.seq == scan.place.next && next.previous == scan.place.last;
-            follows && scan.file.end == End::Open
+            follows && scan.file.end == FileEnding::Open
         });
         let Some(next) = next else {
-            scan.file.end = End::Damaged;
+            scan.file.end = FileEnding::Damaged;
             return Ok(Some(scan));
         };
         scan.place.next += 1;
@@ -192,7 +195,7 @@ fn scan(
         scan.contradicts |= differs(next.seq, scan.place.last);
         scan.file.good_bytes += length(&line);
         if next.kind == LineType::Close {
-            scan.file.end = End::Closed;
+            scan.file.end = FileEnding::Closed;
         }
     }
 }

@@ -1,21 +1,21 @@
-//! What an operator chooses about the durable log.
+//! Settings of the audit log.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What happens to a request whose record cannot be written.
+/// What happens to a request whose audit record can't be written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
-    /// It fails with 503.
+    /// The request fails with 503.
     Required,
-    /// It goes on, and the loss is counted.
+    /// The request proceeds, and the lost record is counted.
     BestEffort,
 }
 
 impl Mode {
-    /// What comes of a log that cannot be written, for the operator. If `is_ahead`, only its reserve of disk space is
-    /// missing.
-    pub(super) fn effect(self, is_ahead: bool) -> &'static str {
+    /// Describes how the server reacts to an audit log failure, for use in log messages. Set `is_ahead` if writes still
+    /// succeed but the disk space reserve has run out.
+    pub(super) fn failure_consequence(self, is_ahead: bool) -> &'static str {
         match (self, is_ahead) {
             (Self::Required, _) => "rejecting requests",
             (Self::BestEffort, true) => "writing records until the disk is full",
@@ -26,76 +26,76 @@ impl Mode {
     }
 }
 
-/// When what was written is forced to the disk.
+/// When the audit log is synced to disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Sync {
-    /// Before a request is answered.
+pub enum SyncPolicy {
+    /// Sync before each response is sent.
     Always,
-    /// This often: a power cut loses as much.
+    /// Sync at this interval. A power failure can lose up to one interval of audit records.
     Interval(Duration),
-    /// When the system likes to.
+    /// Never sync explicitly. The operating system decides when to write.
     Never,
 }
 
-/// The durable log of a node.
+/// Settings of a node's audit log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TrailSettings {
-    /// What happens if a record cannot be written.
+pub struct AuditLogSettings {
+    /// What happens to a request whose record can't be written.
     pub mode: Mode,
-    /// File with the key that signs; created if there is none.
+    /// Path of the signing key. The key is created if it doesn't exist.
     pub key: PathBuf,
-    /// The file.
+    /// Settings of the log file.
     pub file: FileSettings,
-    /// Where copies of all lines go.
+    /// Syslog server that gets a copy of every line, if any.
     pub syslog: Option<SyslogSettings>,
-    /// Name of this node, as records have it.
+    /// Node name to include in audit records.
     pub node: String,
 }
 
-/// The file of the durable log.
+/// Location, rotation and sync settings for the audit log files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileSettings {
-    /// The file that is written. Older ones have its name and a number.
+    /// Path of the current file. Rotated files have this name plus a sequence number.
     pub path: PathBuf,
-    /// Size from which a new file is begun, in bytes.
+    /// Size in bytes at which the file is rotated.
     pub rotate_bytes: u64,
-    /// Age from which a new file is begun.
+    /// Age at which the file is rotated.
     pub rotate_age: Duration,
-    /// Older files that are kept, at most.
+    /// Maximum number of rotated files to keep.
     pub keep_files: usize,
-    /// Their size together, at most, in bytes.
+    /// Maximum total size of the rotated files, in bytes.
     pub keep_bytes: u64,
-    /// Whether older files are compressed.
+    /// Whether rotated files are compressed.
     pub compress: bool,
-    /// When what was written is forced to the disk.
-    pub sync: Sync,
-    /// A directory on the same disk that must find room at any time: that of the cluster's storage.
+    /// When the file is synced to disk.
+    pub sync: SyncPolicy,
+    /// Directory of the cluster storage, if it is on the same disk. The audit log always leaves free space for it.
     pub neighbor: Option<PathBuf>,
 }
 
-/// A syslog server that gets a copy of all lines.
+/// Settings of a syslog server that gets a copy of every audit log line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SyslogSettings {
-    /// How to reach it.
+    /// Transport and address of the server.
     pub target: SyslogTarget,
     /// `APP-NAME` of RFC 5424.
     pub app_name: String,
 }
 
-/// How a syslog server is reached.
+/// Transport and address of a syslog server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SyslogTarget {
-    /// A datagram socket, `/dev/log` for instance.
+    /// A Unix datagram socket, such as `/dev/log`.
     Unix(PathBuf),
-    /// `HOST:PORT`, one datagram a line (RFC 5426).
+    /// UDP to `HOST:PORT`, with one datagram per line (RFC 5426).
     Udp(String),
-    /// `HOST:PORT`, each line with its length before it (RFC 6587).
+    /// TCP to `HOST:PORT`, with a length prefix before each line (RFC 6587).
     Tcp(String),
-    /// As TCP, within TLS (RFC 5425).
+    /// TLS over TCP, with a length prefix before each line (RFC 5425).
     Tls {
         /// `HOST:PORT`.
         address: String,
-        /// File with the certificates that are trusted; those of the system if there is none.
+        /// File with the trusted CA certificates. `None` selects the system's root certificates.
         ca: Option<PathBuf>,
     },
 }

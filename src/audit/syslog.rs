@@ -1,8 +1,8 @@
-//! Copies of all lines of the durable log to a syslog server (RFC 5424): whoever owns this host cannot
-//! change those.
+//! Sends a copy of every audit log line to a syslog server (RFC 5424), where an attacker who controls this host can't
+//! alter it.
 //!
-//! While the server is away or takes nothing, copies wait as far as there is room. What does not fit is
-//! counted. That is all it costs: nobody else waits for them.
+//! While the server is unreachable or slow, lines wait in a bounded queue. Lines that don't fit are dropped and
+//! counted. Neither requests nor the audit log ever wait for syslog.
 
 mod connection;
 #[cfg(test)]
@@ -18,76 +18,81 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 
 use self::connection::{Connection, split_line};
-use super::error::TrailError;
+use super::error::AuditLogError;
 use super::settings::{SyslogSettings, SyslogTarget};
 use crate::base::clock::Timestamp;
-use crate::base::limits::{AUDIT_SYSLOG_BYTES, AUDIT_SYSLOG_TIMEOUT};
+use crate::base::limits::AUDIT_SYSLOG_BYTES;
 use crate::base::os_error;
-use crate::telemetry::audit::AuditFigures;
+use crate::telemetry::audit::AuditMetrics;
+
+/// Timeout for connecting and for writing to the syslog server.
+const AUDIT_SYSLOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Facility 13 (log audit), severity 6 (informational).
 const PRIORITY: u8 = 13 * 8 + 6;
 
-/// How often a server that does not take copies is complained about, at most.
-const COMPLAINT_INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum interval between error logs about a failing syslog server.
+const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Time for what waits to be sent when the log is ended.
-const STOP_TIME: Duration = Duration::from_secs(2);
+/// Time allowed for sending the queued lines when the audit log is closed.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What is waited for, and for how long.
+/// Timeout and reconnect interval for the syslog sender thread.
 #[derive(Clone, Copy)]
-struct Pace {
-    /// Time to reach the server, and for it to take what is written.
+struct SenderTiming {
+    /// Timeout for connecting and for writing.
     timeout: Duration,
-    /// From one attempt to reach it to the next.
+    /// Interval between connection attempts.
     reconnect: Duration,
 }
 
-impl Pace {
-    const USUAL: Self = Self {
+impl SenderTiming {
+    const DEFAULT: Self = Self {
         timeout: AUDIT_SYSLOG_TIMEOUT,
         reconnect: Duration::from_secs(1),
     };
 }
 
-/// Where copies go. They wait here up to [`AUDIT_SYSLOG_BYTES`].
+/// Handle that queues lines for the syslog server, up to [`AUDIT_SYSLOG_BYTES`].
 pub(super) struct Syslog {
-    /// There until this is dropped. Its bound is in bytes: `waiting`.
+    /// Sending end of the line queue; `None` only during drop. The channel is unbounded, but the `waiting` counter
+    /// limits the queued bytes.
     queue: Option<Sender<Vec<u8>>>,
-    /// Dropped with the queue: it tells at once, and the queue only when it is empty.
+    /// Dropping this sender signals shutdown immediately. Closing `queue` isn't enough, because the sender thread
+    /// notices that only after draining it.
     running: Option<Sender<Infallible>>,
-    /// Disconnected once the thread has ended.
+    /// Channel that disconnects when the sender thread has exited.
     ended: Receiver<Infallible>,
     waiting: Arc<AtomicUsize>,
-    figures: Arc<AuditFigures>,
+    figures: Arc<AuditMetrics>,
 }
 
 impl Syslog {
-    /// Starts the thread that sends, which ends with this.
+    /// Starts the sender thread, which exits when the returned handle is dropped.
     pub(super) fn start(
         settings: SyslogSettings,
         node: &str,
-        figures: Arc<AuditFigures>,
-    ) -> Result<Self, TrailError> {
-        let (syslog, courier) = Self::new(settings, node, figures, Pace::USUAL);
+        figures: Arc<AuditMetrics>,
+    ) -> Result<Self, AuditLogError> {
+        let (syslog, courier) = Self::new(settings, node, figures, SenderTiming::DEFAULT);
         std::thread::Builder::new()
             .name("audit-syslog".to_owned())
             .spawn(move || courier.run())
-            .map_err(TrailError::Thread)?;
+            .map_err(AuditLogError::Thread)?;
         Ok(syslog)
     }
 
     fn new(
         settings: SyslogSettings,
         node: &str,
-        figures: Arc<AuditFigures>,
-        pace: Pace,
-    ) -> (Self, Courier) {
+        figures: Arc<AuditMetrics>,
+        pace: SenderTiming,
+    ) -> (Self, SyslogSender) {
         let (queue, groups) = channel();
         let (running, stop) = channel();
         let (end, ended) = channel();
         let waiting = Arc::new(AtomicUsize::new(0));
-        let courier = Courier {
+        let courier = SyslogSender {
             groups,
             stop,
             _end: end,
@@ -95,17 +100,17 @@ impl Syslog {
             figures: Arc::clone(&figures),
             source: format!(
                 "{} {} {} audit -",
-                header_word(node),
-                header_word(&settings.app_name),
+                header_field(node),
+                header_field(&settings.app_name),
                 std::process::id()
             ),
             target: settings.target,
             pace,
             connection: None,
             connect_at: Instant::now(),
-            told_at: None,
+            logged_at: None,
             is_away: false,
-            is_length_told: false,
+            is_oversize_reported: false,
         };
         let syslog = Self {
             queue: Some(queue),
@@ -117,24 +122,25 @@ impl Syslog {
         (syslog, courier)
     }
 
-    /// Queues whole lines.
+    /// Queues complete lines. If the queue is full, drops them and counts them as lost.
     pub(super) fn send(&self, lines: &[u8]) {
         let before = self.waiting.fetch_add(lines.len(), Ordering::Relaxed);
         let has_room = before < AUDIT_SYSLOG_BYTES;
         let queue = self.queue.as_ref().filter(|_| has_room);
         if queue.is_none_or(|queue| queue.send(lines.to_vec()).is_err()) {
             self.waiting.fetch_sub(lines.len(), Ordering::Relaxed);
-            self.figures.syslog_lost(count(lines));
+            self.figures.count_syslog_lost(count(lines));
         }
     }
 }
 
 impl Drop for Syslog {
-    /// Waits for a moment until all is sent: the last lines are those of a node that stops.
+    /// Waits up to `FLUSH_TIMEOUT` for the queue to drain, so that the syslog server receives the node's last lines at
+    /// shutdown.
     fn drop(&mut self) {
         self.queue = None;
         self.running = None;
-        let _ = self.ended.recv_timeout(STOP_TIME);
+        let _ = self.ended.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
@@ -143,8 +149,8 @@ fn count(lines: &[u8]) -> u64 {
     u64::try_from(breaks).unwrap_or(u64::MAX)
 }
 
-/// Text as the header of a message may have it.
-fn header_word(text: &str) -> String {
+/// Converts `text` to a valid syslog header field: at most 48 printable ASCII characters, or `-` if empty.
+fn header_field(text: &str) -> String {
     let word: String = text
         .chars()
         .filter(char::is_ascii_graphic)
@@ -156,38 +162,38 @@ fn header_word(text: &str) -> String {
     }
 }
 
-/// Brings the copies to the server, on a thread of its own.
-struct Courier {
+/// The thread that sends queued lines to the syslog server.
+struct SyslogSender {
     groups: Receiver<Vec<u8>>,
-    /// Disconnected when the log is ended.
+    /// Channel that disconnects when the audit log is closed.
     stop: Receiver<Infallible>,
     _end: Sender<Infallible>,
     waiting: Arc<AtomicUsize>,
-    figures: Arc<AuditFigures>,
-    /// What the header of a message has after the time.
+    figures: Arc<AuditMetrics>,
+    /// The syslog header fields that follow the timestamp.
     source: String,
     target: SyslogTarget,
-    pace: Pace,
+    pace: SenderTiming,
     connection: Option<Connection>,
-    /// Not before then is another connection made.
+    /// Earliest time of the next connection attempt.
     connect_at: Instant,
-    told_at: Option<Instant>,
-    /// The server does not take copies, and that was told.
+    logged_at: Option<Instant>,
+    /// Whether the current syslog outage has already been logged.
     is_away: bool,
-    /// It was told that lines can be too long.
-    is_length_told: bool,
+    /// Whether an oversized line has already been reported.
+    is_oversize_reported: bool,
 }
 
-impl Courier {
+impl SyslogSender {
     fn run(mut self) {
         let mut has_given_up = false;
         while let Ok(group) = self.groups.recv() {
             let unsent = match has_given_up {
                 true => &group[..],
-                false => self.send_group(&group),
+                false => self.send_batch(&group),
             };
             has_given_up = !unsent.is_empty();
-            self.figures.syslog_lost(count(unsent));
+            self.figures.count_syslog_lost(count(unsent));
             self.waiting.fetch_sub(group.len(), Ordering::Relaxed);
         }
         if let Some(connection) = self.connection.take() {
@@ -195,9 +201,9 @@ impl Courier {
         }
     }
 
-    /// Sends a group, however long that takes. What is left if the log is ended meanwhile.
-    fn send_group<'a>(&mut self, group: &'a [u8]) -> &'a [u8] {
-        self.notice_end();
+    /// Sends a batch of lines, retrying indefinitely. If the audit log is closed first, returns the unsent lines.
+    fn send_batch<'a>(&mut self, group: &'a [u8]) -> &'a [u8] {
+        self.drop_closed_connection();
         let head = self.head();
         let mut rest = group;
         while !rest.is_empty() {
@@ -206,7 +212,7 @@ impl Courier {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.raw_os_error() == Some(Errno::MSGSIZE.raw_os_error()) => {
                     rest = split_line(rest).1;
-                    self.too_long();
+                    self.report_oversized_line();
                 }
                 Err(error) => {
                     self.failed(&error);
@@ -219,11 +225,15 @@ impl Courier {
         rest
     }
 
-    /// Drops a connection that the server has ended: what is written to it is lost without an error.
-    fn notice_end(&mut self) {
-        match self.connection.as_mut().map(Connection::is_ended) {
+    /// Drops the connection if the server has closed it, because data written to it would be lost without an error.
+    fn drop_closed_connection(&mut self) {
+        match self
+            .connection
+            .as_mut()
+            .map(Connection::is_closed_by_server)
+        {
             None | Some(Ok(false)) => {}
-            // As servers do when nothing comes for long.
+            // Servers routinely close idle connections, so this is not a failure.
             Some(Ok(true)) => self.connection = None,
             Some(Err(error)) => self.failed(&error),
         }
@@ -234,7 +244,7 @@ impl Courier {
             Some(connection) => connection,
             None => {
                 let pause = self.connect_at.saturating_duration_since(Instant::now());
-                // Ends early when the log is ended.
+                // The pause ends early if the audit log is closed.
                 let _ = self.stop.recv_timeout(pause);
                 self.connect_at = Instant::now() + self.pace.reconnect;
                 let connection = Connection::open(&self.target, self.pace.timeout)?;
@@ -244,11 +254,11 @@ impl Courier {
         connection.send(head, lines)
     }
 
-    /// What stands before each line.
+    /// Returns the syslog header that precedes each line.
     fn head(&self) -> Vec<u8> {
         let now = Timestamp::now();
         let time = Timestamp {
-            // No more than six digits are allowed.
+            // RFC 5424 allows at most six fractional digits.
             nanos: now.nanos / 1000 * 1000,
             ..now
         };
@@ -268,16 +278,17 @@ impl Courier {
 
     fn failed(&mut self, error: &io::Error) {
         let is_slow = error.kind() == io::ErrorKind::WouldBlock;
-        // Who takes nothing for a while may go on where it was, and then nothing is lost.
+        // Keep the connection after a timeout: a slow server may resume reading, and then no line is lost.
         if !is_slow && let Some(connection) = self.connection.take() {
-            self.figures.syslog_lost(connection.lost_before(error));
+            self.figures
+                .count_syslog_lost(connection.lost_before(error));
         }
-        let is_due = |told: Instant| told.elapsed() >= COMPLAINT_INTERVAL;
-        if self.is_away || !self.told_at.is_none_or(is_due) {
+        let is_due = |told: Instant| told.elapsed() >= ERROR_LOG_INTERVAL;
+        if self.is_away || !self.logged_at.is_none_or(is_due) {
             return;
         }
         self.is_away = true;
-        self.told_at = Some(Instant::now());
+        self.logged_at = Some(Instant::now());
         let reason = match is_slow {
             true => "no response".to_owned(),
             false => os_error::reason(error),
@@ -285,10 +296,10 @@ impl Courier {
         tracing::error!("failed to send audit records to the syslog server: {reason}");
     }
 
-    fn too_long(&mut self) {
-        self.figures.syslog_lost(1);
-        if !self.is_length_told {
-            self.is_length_told = true;
+    fn report_oversized_line(&mut self) {
+        self.figures.count_syslog_lost(1);
+        if !self.is_oversize_reported {
+            self.is_oversize_reported = true;
             tracing::error!(
                 "audit record too long for a datagram to the syslog server; use tcp or tls"
             );

@@ -1,4 +1,4 @@
-//! Tests of the durable log: what is written verifies, and what was tampered with is named.
+//! Tests of the audit log: written logs pass verification, and tampering is detected and classified.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -8,26 +8,26 @@ use std::time::{Duration, Instant};
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::archive::Archive;
+use super::archive::RotatedFileArchiver;
+use super::audit_log::AuditLog;
 use super::chain::Chain;
 use super::check::check;
-use super::error::{TrailError, Unwritable};
+use super::error::{AuditLogError, AuditLogUnwritable};
 use super::head::head_path;
 use super::key::KeyFile;
-use super::line::{self, Clock};
+use super::line::{self, TimestampFormatter};
 use super::log_file::LogFile;
-use super::record::{Answer, RequestOutcome, RequestRecord};
-use super::recorder::trail_settings;
-use super::settings::{FileSettings, Mode, Sync, TrailSettings};
-use super::trail::Trail;
-use super::verify::{Finding, Options, Problem, Report, verify};
+use super::record::{RequestOutcome, RequestRecord, ResponseDelivery};
+use super::recorder::audit_log_settings;
+use super::settings::{AuditLogSettings, FileSettings, Mode, SyncPolicy};
+use super::verify::{Options, Problem, Report, VerificationFailure, verify};
 use super::writer;
 use crate::base::clock::Timestamp;
 use crate::base::disk_reads::{disk_reads, folder_on_disk};
-use crate::base::exit::DeathWatch;
+use crate::base::exit::ActorExitGuard;
 use crate::base::polling;
 use crate::base::trace::RequestTrace;
-use crate::telemetry::audit::AuditFigures;
+use crate::telemetry::audit::AuditMetrics;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::process::Uptime;
 
@@ -43,44 +43,49 @@ pub(super) fn record(number: usize) -> RequestRecord<'static> {
         key_at: Some("/v1/key/decrypt/".len()),
         outcome: RequestOutcome::Allowed,
         status: 200,
-        answer: Answer::Sent,
+        answer: ResponseDelivery::Sent,
         latency: Duration::from_micros(77),
         remote: Some([192, 0, 2, 7].into()),
         trace: RequestTrace::begin(None),
     }
 }
 
-/// Appends the line of [`record`].
+/// Appends the audit log line for the test request `number`.
 fn request(chain: &mut Chain, out: &mut Vec<u8>, number: usize) {
     let record = record(number);
     let mut text = Vec::new();
-    line::request(&mut text, &record, b"\"node1\"", &mut Clock::default());
+    line::request(
+        &mut text,
+        &record,
+        b"\"node1\"",
+        &mut TimestampFormatter::default(),
+    );
     chain.request(out, &text, record.answer);
 }
 
-/// A log in a directory of its own.
-pub(super) struct Log {
+/// An audit log in its own temporary directory.
+pub(super) struct TestLog {
     dir: TempDir,
     settings: FileSettings,
 }
 
-impl Log {
+impl TestLog {
     pub(super) fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let settings = trail_settings(dir.path(), Mode::Required).file;
+        let settings = audit_log_settings(dir.path(), Mode::Required).file;
         Self { dir, settings }
     }
 
     pub(super) fn open(&self) -> LogFile {
         let (_, key) = KeyFile::open(&self.key(), self.path()).expect("a key");
-        let archive = Archive::new(&self.settings);
+        let archive = RotatedFileArchiver::new(&self.settings);
         LogFile::open(self.settings.clone(), key, "node1", None, archive).expect("a log")
     }
 
-    pub(super) fn trail_settings(&self, mode: Mode) -> TrailSettings {
-        TrailSettings {
+    pub(super) fn audit_log_settings(&self, mode: Mode) -> AuditLogSettings {
+        AuditLogSettings {
             file: self.settings.clone(),
-            ..trail_settings(self.dir.path(), mode)
+            ..audit_log_settings(self.dir.path(), mode)
         }
     }
 
@@ -114,7 +119,7 @@ impl Log {
         lines.map(<[u8]>::to_vec).collect()
     }
 
-    /// All files, the oldest first.
+    /// Returns all files of the log, oldest first.
     fn files(&self) -> Vec<PathBuf> {
         let entries = std::fs::read_dir(self.dir.path()).expect("a directory");
         let mut files: Vec<PathBuf> = entries
@@ -138,7 +143,7 @@ impl Log {
         verify_files(self.files())
     }
 
-    fn finding(&self) -> Finding {
+    fn finding(&self) -> VerificationFailure {
         self.verify().finding.expect("something is wrong")
     }
 }
@@ -152,7 +157,7 @@ fn verify_files(files: Vec<PathBuf>) -> Report {
     })
 }
 
-/// Groups of three requests each, a seal after each second group.
+/// Writes batches of three requests each, with a `seal` line after every second batch.
 pub(super) fn write(log: &mut LogFile, groups: std::ops::Range<usize>) {
     for group in groups {
         let written = log.write(|chain, out| {
@@ -167,14 +172,14 @@ pub(super) fn write(log: &mut LogFile, groups: std::ops::Range<usize>) {
     }
 }
 
-/// A log that was ended: header, 24 requests and 4 seals, close.
-fn ended() -> Log {
-    ended_after(8)
+/// Returns a closed log: a header, 24 requests, 4 `seal` lines and a `close` line.
+fn closed_log() -> TestLog {
+    closed_log_with_batches(8)
 }
 
-/// The same with three requests for each of `groups`, and a seal for every other one.
-fn ended_after(groups: usize) -> Log {
-    let log = Log::new();
+/// Returns a closed log with `groups` batches of three requests, and a `seal` line after every second batch.
+fn closed_log_with_batches(groups: usize) -> TestLog {
+    let log = TestLog::new();
     let mut file = log.open();
     write(&mut file, 0..groups);
     file.close().expect("ended");
@@ -187,8 +192,8 @@ fn number_of(line: &[u8]) -> u64 {
 }
 
 #[test]
-fn what_is_written_verifies() {
-    let report = ended().verify();
+fn a_written_log_passes_verification() {
+    let report = closed_log().verify();
     assert_eq!(report.finding, None);
     assert_eq!((report.lines, report.requests), (30, 24));
     assert_eq!((report.first, report.last), (Some(0), Some(29)));
@@ -196,11 +201,11 @@ fn what_is_written_verifies() {
 }
 
 #[test]
-fn every_byte_counts() {
-    // A line of each kind before and after a seal: the whole log is read for each of its bytes.
-    let log = ended_after(3);
+fn a_bit_flip_in_any_byte_is_detected() {
+    // Use a short log, because it is verified once per byte. It still has lines before and after a `seal` line.
+    let log = closed_log_with_batches(3);
     let text = log.text();
-    // Each byte once: with one bit or another.
+    // Flip one bit in each byte.
     for at in 0..text.len() {
         let mut changed = text.clone();
         changed[at] ^= 1 << (at % 8);
@@ -211,7 +216,7 @@ fn every_byte_counts() {
             panic!("byte {at} of line {line}");
         };
         let line = u64::try_from(line).expect("a line");
-        // Where a line break is changed, two lines are one.
+        // A changed newline merges two lines, and the finding names the first one.
         assert_eq!(finding.line, line, "byte {at}: {finding:?}");
     }
 }
@@ -219,8 +224,8 @@ fn every_byte_counts() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn any_change_is_found(at in any::<prop::sample::Index>(), new in any::<u8>()) {
-        let log = ended();
+    fn any_modification_is_detected(at in any::<prop::sample::Index>(), new in any::<u8>()) {
+        let log = closed_log();
         let mut text = log.text();
         let at = at.index(text.len());
         prop_assume!(text[at] != new);
@@ -231,8 +236,8 @@ proptest! {
 }
 
 #[test]
-fn what_is_dropped_is_named() {
-    let log = ended();
+fn dropped_lines_are_reported() {
+    let log = closed_log();
     let lines = log.lines();
     for from in 1..lines.len() - 1 {
         for count in 1..(lines.len() - from).min(5) {
@@ -253,8 +258,8 @@ fn what_is_dropped_is_named() {
 }
 
 #[test]
-fn what_is_swapped_is_named() {
-    let log = ended();
+fn swapped_lines_are_reported() {
+    let log = closed_log();
     let lines = log.lines();
     for first in 1..lines.len() {
         for second in first + 1..lines.len() {
@@ -274,8 +279,8 @@ fn what_is_swapped_is_named() {
 }
 
 #[test]
-fn what_is_cut_off_is_named() {
-    let log = ended();
+fn truncation_is_reported() {
+    let log = closed_log();
     let text = log.text();
     let lines = log.lines();
     for kept in 1..lines.len() {
@@ -288,15 +293,15 @@ fn what_is_cut_off_is_named() {
         log.put(&text[..bytes]);
         assert_eq!(log.finding().problem, Problem::CutOff, "{bytes} bytes");
     }
-    // Without a head nobody could know: that is no reason to say that all is well.
+    // Without a head file, truncation can't be ruled out, so verification must fail.
     log.put(&lines[..5].concat());
     std::fs::remove_file(head_path(log.path())).expect("removed");
     assert_eq!(log.finding().problem, Problem::CutOff);
 }
 
 #[test]
-fn what_is_spliced_is_named() {
-    let (log, other) = (ended(), ended());
+fn spliced_lines_are_reported() {
+    let (log, other) = (closed_log(), closed_log());
     let (lines, alien) = (log.lines(), other.lines());
     for at in 1..lines.len() {
         let spliced = [&lines[..at], &alien[at..]].concat();
@@ -305,15 +310,15 @@ fn what_is_spliced_is_named() {
         assert_eq!(finding.problem, Problem::Spliced, "{at}: {finding:?}");
         assert_eq!(finding.line, u64::try_from(at + 1).expect("a line"));
     }
-    // The whole file of another node.
+    // Verify together with a complete file from another node.
     let report = verify_files(vec![other.path().to_owned(), log.path().to_owned()]);
     let problem = report.finding.expect("a finding").problem;
     assert_eq!(problem, Problem::OtherKey);
 }
 
 #[test]
-fn a_key_that_is_given_counts() {
-    let (log, other) = (ended(), ended());
+fn verification_fails_with_a_different_public_key() {
+    let (log, other) = (closed_log(), closed_log());
     let report = other.verify();
     let public_key = super::verify::parse_public_key(&report.public_key);
     assert!(public_key.is_some());
@@ -330,12 +335,12 @@ fn a_key_that_is_given_counts() {
 }
 
 #[test]
-fn a_node_that_was_killed_is_no_manipulation() {
-    let log = Log::new();
+fn a_killed_node_is_not_reported_as_tampering() {
+    let log = TestLog::new();
     let mut file = log.open();
     write(&mut file, 0..3);
     drop(file);
-    // Killed while it wrote: the last line is torn.
+    // Simulate a kill during a write, which leaves an incomplete last line.
     let mut text = log.text();
     text.truncate(text.len() - 17);
     log.put(&text);
@@ -352,8 +357,8 @@ fn a_node_that_was_killed_is_no_manipulation() {
 }
 
 #[test]
-fn a_log_that_was_cut_while_the_node_was_away_is_never_whole_again() {
-    let log = ended();
+fn a_log_truncated_while_the_node_was_down_keeps_failing_verification() {
+    let log = closed_log();
     let lines = log.lines();
     log.put(&lines[..10].concat());
     let mut file = log.open();
@@ -369,8 +374,8 @@ fn a_log_that_was_cut_while_the_node_was_away_is_never_whole_again() {
 }
 
 #[test]
-fn a_head_that_was_removed_while_the_node_was_away_is_told() {
-    let log = Log::new();
+fn a_head_file_removed_while_the_node_was_down_is_reported() {
+    let log = TestLog::new();
     let mut file = log.open();
     write(&mut file, 0..4);
     drop(file);
@@ -382,8 +387,8 @@ fn a_head_that_was_removed_while_the_node_was_away_is_told() {
 }
 
 #[test]
-fn what_was_changed_while_the_node_was_away_is_set_aside_and_named() {
-    let log = Log::new();
+fn a_log_modified_while_the_node_was_down_is_rotated_and_reported() {
+    let log = TestLog::new();
     let mut file = log.open();
     write(&mut file, 0..4);
     drop(file);
@@ -399,8 +404,8 @@ fn what_was_changed_while_the_node_was_away_is_set_aside_and_named() {
 }
 
 #[test]
-fn files_follow_each_other() {
-    let mut log = Log::new();
+fn rotated_files_form_one_chain() {
+    let mut log = TestLog::new();
     log.settings.rotate_bytes = 3000;
     let mut file = log.open();
     write(&mut file, 0..12);
@@ -423,7 +428,7 @@ fn files_follow_each_other() {
     wrong.swap(1, 2);
     let finding = verify_files(wrong).finding.expect("a finding");
     assert_eq!(finding.problem, Problem::Dropped);
-    // Not all of them: what is there is good, and it is said that it is not all.
+    // Without the first file, the rest verifies, and a note says that the beginning is missing.
     let report = verify_files(files[1..].to_vec());
     assert_eq!(report.finding, None);
     assert!(
@@ -436,18 +441,19 @@ fn files_follow_each_other() {
 
 #[test]
 fn older_files_are_compressed_and_the_oldest_removed() {
-    let mut log = Log::new();
+    let mut log = TestLog::new();
     log.settings.rotate_bytes = 3000;
     log.settings.keep_files = 3;
     log.settings.compress = true;
     let mut file = log.open();
-    let is_tidy = |log: &Log| {
+    let is_tidy = |log: &TestLog| {
         let files = log.files();
         let ended = |path: &PathBuf| path.extension().is_some_and(|end| end == "zst");
         files.len() == 4 && files.iter().filter(|path| ended(path)).count() == 3
     };
-    // In small turns: what is ended meanwhile is left to the next time, and writing is faster than packing.
-    let comes_to_rest = |log: &Log| {
+    // Write in small steps: writing outpaces compression, and a file that is rotated during a cleanup is not compressed
+    // until the next cleanup.
+    let comes_to_rest = |log: &TestLog| {
         let began = Instant::now();
         while began.elapsed() < Duration::from_millis(100) && !is_tidy(log) {
             polling::pause_thread();
@@ -467,8 +473,8 @@ fn older_files_are_compressed_and_the_oldest_removed() {
 }
 
 #[test]
-fn a_log_that_is_moved_or_removed_is_begun_anew() {
-    let log = Log::new();
+fn a_new_file_is_started_if_the_log_is_moved_or_removed() {
+    let log = TestLog::new();
     let mut file = log.open();
     write(&mut file, 0..2);
     let moved = log.dir.path().join("audit.jsonl.0-moved");
@@ -477,7 +483,7 @@ fn a_log_that_is_moved_or_removed_is_begun_anew() {
     let report = log.verify();
     assert_eq!((report.finding, report.requests), (None, 12));
 
-    // As a tool does that makes room: the same file, emptied.
+    // Truncate the file in place, as a cleanup tool would.
     log.put(b"");
     write(&mut file, 4..6);
     let finding = log.finding();
@@ -492,13 +498,13 @@ fn a_log_that_is_moved_or_removed_is_begun_anew() {
 }
 
 #[test]
-fn a_file_that_comes_back_is_set_aside() {
-    let log = Log::new();
+fn a_moved_file_that_reappears_is_rotated() {
+    let log = TestLog::new();
     let mut file = log.open();
     write(&mut file, 0..2);
     let moved = log.dir.path().join("moved");
     std::fs::rename(log.path(), &moved).expect("moved");
-    // Nothing can be begun in its place, as under a disk that is mounted over it.
+    // Block the creation of a new file, as a mount that hides the log would.
     std::fs::create_dir(log.path()).expect("in the way");
     let refused = file.write(|chain, out| request(chain, out, 6));
     assert!(refused.is_err());
@@ -510,8 +516,8 @@ fn a_file_that_comes_back_is_set_aside() {
 }
 
 #[test]
-fn a_file_of_somebody_else_is_not_touched() {
-    let log = Log::new();
+fn an_unrelated_file_is_not_modified() {
+    let log = TestLog::new();
     let mut file = log.open();
     write(&mut file, 0..2);
     std::fs::rename(log.path(), log.dir.path().join("moved")).expect("moved");
@@ -524,18 +530,18 @@ fn a_file_of_somebody_else_is_not_touched() {
     assert_eq!(log.verify().finding, None);
 }
 
-/// Figures, and the metrics that they are in.
-pub(super) fn figures() -> (Metrics, Arc<AuditFigures>) {
+/// Returns a metrics registry and its audit metrics.
+pub(super) fn audit_metrics() -> (Metrics, Arc<AuditMetrics>) {
     let metrics = Metrics::new(Uptime::start(), std::iter::empty()).expect("metrics");
-    let figures = Arc::new(metrics.audit_figures().expect("figures"));
+    let figures = Arc::new(metrics.register_audit_metrics().expect("figures"));
     (metrics, figures)
 }
 
-/// A writer of the log, and figures of it.
-fn started(log: &Log, mode: Mode) -> (writer::StartedTrail, Metrics) {
-    let (metrics, figures) = figures();
-    let settings = log.trail_settings(mode);
-    let watch = DeathWatch::new("audit log", |_| {});
+/// Starts the writer thread for `log`, and returns it with the metrics.
+fn start_writer(log: &TestLog, mode: Mode) -> (writer::StartedAuditLog, Metrics) {
+    let (metrics, figures) = audit_metrics();
+    let settings = log.audit_log_settings(mode);
+    let watch = ActorExitGuard::new("audit log", |_| {});
     (
         writer::start(settings, figures, watch).expect("started"),
         metrics,
@@ -543,9 +549,9 @@ fn started(log: &Log, mode: Mode) -> (writer::StartedTrail, Metrics) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn records_of_many_threads_are_each_there_once() {
-    let log = Log::new();
-    let (started, _metrics) = started(&log, Mode::Required);
+async fn records_of_many_threads_are_each_written_once() {
+    let log = TestLog::new();
+    let (started, _metrics) = start_writer(&log, Mode::Required);
     let trail = started.trail;
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..500 {
@@ -553,10 +559,10 @@ async fn records_of_many_threads_are_each_there_once() {
         tasks.spawn(async move {
             let record = record(number);
             let written = match number % 3 {
-                0 => trail.leave_success(&record),
-                1 => trail.write(&record),
+                0 => trail.submit_success(&record),
+                1 => trail.submit_change(&record),
                 _ => {
-                    trail.leave(&record);
+                    trail.submit(&record);
                     None
                 }
             };
@@ -578,17 +584,17 @@ async fn records_of_many_threads_are_each_there_once() {
     }
 }
 
-/// The record of a change, which is waited for.
-pub(super) async fn write_one(trail: &Trail, number: usize) -> Result<(), Unwritable> {
-    let written = trail.write(&record(number));
+/// Submits the record of a change and waits until it is written.
+pub(super) async fn write_one(trail: &AuditLog, number: usize) -> Result<(), AuditLogUnwritable> {
+    let written = trail.submit_change(&record(number));
     written.expect("something to wait for").done().await
 }
 
-/// A directory where the file should be: what cannot be written is refused, kept, and written later.
+/// While a directory blocks the log's path, requests are rejected. Their records stay buffered and are written later.
 #[tokio::test]
-async fn a_log_that_cannot_be_written_refuses_and_heals() {
-    let log = Log::new();
-    let (started, _metrics) = started(&log, Mode::Required);
+async fn an_unwritable_log_rejects_requests_until_it_recovers() {
+    let log = TestLog::new();
+    let (started, _metrics) = start_writer(&log, Mode::Required);
     let trail = started.trail;
     write_one(&trail, 0).await.expect("written");
     let away = log.dir.path().join("audit.jsonl.0-moved");
@@ -614,22 +620,22 @@ async fn a_log_that_cannot_be_written_refuses_and_heals() {
     assert!(report.notes.iter().any(|note| note.contains("refused")));
 }
 
-/// Whoever can make a certificate could push all other records out.
+/// Without a rate limit, any client that can create a certificate could push all other records out.
 #[tokio::test]
-async fn strangers_leave_few_records_and_all_are_counted() {
-    let log = Log::new();
-    let (started, _metrics) = started(&log, Mode::Required);
+async fn records_of_unknown_clients_are_rate_limited_and_counted() {
+    let log = TestLog::new();
+    let (started, _metrics) = start_writer(&log, Mode::Required);
     let trail = started.trail;
     for number in 0..3000 {
-        if trail.admits_stranger(RequestOutcome::Denied) {
-            trail.leave(&record(number));
+        if trail.should_record_unknown_client(RequestOutcome::Denied) {
+            trail.submit(&record(number));
         }
     }
     write_one(&trail, 3000).await.expect("written");
     trail.close(Duration::from_secs(10)).await;
     let report = log.verify();
     assert_eq!(report.finding, None);
-    // A thousand at once, and some more if this machine is slow.
+    // The rate limit allows a burst of 1000 records, plus a few more if the test runs slowly.
     assert!((1001..2500).contains(&report.requests), "{report:?}");
     let text = String::from_utf8(log.text()).expect("UTF-8");
     let records = text.lines().map(|line| {
@@ -637,15 +643,15 @@ async fn strangers_leave_few_records_and_all_are_counted() {
         record["denied"].as_u64().unwrap_or(0)
     });
     assert_eq!(records.sum::<u64>() + report.requests, 3001);
-    let is_told = |note: &String| note.contains("clients that no policy knows");
-    assert!(report.notes.iter().any(is_told), "{:?}", report.notes);
+    let is_logged = |note: &String| note.contains("clients that no policy knows");
+    assert!(report.notes.iter().any(is_logged), "{:?}", report.notes);
 }
 
-/// Whoever tidies up may take the key for an old file.
+/// A cleanup job may mistake the key for an old log file.
 #[tokio::test]
 async fn a_key_that_is_removed_is_written_again() {
-    let log = Log::new();
-    let (started, _metrics) = started(&log, Mode::Required);
+    let log = TestLog::new();
+    let (started, _metrics) = start_writer(&log, Mode::Required);
     let trail = started.trail;
     write_one(&trail, 0).await.expect("written");
     let key = std::fs::read(log.key()).expect("a key");
@@ -665,9 +671,9 @@ async fn a_key_that_is_removed_is_written_again() {
 }
 
 #[test]
-fn a_check_says_what_a_start_would_and_changes_nothing() {
-    let log = Log::new();
-    let settings = log.trail_settings(Mode::Required);
+fn check_reports_startup_errors_without_modifying_files() {
+    let log = TestLog::new();
+    let settings = log.audit_log_settings(Mode::Required);
     check(&settings).expect("a new log");
     assert!(!log.key().exists() && !log.path().exists());
     let mut file = log.open();
@@ -677,15 +683,15 @@ fn a_check_says_what_a_start_would_and_changes_nothing() {
     assert!(log.text() == text);
     log.put(b"precious\n");
     let refused = check(&settings).expect_err("another file");
-    assert!(matches!(refused, TrailError::NotALog(_)), "{refused}");
+    assert!(matches!(refused, AuditLogError::NotALog(_)), "{refused}");
     std::fs::remove_file(log.key()).expect("removed");
     let refused = check(&settings).expect_err("no key");
-    assert!(matches!(refused, TrailError::NoKey { .. }), "{refused}");
+    assert!(matches!(refused, AuditLogError::NoKey { .. }), "{refused}");
 }
 
 #[test]
-fn a_log_without_its_key_gets_no_other() {
-    let log = ended();
+fn no_new_key_is_created_for_an_existing_log() {
+    let log = closed_log();
     std::fs::remove_file(log.key()).expect("removed");
     let refused = || {
         let opened = KeyFile::open(&log.key(), log.path());
@@ -702,20 +708,20 @@ fn a_log_without_its_key_gets_no_other() {
     assert_eq!(refused(), expected, "the head remains");
     assert!(!log.key().exists());
     std::fs::remove_file(head_path(log.path())).expect("removed");
-    // A file that was made for the log is none yet.
+    // An empty file doesn't count as an existing log.
     log.put(b"");
     assert!(KeyFile::open(&log.key(), log.path()).is_ok());
 }
 
 /// After a failed write, the page cache has records that the disk lacks.
 #[test]
-fn a_start_compares_the_log_with_the_disk() {
+fn startup_compares_the_page_cache_with_the_disk() {
     let dir = folder_on_disk();
     let settings = FileSettings {
-        sync: Sync::Always,
-        ..trail_settings(dir.path(), Mode::Required).file
+        sync: SyncPolicy::Always,
+        ..audit_log_settings(dir.path(), Mode::Required).file
     };
-    let log = Log { dir, settings };
+    let log = TestLog { dir, settings };
     write(&mut log.open(), 0..40);
     let length = u64::try_from(log.text().len()).expect("a length");
     let before = disk_reads();

@@ -1,85 +1,87 @@
-//! Checks files of the durable log: names the first line that was changed, dropped, reordered, taken
-//! from elsewhere or cut off.
+//! Verifies audit log files. Reports the first line that was changed, dropped, reordered, spliced in from another log,
+//! or cut off.
 //!
-//! Files are read as streams, compressed ones too.
+//! Files are streamed, including compressed ones.
 
 mod diagnosis;
 mod source;
 
 use std::path::{Path, PathBuf};
 
-use super::envelope::{Envelope, hash};
+use super::envelope::{ChainedLine, hash};
 use super::head::{Head, head_path};
 use super::line::{Hash, LineType, from_hex, hex};
 use source::{Line, Source};
 
-/// What to check.
+/// Options for verifying an audit log.
 pub struct Options {
-    /// The files, in their order.
+    /// The files to verify, oldest first.
     pub files: Vec<PathBuf>,
-    /// The public key; that of the first header if there is none, which proves nothing about who wrote it.
+    /// Public key for verifying signatures. If `None`, the key from the first header is used, which doesn't prove who
+    /// wrote the log.
     pub public_key: Option<[u8; 32]>,
-    /// The head; that beside the last file if there is none.
+    /// Path of the head file, which records the log's last line. With `None`, the head file next to the last log file
+    /// is used.
     pub head: Option<PathBuf>,
-    /// Do without a head.
+    /// Whether to verify without a head file. Truncation at the end is then undetectable.
     pub without_head: bool,
 }
 
-/// What was found.
+/// The result of verifying an audit log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Lines that are good.
+    /// Number of valid lines.
     pub lines: u64,
-    /// Requests among them.
+    /// Number of request records among the valid lines.
     pub requests: u64,
     /// Sequence number of the first line.
     pub first: Option<u64>,
-    /// Sequence number of the last line that is good.
+    /// Sequence number of the last valid line.
     pub last: Option<u64>,
-    /// The public key that signatures were checked with, in hexadecimal.
+    /// The public key used to check the signatures, in hexadecimal.
     pub public_key: String,
-    /// What is not wrong, and should be known.
+    /// Informational messages for the operator. They don't indicate errors.
     pub notes: Vec<String>,
-    /// The first thing that is wrong.
-    pub finding: Option<Finding>,
+    /// The first verification failure, or `None` if the audit log is intact.
+    pub finding: Option<VerificationFailure>,
 }
 
-/// Something is wrong.
+/// An audit log verification failure and its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
-    /// The file.
+pub struct VerificationFailure {
+    /// Path of the affected file.
     pub file: PathBuf,
-    /// The line, counted from one.
+    /// Line number, starting at 1.
     pub line: u64,
-    /// Sequence number of the record that this is about, if it is known.
+    /// Sequence number of the affected record, if known.
     pub seq: Option<u64>,
-    /// What is wrong.
+    /// The kind of verification failure.
     pub problem: Problem,
-    /// More about it, for people.
+    /// Human-readable explanation.
     pub detail: String,
 }
 
-/// What is wrong.
+/// The ways in which an audit log can fail verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Problem {
     /// A file cannot be read.
     Unreadable,
-    /// A record is not what it was.
+    /// A record was modified.
     Changed,
     /// Records are missing.
     Dropped,
-    /// A record is not in its place.
+    /// A record is out of order.
     Reordered,
-    /// What follows is of another chain.
+    /// The following lines belong to another hash chain.
     Spliced,
-    /// The end is missing.
+    /// The end of the log is missing.
     CutOff,
-    /// The key is not the one that was given.
+    /// The log is signed with a different key than expected.
     OtherKey,
 }
 
 impl Problem {
-    /// The word for it.
+    /// Returns the name that verification reports use for this kind of failure.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Unreadable => "unreadable",
@@ -93,9 +95,9 @@ impl Problem {
     }
 }
 
-/// A line that is good, as far as what stands before it goes.
+/// A line that correctly continues the hash chain.
 #[derive(Clone)]
-struct Good {
+struct ValidLine {
     at: Position,
     seq: u64,
     hash: Hash,
@@ -112,14 +114,14 @@ struct Verifier {
     public_key: Option<[u8; 32]>,
     chain: Option<[u8; 16]>,
     head: Option<Head>,
-    /// Whether the line that the head names was seen.
+    /// Whether the log line referenced by the head file has been found and its hash matches.
     head_is_met: bool,
-    last: Option<Good>,
+    last: Option<ValidLine>,
     unsealed: u64,
     report: Report,
 }
 
-/// Checks files.
+/// Verifies the given audit log files, stopping at the first failure.
 pub fn verify(options: &Options) -> Report {
     let mut verifier = Verifier {
         public_key: options.public_key,
@@ -130,17 +132,17 @@ pub fn verify(options: &Options) -> Report {
         unsealed: 0,
         report: Report::default(),
     };
-    // Before the files: one that is being written gets ahead of it, and never behind.
+    // Read the head file first, so that concurrent writes can't make the log appear truncated.
     let head_text = read_head(options);
     for (index, file) in options.files.iter().enumerate() {
         let is_last = index + 1 == options.files.len();
-        if let Err(finding) = verifier.file(file, is_last, head_text.as_deref()) {
+        if let Err(finding) = verifier.verify_file(file, is_last, head_text.as_deref()) {
             verifier.report.finding = Some(*finding);
             break;
         }
     }
     if verifier.report.finding.is_none()
-        && let Err(finding) = verifier.end(options, head_text.is_some())
+        && let Err(finding) = verifier.check_end(options, head_text.is_some())
     {
         verifier.report.finding = Some(*finding);
     }
@@ -159,11 +161,12 @@ fn read_head(options: &Options) -> Option<Vec<u8>> {
     }
     let last = options.files.last()?;
     let read = |log: &Path| std::fs::read(head_path(log)).ok();
-    read(last).or_else(|| read(&name_of_log(last)?))
+    read(last).or_else(|| read(&base_log_path(last)?))
 }
 
-/// The name of the log that `path` is an older file of.
-fn name_of_log(path: &Path) -> Option<PathBuf> {
+/// Strips the numeric suffix from a rotated file's path to get the audit log's path. Returns `None` if there is no such
+/// suffix.
+fn base_log_path(path: &Path) -> Option<PathBuf> {
     let name = path.to_str()?;
     let name = name.strip_suffix(".zst").unwrap_or(name);
     let (log, number) = name.rsplit_once('.')?;
@@ -171,10 +174,10 @@ fn name_of_log(path: &Path) -> Option<PathBuf> {
     is_number.then(|| PathBuf::from(log))
 }
 
-type Checked<T> = Result<T, Box<Finding>>;
+type VerifyResult<T> = Result<T, Box<VerificationFailure>>;
 
 impl Verifier {
-    fn file(&mut self, path: &Path, is_last: bool, head: Option<&[u8]>) -> Checked<()> {
+    fn verify_file(&mut self, path: &Path, is_last: bool, head: Option<&[u8]>) -> VerifyResult<()> {
         let unreadable = |error: std::io::Error, line| {
             let at = Position {
                 file: path.to_owned(),
@@ -189,12 +192,12 @@ impl Verifier {
             let line = source.next().map_err(|error| unreadable(error, number))?;
             let Some(line) = line else { break };
             if !line.is_ended {
-                return self.torn(line, is_last);
+                return self.check_torn_line(line, is_last);
             }
             if is_first {
-                self.header(&line, head)?;
+                self.verify_header(&line, head)?;
                 is_first = false;
-            } else if !self.line(&line)?
+            } else if !self.verify_line(&line)?
                 && let Some(last) = &self.last
             {
                 let (at, text) = (line.at.clone(), line.text.to_vec());
@@ -203,15 +206,15 @@ impl Verifier {
             }
         }
         if is_first {
-            return self.empty(path, is_last);
+            return self.check_empty_file(path, is_last);
         }
         Ok(())
     }
 
-    /// The first line of a file.
-    fn header(&mut self, line: &Line<'_>, head: Option<&[u8]>) -> Checked<()> {
+    /// Verifies the header, which is the first line of a file.
+    fn verify_header(&mut self, line: &Line<'_>, head: Option<&[u8]>) -> VerifyResult<()> {
         let changed = |detail: &str| finding(line.at, None, Problem::Changed, detail.to_owned());
-        let header = Envelope::parse(line.text)
+        let header = ChainedLine::parse(line.text)
             .filter(|envelope| envelope.kind == LineType::Header)
             .ok_or_else(|| changed("the file does not begin with a header"))?;
         let fields = header
@@ -258,7 +261,7 @@ impl Verifier {
                     return Err(finding(line.at, Some(header.seq), Problem::Spliced, detail));
                 }
                 if !is_next {
-                    return Err(self.gap(line.at, &header));
+                    return Err(self.gap_finding(line.at, &header));
                 }
             }
         }
@@ -266,8 +269,8 @@ impl Verifier {
         self.accept(line, &header)
     }
 
-    /// The header of a file does not follow the last line of the file before it.
-    fn gap(&self, at: &Position, header: &Envelope<'_>) -> Box<Finding> {
+    /// Builds the verification failure for a break in the hash chain between two files.
+    fn gap_finding(&self, at: &Position, header: &ChainedLine<'_>) -> Box<VerificationFailure> {
         let expected = self.last.as_ref().map_or(0, |last| last.seq + 1);
         if header.seq > expected {
             let detail = format!(
@@ -285,13 +288,13 @@ impl Verifier {
         finding(at, Some(header.seq), Problem::Reordered, detail)
     }
 
-    /// Any other line; whether it follows the one before it.
-    fn line(&mut self, line: &Line<'_>) -> Checked<bool> {
+    /// Verifies a line after the header. Returns whether it continues the hash chain.
+    fn verify_line(&mut self, line: &Line<'_>) -> VerifyResult<bool> {
         let Some(last) = &self.last else {
             return Ok(false);
         };
         let expected = last.seq + 1;
-        let Some(envelope) = Envelope::parse(line.text) else {
+        let Some(envelope) = ChainedLine::parse(line.text) else {
             let detail = "it is no record".to_owned();
             return Err(finding(line.at, Some(expected), Problem::Changed, detail));
         };
@@ -304,8 +307,8 @@ impl Verifier {
         Ok(false)
     }
 
-    /// A line that follows the one before it.
-    fn accept(&mut self, line: &Line<'_>, envelope: &Envelope<'_>) -> Checked<()> {
+    /// Checks the signature and type of a line that continues the hash chain, and adds it to the report.
+    fn accept(&mut self, line: &Line<'_>, envelope: &ChainedLine<'_>) -> VerifyResult<()> {
         let key = self.public_key.unwrap_or_default();
         if envelope.kind.is_signed() && !envelope.is_signed_by(&key) {
             let detail = "its signature is wrong".to_owned();
@@ -353,14 +356,14 @@ impl Verifier {
             _ => self.unsealed = 0,
         }
         if matches!(envelope.kind, LineType::Recovered | LineType::Lost) {
-            self.told(line, envelope)?;
+            self.check_reported_loss(line, envelope)?;
         }
         self.report.lines += 1;
         self.report.first.get_or_insert(envelope.seq);
         self.report.last = Some(envelope.seq);
         let place = &mut self.last;
         match place {
-            // The path is not made anew for every line.
+            // Update in place to avoid cloning the path for every line.
             Some(last) if last.at.file == line.at.file => {
                 last.at.line = line.at.line;
                 last.seq = envelope.seq;
@@ -368,7 +371,7 @@ impl Verifier {
                 last.kind = envelope.kind;
             }
             _ => {
-                *place = Some(Good {
+                *place = Some(ValidLine {
                     at: line.at.clone(),
                     seq: envelope.seq,
                     hash,
@@ -379,8 +382,12 @@ impl Verifier {
         Ok(())
     }
 
-    /// What the node itself has told about records that are not there.
-    fn told(&mut self, line: &Line<'_>, envelope: &Envelope<'_>) -> Checked<()> {
+    /// Processes a `lost` or `recovered` line, which the node writes to report missing audit records.
+    fn check_reported_loss(
+        &mut self,
+        line: &Line<'_>,
+        envelope: &ChainedLine<'_>,
+    ) -> VerifyResult<()> {
         let fields = envelope.fields().unwrap_or_default();
         let number = |name: &str| fields.get(name).and_then(serde_json::Value::as_u64);
         let place = format!("{} line {}", line.at.file.display(), line.at.line);
@@ -426,9 +433,9 @@ impl Verifier {
         Ok(())
     }
 
-    /// A line without its line break, which must be the end of all: what a node that was killed, or
-    /// writes right now, leaves.
-    fn torn(&mut self, line: Line<'_>, is_last: bool) -> Checked<()> {
+    /// Handles an unterminated line, which results from a crash or a write in progress. It is accepted only at the end
+    /// of the last file.
+    fn check_torn_line(&mut self, line: Line<'_>, is_last: bool) -> VerifyResult<()> {
         let expected = self.last.as_ref().map(|last| last.seq + 1);
         if self.is_complete(is_last) {
             self.report.notes.push(format!(
@@ -442,8 +449,9 @@ impl Verifier {
         Err(finding(line.at, expected, Problem::CutOff, detail))
     }
 
-    /// A file without a line: the same, between the end of one file and the header of the next.
-    fn empty(&mut self, path: &Path, is_last: bool) -> Checked<()> {
+    /// Handles an empty log file, which results from a crash or a rotation in progress. Only the last file may be
+    /// empty.
+    fn check_empty_file(&mut self, path: &Path, is_last: bool) -> VerifyResult<()> {
         if self.is_complete(is_last) {
             self.report.notes.push(format!(
                 "{}: the file is empty: it is being begun, or the node was killed",
@@ -459,7 +467,7 @@ impl Verifier {
         Err(finding(&at, None, Problem::CutOff, detail))
     }
 
-    /// Whether all is there that the head knows of, and nothing may follow.
+    /// Returns whether this is the last log file and verification has reached the line referenced by the head file.
     fn is_complete(&self, is_last: bool) -> bool {
         match (&self.head, &self.last) {
             (Some(head), Some(last)) => is_last && head.seq <= last.seq,
@@ -467,8 +475,8 @@ impl Verifier {
         }
     }
 
-    /// What the head says about the end.
-    fn end(&mut self, options: &Options, has_head: bool) -> Checked<()> {
+    /// Checks the end of the log against the head file.
+    fn check_end(&mut self, options: &Options, has_head: bool) -> VerifyResult<()> {
         let Some(last) = self.last.clone() else {
             return Ok(());
         };
@@ -524,21 +532,26 @@ impl Verifier {
     }
 }
 
-/// Reads a public key as [`public_key_text`] writes it.
+/// Parses a public key in the format of [`public_key_text`]. Returns `None` if it is malformed.
 pub fn parse_public_key(text: &str) -> Option<[u8; 32]> {
     let mut key = [0; 32];
     from_hex(text.as_bytes(), &mut key).map(|()| key)
 }
 
-/// A public key as operators see it: 64 hexadecimal digits.
+/// Formats a public key as 64 hexadecimal digits.
 pub fn public_key_text(key: &[u8; 32]) -> String {
     let mut text = Vec::new();
     hex(&mut text, key);
     String::from_utf8_lossy(&text).into_owned()
 }
 
-fn finding(at: &Position, seq: Option<u64>, problem: Problem, detail: String) -> Box<Finding> {
-    Box::new(Finding {
+fn finding(
+    at: &Position,
+    seq: Option<u64>,
+    problem: Problem,
+    detail: String,
+) -> Box<VerificationFailure> {
+    Box::new(VerificationFailure {
         file: at.file.clone(),
         line: at.line,
         seq,

@@ -1,7 +1,8 @@
-//! The thread that writes the durable log: whatever arrived while it wrote the last group is the next.
+//! The thread that writes the audit log. Each batch consists of the records that arrived while the previous batch was
+//! written.
 //!
-//! A group that cannot be written stays, as far as there is room, and is tried again: nothing that
-//! the node has done is without a record once the disk takes one again.
+//! A batch that can't be written stays in memory and is retried. As long as the buffers have space, no record is lost
+//! when the disk recovers.
 
 use std::io;
 use std::sync::Arc;
@@ -9,95 +10,104 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::archive::Archive;
+use super::archive::RotatedFileArchiver;
+use super::audit_log::{AuditLog, AuditLogState, StopRequest, UnrecordedRequestCounts};
 use super::chain::Chain;
-use super::error::TrailError;
-use super::intake::Group;
+use super::error::AuditLogError;
+use super::intake::RecordBatch;
 use super::key::KeyFile;
 use super::line::{self, LineType};
 use super::log_file::LogFile;
-use super::settings::{Mode, Sync, TrailSettings};
+use super::settings::{AuditLogSettings, Mode, SyncPolicy};
 use super::syslog::Syslog;
-use super::trail::{End, Missing, Shared, Trail};
-use crate::base::exit::DeathWatch;
-use crate::base::limits::{
-    AUDIT_GROUP_PAUSE, AUDIT_RETRY_INTERVAL, AUDIT_SEAL_INTERVAL, AUDIT_STRANGERS_TOLD_INTERVAL,
-};
-use crate::telemetry::audit::AuditFigures;
+use crate::base::exit::ActorExitGuard;
+use crate::telemetry::audit::AuditMetrics;
 
-/// How often a log that cannot be written is complained about.
-const COMPLAINT_INTERVAL: Duration = Duration::from_secs(60);
+/// Pause between batches if no request is waiting. Larger batches cost less per record.
+const AUDIT_BATCH_PAUSE: Duration = Duration::from_millis(10);
 
-/// How long the thread sleeps if nothing is due.
-const IDLE: Duration = Duration::from_secs(3600);
+/// Interval between signature (`seal`) lines when no sync interval is configured.
+const AUDIT_SEAL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A durable log that was opened.
-pub struct StartedTrail {
-    /// Where records go.
-    pub trail: Trail,
-    /// The key that its signatures are checked with, in hexadecimal.
+/// Interval between retries after a failed write.
+const AUDIT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Minimum interval between `lost` lines that report rate-limited requests from unknown clients.
+const AUDIT_UNKNOWN_CLIENT_REPORT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Minimum interval between error logs about an unwritable audit log.
+const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long the writer thread sleeps if nothing is due.
+const IDLE_SLEEP: Duration = Duration::from_secs(3600);
+
+/// An open audit log whose writer thread is running.
+pub struct StartedAuditLog {
+    /// Handle for submitting records.
+    pub trail: AuditLog,
+    /// Public key that verifies the log's signatures, in hexadecimal.
     pub public_key: String,
 }
 
-/// Opens the log and starts the thread that writes it. A disk that is full or read-only is waited
-/// for.
+/// Opens the audit log and starts its writer thread. A full or read-only disk is not an error here: the thread retries
+/// until it is writable.
 ///
 /// # Errors
 ///
-/// [`TrailError`] if the key or the file cannot be used at all.
+/// [`AuditLogError`] if the key or the file is permanently unusable, or the thread can't be started.
 pub fn start(
-    settings: TrailSettings,
-    figures: Arc<AuditFigures>,
-    watch: DeathWatch,
-) -> Result<StartedTrail, TrailError> {
+    settings: AuditLogSettings,
+    figures: Arc<AuditMetrics>,
+    watch: ActorExitGuard,
+) -> Result<StartedAuditLog, AuditLogError> {
     let (writer, started) = open(settings, figures)?;
     std::thread::Builder::new()
         .name("audit-writer".to_owned())
         .spawn(move || writer.run(watch))
-        .map_err(TrailError::Thread)?;
+        .map_err(AuditLogError::Thread)?;
     Ok(started)
 }
 
-/// Opens the log; nothing is written of what it gets until the writer runs.
+/// Opens the audit log. Submitted records are not written until the returned writer runs.
 fn open(
-    settings: TrailSettings,
-    figures: Arc<AuditFigures>,
-) -> Result<(Writer, StartedTrail), TrailError> {
+    settings: AuditLogSettings,
+    figures: Arc<AuditMetrics>,
+) -> Result<(Writer, StartedAuditLog), AuditLogError> {
     let (key_file, key) = KeyFile::open(&settings.key, &settings.file.path)?;
     let syslog = match settings.syslog {
         Some(syslog) => Some(Syslog::start(syslog, &settings.node, Arc::clone(&figures))?),
         None => None,
     };
-    let archive = Archive::new(&settings.file);
+    let archive = RotatedFileArchiver::new(&settings.file);
     let path = settings.file.path.clone();
     let sync = settings.file.sync;
     let mut log = LogFile::open(settings.file, key, &settings.node, syslog, archive)?;
     let mut public_key = Vec::new();
     line::hex(&mut public_key, &log.public_key());
-    let shared = Arc::new(Shared::new(settings.mode, &settings.node, figures));
-    // What was found is written down before anything else.
+    let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, figures));
+    // Write the header and any `recovered` line before the first record.
     let opened = log.write(|_, _| {}).and_then(|()| log.sync());
-    let failure = match opened.map_err(|source| TrailError::io("write", &path, source)) {
+    let failure = match opened.map_err(|source| AuditLogError::io("write", &path, source)) {
         Ok(()) => None,
-        Err(error) if error.is_passing() => Some(error),
+        Err(error) if error.is_transient() => Some(error),
         Err(error) => return Err(error),
     };
     let mut writer = Writer {
         log,
         key_file,
         shared: Arc::clone(&shared),
-        group: Group::default(),
+        group: RecordBatch::default(),
         failure: None,
         sync,
         sync_due: None,
         lost_since: Instant::now(),
-        denials_told: None,
+        denials_reported_at: None,
     };
     if let Some(error) = failure {
         writer.failed(&error.to_string(), false);
     }
-    let started = StartedTrail {
-        trail: Trail::new(shared),
+    let started = StartedAuditLog {
+        trail: AuditLog::new(shared),
         public_key: String::from_utf8_lossy(&public_key).into_owned(),
     };
     Ok((writer, started))
@@ -106,172 +116,180 @@ fn open(
 struct Writer {
     log: LogFile,
     key_file: KeyFile,
-    shared: Arc<Shared>,
-    /// What is being written, or could not be.
-    group: Group,
+    shared: Arc<AuditLogState>,
+    /// The batch that is being written, or whose write has failed.
+    group: RecordBatch,
     failure: Option<Failure>,
-    sync: Sync,
+    sync: SyncPolicy,
     sync_due: Option<Instant>,
     lost_since: Instant,
-    /// When it was written last how many records of refusals there are not.
-    denials_told: Option<Instant>,
+    /// When rate-limited requests from unknown clients were last reported in a `lost` line.
+    denials_reported_at: Option<Instant>,
 }
 
 struct Failure {
-    /// There is no room for more, but for what is under way.
+    /// Whether the failure affects only preallocation, so that audit records for in-flight requests can still be
+    /// written.
     is_ahead: bool,
     retry_at: Instant,
-    told_at: Instant,
+    logged_at: Instant,
 }
 
 impl Writer {
-    fn run(mut self, mut watch: DeathWatch) {
-        self.shared.intake.attach();
+    fn run(mut self, mut watch: ActorExitGuard) {
+        self.shared.intake.register_writer();
         loop {
-            // Before the last look for records.
-            let end = self.shared.take_end();
-            let mut has_written = self.turn(end.is_some());
+            // Read the stop request first, so that the final iteration sees every record submitted before the stop.
+            let end = self.shared.take_stop_request();
+            let mut has_written = self.run_once(end.is_some());
             while has_written && end.is_some() {
-                has_written = self.turn(true);
+                has_written = self.run_once(true);
             }
             match end {
-                Some(End::Close(closed)) => return self.close(closed, watch),
-                Some(End::Abandoned) => {
+                Some(StopRequest::Close(closed)) => return self.close(closed, watch),
+                Some(StopRequest::Abandoned) => {
                     watch.disarm();
                     return;
                 }
-                None => self.rest(has_written),
+                None => self.wait_for_work(has_written),
             }
         }
     }
 
-    fn rest(&self, has_written: bool) {
-        // Whoever waits for its record ends a pause, and others do not.
+    fn wait_for_work(&self, has_written: bool) {
+        // The pause ends early only if a request is waiting for its audit record to be written.
         match has_written {
-            true => std::thread::park_timeout(AUDIT_GROUP_PAUSE),
-            false if self.is_blocked() => std::thread::park_timeout(self.pause()),
-            false => self.shared.intake.sleep(self.pause()),
+            true => std::thread::park_timeout(AUDIT_BATCH_PAUSE),
+            false if self.is_blocked() => std::thread::park_timeout(self.time_until_due()),
+            false => self.shared.intake.sleep(self.time_until_due()),
         }
     }
 
-    /// Whether not even what is under way can be written.
+    /// Returns whether writes to the audit log are failing. A preallocation failure alone doesn't count.
     fn is_blocked(&self) -> bool {
         self.failure
             .as_ref()
             .is_some_and(|failure| !failure.is_ahead)
     }
 
-    fn has_no_more_room(&self) -> bool {
+    fn has_preallocation_failed(&self) -> bool {
         self.failure.is_some() && !self.is_blocked()
     }
 
-    /// Does what is due; whether there were records, and they are written.
-    fn turn(&mut self, is_last: bool) -> bool {
+    /// Writes the next batch, and signs the audit log if a signature is due. Returns whether any records were written.
+    fn run_once(&mut self, is_last: bool) -> bool {
         let now = Instant::now();
         let is_due = |failure: &Failure| failure.retry_at <= now;
         if self.is_blocked() && !is_last && !self.failure.as_ref().is_some_and(is_due) {
-            self.shared.intake.withhold();
+            self.shared.intake.fail_waiters();
             return false;
         }
         let shared = Arc::clone(&self.shared);
-        let _calling = shared.calling();
+        let _calling = shared.begin_disk_operation();
         let has_records = !self.group.is_empty() || shared.intake.take(&mut self.group);
         let tells_denials = self.denials_due().is_some_and(|due| due <= now);
         if has_records || tells_denials || self.failure.is_some() {
-            self.write_group();
+            self.write_batch();
         }
-        // Under load there are always records.
+        // Sign even if more records are waiting, because under load the buffers are never empty.
         if !self.is_blocked() && self.sync_due.is_some_and(|due| due <= now) {
             self.seal();
         }
         has_records && !self.is_blocked()
     }
 
-    /// Until something is due.
-    fn pause(&self) -> Duration {
+    /// Returns the time until the next retry, signature or `lost` line is due.
+    fn time_until_due(&self) -> Duration {
         let due = match &self.failure {
             Some(failure) => Some(failure.retry_at),
             None => self.sync_due.into_iter().chain(self.denials_due()).min(),
         };
-        due.map_or(IDLE, |due| due.saturating_duration_since(Instant::now()))
+        due.map_or(IDLE_SLEEP, |due| {
+            due.saturating_duration_since(Instant::now())
+        })
     }
 
-    /// When to write how many records of refusals there are not; `None` if there are all.
+    /// Returns when the next report of rate-limited requests from unknown clients is due, or `None` if there is nothing
+    /// to report.
     fn denials_due(&self) -> Option<Instant> {
-        let told = self.denials_told;
-        let due = told.map_or(self.lost_since, |told| told + AUDIT_STRANGERS_TOLD_INTERVAL);
-        (self.shared.missing().denied > 0).then_some(due)
+        let told = self.denials_reported_at;
+        let due = told.map_or(self.lost_since, |told| {
+            told + AUDIT_UNKNOWN_CLIENT_REPORT_INTERVAL
+        });
+        (self.shared.unrecorded_counts().denied > 0).then_some(due)
     }
 
-    /// Requests without a record that are to be told of now.
-    fn missing(&self) -> Missing {
-        if self.has_no_more_room() {
-            // Told once it is over: the room that is left is for requests.
-            return Missing::default();
+    /// Returns the counts of unrecorded requests that the next batch should report.
+    fn unrecorded_to_report(&self) -> UnrecordedRequestCounts {
+        if self.has_preallocation_failed() {
+            // Report unrecorded requests only after the disk recovers. The remaining space is reserved for request
+            // records.
+            return UnrecordedRequestCounts::default();
         }
         let is_due = |due| due <= Instant::now();
-        let missing = self.shared.missing();
+        let missing = self.shared.unrecorded_counts();
         match self.denials_due().is_some_and(is_due) {
             true => missing,
-            false => Missing {
+            false => UnrecordedRequestCounts {
                 denied: 0,
                 ..missing
             },
         }
     }
 
-    fn write_group(&mut self) {
-        if let Err(error) = self.try_write_group() {
+    fn write_batch(&mut self) {
+        if let Err(error) = self.try_write_batch() {
             return self.failed(&error.to_string(), false);
         }
-        match self.look_ahead() {
+        match self.preallocate() {
             Ok(()) => self.succeeded(),
             Err(error) => self.failed(&error.to_string(), true),
         }
     }
 
-    fn try_write_group(&mut self) -> io::Result<()> {
+    fn try_write_batch(&mut self) -> io::Result<()> {
         if self.is_blocked() {
-            // The head may be what failed, and is behind then.
+            // Retry the sync first, because the earlier failure may have left the head file out of date.
             self.log.sync()?;
         }
         if self.shared.mode == Mode::BestEffort {
-            // Requests go on, so nothing else keeps the file from taking what a node of a cluster needs.
-            self.log.leave_room(self.group.bytes())?;
+            // Best-effort mode keeps accepting requests, so only this check stops the audit log from using up the
+            // cluster storage's disk space.
+            self.log.check_free_space(self.group.bytes())?;
         }
-        // Whoever waited for too long, while this thread hung in a call, was told 503.
-        self.group.withhold_abandoned();
-        let missing = self.missing();
+        // Requests that timed out while this thread was blocked on the disk have responded with 503.
+        self.group.mark_abandoned_as_withheld();
+        let missing = self.unrecorded_to_report();
         let (group, since) = (&self.group, self.lost_since);
         let began = Instant::now();
         self.log.write(|chain, out| {
-            tell_missing(chain, out, missing, since);
+            append_lost_line(chain, out, missing, since);
             for (text, answer) in group.iter() {
                 chain.request(out, text, answer);
             }
         })?;
-        self.shared.forget(missing);
+        self.shared.subtract_reported(missing);
         if missing.denied > 0 {
-            self.denials_told = Some(began);
+            self.denials_reported_at = Some(began);
         }
         let is_synced = match self.sync {
-            Sync::Always => self.log.sync_data(),
-            Sync::Interval(_) | Sync::Never => Ok(()),
+            SyncPolicy::Always => self.log.sync_data(),
+            SyncPolicy::Interval(_) | SyncPolicy::Never => Ok(()),
         };
-        // The records are in the file: whoever waits is told.
+        // The records are in the file, so notify the waiting requests.
         self.shared
             .figures
-            .written(self.group.len(), began.elapsed());
+            .count_written(self.group.len(), began.elapsed());
         self.group.end(is_synced.is_ok());
         is_synced
     }
 
-    /// Makes sure that there is room for the records of answers that do not wait for them. Where
-    /// that cannot be known they do wait.
-    fn look_ahead(&mut self) -> io::Result<()> {
+    /// Preallocates disk space so that responses don't have to wait for their audit records. If space can't be
+    /// preallocated, makes responses wait.
+    fn preallocate(&mut self) -> io::Result<()> {
         let has_room = self.log.reserve(self.shared.mode)?;
         self.shared
-            .set_answers_wait(self.sync == Sync::Always || !has_room);
+            .set_responses_wait(self.sync == SyncPolicy::Always || !has_room);
         Ok(())
     }
 
@@ -283,8 +301,8 @@ impl Writer {
         self.shared.set_writable(true);
         if self.sync_due.is_none() && self.log.is_dirty() {
             let interval = match self.sync {
-                Sync::Interval(interval) => interval,
-                Sync::Always | Sync::Never => AUDIT_SEAL_INTERVAL,
+                SyncPolicy::Interval(interval) => interval,
+                SyncPolicy::Always | SyncPolicy::Never => AUDIT_SEAL_INTERVAL,
             };
             self.sync_due = Some(Instant::now() + interval);
         }
@@ -292,7 +310,7 @@ impl Writer {
 
     fn seal(&mut self) {
         self.sync_due = None;
-        self.key_file.keep();
+        self.key_file.rewrite_if_missing();
         if let Err(error) = self.log.sync() {
             self.failed(&error.to_string(), false);
         }
@@ -300,30 +318,30 @@ impl Writer {
 
     fn failed(&mut self, reason: &str, is_ahead: bool) {
         let now = Instant::now();
-        let told_at = self.failure.as_ref().map(|failure| failure.told_at);
-        let is_due = told_at.is_none_or(|told| now.duration_since(told) >= COMPLAINT_INTERVAL);
+        let logged_at = self.failure.as_ref().map(|failure| failure.logged_at);
+        let is_due = logged_at.is_none_or(|told| now.duration_since(told) >= ERROR_LOG_INTERVAL);
         if is_due {
-            let effect = self.shared.mode.effect(is_ahead);
+            let effect = self.shared.mode.failure_consequence(is_ahead);
             tracing::error!("failed to write the audit log: {reason}; {effect}");
         }
         self.failure = Some(Failure {
             is_ahead,
             retry_at: now + AUDIT_RETRY_INTERVAL,
-            told_at: told_at.filter(|_| !is_due).unwrap_or(now),
+            logged_at: logged_at.filter(|_| !is_due).unwrap_or(now),
         });
         self.shared.set_writable(false);
         if !is_ahead {
-            self.group.withhold();
-            self.shared.intake.withhold();
+            self.group.fail_waiters();
+            self.shared.intake.fail_waiters();
         }
     }
 
-    fn close(mut self, closed: oneshot::Sender<()>, mut watch: DeathWatch) {
-        self.key_file.keep();
+    fn close(mut self, closed: oneshot::Sender<()>, mut watch: ActorExitGuard) {
+        self.key_file.rewrite_if_missing();
         if let Err(error) = self.close_log() {
             tracing::error!("failed to close the audit log: {error}");
         }
-        // The last copies are on their way to the syslog server.
+        // Dropping the log waits for the last lines to be sent to the syslog server.
         drop(self.log);
         watch.disarm();
         let _ = closed.send(());
@@ -333,15 +351,16 @@ impl Writer {
         let dropped = match (self.is_blocked(), self.shared.mode) {
             (false, _) => 0,
             (true, Mode::Required) => return Err(io::Error::other("the file is not writable")),
-            // It may be only that others need the room: the last lines take little of it.
+            // Space reserved for the cluster storage may still be free. Drop the audit records, but use that space for
+            // the short closing lines.
             (true, Mode::BestEffort) => self.drop_records(),
         };
-        let (missing, since) = (self.shared.missing(), self.lost_since);
-        if missing != Missing::default() {
-            // If there is no room for it, there may still be some for the last line.
+        let (missing, since) = (self.shared.unrecorded_counts(), self.lost_since);
+        if missing != UnrecordedRequestCounts::default() {
+            // Ignore the error: there may still be space for the `close` line.
             let _ = self
                 .log
-                .write(|chain, out| tell_missing(chain, out, missing, since));
+                .write(|chain, out| append_lost_line(chain, out, missing, since));
         }
         self.log.close()?;
         match dropped {
@@ -352,24 +371,29 @@ impl Writer {
         }
     }
 
-    /// Gives up what is buffered. How many records there were.
+    /// Discards all buffered records and returns their number.
     fn drop_records(&mut self) -> u64 {
         let mut dropped = 0;
         while !self.group.is_empty() || self.shared.intake.take(&mut self.group) {
             dropped += u64::try_from(self.group.len()).unwrap_or(u64::MAX);
             self.group.end(false);
         }
-        self.shared.lose(dropped);
+        self.shared.count_lost(dropped);
         dropped
     }
 }
 
-/// Appends a line about requests without a record, if there are any.
-fn tell_missing(chain: &mut Chain, out: &mut Vec<u8>, missing: Missing, since: Instant) {
-    if missing == Missing::default() {
+/// Appends a `lost` line with the counts of unrecorded requests, if there are any.
+fn append_lost_line(
+    chain: &mut Chain,
+    out: &mut Vec<u8>,
+    missing: UnrecordedRequestCounts,
+    since: Instant,
+) {
+    if missing == UnrecordedRequestCounts::default() {
         return;
     }
-    chain.signed(out, LineType::Lost, |out| {
+    chain.append_signed(out, LineType::Lost, |out| {
         line::number_field(out, "lost", missing.lost);
         line::number_field(out, "refused", missing.refused);
         if missing.denied > 0 {
@@ -386,20 +410,23 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::audit::tests::{Log, figures, record};
+    use crate::audit::tests::{TestLog, audit_metrics, record};
     use crate::base::limits::AUDIT_WRITE_TIMEOUT;
 
-    /// The thread that writes does not come back for longer than anybody waits.
+    /// Simulates a writer thread that is blocked for longer than the write timeout.
     #[tokio::test(start_paused = true)]
-    async fn a_writer_that_hangs_holds_nobody_up_beyond_the_bound_and_tells_that_it_withheld() {
-        let log = Log::new();
-        let (_metrics, figures) = figures();
-        let (writer, started) = open(log.trail_settings(Mode::Required), figures).expect("a log");
+    async fn requests_time_out_on_a_hung_writer_and_are_recorded_as_withheld() {
+        let log = TestLog::new();
+        let (_metrics, figures) = audit_metrics();
+        let (writer, started) =
+            open(log.audit_log_settings(Mode::Required), figures).expect("a log");
         let trail = started.trail;
         let shared = Arc::clone(&writer.shared);
-        let calling = shared.calling();
+        let calling = shared.begin_disk_operation();
         let before = tokio::time::Instant::now();
-        let written = trail.write(&record(1)).expect("something to wait for");
+        let written = trail
+            .submit_change(&record(1))
+            .expect("something to wait for");
         assert!(written.done().await.is_err(), "nothing wrote it");
         let waited = before.elapsed();
         assert!(waited >= AUDIT_WRITE_TIMEOUT, "{waited:?}");
@@ -409,13 +436,13 @@ mod tests {
         let later = now + 2 * AUDIT_WRITE_TIMEOUT;
         assert!(trail.check(later).is_err(), "refused at once from then on");
 
-        // It comes back.
+        // The disk operation completes.
         drop(calling);
         assert!(trail.check(later).is_ok());
-        let watch = DeathWatch::new("audit log", |_| {});
+        let watch = ActorExitGuard::new("audit log", |_| {});
         let thread = std::thread::spawn(move || writer.run(watch));
-        trail.leave(&record(2));
-        // The clock of this test stands still for threads, and runs ahead of them when it waits.
+        trail.submit(&record(2));
+        // Tokio's paused clock skips ahead instead of waiting for the writer thread, so join the thread.
         trail.close(Duration::ZERO).await;
         thread.join().expect("no panic");
         let report = log.verify();
@@ -426,58 +453,60 @@ mod tests {
         assert!(!line("key-2").contains("\"answer\""), "{text}");
     }
 
-    /// A directory on the same disk that needs more room than there is, as long as the file is so long.
-    fn greedy_neighbor() -> (TempDir, File) {
+    /// Creates a directory with a sparse file that is larger than the disk's free space. Truncate the returned file to
+    /// end the simulated shortage.
+    fn oversized_neighbor() -> (TempDir, File) {
         let directory = tempfile::tempdir().expect("a directory");
         let huge = File::create(directory.path().join("huge")).expect("created");
         huge.set_len(1 << 43).expect("sparse");
         (directory, huge)
     }
 
-    /// A writer that does not require records, beside `neighbor`, which has the first two to write.
-    fn writer_beside(neighbor: &TempDir, log: &Log) -> (Writer, Trail) {
-        let mut settings = log.trail_settings(Mode::BestEffort);
+    /// Creates a best-effort audit log writer with two pending records. `neighbor` acts as the cluster storage on the
+    /// same disk.
+    fn writer_with_neighbor(neighbor: &TempDir, log: &TestLog) -> (Writer, AuditLog) {
+        let mut settings = log.audit_log_settings(Mode::BestEffort);
         settings.file.neighbor = Some(neighbor.path().to_owned());
-        let (_metrics, figures) = figures();
+        let (_metrics, figures) = audit_metrics();
         let (mut writer, started) = open(settings, figures).expect("a log");
         for number in 1..3 {
-            started.trail.leave(&record(number));
-            assert!(!writer.turn(true), "the neighbor needs the room");
+            started.trail.submit(&record(number));
+            assert!(!writer.run_once(true), "the neighbor needs the room");
         }
         (writer, started.trail)
     }
 
     #[test]
-    fn where_others_need_the_room_records_wait_in_memory_until_there_is_more() {
-        let log = Log::new();
-        let (neighbor, huge) = greedy_neighbor();
-        let (mut writer, trail) = writer_beside(&neighbor, &log);
+    fn records_stay_in_memory_while_the_cluster_storage_needs_the_space() {
+        let log = TestLog::new();
+        let (neighbor, huge) = oversized_neighbor();
+        let (mut writer, trail) = writer_with_neighbor(&neighbor, &log);
         assert_eq!(log.verify().requests, 0);
         huge.set_len(0).expect("room");
-        while writer.turn(true) {}
+        while writer.run_once(true) {}
         assert!(writer.failure.is_none());
-        trail.leave(&record(3));
-        assert!(writer.turn(false), "written at once again");
+        trail.submit(&record(3));
+        assert!(writer.run_once(false), "written at once again");
         writer.close_log().expect("ended");
         let report = log.verify();
         assert_eq!((report.finding, report.requests), (None, 3));
     }
 
     #[test]
-    fn where_nobody_else_needs_the_room_records_may_take_all_of_it() {
-        let log = Log::new();
-        let (_metrics, figures) = figures();
-        let settings = log.trail_settings(Mode::BestEffort);
+    fn records_may_fill_the_disk_without_cluster_storage() {
+        let log = TestLog::new();
+        let (_metrics, figures) = audit_metrics();
+        let settings = log.audit_log_settings(Mode::BestEffort);
         let (mut writer, _started) = open(settings, figures).expect("a log");
         // Larger than any disk.
-        writer.log.leave_room(1 << 43).expect("no neighbor");
+        writer.log.check_free_space(1 << 43).expect("no neighbor");
     }
 
     #[test]
-    fn a_log_that_ends_while_others_need_the_room_tells_what_is_missing() {
-        let log = Log::new();
-        let (neighbor, _huge) = greedy_neighbor();
-        let (mut writer, _trail) = writer_beside(&neighbor, &log);
+    fn closing_the_log_without_space_reports_the_dropped_records() {
+        let log = TestLog::new();
+        let (neighbor, _huge) = oversized_neighbor();
+        let (mut writer, _trail) = writer_with_neighbor(&neighbor, &log);
         let error = writer.close_log().expect_err("not all is written");
         assert_eq!(error.to_string(), "2 buffered records were not written");
         let report = log.verify();

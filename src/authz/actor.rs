@@ -1,63 +1,66 @@
-//! The authorization actor: owns the policies of both sources, the configuration and the cluster,
-//! and publishes them as one set.
+//! The authorization actor. It owns the policies from the configuration and from the cluster, and publishes them as one
+//! set.
 
 use actix::{Actor, Addr, Context, Handler};
 
 use super::handle::Authorizer;
-use super::messages::{ReplacePolicies, UpdateReplicated};
+use super::messages::{ReplaceConfiguredPolicies, UpdateReplicatedPolicies};
 use super::policy_set::PolicySet;
 use super::replicated::{ReplicatedChange, ReplicatedUpdate};
-use super::shadowed::Shadowed;
-use crate::base::exit::DeathWatch;
+use super::shadowed::ShadowedEntries;
+use crate::base::exit::ActorExitGuard;
 use crate::base::limits::MAILBOX_CAPACITY;
-use crate::base::snapshot::Published;
+use crate::base::published::Published;
 
-/// The one writer of the policy set.
+/// The only writer of the policy set.
 pub(crate) struct AuthzActor {
-    /// What is published.
+    /// The currently published set.
     set: PolicySet,
-    /// What the operator was told of.
-    shadowed: Shadowed,
+    /// Cluster policies and assignments that the configuration overrides, as of the last warning.
+    shadowed: ShadowedEntries,
     policies: Published<PolicySet>,
-    _watch: DeathWatch,
+    _watch: ActorExitGuard,
 }
 
 impl AuthzActor {
-    /// Starts the actor with a first policy set, that of the configuration.
-    pub(crate) fn start_with(configured: PolicySet, watch: DeathWatch) -> (Addr<Self>, Authorizer) {
+    /// Starts the actor with the policies from the configuration file.
+    pub(crate) fn start_with(
+        configured: PolicySet,
+        watch: ActorExitGuard,
+    ) -> (Addr<Self>, Authorizer) {
         let policies = Published::new(configured.clone());
         let authorizer = Authorizer::new(policies.clone());
         let actor = Self {
             set: configured,
-            shadowed: Shadowed::default(),
+            shadowed: ShadowedEntries::default(),
             policies,
             _watch: watch,
         };
         (actor.start(), authorizer)
     }
 
-    /// Publishes a set in which anything may be different.
+    /// Replaces the whole policy set and publishes it.
     fn replace(&mut self, set: PolicySet) {
-        let shadowed = Shadowed::of(&set);
+        let shadowed = ShadowedEntries::of(&set);
         self.publish(set);
         if self.shadowed != shadowed {
             self.shadowed = shadowed;
-            self.shadowed.tell();
+            self.shadowed.log_warning();
         }
     }
 
-    /// Publishes the set with `changes` of what the cluster agreed on. Costs as much as they are, however many policies
-    /// there are.
+    /// Applies `changes` from the cluster and publishes the result. The cost depends on the number of changes, not on
+    /// the number of policies.
     fn change(&mut self, changes: Vec<ReplicatedChange>) {
         let mut replicated = self.set.replicated().clone();
         let mut is_news = false;
         for change in changes {
-            is_news |= self.shadowed.note(&self.set, &change);
+            is_news |= self.shadowed.record_change(&self.set, &change);
             replicated.apply(change);
         }
         self.publish(self.set.with_replicated(replicated));
         if is_news {
-            self.shadowed.tell();
+            self.shadowed.log_warning();
         }
     }
 
@@ -75,21 +78,21 @@ impl Actor for AuthzActor {
     }
 }
 
-impl Handler<ReplacePolicies> for AuthzActor {
+impl Handler<ReplaceConfiguredPolicies> for AuthzActor {
     type Result = ();
 
-    fn handle(&mut self, message: ReplacePolicies, _: &mut Self::Context) {
+    fn handle(&mut self, message: ReplaceConfiguredPolicies, _: &mut Self::Context) {
         let replicated = self.set.replicated().clone();
         self.replace(message.policies.with_replicated(replicated));
-        // Nobody waits any more: the policies hold all the same.
+        // Ignore the error: the policies are in effect even if the sender has stopped waiting.
         let _ = message.reply.send(());
     }
 }
 
-impl Handler<UpdateReplicated> for AuthzActor {
+impl Handler<UpdateReplicatedPolicies> for AuthzActor {
     type Result = ();
 
-    fn handle(&mut self, message: UpdateReplicated, _: &mut Self::Context) {
+    fn handle(&mut self, message: UpdateReplicatedPolicies, _: &mut Self::Context) {
         match message.update {
             ReplicatedUpdate::All(replicated) => self.replace(self.set.with_replicated(replicated)),
             ReplicatedUpdate::Changes(changes) => self.change(changes),

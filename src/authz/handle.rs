@@ -1,6 +1,6 @@
-//! The decision of every request: who may do what.
+//! Checks each request against the policies.
 //!
-//! Hot path: one load of the published policy set, a lookup or two, a few prefix comparisons.
+//! Hot path: one load of the published policy set, one or two lookups, and a few prefix comparisons.
 
 use std::sync::{Arc, OnceLock};
 
@@ -8,27 +8,27 @@ use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 
 use super::pattern::Pattern;
-use super::policy_set::{Assigned, PolicySet};
+use super::policy_set::{AssignedPolicy, PolicySet};
 use crate::base::identity::Identity;
 use crate::base::limits::POLICY_BARRIERS_MAX;
-use crate::base::snapshot::Published;
+use crate::base::published::Published;
 
-/// Proof that a request was authorized. Only [`Authorizer::authorize`] makes one, and handlers ask for it.
+/// Proof that a request was authorized. Only [`Authorizer::authorize`] creates one.
 #[derive(Clone, Copy, Debug)]
 pub struct Permit {
-    /// Whether the cluster assigned the policy that allows the request.
+    /// Whether the allowing policy was assigned in the cluster rather than in the configuration file.
     is_from_cluster: bool,
 }
 
-/// Why a request was refused, and what an operator can do about it. The client learns only that it was.
+/// Why a request was denied, with advice for the operator. The client only learns that it was denied.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Denied<'a> {
+pub enum AccessDenied<'a> {
     /// The identity has no policy and is not the admin.
     #[error(
         "access denied: this identity has no policy; add it to 'identities' of one that allows '{path}'"
     )]
     UnknownIdentity {
-        /// What was asked for.
+        /// The requested path.
         path: &'a str,
     },
     /// No rule of the policy allows the path.
@@ -38,7 +38,7 @@ pub enum Denied<'a> {
     NoRule {
         /// Name of the policy.
         policy: Arc<str>,
-        /// What was asked for.
+        /// The requested path.
         path: &'a str,
     },
     /// A rule of the policy denies the path.
@@ -46,35 +46,37 @@ pub enum Denied<'a> {
     Rule {
         /// Name of the policy.
         policy: Arc<str>,
-        /// The rule.
+        /// The matching `deny` rule.
         rule: Pattern,
     },
 }
 
-/// The cluster whose policies are in force beside those of the configuration.
-pub trait PolicySource: Send + Sync + 'static {
-    /// Returns whether a right from the cluster may have been revoked so long ago that it needs a read barrier.
+/// Gives the authorizer access to the cluster, which stores policies in addition to the configured ones.
+pub trait ClusterPolicySource: Send + Sync + 'static {
+    /// Returns whether this node's copy of the cluster policies is stale. If so, the node must catch up with the leader
+    /// before it allows a request.
     ///
     /// Hot path.
     fn is_outdated(&self) -> bool;
 
-    /// Waits until all policies are in force that the cluster had agreed on before the call. Returns false if this node
-    /// cannot know them.
+    /// Waits until this node has applied all policy changes that the cluster committed before the call. Returns false
+    /// if it can't confirm this.
     fn catch_up(&self) -> BoxFuture<'_, bool>;
 }
 
-/// Decides by the policies that are published at that moment. Clones share them.
+/// Authorizes requests with the currently published policies. Clones share the policies.
 #[derive(Clone)]
 pub struct Authorizer {
     policies: Published<PolicySet>,
     cluster: Arc<Cluster>,
 }
 
-/// What an authorizer knows of the cluster.
+/// An authorizer's link to the cluster.
 struct Cluster {
-    /// Empty without a cluster.
-    source: OnceLock<Box<dyn PolicySource>>,
-    /// Limits the requests that wait for the source: clients without a right can cause them.
+    /// The cluster's policy source. Never set on a standalone server.
+    source: OnceLock<Box<dyn ClusterPolicySource>>,
+    /// Limits how many requests can wait for this node to catch up with the leader, because unauthorized clients can
+    /// trigger that wait.
     barriers: Semaphore,
 }
 
@@ -90,36 +92,37 @@ impl Authorizer {
         }
     }
 
-    /// Sets the cluster that some of the policies come from. Only the first call has an effect.
-    pub fn follow(&self, source: impl PolicySource) {
+    /// Sets the cluster as a source of policies. Only the first call has an effect.
+    pub fn set_policy_source(&self, source: impl ClusterPolicySource) {
         let _ = self.cluster.source.set(Box::new(source));
     }
 
-    /// Returns whether the cluster may have changed the decision about `identity` without this node's knowledge. A right from
-    /// the cluster counts for a while without a read barrier, a denial never does. What the configuration says of an
-    /// identity is certain.
+    /// Returns whether this node must catch up with the leader before it relies on an authorization decision.
+    ///
+    /// Permissions from cluster policies are trusted for a limited time, but denials are always rechecked. Decisions
+    /// about identities in the configuration file are always trusted.
     ///
     /// Hot path.
-    pub fn is_unsure_of<E>(&self, identity: &Identity, decided: &Result<Permit, E>) -> bool {
+    pub fn needs_read_barrier<E>(&self, identity: &Identity, decided: &Result<Permit, E>) -> bool {
         if matches!(decided, Ok(permit) if !permit.is_from_cluster) {
             return false;
         }
         let Some(source) = self.cluster.source.get() else {
             return false;
         };
-        let is_configured = |assigned: Assigned<'_>| !assigned.origin.is_replicated;
+        let is_configured = |assigned: AssignedPolicy<'_>| !assigned.origin.is_replicated;
         match decided {
             Ok(_) => source.is_outdated(),
             Err(_) => !self
                 .policies
                 .load()
-                .assigned(identity)
+                .assigned_policy(identity)
                 .is_some_and(is_configured),
         }
     }
 
-    /// Waits until all policies are in force that the cluster had agreed on before the call. Returns false if this node
-    /// cannot know them, or if too many requests wait.
+    /// Waits until this node has applied all policy changes that the cluster committed before the call. Returns false
+    /// if it can't confirm this, or if too many requests are already waiting.
     pub async fn catch_up(&self) -> bool {
         let Some(source) = self.cluster.source.get() else {
             return true;
@@ -130,26 +133,30 @@ impl Authorizer {
         }
     }
 
-    /// Whether `identity` is the admin or under a policy.
-    pub fn knows(&self, identity: &Identity) -> bool {
+    /// Returns whether `identity` is the admin or has a policy.
+    pub fn is_known_identity(&self, identity: &Identity) -> bool {
         let policies = self.policies.load();
-        policies.is_admin(identity) || policies.assigned(identity).is_some()
+        policies.is_admin(identity) || policies.assigned_policy(identity).is_some()
     }
 
-    /// Decides whether `identity` may call `path`, percent-decoded and with its leading slash.
+    /// Decides whether `identity` may call `path`, which is percent-decoded and has a leading slash.
     ///
     /// # Errors
     ///
-    /// [`Denied`], with the reason for the log.
-    pub fn authorize<'a>(&self, identity: &Identity, path: &'a str) -> Result<Permit, Denied<'a>> {
+    /// [`AccessDenied`] if the request is not allowed. It contains the reason for the log.
+    pub fn authorize<'a>(
+        &self,
+        identity: &Identity,
+        path: &'a str,
+    ) -> Result<Permit, AccessDenied<'a>> {
         let policies = self.policies.load();
         if policies.is_admin(identity) {
             return Ok(Permit {
                 is_from_cluster: false,
             });
         }
-        let Some(assigned) = policies.assigned(identity) else {
-            return Err(Denied::UnknownIdentity { path });
+        let Some(assigned) = policies.assigned_policy(identity) else {
+            return Err(AccessDenied::UnknownIdentity { path });
         };
         if assigned.policy.allows(path) {
             return Ok(Permit {
@@ -157,16 +164,16 @@ impl Authorizer {
             });
         }
         let policy = Arc::clone(assigned.name);
-        Err(match assigned.policy.denying(path) {
-            Some(rule) => Denied::Rule {
+        Err(match assigned.policy.matching_deny_rule(path) {
+            Some(rule) => AccessDenied::Rule {
                 policy,
                 rule: rule.clone(),
             },
-            None => Denied::NoRule { policy, path },
+            None => AccessDenied::NoRule { policy, path },
         })
     }
 
-    /// The policies of this moment.
+    /// Returns the current policies.
     pub fn policies(&self) -> Arc<PolicySet> {
         self.policies.load_full()
     }
@@ -178,7 +185,7 @@ mod tests {
     use crate::base::clock::Timestamp;
 
     #[test]
-    fn a_refusal_says_what_to_do_about_it() {
+    fn a_denial_message_suggests_a_fix() {
         let rules = |patterns: &[&str]| patterns.iter().map(|&rule| rule.to_owned()).collect();
         let app = (
             "my-app".to_owned(),

@@ -1,4 +1,4 @@
-//! What the authorization actor is told.
+//! Messages of the authorization actor.
 
 use actix::Message;
 use tokio::sync::oneshot;
@@ -6,21 +6,20 @@ use tokio::sync::oneshot;
 use super::policy_set::PolicySet;
 use super::replicated::ReplicatedUpdate;
 
-/// From now on these policies of the configuration, and its admin, hold. What the cluster agreed on
-/// stays.
+/// Replaces the admin and the policies from the configuration. The cluster's policies are kept.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct ReplacePolicies {
+pub(crate) struct ReplaceConfiguredPolicies {
     pub(crate) policies: PolicySet,
-    /// Told when the policies are published.
+    /// Notified when the policies are published.
     pub(crate) reply: oneshot::Sender<()>,
 }
 
-/// From now on the policies of the cluster hold as `update` tells. What comes from the configuration stays.
+/// Updates the cluster's policies. The policies from the configuration are kept.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct UpdateReplicated {
+pub(crate) struct UpdateReplicatedPolicies {
     pub(crate) update: ReplicatedUpdate,
-    /// Told when the policies are published.
+    /// Notified when the policies are published.
     pub(crate) reply: oneshot::Sender<()>,
 }

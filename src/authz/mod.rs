@@ -1,4 +1,4 @@
-//! Who may do what. Policies, the set of them that is in force, and the decision.
+//! Authorization: policies, the policy set in effect, and the check of each request.
 
 pub(crate) mod actor;
 mod handle;
@@ -9,4 +9,4 @@ pub mod policy_set;
 pub mod replicated;
 mod shadowed;
 
-pub use handle::{Authorizer, Denied, Permit, PolicySource};
+pub use handle::{AccessDenied, Authorizer, ClusterPolicySource, Permit};

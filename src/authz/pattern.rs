@@ -1,19 +1,20 @@
-//! A rule's pattern: a prefix if it ends in `*`, otherwise an exact path. Never a glob.
+//! Path patterns for policy rules. A pattern is either an exact path or a prefix followed by `*`; globs are not
+//! supported.
 
 use std::fmt;
 
-/// What a policy rule says of request paths.
+/// A pattern that matches request paths.
 ///
-/// `/v1/key/create/my*` stands for every path that starts with `/v1/key/create/my`; the star crosses
-/// slashes and may stand for nothing. Without a star at the end the path must be the pattern. The
-/// empty pattern matches nothing. All other characters, `*` inside included, stand for themselves.
+/// `/v1/key/create/my*` matches every path that starts with `/v1/key/create/my`. The trailing `*` matches any text,
+/// including slashes and the empty string. A pattern without a trailing `*` matches only the identical path. The empty
+/// pattern matches nothing. All other characters are literal, including a `*` that is not last.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Pattern(Box<str>);
 
 impl Pattern {
-    /// Tells whether `path`, percent-decoded and with its leading slash, falls under the pattern.
+    /// Returns whether the pattern matches `path`, which is percent-decoded and has a leading slash.
     ///
-    /// Hot path: compares bytes, allocates nothing.
+    /// Hot path: compares bytes and allocates nothing.
     pub fn matches(&self, path: impl AsRef<[u8]>) -> bool {
         let path = path.as_ref();
         match self.0.as_bytes() {
@@ -23,10 +24,10 @@ impl Pattern {
         }
     }
 
-    /// Returns whether `path` falls under the pattern if the case of the characters from `name_at` on is ignored.
+    /// Returns whether the pattern matches `path`, ignoring case in the key name that starts at byte offset `name_at`.
     ///
-    /// Hot path where a keystore ignores the case of names: allocates nothing.
-    pub fn matches_in_any_case(&self, path: &[u8], name_at: usize) -> bool {
+    /// Hot path with a case-insensitive keystore: allocates nothing.
+    pub fn matches_ignoring_case(&self, path: &[u8], name_at: usize) -> bool {
         let (start, is_prefix) = match self.0.as_bytes() {
             [] => return false,
             [start @ .., b'*'] => (start, true),
@@ -41,16 +42,16 @@ impl Pattern {
             && same_length[fixed.len()..].eq_ignore_ascii_case(name)
     }
 
-    /// Tells whether the pattern has characters that were wildcards in servers up to 2023-10 and
-    /// are ordinary ones since: whoever wrote it probably means more than it says.
+    /// Returns whether the pattern contains glob characters, which are literal here. MinIO KES treated them as
+    /// wildcards until 2023-10, so the author probably expects the pattern to match more.
     pub fn looks_like_glob(&self) -> bool {
-        // White space behind a star is another mistake.
+        // Whitespace after the `*` is a different mistake, not a glob.
         let written = self.0.trim_end();
         let inner = written.strip_suffix('*').unwrap_or(written);
         inner.contains(['*', '?', '['])
     }
 
-    /// The pattern as it was written.
+    /// Returns the pattern as it was written.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -125,7 +126,7 @@ mod tests {
             ("*", "/v1/key/hmac/KEY", true),
             ("", "/v1/key/hmac/KEY", false),
         ] {
-            let matches = Pattern::from(pattern).matches_in_any_case(path.as_bytes(), name_at);
+            let matches = Pattern::from(pattern).matches_ignoring_case(path.as_bytes(), name_at);
             assert_eq!(matches, expected, "{pattern} {path}");
         }
     }

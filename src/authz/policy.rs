@@ -1,9 +1,9 @@
-//! A policy: what a group of identities may do. Deny comes before allow; what no rule allows is
-//! rejected.
+//! A policy defines what its identities may do. Deny rules take precedence over allow rules, and a request that no rule
+//! allows is denied.
 
 use crate::authz::pattern::Pattern;
 
-/// Two sets of rules. The empty policy rejects everything.
+/// A set of allow rules and a set of deny rules. The empty policy denies everything.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Policy {
     allow: Vec<Pattern>,
@@ -11,7 +11,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Makes a policy of its rules. Their order means nothing, and duplicates collapse.
+    /// Creates a policy from its rules. Their order is irrelevant, and duplicates are removed.
     pub fn new<P: Into<Pattern>>(
         allow: impl IntoIterator<Item = P>,
         deny: impl IntoIterator<Item = P>,
@@ -22,67 +22,49 @@ impl Policy {
         }
     }
 
-    /// Tells whether a request for `path` passes: no deny rule matches it, and some allow rule does.
+    /// Returns whether `path` is allowed: no deny rule matches it, and an allow rule grants it.
     ///
-    /// `path` is the percent-decoded path of the URL with its leading slash. Hot path: allocates
-    /// nothing.
+    /// `path` is the percent-decoded URL path with its leading slash. Hot path: allocates nothing.
     pub fn allows(&self, path: impl AsRef<[u8]>) -> bool {
         let path = path.as_ref();
         !any_matches(&self.deny, path) && any_grants(&self.allow, path)
     }
 
-    /// The deny rule that `path` falls under, if there is one.
-    pub fn denying(&self, path: impl AsRef<[u8]>) -> Option<&Pattern> {
+    /// Returns a deny rule that matches `path`, if there is one.
+    pub fn matching_deny_rule(&self, path: impl AsRef<[u8]>) -> Option<&Pattern> {
         let path = path.as_ref();
         self.deny.iter().find(|pattern| pattern.matches(path))
     }
 
-    /// Returns the deny rule that `path` falls under if the case of key names is ignored, as some keystores do.
-    pub fn denying_in_any_case(&self, path: &str) -> Option<&Pattern> {
+    /// Returns a deny rule that matches `path`, ignoring case in the key name. Used for case-insensitive keystores.
+    pub fn matching_deny_rule_ignoring_case(&self, path: &str) -> Option<&Pattern> {
         let name_at = key_name_at(path)?;
         let path = path.as_bytes();
         let mut rules = self.deny.iter();
-        rules.find(|rule| rule.matches_in_any_case(path, name_at))
+        rules.find(|rule| rule.matches_ignoring_case(path, name_at))
     }
 
-    /// Tells whether `other` allows, rule by rule, at least what this policy allows.
-    ///
-    /// Every allow rule must fall under one of `other`, and where one of `other`'s deny rules falls
-    /// under it, this policy must deny that too. The rules are compared as text, so the answer is
-    /// `false` for some policies that are subsets of each other in effect.
-    pub fn is_subset_of(&self, other: &Self) -> bool {
-        self.allow.iter().all(|allowed| {
-            any_grants(&other.allow, allowed.as_str().as_bytes())
-                && other
-                    .deny
-                    .iter()
-                    .filter(|denied| allowed.matches(denied.as_str()))
-                    .all(|denied| any_matches(&self.deny, denied.as_str().as_bytes()))
-        })
-    }
-
-    /// The allow rules, sorted.
+    /// Returns the allow rules, sorted.
     pub fn allow(&self) -> &[Pattern] {
         &self.allow
     }
 
-    /// The deny rules, sorted.
+    /// Returns the deny rules, sorted.
     pub fn deny(&self) -> &[Pattern] {
         &self.deny
     }
 }
 
-/// Returns where in `path` the name of a key begins, or the prefix of the names to list. Returns `None` if the path is not
-/// about keys.
+/// Returns the byte offset in `path` of the key name or list prefix. Returns `None` if the path is not a key route.
 fn key_name_at(path: &str) -> Option<usize> {
     const KEYS: &str = "/v1/key/";
     let operation = path.strip_prefix(KEYS)?.find('/')?;
     Some(KEYS.len() + operation + 1)
 }
 
-/// What is allowed only by a rule that names it, with or without a key: there were rules such as `/v1/key/*` before there
-/// were these operations.
-const NAMED: [&[u8]; 9] = [
+/// Operations that an allow rule must name explicitly. Wildcard rules such as `/v1/key/*` don't grant them, because
+/// those rules may predate the operations.
+const EXPLICIT_ONLY_OPERATIONS: [&[u8]; 9] = [
     b"/v1/key/rotate",
     b"/v1/key/rewrap",
     b"/v1/key/schedule",
@@ -94,11 +76,14 @@ const NAMED: [&[u8]; 9] = [
     b"/v1/key/deleted",
 ];
 
-/// Whether an allow rule of `patterns` is for `path`.
+/// Returns whether any of the given allow rules grants access to `path`.
 ///
 /// Hot path.
 fn any_grants(patterns: &[Pattern], path: &[u8]) -> bool {
-    let Some(named) = NAMED.iter().find(|named| path.starts_with(named)) else {
+    let Some(named) = EXPLICIT_ONLY_OPERATIONS
+        .iter()
+        .find(|named| path.starts_with(named))
+    else {
         return any_matches(patterns, path);
     };
     let names_it = |pattern: &&Pattern| pattern.as_str().as_bytes().starts_with(named);
@@ -134,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn decisions_are_those_of_the_original() {
+    fn decisions_match_minio_kes() {
         let vectors: Vec<Decision> =
             serde_json::from_str(include_str!("testdata/policy.json")).expect("vectors");
         assert!(vectors.len() > 300);
@@ -146,33 +131,6 @@ mod tests {
                 "{policy:?} {}",
                 vector.path
             );
-        }
-    }
-
-    #[derive(Deserialize)]
-    struct Inclusion {
-        p_allow: Option<Vec<String>>,
-        p_deny: Option<Vec<String>>,
-        o_allow: Option<Vec<String>>,
-        o_deny: Option<Vec<String>>,
-        p_is_subset_of_o: bool,
-    }
-
-    #[test]
-    fn subsets_are_those_of_the_original() {
-        let vectors: Vec<Inclusion> =
-            serde_json::from_str(include_str!("testdata/policy_subset.json")).expect("vectors");
-        assert!(vectors.len() > 300);
-        for vector in vectors {
-            let p = Policy::new(
-                vector.p_allow.unwrap_or_default(),
-                vector.p_deny.unwrap_or_default(),
-            );
-            let o = Policy::new(
-                vector.o_allow.unwrap_or_default(),
-                vector.o_deny.unwrap_or_default(),
-            );
-            assert_eq!(p.is_subset_of(&o), vector.p_is_subset_of_o, "{p:?} {o:?}");
         }
     }
 
@@ -191,7 +149,11 @@ mod tests {
     fn deny_rules_can_ignore_the_case_of_key_names() {
         let rules = ["/v1/key/*/x", "/v1/key/delete/prod*", "/v1/policy/read/ops"];
         let policy = Policy::new(["/*"], rules);
-        let denying = |path| policy.denying_in_any_case(path).map(Pattern::as_str);
+        let denying = |path| {
+            policy
+                .matching_deny_rule_ignoring_case(path)
+                .map(Pattern::as_str)
+        };
         assert_eq!(
             denying("/v1/key/delete/PROD-1"),
             Some("/v1/key/delete/prod*")
@@ -206,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn later_operations_are_allowed_by_name_only() {
+    fn newer_operations_need_an_explicit_allow_rule() {
         for operation in [
             "rotate", "rewrap", "schedule", "disable", "enable", "remove", "restore", "purge",
             "deleted",
@@ -233,9 +195,6 @@ mod tests {
                 }
             }
             assert!(!allows(&format!("/v1/key/{operation}/other"), ""));
-            let (all, some) = (Policy::new(["/v1/key/*"], []), Policy::new([named], []));
-            assert!(!some.is_subset_of(&all));
-            assert!(some.is_subset_of(&some) && !all.is_subset_of(&some));
         }
         assert!(Policy::new(["/v1/key/*"], []).allows("/v1/key/decrypt/rotate"));
     }

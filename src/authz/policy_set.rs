@@ -1,5 +1,5 @@
-//! All policies in force, and who is under which: those of the configuration, and what a cluster adds to them. The
-//! configuration always wins. Immutable: every change makes a new set, which shares what is the same.
+//! All policies in effect and their assignments to identities, from the configuration and from the cluster. The
+//! configuration takes precedence. A set is immutable: each change creates a new set that shares the unchanged parts.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -10,24 +10,24 @@ use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
 use crate::base::name::is_valid_name;
 
-/// Why policies cannot be put in force. The texts are the original's.
+/// Why the configured policies are invalid. The messages match those of MinIO KES.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PolicySetError {
-    /// The name of a policy is not a valid name.
+    /// A policy name is invalid.
     #[error("kes: policy name '{0}' is empty, too long or contains invalid characters")]
     InvalidPolicyName(String),
-    /// Two policies have one name.
+    /// Two policies have the same name.
     #[error("kes: policy '{0}' is defined multiple times")]
     DuplicatePolicy(String),
-    /// An identity under a policy is not a valid name.
+    /// A policy lists an invalid identity.
     #[error("kes: identity '{0}' is empty, too long or contains invalid characters")]
     InvalidIdentity(Identity),
-    /// An identity is under two policies, or twice under the same.
+    /// An identity is listed in two policies, or twice in one policy.
     #[error("kes: cannot assign policy '{policy}' to '{identity}': identity already has a policy")]
     AlreadyAssigned {
-        /// The second policy.
+        /// Name of the policy that lists the identity a second time.
         policy: String,
-        /// Whom it is about.
+        /// The duplicate identity.
         identity: Identity,
     },
 }
@@ -35,61 +35,61 @@ pub enum PolicySetError {
 /// Where a policy or an assignment comes from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Origin {
-    /// From the cluster, which can change it at run time; otherwise from the configuration, which
-    /// nobody but its operator changes.
+    /// Whether the entry is stored in the cluster and can change at run time. Otherwise it comes from the configuration
+    /// file.
     pub is_replicated: bool,
-    /// When it was made, as the API reports it.
+    /// Creation time, as the API reports it.
     pub created_at: Timestamp,
-    /// Who made it, as the API reports it.
+    /// Identity of the creator, as the API reports it.
     pub created_by: Identity,
 }
 
-/// A policy in force.
+/// A policy and its origin.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Defined {
-    /// Its rules.
+pub struct PolicyDefinition {
+    /// The rules of the policy.
     pub policy: Arc<Policy>,
-    /// Where it comes from.
+    /// Where the policy comes from.
     pub origin: Origin,
 }
 
-/// The policy that an identity is under.
+/// The policy that is assigned to an identity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Assigned<'a> {
+pub struct AssignedPolicy<'a> {
     /// Name of the policy.
     pub name: &'a Arc<str>,
-    /// Its rules.
+    /// The rules of the policy.
     pub policy: &'a Policy,
     /// Where the assignment comes from.
     pub origin: &'a Origin,
 }
 
-/// The admin, the policies, and the identities under them. Cheap to clone.
+/// The admin, the policies and their assignments. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct PolicySet {
-    configured: Arc<Configured>,
+    configured: Arc<ConfiguredPolicies>,
     replicated: ReplicatedPolicies,
 }
 
-/// What the configuration says.
+/// The admin, policies and assignments from the configuration.
 #[derive(Clone, Debug)]
-struct Configured {
+struct ConfiguredPolicies {
     /// Identity of the admin, or `None` if the admin is disabled.
     admin: Option<Identity>,
-    /// Of everything here.
+    /// Origin of all configured policies and assignments.
     origin: Origin,
-    policies: BTreeMap<Arc<str>, Defined>,
+    policies: BTreeMap<Arc<str>, PolicyDefinition>,
     assigned: HashMap<Identity, ConfiguredPolicy>,
 }
 
-/// The policy that the configuration puts an identity under.
+/// The policy that the configuration assigns to an identity.
 #[derive(Clone, Debug)]
 struct ConfiguredPolicy {
     name: Arc<str>,
     policy: Arc<Policy>,
 }
 
-impl Configured {
+impl ConfiguredPolicies {
     fn define(
         &mut self,
         name: String,
@@ -103,7 +103,7 @@ impl Configured {
             name: Arc::from(name.as_str()),
             policy: Arc::new(policy),
         };
-        let defined = Defined {
+        let defined = PolicyDefinition {
             policy: Arc::clone(&configured.policy),
             origin: self.origin.clone(),
         };
@@ -136,13 +136,13 @@ impl Configured {
 }
 
 impl PolicySet {
-    /// Builds the set of a configuration from policies: name, allow rules, deny rules, identities.
+    /// Builds the set for a configuration. Each policy is a tuple of name, allow rules, deny rules and identities.
     ///
-    /// `created_at` is what the API reports as the time at which policies and identities were made.
+    /// The API reports `created_at` as the creation time of these policies and identities.
     ///
     /// # Errors
     ///
-    /// The first invalid or duplicate name, or invalid or doubly assigned identity.
+    /// [`PolicySetError`] for the first invalid or duplicate policy name or identity.
     pub fn new(
         admin: Identity,
         created_at: Timestamp,
@@ -153,7 +153,7 @@ impl PolicySet {
             created_at,
             created_by: admin.clone(),
         };
-        let mut configured = Configured {
+        let mut configured = ConfiguredPolicies {
             admin: Some(admin),
             origin,
             policies: BTreeMap::new(),
@@ -168,13 +168,13 @@ impl PolicySet {
         })
     }
 
-    /// Returns the same policies for a server without an admin: no identity is the admin's.
+    /// Returns this set with the admin disabled, so that no identity is the admin.
     pub fn without_admin(mut self) -> Self {
         Arc::make_mut(&mut self.configured).admin = None;
         self
     }
 
-    /// The same configuration, and what `replicated` adds to it.
+    /// Returns a copy of this set with the cluster policies replaced by `replicated`.
     pub fn with_replicated(&self, replicated: ReplicatedPolicies) -> Self {
         Self {
             configured: Arc::clone(&self.configured),
@@ -182,20 +182,20 @@ impl PolicySet {
         }
     }
 
-    /// What the cluster agreed on, whether it is in force or not.
+    /// Returns the cluster's policies, including those that the configuration overrides.
     pub fn replicated(&self) -> &ReplicatedPolicies {
         &self.replicated
     }
 
-    /// Tells whether `identity` is the admin, who may do everything. Nobody's identity never is.
+    /// Returns whether `identity` is the admin, who may do everything. The unknown identity is never the admin.
     pub fn is_admin(&self, identity: &Identity) -> bool {
         !identity.is_unknown() && self.configured.admin.as_ref() == Some(identity)
     }
 
-    /// The policy that `identity` is under. Hot path.
-    pub fn assigned(&self, identity: &Identity) -> Option<Assigned<'_>> {
+    /// Returns the policy of `identity`, or `None` if it has none. Hot path.
+    pub fn assigned_policy(&self, identity: &Identity) -> Option<AssignedPolicy<'_>> {
         if let Some(configured) = self.configured.assigned.get(identity) {
-            return Some(Assigned {
+            return Some(AssignedPolicy {
                 name: &configured.name,
                 policy: &configured.policy,
                 origin: &self.configured.origin,
@@ -205,55 +205,54 @@ impl PolicySet {
         if self.is_admin(identity) {
             return None;
         }
-        // By its name, so that whoever is under a policy has it as it is now.
+        // Look the policy up by name, so that the identity always gets its current rules.
         let defined = self.replicated_policy(&assignment.policy)?;
-        Some(Assigned {
+        Some(AssignedPolicy {
             name: &assignment.policy,
             policy: &defined.policy,
             origin: &assignment.origin,
         })
     }
 
-    /// The policy with that name.
-    pub fn policy(&self, name: &str) -> Option<&Defined> {
+    /// Returns the policy called `name`. A configured policy takes precedence over the cluster's.
+    pub fn policy(&self, name: &str) -> Option<&PolicyDefinition> {
         let configured = self.configured.policies.get(name);
         configured.or_else(|| self.replicated.policy(name))
     }
 
-    /// The cluster's policy with that name, if it is in force. An identity that the cluster put under a policy of its
-    /// own never gets the rules of another policy that the configuration happens to call the same: it has no policy
-    /// then.
-    fn replicated_policy(&self, name: &str) -> Option<&Defined> {
-        match self.overrules_policy(name) {
+    /// Returns the cluster policy named `name`, or `None` if it is missing or overridden by the configuration.
+    /// Identities assigned to an overridden policy get no policy at all; they don't inherit the configured one.
+    fn replicated_policy(&self, name: &str) -> Option<&PolicyDefinition> {
+        match self.overrides_policy(name) {
             true => None,
             false => self.replicated.policy(name),
         }
     }
 
-    /// Whether the configuration has its own policy of that name.
-    pub(super) fn overrules_policy(&self, name: &str) -> bool {
+    /// Returns whether the configuration defines a policy called `name`.
+    pub(super) fn overrides_policy(&self, name: &str) -> bool {
         self.configured.policies.contains_key(name)
     }
 
-    /// Whether the configuration keeps `identity` from being under the policy that the cluster assigned to it.
-    pub(super) fn overrules_assignment(&self, identity: &Identity, assigned: &Assignment) -> bool {
+    /// Returns whether the configuration overrides the policy assignment that the cluster stores for `identity`.
+    pub(super) fn overrides_assignment(&self, identity: &Identity, assigned: &Assignment) -> bool {
         self.is_admin(identity)
             || self.configured.assigned.contains_key(identity)
-            || self.overrules_policy(&assigned.policy)
+            || self.overrides_policy(&assigned.policy)
     }
 
-    /// When the admin, and what else comes from the configuration, was made, as the API reports it.
+    /// Returns the creation time that the API reports for the admin and all other configured entries.
     pub fn created_at(&self) -> Timestamp {
         self.configured.origin.created_at
     }
 
-    /// The rules of each policy of the configuration, by name.
+    /// Iterates over the configured policies with their names.
     pub fn configured_policies(&self) -> impl Iterator<Item = (&str, &Policy)> {
         let policies = self.configured.policies.iter();
         policies.map(|(name, defined)| (&**name, &*defined.policy))
     }
 
-    /// The names of policies that start with `prefix`, sorted bytewise.
+    /// Returns the policy names that start with `prefix`, sorted bytewise.
     pub fn policy_names<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
         let configured = self.configured.policies.keys();
         let replicated = self.replicated.policies().map(|(name, _)| name);
@@ -262,7 +261,7 @@ impl PolicySet {
         names.into_iter()
     }
 
-    /// The identities that start with `prefix`, the admin included if there is one, sorted bytewise.
+    /// Returns the identities that start with `prefix`, sorted bytewise. Includes the admin, if there is one.
     pub fn identities<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Identity> {
         let configured = self.configured.assigned.keys();
         let replicated = self.replicated.assignments();
@@ -304,10 +303,12 @@ mod tests {
             source("app", &["/v1/key/*"], &["amy"]),
         ])
         .expect("valid policies");
-        let bob = set.assigned(&"bob".into()).expect("bob has a policy");
+        let bob = set
+            .assigned_policy(&"bob".into())
+            .expect("bob has a policy");
         assert_eq!(bob.name.as_ref(), "ops");
         assert!(bob.policy.allows("/v1/metrics"));
-        assert!(set.assigned(&"root".into()).is_none());
+        assert!(set.assigned_policy(&"root".into()).is_none());
         assert!(set.policy("app").is_some());
         assert!(set.is_admin(&"root".into()));
         assert!(!set.is_admin(&"bob".into()));
@@ -319,13 +320,13 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_never_the_admin() {
+    fn the_unknown_identity_is_never_the_admin() {
         let set = PolicySet::new("".into(), Timestamp::ZERO, std::iter::empty()).expect("a set");
         assert!(!set.is_admin(&Identity::unknown()));
     }
 
     #[test]
-    fn without_an_admin_no_identity_is_the_admins() {
+    fn no_identity_is_the_admin_if_the_admin_is_disabled() {
         let set = PolicySet::new("disabled".into(), Timestamp::ZERO, std::iter::empty());
         let set = set.expect("a set").without_admin();
         assert!(!set.is_admin(&"disabled".into()) && !set.is_admin(&Identity::unknown()));
@@ -337,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_those_of_the_original() {
+    fn errors_match_minio_kes() {
         let table = [
             (
                 vec![source("bad name", &[], &[])],

@@ -1,49 +1,50 @@
-//! What a cluster agreed on at run time about policies, and how that changes. [`super::policy_set`] tells what of it is
-//! in force.
+//! The policies and assignments that are stored in the cluster, and updates to them. [`super::policy_set`] decides
+//! which of them are in effect.
 
 use std::sync::Arc;
 
 use rpds::HashTrieMapSync;
 
-use super::policy_set::{Defined, Origin};
+use super::policy_set::{Origin, PolicyDefinition};
 use crate::base::identity::Identity;
 
-/// The policies and assignments of a cluster. Clones share them, and a change copies only what it changes.
+/// The policies and assignments of a cluster. Clones share their data, and a change copies only the affected parts.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicatedPolicies {
-    policies: HashTrieMapSync<Arc<str>, Defined>,
+    policies: HashTrieMapSync<Arc<str>, PolicyDefinition>,
     assignments: HashTrieMapSync<Identity, Assignment>,
 }
 
-/// That an identity is under a policy.
+/// The assignment of a policy to an identity.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Assignment {
     /// Name of the policy.
     pub policy: Arc<str>,
-    /// Who assigned it.
+    /// When and by whom the policy was assigned.
     pub origin: Origin,
 }
 
-/// A policy or an assignment as it is from now on; `None` if there is none any more.
+/// The new value of a policy or an assignment. `None` deletes it.
 #[derive(Clone, Debug)]
 pub enum ReplicatedChange {
-    /// The policy of that name.
-    Policy(Arc<str>, Option<Defined>),
-    /// What that identity is under.
+    /// Sets or deletes the policy with this name.
+    Policy(Arc<str>, Option<PolicyDefinition>),
+    /// Sets or deletes the assignment of this identity.
     Assignment(Identity, Option<Assignment>),
 }
 
-/// What is new about the policies of a cluster.
+/// An update of the cluster's policies.
 #[derive(Clone, Debug)]
 pub enum ReplicatedUpdate {
-    /// There are these, and no others.
+    /// Replaces all policies and assignments.
     All(ReplicatedPolicies),
-    /// Everything is as it was at the last update, but for these.
+    /// The changes since the previous update.
     Changes(Vec<ReplicatedChange>),
 }
 
 impl ReplicatedPolicies {
-    /// Takes in what changed. An assignment best comes after its policy: they share what they have in common.
+    /// Applies one change. If possible, apply a policy before its assignments, so that they can share the policy's
+    /// strings.
     pub fn apply(&mut self, change: ReplicatedChange) {
         match change {
             ReplicatedChange::Policy(name, Some(defined)) => {
@@ -53,7 +54,7 @@ impl ReplicatedPolicies {
                 self.policies.remove_mut(&name);
             }
             ReplicatedChange::Assignment(identity, Some(assignment)) => {
-                let assignment = self.shared(assignment);
+                let assignment = self.share_strings(assignment);
                 self.assignments.insert_mut(identity, assignment);
             }
             ReplicatedChange::Assignment(identity, None) => {
@@ -62,8 +63,9 @@ impl ReplicatedPolicies {
         }
     }
 
-    /// Each name is in memory once, however many identities are under it, and so is who made both.
-    fn shared(&self, mut assignment: Assignment) -> Assignment {
+    /// Deduplicates the policy name and creator strings in `assignment` by sharing them with the policy. This saves
+    /// memory when a policy has many identities.
+    fn share_strings(&self, mut assignment: Assignment) -> Assignment {
         if let Some((name, defined)) = self.policies.get_key_value(&assignment.policy) {
             assignment.policy = Arc::clone(name);
             if assignment.origin.created_by == defined.origin.created_by {
@@ -73,22 +75,22 @@ impl ReplicatedPolicies {
         assignment
     }
 
-    /// The policy with that name.
-    pub fn policy(&self, name: &str) -> Option<&Defined> {
+    /// Returns the policy called `name`.
+    pub fn policy(&self, name: &str) -> Option<&PolicyDefinition> {
         self.policies.get(name)
     }
 
-    /// What `identity` is under. Hot path.
+    /// Returns the policy assignment for `identity`. Hot path.
     pub fn assignment(&self, identity: &Identity) -> Option<&Assignment> {
         self.assignments.get(identity)
     }
 
-    /// All policies, in no order.
-    pub fn policies(&self) -> impl Iterator<Item = (&Arc<str>, &Defined)> {
+    /// Iterates over all policies in arbitrary order.
+    pub fn policies(&self) -> impl Iterator<Item = (&Arc<str>, &PolicyDefinition)> {
         self.policies.iter()
     }
 
-    /// All assignments, in no order.
+    /// Iterates over all assignments in arbitrary order.
     pub fn assignments(&self) -> impl Iterator<Item = (&Identity, &Assignment)> {
         self.assignments.iter()
     }
@@ -130,7 +132,7 @@ mod tests {
     }
 
     fn put(name: &str, allowed: &str) -> ReplicatedChange {
-        let defined = Defined {
+        let defined = PolicyDefinition {
             policy: Arc::new(Policy::new([allowed], [])),
             origin: origin(),
         };
@@ -145,16 +147,20 @@ mod tests {
         ReplicatedChange::Assignment(identity.into(), Some(assignment))
     }
 
-    fn joined(changes: impl IntoIterator<Item = ReplicatedChange>) -> PolicySet {
+    fn merged_set(changes: impl IntoIterator<Item = ReplicatedChange>) -> PolicySet {
         configured().with_replicated(changes.into_iter().collect())
     }
 
     #[test]
-    fn both_are_in_force_and_listed() {
-        let set = joined([put("app", "/v1/key/*"), assign("amy", "app")]);
-        let amy = set.assigned(&"amy".into()).expect("amy has a policy");
+    fn configured_and_cluster_policies_both_apply_and_are_listed() {
+        let set = merged_set([put("app", "/v1/key/*"), assign("amy", "app")]);
+        let amy = set
+            .assigned_policy(&"amy".into())
+            .expect("amy has a policy");
         assert!(amy.origin.is_replicated && amy.policy.allows("/v1/key/create/x"));
-        let bob = set.assigned(&"bob".into()).expect("bob has a policy");
+        let bob = set
+            .assigned_policy(&"bob".into())
+            .expect("bob has a policy");
         assert!(!bob.origin.is_replicated && bob.policy.allows("/v1/metrics"));
         assert_eq!(set.policy_names("").collect::<Vec<_>>(), ["app", "ops"]);
         let everybody: Vec<_> = set.identities("").map(Identity::as_str).collect();
@@ -162,8 +168,8 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_wins() {
-        let set = joined([
+    fn the_configuration_overrides_the_cluster() {
+        let set = merged_set([
             put("app", "/v1/key/*"),
             put("ops", "/v1/key/*"),
             assign("amy", "ops"),
@@ -172,23 +178,25 @@ mod tests {
         ]);
         let ops = set.policy("ops").expect("a policy");
         assert!(!ops.origin.is_replicated && !ops.policy.allows("/v1/key/create/x"));
-        assert_eq!(set.assigned(&"amy".into()), None);
-        let bob = set.assigned(&"bob".into()).expect("bob has a policy");
+        assert_eq!(set.assigned_policy(&"amy".into()), None);
+        let bob = set
+            .assigned_policy(&"bob".into())
+            .expect("bob has a policy");
         assert_eq!(bob.name.as_ref(), "ops");
-        assert_eq!(set.assigned(&"root".into()), None);
+        assert_eq!(set.assigned_policy(&"root".into()), None);
         let everybody: Vec<_> = set.identities("").map(Identity::as_str).collect();
         assert_eq!(everybody, ["bob", "root"]);
         assert_eq!(set.policy_names("").collect::<Vec<_>>(), ["app", "ops"]);
     }
 
     #[test]
-    fn whoever_is_under_a_policy_follows_its_changes() {
-        let before = joined([put("app", "/v1/key/*"), assign("amy", "app")]);
+    fn policy_changes_apply_to_assigned_identities() {
+        let before = merged_set([put("app", "/v1/key/*"), assign("amy", "app")]);
         let mut replicated = before.replicated().clone();
         replicated.apply(put("app", "/v1/status"));
         let after = before.with_replicated(replicated.clone());
         let allows = |set: &PolicySet, path: &str| {
-            let assigned = set.assigned(&"amy".into());
+            let assigned = set.assigned_policy(&"amy".into());
             assigned.is_some_and(|assigned| assigned.policy.allows(path))
         };
         assert!(allows(&after, "/v1/status") && !allows(&after, "/v1/key/create/x"));
@@ -196,15 +204,17 @@ mod tests {
 
         replicated.apply(ReplicatedChange::Policy("app".into(), None));
         let deleted = before.with_replicated(replicated);
-        assert_eq!(deleted.assigned(&"amy".into()), None);
+        assert_eq!(deleted.assigned_policy(&"amy".into()), None);
         assert_eq!(deleted.identities("").count(), 2);
     }
 
     #[test]
     fn an_assignment_shares_the_name_of_its_policy() {
-        let set = joined([put("app", "/v1/key/*"), assign("amy", "app")]);
+        let set = merged_set([put("app", "/v1/key/*"), assign("amy", "app")]);
         let (name, _) = set.replicated().policies().next().expect("a policy");
-        let amy = set.assigned(&"amy".into()).expect("amy has a policy");
+        let amy = set
+            .assigned_policy(&"amy".into())
+            .expect("amy has a policy");
         assert!(Arc::ptr_eq(amy.name, name));
     }
 }

@@ -1,4 +1,4 @@
-//! What of a cluster's policies is not in force because the configuration has its own. The operator is told.
+//! Tracks the cluster's policies and assignments that the configuration overrides, and warns about them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,47 +7,48 @@ use super::policy_set::PolicySet;
 use super::replicated::ReplicatedChange;
 use crate::base::identity::Identity;
 
-/// Policies and identities of the cluster that the configuration overrules.
+/// Cluster policies and identity assignments that the configuration file overrides.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Shadowed {
+pub(super) struct ShadowedEntries {
     policies: BTreeSet<Arc<str>>,
     identities: BTreeSet<Identity>,
 }
 
-impl Shadowed {
-    /// Looks at everything in `set`.
+impl ShadowedEntries {
+    /// Finds all cluster policies and assignments in `set` that the configuration overrides.
     pub(super) fn of(set: &PolicySet) -> Self {
         let policies = set.replicated().policies().map(|(name, _)| name);
         let assignments = set.replicated().assignments();
         let identities = assignments
-            .filter(|(identity, assigned)| set.overrules_assignment(identity, assigned))
+            .filter(|(identity, assigned)| set.overrides_assignment(identity, assigned))
             .map(|(identity, _)| identity.clone());
         Self {
             policies: policies
-                .filter(|name| set.overrules_policy(name))
+                .filter(|name| set.overrides_policy(name))
                 .cloned()
                 .collect(),
             identities: identities.collect(),
         }
     }
 
-    /// Looks at what changes, which is overruled by the configuration of `set` or not. Tells whether that is new.
-    pub(super) fn note(&mut self, set: &PolicySet, change: &ReplicatedChange) -> bool {
+    /// Updates the overridden entries after a cluster policy or assignment has changed. Returns whether an entry was
+    /// added or removed.
+    pub(super) fn record_change(&mut self, set: &PolicySet, change: &ReplicatedChange) -> bool {
         match change {
             ReplicatedChange::Policy(name, policy) => {
-                let is_shadowed = policy.is_some() && set.overrules_policy(name);
-                replace(&mut self.policies, name, is_shadowed)
+                let is_shadowed = policy.is_some() && set.overrides_policy(name);
+                set_membership(&mut self.policies, name, is_shadowed)
             }
             ReplicatedChange::Assignment(identity, assigned) => {
-                let overrules = |assigned| set.overrules_assignment(identity, assigned);
+                let overrules = |assigned| set.overrides_assignment(identity, assigned);
                 let is_shadowed = assigned.as_ref().is_some_and(overrules);
-                replace(&mut self.identities, identity, is_shadowed)
+                set_membership(&mut self.identities, identity, is_shadowed)
             }
         }
     }
 
-    /// Tells the operator, if there is anything.
-    pub(super) fn tell(&self) {
+    /// Logs a warning if any entries are overridden.
+    pub(super) fn log_warning(&self) {
         if self.policies.is_empty() && self.identities.is_empty() {
             return;
         }
@@ -62,8 +63,8 @@ impl Shadowed {
     }
 }
 
-/// Has `one` in `all` or not. Tells whether that is new.
-fn replace<T: Ord + Clone>(all: &mut BTreeSet<T>, one: &T, is_in: bool) -> bool {
+/// Inserts the value into the set if `is_in` is true, and removes it otherwise. Returns whether the set changed.
+fn set_membership<T: Ord + Clone>(all: &mut BTreeSet<T>, one: &T, is_in: bool) -> bool {
     match is_in {
         true => all.insert(one.clone()),
         false => all.remove(one),

@@ -1,19 +1,20 @@
-//! Threads for work that gives way to requests.
+//! Low-priority threads for work that must not slow down requests.
 
 use std::io;
 
 use super::limits::BACKGROUND_NICENESS;
 
-/// Runs `work` on a thread of its own, with what others leave of the processors.
+/// Runs `work` on a new thread with low CPU priority.
 ///
 /// # Errors
 ///
-/// That of the system if it has no more threads.
+/// The operating system's error if it can't create the thread.
 pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     std::thread::Builder::new()
         .name(name.to_owned())
         .spawn(move || {
-            // On Linux this is for the calling thread alone. Without it the work is the same.
+            // On Linux, `nice` affects only the calling thread. Ignore the error: the work then runs at normal
+            // priority.
             let _ = rustix::process::nice(BACKGROUND_NICENESS);
             work();
         })
@@ -28,7 +29,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn its_thread_gives_way_and_no_other_does() {
+    fn only_the_background_thread_has_low_priority() {
         const NICEST: i32 = 19;
         let niceness = || rustix::process::getpriority_process(None).expect("a priority");
         let before = niceness();

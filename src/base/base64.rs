@@ -1,7 +1,7 @@
-//! Base64 as the KES protocol reads and writes it: RFC 4648, standard alphabet, padded.
+//! Base64 as the KES protocol uses it: RFC 4648, standard alphabet, padded.
 //!
-//! The reader is as lenient as the clients expect: `\r` and `\n` inside the text are skipped, and
-//! left-over bits of the last group need not be zero. Anything else is an error with its offset.
+//! The decoder is as lenient as clients expect: it skips `\r` and `\n`, and allows non-zero trailing bits in the last
+//! group. Any other deviation is an error that reports its offset.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
-/// Padded, with left-over bits allowed.
+/// Base64 engine that requires padding and allows non-zero trailing bits.
 const ENGINE: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new()
@@ -20,7 +20,7 @@ const ENGINE: GeneralPurpose = GeneralPurpose::new(
 /// The text is not base64.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IllegalBase64 {
-    /// Offset of the first byte that does not fit.
+    /// Offset of the first invalid byte.
     pub offset: usize,
 }
 
@@ -46,7 +46,7 @@ pub fn encode_into(bytes: &[u8], text: &mut String) {
 ///
 /// # Errors
 ///
-/// [`IllegalBase64`] with the offset at which the text stops being base64.
+/// [`IllegalBase64`] with the offset of the first invalid byte.
 pub fn decode(text: &[u8]) -> Result<Vec<u8>, IllegalBase64> {
     if let Ok(bytes) = ENGINE.decode(text) {
         return Ok(bytes);
@@ -68,9 +68,9 @@ fn is_line_break(byte: u8) -> bool {
     byte == b'\r' || byte == b'\n'
 }
 
-/// Finds where `text` stops being base64, line breaks aside.
+/// Returns the offset of the first invalid byte, ignoring line breaks. Returns `None` if `text` is valid.
 fn first_illegal(text: &[u8]) -> Option<usize> {
-    let mut group = 0; // digits of the current group of four
+    let mut group = 0; // Characters seen in the current group of four.
     let mut at = 0;
     while let Some(&byte) = text.get(at) {
         match byte {
@@ -86,7 +86,8 @@ fn first_illegal(text: &[u8]) -> Option<usize> {
     (group != 0).then(|| at - group)
 }
 
-/// Checks the padding that begins at `at`, after `group` digits of the last group.
+/// Validates the padding at offset `at`. `group` is the number of data characters in the last four-character group.
+/// Returns the error offset if the padding is invalid.
 fn illegal_padding(text: &[u8], at: usize, group: usize) -> Option<usize> {
     let next_after = |from: usize| {
         (from..text.len())
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn names_the_offset_of_what_it_refuses() {
+    fn errors_report_the_offset_of_the_invalid_byte() {
         for (text, offset) in [
             (&b"zz"[..], 0),
             (b"aGk", 0),

@@ -1,4 +1,4 @@
-//! Wall-clock time as the API writes it, and a clock that tests can move.
+//! Wall-clock timestamps in the API's formats, and monotonic clocks, including one that tests can advance.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use jiff::tz::TimeZone;
 use rustix::time::{ClockId, clock_gettime};
 
-/// A point in time with nanoseconds, as stored keys and JSON carry it.
+/// A point in time with nanosecond precision, as used in stored keys and in JSON.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Timestamp {
     /// Seconds since 1970-01-01T00:00:00Z; may be negative.
@@ -17,40 +17,40 @@ pub struct Timestamp {
 }
 
 impl Timestamp {
-    /// The zero time of Go, `0001-01-01T00:00:00Z`: "no time known".
+    /// Go's zero time, `0001-01-01T00:00:00Z`, which means that the time is unknown.
     pub const ZERO: Self = Self {
         seconds: -62_135_596_800,
         nanos: 0,
     };
 
-    /// The time of the system clock.
+    /// Returns the current system time.
     pub fn now() -> Self {
         Self::from_jiff(jiff::Timestamp::now())
     }
 
-    /// Parses RFC 3339; `None` if `text` is none.
+    /// Parses an RFC 3339 timestamp. Returns `None` if `text` is malformed.
     pub fn parse_rfc3339(text: &str) -> Option<Self> {
         text.parse::<jiff::Timestamp>().ok().map(Self::from_jiff)
     }
 
-    /// Parses the date of an HTTP header; `None` if `text` is none.
+    /// Parses the date of an HTTP header. Returns `None` if `text` is malformed.
     pub fn parse_http_date(text: &str) -> Option<Self> {
         let time = jiff::fmt::rfc2822::parse(text).ok()?;
         Some(Self::from_jiff(time.timestamp()))
     }
 
-    /// As the headers of HTTP have it, in whole seconds.
+    /// Formats the time for an HTTP header, in whole seconds.
     pub fn to_http_date(self) -> String {
         let time = self.to_jiff().unwrap_or_default();
         time.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()
     }
 
-    /// RFC 3339 in UTC, up to nine fractional digits, trailing zeros removed.
+    /// Formats the time as RFC 3339 in UTC, with up to nine fractional digits and no trailing zeros.
     pub fn to_rfc3339(self) -> String {
         self.to_rfc3339_in(&TimeZone::UTC)
     }
 
-    /// As [`Self::to_rfc3339`], in the time zone of this host.
+    /// Formats the time as RFC 3339 like [`Self::to_rfc3339`], but in this host's time zone.
     pub fn to_rfc3339_local(self) -> String {
         self.to_rfc3339_in(&TimeZone::system())
     }
@@ -73,7 +73,8 @@ impl Timestamp {
         text
     }
 
-    /// `2026-11-22T01:07:05.984Z`: RFC 3339 in this host's zone with milliseconds, as log lines have it.
+    /// Formats the time for log lines: RFC 3339 in this host's time zone with milliseconds, such as
+    /// `2026-11-22T01:07:05.984Z`.
     pub fn to_log_text(self) -> String {
         let Some(zoned) = self.to_jiff().map(|time| time.to_zoned(TimeZone::system())) else {
             return "0001-01-01T00:00:00.000Z".to_owned();
@@ -88,7 +89,7 @@ impl Timestamp {
         text
     }
 
-    /// This time in jiff's terms; `None` outside of the years it knows.
+    /// Converts to a `jiff` timestamp. Returns `None` if the time is outside of jiff's range.
     pub fn to_jiff(self) -> Option<jiff::Timestamp> {
         let nanos = i32::try_from(self.nanos).ok()?;
         jiff::Timestamp::new(self.seconds, nanos).ok()
@@ -120,17 +121,17 @@ impl fmt::Display for Timestamp {
     }
 }
 
-/// Monotonic time, so that tests need not wait.
+/// A monotonic clock. Tests replace it so that they don't have to wait.
 pub trait Clock: Send + Sync {
-    /// Time since some fixed point in the past.
+    /// Returns the time since an arbitrary fixed point in the past.
     fn elapsed(&self) -> Duration;
 }
 
-/// The clock of the operating system.
+/// The operating system's monotonic clock.
 pub struct SystemClock(Instant);
 
 impl SystemClock {
-    /// Starts counting now.
+    /// Creates a clock that starts at zero now.
     pub fn start() -> Self {
         Self(Instant::now())
     }
@@ -142,12 +143,13 @@ impl Clock for SystemClock {
     }
 }
 
-/// Time since the boot of the machine, including the time during which the machine was suspended. [`SystemClock`] does
-/// not count that time.
+/// A clock that measures the time since boot. Unlike [`SystemClock`], it keeps running while the machine is suspended.
 #[derive(Clone, Copy, Default)]
 pub struct BootClock;
 
 impl Clock for BootClock {
+    /// Returns the time since boot.
+    ///
     /// Hot path: needs no system call.
     fn elapsed(&self) -> Duration {
         let time = clock_gettime(ClockId::Boottime);
@@ -156,12 +158,12 @@ impl Clock for BootClock {
     }
 }
 
-/// A clock that moves only when told to.
+/// A clock for tests that advances only when `advance` is called.
 #[derive(Default)]
 pub struct ManualClock(Mutex<Duration>);
 
 impl ManualClock {
-    /// Moves the clock on.
+    /// Advances the clock by `by`.
     pub fn advance(&self, by: Duration) {
         *self
             .0
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn parsing_undoes_printing() {
+    fn formatting_and_parsing_round_trip() {
         for text in [
             "2024-01-12T10:39:20.886816Z",
             "0001-01-01T00:00:00Z",

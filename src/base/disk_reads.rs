@@ -1,8 +1,8 @@
-//! Shows tests whether content came from the disk or from the page cache.
+//! Test helpers that detect whether data was read from the disk or from the page cache.
 
 use tempfile::TempDir;
 
-/// Bytes that this thread has read from disks.
+/// Returns the number of bytes that this thread has read from disks.
 pub(crate) fn disk_reads() -> u64 {
     let counters = std::fs::read_to_string("/proc/thread-self/io").expect("Linux");
     let mut lines = counters.lines();
@@ -10,7 +10,7 @@ pub(crate) fn disk_reads() -> u64 {
     read.expect("a counter").parse().expect("a number")
 }
 
-/// Creates a temporary folder beside this program, which is on a disk. `/tmp` may be in memory.
+/// Creates a temporary folder next to the test executable, which is on a real disk. `/tmp` may be in memory.
 pub(crate) fn folder_on_disk() -> TempDir {
     let program = std::env::current_exe().expect("this program");
     tempfile::tempdir_in(program.parent().expect("its folder")).expect("folder")

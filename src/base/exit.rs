@@ -1,18 +1,17 @@
-//! How the end of an actor becomes known.
+//! Detects when an actor stops unexpectedly.
 
-/// Tells that an actor ended, for whatever reason: it is dropped along with the actor.
+/// Drop guard that reports when the actor that owns it stops.
 ///
-/// A dead actor must end the node: a half-known state is worse than a restart. Whoever builds an
-/// actor gives it a watch whose callback does that, and an actor that stops because it was told to
-/// calls [`Self::disarm`] first.
-pub struct DeathWatch {
+/// If an actor dies, the node must stop, because a restart is safer than running with unknown state. Each actor
+/// therefore gets a watch whose callback stops the node. An actor that stops on request calls [`Self::disarm`] first.
+pub struct ActorExitGuard {
     actor: &'static str,
     tell: Option<Box<dyn FnOnce(&'static str) + Send>>,
 }
 
-impl DeathWatch {
-    /// A watch that calls `tell` with the name `actor` when it is dropped. `tell` may run on a
-    /// thread that panics: it must neither block nor panic.
+impl ActorExitGuard {
+    /// Creates a watch that passes the actor's name to the `tell` callback on drop. The callback may run during a
+    /// panic, so it must not block or panic.
     pub fn new(actor: &'static str, tell: impl FnOnce(&'static str) + Send + 'static) -> Self {
         Self {
             actor,
@@ -20,13 +19,13 @@ impl DeathWatch {
         }
     }
 
-    /// Declares that the actor's end is regular: nothing will be told.
+    /// Marks the actor's stop as expected, so that the callback is not called.
     pub fn disarm(&mut self) {
         self.tell = None;
     }
 }
 
-impl Drop for DeathWatch {
+impl Drop for ActorExitGuard {
     fn drop(&mut self) {
         if let Some(tell) = self.tell.take() {
             tell(self.actor);
@@ -41,20 +40,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_death_is_told_once_and_a_regular_end_is_not() {
+    fn an_unexpected_stop_is_reported_once_and_a_regular_stop_is_not() {
         let (deaths, told) = mpsc::channel();
         let tell = move |actor| deaths.send(actor).expect("the receiver is alive");
-        drop(DeathWatch::new("cache", tell.clone()));
-        let mut regular = DeathWatch::new("gateway", tell);
+        drop(ActorExitGuard::new("cache", tell.clone()));
+        let mut regular = ActorExitGuard::new("gateway", tell);
         regular.disarm();
         drop(regular);
         assert_eq!(told.iter().collect::<Vec<_>>(), ["cache"]);
     }
 
     #[test]
-    fn a_panic_is_a_death() {
+    fn a_panic_is_reported_as_an_unexpected_stop() {
         let (deaths, told) = mpsc::channel();
-        let watch = DeathWatch::new("cache", move |actor| {
+        let watch = ActorExitGuard::new("cache", move |actor| {
             deaths.send(actor).expect("the receiver is alive");
         });
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(move || {

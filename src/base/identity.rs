@@ -1,4 +1,4 @@
-//! Who asks: the SHA-256 of a certificate's public key.
+//! Client identities. An identity is the SHA-256 hash of the client's public key.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -8,28 +8,27 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-use crate::base::typed;
+use crate::base::user_input;
 
-/// Hexadecimal digits of the identity of a key.
+/// Number of hexadecimal digits in an identity that is derived from a public key.
 const DIGITS: usize = 64;
 
 /// The identity of a client.
 ///
-/// For a certificate it is the lower-case hex SHA-256 of the DER of the SubjectPublicKeyInfo (RFC
-/// 5280, 4.1), exactly as it stands in the certificate. Everywhere else it is an opaque string: a
-/// configuration may name identities that no key can have, `disabled` for instance. The empty
-/// string is the unknown identity, which takes no memory.
+/// For a certificate, it is the lowercase hex SHA-256 of the DER-encoded SubjectPublicKeyInfo (RFC 5280, 4.1), exactly
+/// as it appears in the certificate. Elsewhere it is an opaque string: a configuration may contain identities that no
+/// key can have, such as `disabled`. The empty string is the unknown identity, which needs no allocation.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Identity(Option<Arc<str>>);
 
 impl Identity {
-    /// The identity of nobody.
+    /// Returns the unknown identity, which stands for an unidentified client.
     pub fn unknown() -> Self {
         Self(None)
     }
 
-    /// The identity of the public key whose SubjectPublicKeyInfo is `spki_der`.
-    pub fn of_spki(spki_der: &[u8]) -> Self {
+    /// Returns the identity of the public key whose SubjectPublicKeyInfo is `spki_der`.
+    pub fn from_spki(spki_der: &[u8]) -> Self {
         let digest = Sha256::digest(spki_der);
         let mut hex = String::with_capacity(DIGITS);
         for byte in &digest {
@@ -39,27 +38,28 @@ impl Identity {
         Self(Some(Arc::from(hex)))
     }
 
-    /// The identity that somebody typed. That of a key may be in upper case or in quotes; all else is taken as it is.
-    pub fn typed(text: &str) -> Self {
-        let meant = typed::meant(text);
+    /// Parses an identity that a user typed. A key hash may be in uppercase or in quotes, and is normalized. Any other
+    /// text is used unchanged.
+    pub fn from_user_input(text: &str) -> Self {
+        let meant = user_input::trim_input(text);
         match meant.len() == DIGITS && meant.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             true => Self::from(meant.to_ascii_lowercase()),
             false => Self::from(text),
         }
     }
 
-    /// Whether a key can have it.
-    pub fn is_of_key(&self) -> bool {
+    /// Returns whether the identity has the form of a key hash: 64 lowercase hexadecimal digits.
+    pub fn is_key_hash(&self) -> bool {
         let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         self.as_str().len() == DIGITS && self.as_str().bytes().all(is_digit)
     }
 
-    /// Whether nobody is meant.
+    /// Returns whether this is the unknown identity.
     pub fn is_unknown(&self) -> bool {
         self.0.is_none()
     }
 
-    /// The identity as text.
+    /// Returns the identity as text, which is empty for the unknown identity.
     pub fn as_str(&self) -> &str {
         self.0.as_deref().unwrap_or_default()
     }
@@ -77,7 +77,7 @@ impl From<String> for Identity {
     }
 }
 
-/// As the text hashes, because maps are asked by text.
+/// Hashes like the identity's text, so that maps can be queried with a `&str`.
 impl Hash for Identity {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.as_str().hash(state);
@@ -114,30 +114,30 @@ mod tests {
         ]
         .concat();
         assert_eq!(
-            Identity::of_spki(&spki).as_str(),
+            Identity::from_spki(&spki).as_str(),
             "3ecfcdf38fcbe141ae26a1030f81e96b753365a46760ae6b578698a97c59fd22"
         );
     }
 
     #[test]
-    fn the_identity_of_a_key_is_read_in_any_form() {
+    fn a_typed_key_hash_is_normalized() {
         let digits = "3ecfcdf38fcbe141ae26a1030f81e96b753365a46760ae6b578698a97c59fd22";
         let upper = digits.to_uppercase();
         for text in [digits, &upper, &format!(" \"{upper}\"\n")] {
-            let identity = Identity::typed(text);
+            let identity = Identity::from_user_input(text);
             assert_eq!(identity.as_str(), digits, "{text}");
-            assert!(identity.is_of_key());
+            assert!(identity.is_key_hash());
         }
         for text in ["", "_", "disabled", "My-App", " a ", &upper[2..]] {
-            let identity = Identity::typed(text);
+            let identity = Identity::from_user_input(text);
             assert_eq!(identity.as_str(), text);
-            assert!(!identity.is_of_key(), "{text}");
+            assert!(!identity.is_key_hash(), "{text}");
         }
-        assert!(!Identity::from(upper).is_of_key());
+        assert!(!Identity::from(upper).is_key_hash());
     }
 
     #[test]
-    fn the_empty_text_is_nobody() {
+    fn the_empty_string_is_the_unknown_identity() {
         assert!(Identity::from("").is_unknown() && Identity::from(String::new()).is_unknown());
         assert_eq!(Identity::from(""), Identity::unknown());
         assert_eq!(Identity::unknown().as_str(), "");

@@ -1,12 +1,16 @@
-//! The vocabulary of the project, and helpers for threads and files. No network, no async, no other module of the crate.
+//! Basic types, and helpers for threads, tasks and files. This module uses neither the network nor other modules of the
+//! crate.
 
 pub mod background;
+pub mod backoff;
 pub mod base64;
 pub mod clock;
 #[cfg(test)]
+pub(crate) mod cpu_time;
+#[cfg(test)]
 pub(crate) mod disk_reads;
 pub mod exit;
-pub mod free_room;
+pub mod free_space;
 pub mod identity;
 pub mod limits;
 pub mod name;
@@ -15,14 +19,13 @@ pub mod phase;
 #[cfg(test)]
 pub(crate) mod polling;
 pub mod printable;
-#[cfg(test)]
-pub(crate) mod processor_time;
+pub mod published;
 pub mod pulse;
 pub mod redaction;
 pub mod secret;
-pub mod snapshot;
+pub mod task;
 pub mod text;
 pub mod trace;
-pub mod typed;
 pub mod unwritten;
+pub mod user_input;
 pub mod version;

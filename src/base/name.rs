@@ -1,14 +1,16 @@
-//! Names of keys, policies and identities, and the patterns of the list calls.
+//! Names of keys, policies and identities, and the patterns of list requests.
 //!
-//! A name is parsed once, at the edge, and carries the proof of its validity in its type from there on.
+//! A name is validated once, when it enters the program. After that, its type guarantees that it is valid.
 
 use std::fmt;
+use std::sync::Arc;
 
-use crate::base::limits::NAME_BYTES_MAX;
+/// Maximum length of the name of a key, a policy or an identity.
+const NAME_BYTES_MAX: usize = 80;
 
-/// Tells whether `name` may name a key, a policy or an identity.
+/// Returns whether `name` is a valid name for a key, a policy or an identity.
 ///
-/// 1 to 80 bytes of `0-9 A-Z a-z - _`, `-` neither first nor last, and not the single character `_`.
+/// A valid name has 1 to 80 bytes of `0-9 A-Z a-z - _`, doesn't start or end with `-`, and is not just `_`.
 pub fn is_valid_name(name: &str) -> bool {
     let bytes = name.as_bytes();
     !bytes.is_empty()
@@ -19,29 +21,28 @@ pub fn is_valid_name(name: &str) -> bool {
         && bytes.last() != Some(&b'-')
 }
 
-/// Tells whether `byte` may occur in a name.
+/// Returns whether `byte` may occur in a name.
 fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_'
 }
 
-/// Tells whether `name` is one under which a keystore keeps a note on itself, beside the keys. No request can
-/// be about it, for no key name ends in `-`, and no listing shows it.
-pub fn is_note(name: &str) -> bool {
+/// Returns whether `name` belongs to a metadata entry, which this program stores in a keystore next to the keys.
+/// Clients can't access these entries: key names never end in `-`, and listings omit them.
+pub fn is_metadata_entry(name: &str) -> bool {
     name.starts_with("kes-") && name.ends_with('-')
 }
 
-/// A valid key name, borrowed from where it was read. Or one of the [notes](is_note) below, which only this
-/// program itself reads and writes.
+/// A borrowed, validated key name. It can also name an internal [metadata entry](is_metadata_entry) in the keystore.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct KeyName<'a>(&'a str);
 
 impl<'a> KeyName<'a> {
-    /// Parses `name`; `None` if it is empty, too long or has invalid characters.
+    /// Parses `name`. Returns `None` if it is empty, too long or has invalid characters.
     pub fn parse(name: &'a str) -> Option<Self> {
         is_valid_name(name).then_some(Self(name))
     }
 
-    /// The name as text.
+    /// Returns the name as text.
     pub fn as_str(self) -> &'a str {
         self.0
     }
@@ -53,49 +54,73 @@ impl fmt::Display for KeyName<'_> {
     }
 }
 
-/// Start of the names of temporary notes, by which nodes recognise a keystore.
+/// A [`KeyName`] that owns its text, so that it can move to another task. Clones share the text.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OwnedKeyName(Arc<str>);
+
+impl OwnedKeyName {
+    /// Borrows the name.
+    pub fn borrowed(&self) -> KeyName<'_> {
+        KeyName(&self.0)
+    }
+
+    /// Returns the name as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl From<KeyName<'_>> for OwnedKeyName {
+    fn from(name: KeyName<'_>) -> Self {
+        Self(name.0.into())
+    }
+}
+
+/// Name prefix for the temporary keystore entries that nodes create to verify that they share a keystore.
 const PROOF_PREFIX: &str = "kes-proof-";
 
 impl<'a> KeyName<'a> {
-    /// Parses the name of a temporary note that one node creates for others to find; `None` for all other names.
+    /// Parses the name of a temporary entry that nodes use to verify that they share a keystore. Returns `None` for any
+    /// other name.
     pub fn parse_proof(name: &'a str) -> Option<Self> {
         let id = name.strip_prefix(PROOF_PREFIX)?.strip_suffix('-')?;
         is_valid_name(id).then_some(Self(name))
     }
 
-    /// Text of such a name.
+    /// Builds the name of a temporary entry that nodes use to verify that they share a keystore. `parse_proof` accepts
+    /// this name.
     pub fn proof_text(id: u128) -> String {
         format!("{PROOF_PREFIX}{id:032x}-")
     }
 }
 
 impl KeyName<'static> {
-    /// The note of a keystore that has not all keys yet: they are on their way from another.
+    /// Name of the entry that marks a keystore as incomplete, because its keys are still being migrated from another
+    /// keystore.
     pub const INCOMPLETE: Self = Self("kes-keys-are-incomplete-");
 
-    /// The note of a keystore whose keys were handed over to another.
+    /// Name of the entry that marks a keystore whose keys were migrated to another keystore.
     pub const MOVED: Self = Self("kes-keys-have-moved-");
 }
 
-/// Between the prefix and the rest of a continuation token.
+/// Separates the prefix from the rest of a continuation token.
 const TOKEN_SEPARATOR: &str = "*~";
 
-/// What a list call asks for: a prefix, and the name after which to go on.
+/// The argument of a list request: a prefix, and optionally the name at which to continue.
 ///
-/// The wire has one argument for both. `my*` and `my` mean the prefix `my`; `my*~-key-7` is a
-/// continuation token: all names with the prefix `my` that sort at or after `my-key-7`. `*~` cannot
-/// be part of a prefix, and the token still starts with the original prefix, so that a policy for
-/// `/v1/key/list/my*` covers the follow-up request.
+/// The API encodes both in one string. `my*` and `my` mean the prefix `my`. `my*~-key-7` is a continuation token for
+/// all names with the prefix `my` that sort at or after `my-key-7`. A prefix can't contain `*~`. The token starts with
+/// the original prefix, so that a policy rule for `/v1/key/list/my*` also covers the follow-up request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ListPattern<'a> {
-    /// Every listed name starts with it.
+    /// Prefix of all listed names.
     pub prefix: &'a str,
-    /// With a token: the part behind the prefix of the first name to list.
+    /// First name to list, with the prefix removed. Only set for a continuation token.
     rest: Option<&'a str>,
 }
 
 impl<'a> ListPattern<'a> {
-    /// Parses a pattern or a continuation token; `None` if it is neither.
+    /// Parses a pattern or a continuation token. Returns `None` if `pattern` is neither.
     pub fn parse(pattern: &'a str) -> Option<Self> {
         if let Some(prefix) = pattern.strip_suffix('*') {
             return is_valid_prefix(prefix, true).then_some(Self { prefix, rest: None });
@@ -118,24 +143,31 @@ impl<'a> ListPattern<'a> {
         }
     }
 
-    /// The first name that may be listed, if the pattern is a continuation token.
+    /// Returns the name at which the listing continues, or `None` if this is not a continuation token.
     pub fn start(&self) -> Option<String> {
         self.rest.map(|rest| format!("{}{rest}", self.prefix))
     }
 
-    /// The token that continues this listing at `next`, which must start with the prefix.
+    /// Builds a continuation token that resumes this listing at the name `next`, which must start with the prefix.
     pub fn token(&self, next: &str) -> String {
         let rest = next.strip_prefix(self.prefix).unwrap_or(next);
         format!("{}{TOKEN_SEPARATOR}{rest}", self.prefix)
     }
 
-    /// Whether this is a continuation token.
+    /// Returns whether this is a continuation token.
     pub fn is_token(&self) -> bool {
         self.rest.is_some()
     }
 }
 
-/// Checks a prefix; `starred` if a `*` followed it, which lets the prefix end in `-`.
+impl<'a> From<KeyName<'a>> for ListPattern<'a> {
+    fn from(name: KeyName<'a>) -> Self {
+        let (prefix, rest) = (name.0, None);
+        Self { prefix, rest }
+    }
+}
+
+/// Returns whether `prefix` is a valid list prefix. It may end in `-` only if a `*` followed it (`starred`).
 fn is_valid_prefix(prefix: &str, starred: bool) -> bool {
     let total = prefix.len() + usize::from(starred);
     total <= NAME_BYTES_MAX
@@ -150,9 +182,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn temporary_notes_are_no_keys() {
+    fn temporary_entry_names_are_not_key_names() {
         let name = KeyName::proof_text(7);
-        assert!(is_note(&name) && KeyName::parse(&name).is_none());
+        assert!(is_metadata_entry(&name) && KeyName::parse(&name).is_none());
         assert!(KeyName::parse_proof(&name).is_some());
         for other in ["key", "kes-keys-have-moved-", "kes-proof-", "kes-proof-/-"] {
             assert!(KeyName::parse_proof(other).is_none(), "{other}");
@@ -188,19 +220,20 @@ mod tests {
         }
     }
 
-    /// Azure takes letters, digits and `-` only; a `-` at the start is an option for most commands.
+    /// Metadata entry names must work in every keystore. Azure allows only letters, digits and `-`, and most commands
+    /// would parse a leading `-` as an option.
     #[test]
-    fn notes_are_no_key_names_and_fit_every_keystore() {
+    fn metadata_entry_names_are_not_key_names_and_suit_every_keystore() {
         for note in [KeyName::INCOMPLETE, KeyName::MOVED] {
             let text = note.as_str();
-            assert!(is_note(text) && !is_valid_name(text), "{text}");
+            assert!(is_metadata_entry(text) && !is_valid_name(text), "{text}");
             assert!(
                 text.bytes()
                     .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
             );
             assert!(text.len() <= NAME_BYTES_MAX && !text.starts_with('-'));
         }
-        assert!(!is_note("kes-key") && !is_note("my-key-"));
+        assert!(!is_metadata_entry("kes-key") && !is_metadata_entry("my-key-"));
     }
 
     #[test]
@@ -243,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn validity_is_that_of_the_original() {
+    fn name_validation_matches_minio_kes() {
         let vectors: Vec<Vector> =
             serde_json::from_str(include_str!("testdata/names.json")).expect("vectors");
         assert!(vectors.len() > 100);

@@ -1,4 +1,4 @@
-//! Messages of failed operations of files and connections, as operators know them from the original.
+//! Formats file and connection errors in the style that operators know from MinIO KES.
 
 use std::error::Error;
 use std::io;
@@ -9,19 +9,19 @@ use rustls_pki_types::UnixTime;
 
 use super::clock::Timestamp;
 
-/// `open keys/x: permission denied`: the operation, the path, and the system's text without its
-/// number.
+/// Formats an error like `open keys/x: permission denied`: the operation, the path, and the system's message without
+/// the error number.
 pub fn describe(operation: &str, path: &Path, error: &io::Error) -> String {
     format!("{operation} {}: {}", path.display(), reason(error))
 }
 
-/// The system's text for `error`, lower case at the start and without its number.
+/// Returns the system's message for `error`, starting in lowercase and without the error number.
 pub fn reason(error: &io::Error) -> String {
-    without_number(&cause_text(error))
+    strip_error_number(&cause_text(error))
 }
 
-/// The same for a text that the system's may be in.
-pub fn without_number(text: &str) -> String {
+/// Lowercases the first letter of `text` and cuts it off at ` (os error N)`.
+pub fn strip_error_number(text: &str) -> String {
     let text = match text.find(" (os error ") {
         Some(end) => &text[..end],
         None => text,
@@ -33,14 +33,14 @@ pub fn without_number(text: &str) -> String {
     }
 }
 
-/// What caused `error` in the first place; `None` if nothing else did. Errors of HTTP clients say little:
-/// those around the cause repeat that a request failed, and the address.
-pub fn deepest_cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
+/// Returns the root cause of `error`, or `None` if it has no source. With HTTP clients, the outer errors only say that
+/// a request to some address failed.
+pub fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
     std::iter::successors(error.source(), |cause| (*cause).source()).last()
 }
 
-/// The text of an error of a connection. A certificate that is out of time is told with dates, where TLS has the
-/// seconds since 1970.
+/// Formats a connection error. For a certificate that is expired or not yet valid, prints dates instead of rustls's
+/// Unix seconds.
 pub fn cause_text(error: &(dyn Error + 'static)) -> String {
     let wrapped = error
         .downcast_ref::<io::Error>()
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certificates_that_are_out_of_time_are_told_with_dates() {
+    fn certificate_validity_errors_show_dates() {
         let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         let (early, late) = (at(1_700_000_000), at(1_700_003_600));
         let expired = CertificateError::ExpiredContext {
@@ -100,24 +100,24 @@ mod tests {
             let error = rustls::Error::InvalidCertificate(certificate);
             let expected = format!("invalid peer certificate: {expected}");
             assert_eq!(cause_text(&error), expected);
-            // As connections have it.
+            // Connections wrap the TLS error in an `io::Error`.
             assert_eq!(reason(&io::Error::other(error)), expected);
         }
     }
 
     #[test]
-    fn the_deepest_cause_is_no_other_than_itself() {
+    fn the_root_cause_is_the_innermost_source() {
         let inner = io::Error::other("refused");
-        assert!(deepest_cause(&inner).is_none());
-        let outer = io::Error::other(Outer(inner));
-        let cause = deepest_cause(&outer).map(ToString::to_string);
+        assert!(root_cause(&inner).is_none());
+        let outer = io::Error::other(WrappingError(inner));
+        let cause = root_cause(&outer).map(ToString::to_string);
         assert_eq!(cause.as_deref(), Some("refused"));
     }
 
-    /// Wraps another.
+    /// An error that wraps another error.
     #[derive(Debug, thiserror::Error)]
     #[error("a request failed")]
-    struct Outer(#[source] io::Error);
+    struct WrappingError(#[source] io::Error);
 
     #[test]
     fn texts_are_lower_case_and_without_numbers() {

@@ -1,43 +1,43 @@
-//! What a node can do at present: one word for its own answers, the other nodes, and metrics.
+//! A node's readiness to serve requests. It appears in status responses and metrics, and is shared with other nodes.
 
-/// What a node can do at present.
+/// Whether a node can currently serve requests, and if not, why.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Phase {
-    /// It serves keys.
+    /// The node serves keys.
     Ready,
-    /// It was told to stop.
+    /// The node is shutting down.
     Draining,
-    /// It belongs to no cluster yet, or has heard of no quorum since it was started.
+    /// The node has not joined a cluster yet, or has not seen a quorum since it started.
     #[default]
     Starting,
-    /// A backup is being restored.
+    /// A snapshot file is being restored.
     Restoring,
-    /// The cluster has decided what its program does not know.
+    /// The cluster uses features that this node's release doesn't support.
     Outdated,
-    /// The cluster was recovered without it.
+    /// A disaster recovery rebuilt the cluster without this node.
     Excluded,
-    /// The cluster has removed it.
+    /// This node was removed from the cluster.
     Removed,
-    /// A root key that the cluster uses is missing here, or is another one.
+    /// This node lacks one of the cluster's root keys, or has the wrong key.
     Sealed,
-    /// No quorum of the cluster answers. Keys that this node has are still served.
+    /// The node can't reach a quorum. It still serves the keys that it has.
     NoQuorum,
-    /// None has for so long that cached keys are not served any more.
+    /// The node has been without a quorum for too long and no longer serves cached keys.
     Stale,
-    /// The disk has no room for changes.
+    /// The disk has no space for changes.
     DiskFull,
-    /// Every request must have an audit record, and none can be written.
+    /// Audit records are required, but the audit log can't be written.
     Unrecorded,
     /// The keystore cannot be reached.
     StoreUnreachable,
-    /// The keystore answers that it cannot at the moment, or not well.
+    /// The keystore is reachable, but reports that it is unavailable or returns errors.
     StoreUnavailable,
-    /// Too much is under way to ask.
+    /// The keystore can't be probed because too many calls are in flight.
     Overloaded,
 }
 
 impl Phase {
-    /// All there are.
+    /// All phases.
     pub const ALL: [Self; 15] = [
         Self::Ready,
         Self::Draining,
@@ -56,7 +56,7 @@ impl Phase {
         Self::Overloaded,
     ];
 
-    /// As it is told, to people and programs.
+    /// Returns the name of the phase in responses and metrics.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Ready => "ready",

@@ -1,16 +1,16 @@
-//! How unit tests wait for what others do, as `cluster-tests/harness/wait.rs` does for processes.
+//! Pauses for unit tests that poll for a condition. `cluster-tests/harness/wait.rs` is the equivalent for processes.
 
 use std::time::Duration;
 
-/// Between two looks at a condition: who looks again at once takes the processor from those who bring it about.
+/// Polling interval. Polling without a pause would take CPU time from the threads that the test waits for.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Lets others work before the next look, in real time.
+/// Sleeps for one polling interval.
 pub(crate) async fn pause() {
     tokio::time::sleep(PAUSE).await;
 }
 
-/// The same outside of asynchronous code.
+/// Blocks the thread for one polling interval.
 pub(crate) fn pause_thread() {
     std::thread::sleep(PAUSE);
 }

@@ -1,10 +1,9 @@
-//! Text of users where people read it: nothing in it may pass for something else.
+//! Escapes user-supplied text for display, so that it can't control a terminal or mislead a reader.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Whether a reader or a terminal may take `char` for something else than a character: what controls a terminal, what
-/// changes the order of the text around it, and what is not seen.
+/// Returns whether `char` is a control character, changes the text direction, or is invisible.
 pub fn is_deceptive(char: char) -> bool {
     char.is_control()
         || matches!(
@@ -21,34 +20,36 @@ pub fn is_deceptive(char: char) -> bool {
         )
 }
 
-/// `text` with such characters as `\u{1b}`.
-pub fn shown(text: &str) -> Cow<'_, str> {
-    escaped(text, is_deceptive, |out, char| {
+/// Returns `text` with control and invisible characters escaped, such as `\u{1b}`.
+pub fn escape_for_display(text: &str) -> Cow<'_, str> {
+    escape_with(text, is_deceptive, |out, char| {
         // Writing to a String cannot fail.
         let _ = write!(out, "{}", char.escape_unicode());
     })
 }
 
-/// The same for a text that may have several lines, and tabs.
-pub fn shown_lines(text: &str) -> Cow<'_, str> {
+/// Returns `text` with control and invisible characters escaped, except for newlines and tabs.
+pub fn escape_lines_for_display(text: &str) -> Cow<'_, str> {
     let is_escaped = |char| is_deceptive(char) && !matches!(char, '\n' | '\t');
-    escaped(text, is_escaped, |out, char| {
+    escape_with(text, is_escaped, |out, char| {
         let _ = write!(out, "{}", char.escape_unicode());
     })
 }
 
-/// The JSON document `json` with such characters as `\u202e`: the same values.
-pub fn shown_json(json: &str) -> Cow<'_, str> {
-    // Writers of JSON escape what is below the blank themselves, and have line breaks between values.
+/// Returns the JSON document `json` with control and invisible characters escaped, such as `\u202e`. Its values are
+/// unchanged.
+pub fn escape_json_for_display(json: &str) -> Cow<'_, str> {
+    // Skip ASCII control characters: JSON encoders already escape them in strings, and newlines between values must
+    // stay.
     let is_escaped = |char| is_deceptive(char) && char > ' ';
-    escaped(json, is_escaped, |out, char| {
+    escape_with(json, is_escaped, |out, char| {
         for unit in char.encode_utf16(&mut [0; 2]) {
             let _ = write!(out, "\\u{unit:04x}");
         }
     })
 }
 
-fn escaped(
+fn escape_with(
     text: &str,
     is_escaped: impl Fn(char) -> bool,
     escape: impl Fn(&mut String, char),
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_deceives_is_escaped_and_nothing_else() {
+    fn only_control_and_invisible_characters_are_escaped() {
         for (text, expected) in [
             ("/v1/key/create/my-*", "/v1/key/create/my-*"),
             ("ä ß 鍵 🔑", "ä ß 鍵 🔑"),
@@ -80,20 +81,26 @@ mod tests {
             ("\u{202e}\u{2066}\u{200b}", "\\u{202e}\\u{2066}\\u{200b}"),
             ("\u{feff}\u{e0041}", "\\u{feff}\\u{e0041}"),
         ] {
-            assert_eq!(shown(text), expected);
+            assert_eq!(escape_for_display(text), expected);
         }
-        assert_eq!(shown_lines("a\n\tb\r\u{1b}"), "a\n\tb\\u{d}\\u{1b}");
+        assert_eq!(
+            escape_lines_for_display("a\n\tb\r\u{1b}"),
+            "a\n\tb\\u{d}\\u{1b}"
+        );
     }
 
     #[test]
     fn json_keeps_its_values() {
         let value = serde_json::json!({"a\u{202e}": ["\u{1b}\u{7f}\u{85}\n", "ä\u{e0041}🔑"]});
         let json = serde_json::to_string_pretty(&value).expect("JSON");
-        let shown = shown_json(&json);
+        let shown = escape_json_for_display(&json);
         let is_raw = |char| is_deceptive(char) && char != '\n';
         assert!(!shown.contains(is_raw), "{shown}");
         let read: serde_json::Value = serde_json::from_str(&shown).expect("JSON");
         assert_eq!(read, value);
-        assert_eq!(shown_json("{\n  \"a\": \"ä\"\n}"), "{\n  \"a\": \"ä\"\n}");
+        assert_eq!(
+            escape_json_for_display("{\n  \"a\": \"ä\"\n}"),
+            "{\n  \"a\": \"ä\"\n}"
+        );
     }
 }

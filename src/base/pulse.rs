@@ -1,35 +1,35 @@
-//! Whether threads still get to their work: they beat, and others look how long ago that was.
+//! Heartbeats for detecting hung threads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The pulse of one thread or pool of threads. Clones share it.
+/// The heartbeat of one thread or thread pool. Clones share it.
 #[derive(Clone)]
-pub struct Pulse(Arc<Shared>);
+pub struct ThreadHeartbeat(Arc<HeartbeatState>);
 
-struct Shared {
+struct HeartbeatState {
     epoch: Instant,
-    /// Milliseconds after `epoch`.
+    /// Time of the last beat, in milliseconds since `epoch`.
     last: AtomicU64,
 }
 
-impl Pulse {
-    /// A pulse that has just beaten.
+impl ThreadHeartbeat {
+    /// Creates a heartbeat whose last beat is now.
     pub fn start() -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(HeartbeatState {
             epoch: Instant::now(),
             last: AtomicU64::new(0),
         }))
     }
 
-    /// Says that the thread works.
+    /// Records that the thread is alive.
     pub fn beat(&self) {
         let millis = u64::try_from(self.0.epoch.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.0.last.store(millis, Ordering::Release);
     }
 
-    /// Time since the last beat.
+    /// Returns the time since the last beat.
     pub fn age(&self) -> Duration {
         let last = Duration::from_millis(self.0.last.load(Ordering::Acquire));
         self.0.epoch.elapsed().saturating_sub(last)
@@ -41,9 +41,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_beat_ends_the_age() {
+    fn a_beat_resets_the_age() {
         let epoch = Instant::now().checked_sub(Duration::from_secs(9));
-        let pulse = Pulse(Arc::new(Shared {
+        let pulse = ThreadHeartbeat(Arc::new(HeartbeatState {
             epoch: epoch.expect("the machine runs for longer"),
             last: AtomicU64::new(0),
         }));

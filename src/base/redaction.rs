@@ -1,12 +1,13 @@
-//! Texts of errors and places, as they may be shown to whoever reads a status, and of users, who take secrets for names.
+//! Removes secrets from text that is displayed or logged: credentials in URLs, and keys that users enter by mistake
+//! instead of a name.
 
 use std::borrow::Cow;
 
-/// Longest text that is kept, in characters.
+/// Maximum length of a redacted text, in characters.
 const CHARS_MAX: usize = 500;
 
-/// `text` on one bounded line. Of the URLs in it, user, password, query and fragment are left out.
-pub fn without_secrets(text: &str) -> String {
+/// Returns `text` as one line of limited length. Removes user, password, query and fragment from all URLs.
+pub fn redact_urls(text: &str) -> String {
     let mut kept = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find("://") {
@@ -16,7 +17,7 @@ pub fn without_secrets(text: &str) -> String {
             |char: char| char.is_whitespace() || matches!(char, '"' | '\'' | '`' | '<' | '>');
         let end = url.find(is_end).unwrap_or(url.len());
         let (url, after) = url.split_at(end);
-        kept.push_str(&bare(url));
+        kept.push_str(&redact_url(url));
         rest = after;
     }
     kept.push_str(rest);
@@ -25,19 +26,19 @@ pub fn without_secrets(text: &str) -> String {
         .collect()
 }
 
-/// What the text of an API key begins with. A reader takes it without, too.
+/// Prefix of an API key in text form. The parser also accepts API keys without it.
 pub const API_KEY_PREFIX: &str = "kes:v1:";
 
-/// What the text of a root key begins with.
+/// Prefix of a root key in text form.
 pub const ROOT_KEY_PREFIX: &str = "kes:root:v1:";
 
-/// What the text of a share of a root key begins with.
+/// Prefix of a root key share in text form.
 pub const KEY_SHARE_PREFIX: &str = "kes:share:v1:";
 
-/// What the text of a join secret begins with.
+/// Prefix of a join secret in text form.
 pub const JOIN_SECRET_PREFIX: &str = "kes:join:v1:";
 
-/// What the text of the key of a node begins with.
+/// Prefix of a node key in text form.
 pub const NODE_KEY_PREFIX: &str = "kes:node:v1:";
 
 const KEY_PREFIXES: [&str; 5] = [
@@ -48,14 +49,16 @@ const KEY_PREFIXES: [&str; 5] = [
     NODE_KEY_PREFIX,
 ];
 
-/// Whether `text` is an API key, a root key, a share of one or a join secret, or would be one.
-pub fn is_key(text: &str) -> bool {
+/// Returns whether `text` starts with the prefix of an API key, root key, key share, join secret or node key. The rest
+/// of the text is not validated.
+pub fn has_key_prefix(text: &str) -> bool {
     KEY_PREFIXES.iter().any(|prefix| text.starts_with(prefix))
 }
 
-/// `text` with `kes:v1:…` in place of API keys, and the same of root keys, their shares and join secrets.
-pub fn without_keys(text: &str) -> Cow<'_, str> {
-    // Nearly always there is none.
+/// Replaces the secret part of all API keys, root keys, key shares, join secrets and node keys in `text`, as in
+/// `kes:v1:…`.
+pub fn redact_keys(text: &str) -> Cow<'_, str> {
+    // Fast path: most texts contain no key.
     let Some(first) = text.find("kes:") else {
         return Cow::Borrowed(text);
     };
@@ -69,7 +72,7 @@ pub fn without_keys(text: &str) -> Cow<'_, str> {
         let (before, after) = rest.split_at(plain);
         kept.push_str(before);
         let secret = match prefix {
-            Some(_) => after.find(|char| !is_of_key(char)).unwrap_or(after.len()),
+            Some(_) => after.find(|char| !is_key_char(char)).unwrap_or(after.len()),
             None => 0,
         };
         if secret > 0 {
@@ -83,22 +86,23 @@ pub fn without_keys(text: &str) -> Cow<'_, str> {
     Cow::Owned(kept)
 }
 
-/// Whether `char` is one of base64, in each of its alphabets, or of its percent-encoding.
-fn is_of_key(char: char) -> bool {
+/// Returns whether `char` can occur in an encoded key: any base64 alphabet, possibly percent-encoded.
+fn is_key_char(char: char) -> bool {
     char.is_ascii_alphanumeric() || matches!(char, '+' | '/' | '-' | '_' | '=' | '%')
 }
 
-/// A URL behind its scheme. What is punctuation of the sentence around it stays.
-fn bare(url: &str) -> String {
+/// Removes the credentials, query and fragment from a URL that is given without its scheme. A trailing colon is treated
+/// as punctuation and kept.
+fn redact_url(url: &str) -> String {
     let (url, ending) = match url.find(['?', '#']) {
-        // The end of a query cannot be told from a colon that follows it.
+        // A trailing colon could be part of the query, but is assumed to be punctuation.
         Some(at) => (&url[..at], if url.ends_with(':') { ":" } else { "" }),
         None => (url, ""),
     };
     let path_at = url.find('/').unwrap_or(url.len());
     let host_at = match url[..path_at].rfind('@') {
         Some(at) => at + 1,
-        // A password with a slash in it.
+        // The password may contain a slash.
         None => url.rfind('@').map_or(0, |at| at + 1),
     };
     format!("{}{ending}", &url[host_at..])
@@ -109,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_left_out_wherever_they_stand() {
+    fn keys_are_redacted_at_any_position() {
         const KEY: &str = "AD9E7FSYWrMD+VjhI6q545cYT9YOyFxZb7UnjEepYDRc";
         for (text, expected) in [
             ("policy 'kes:v1:KEY' is wrong", "policy 'kes:v1:…' is wrong"),
@@ -128,11 +132,11 @@ mod tests {
             ("", ""),
         ] {
             let (text, is_plain) = (text.replace("KEY", KEY), text == expected);
-            assert_eq!(without_keys(&text), expected);
-            assert!(is_plain || !without_keys(&text).contains(KEY));
+            assert_eq!(redact_keys(&text), expected);
+            assert!(is_plain || !redact_keys(&text).contains(KEY));
         }
-        assert!(is_key("kes:v1:") && is_key("kes:root:v1:x"));
-        assert!(!is_key("my-key") && !is_key(" kes:v1:"));
+        assert!(has_key_prefix("kes:v1:") && has_key_prefix("kes:root:v1:x"));
+        assert!(!has_key_prefix("my-key") && !has_key_prefix(" kes:v1:"));
     }
 
     #[test]
@@ -148,8 +152,8 @@ mod tests {
             ("GET https://h?token=x", "GET https://h"),
             ("a\nb\u{1b}[1m", "a b [1m"),
         ] {
-            assert_eq!(without_secrets(text), expected);
+            assert_eq!(redact_urls(text), expected);
         }
-        assert_eq!(without_secrets(&"x".repeat(10_000)).len(), 500);
+        assert_eq!(redact_urls(&"x".repeat(10_000)).len(), 500);
     }
 }

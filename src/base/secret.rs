@@ -1,4 +1,4 @@
-//! Bytes that must not be seen: wiped when dropped, without `Debug`, `Display` or `Serialize`.
+//! Types for secrets. They are wiped on drop and don't implement `Debug`, `Display` or `Serialize`.
 
 use std::ops::Deref;
 
@@ -10,12 +10,12 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 pub struct SecretBytes(Vec<u8>);
 
 impl SecretBytes {
-    /// Takes over `bytes` without a copy.
+    /// Takes ownership of `bytes` without copying them.
     pub fn new(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }
 
-    /// The secret. The caller must not copy it into anything that is not wiped.
+    /// Returns the secret. The caller must not copy it into memory that is not wiped.
     pub fn expose(&self) -> &[u8] {
         &self.0
     }
@@ -41,17 +41,17 @@ impl PartialEq for SecretBytes {
 
 impl Eq for SecretBytes {}
 
-/// A secret text, a password or an API key: as [`SecretBytes`].
+/// A secret string, such as a password or an API key. Wiped on drop, like [`SecretBytes`].
 #[derive(Clone, Default, Zeroize, ZeroizeOnDrop)]
 pub struct SecretString(String);
 
 impl SecretString {
-    /// Takes over `text` without a copy.
+    /// Takes ownership of `text` without copying it.
     pub fn new(text: String) -> Self {
         Self(text)
     }
 
-    /// The secret.
+    /// Returns the secret. The caller must not copy it into memory that is not wiped.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -62,12 +62,12 @@ impl SecretString {
 pub struct Key256([u8; 32]);
 
 impl Key256 {
-    /// Takes over `bytes`.
+    /// Creates a key from `bytes`.
     pub fn new(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    /// Copies a key out of `bytes`; `None` unless they are exactly 32.
+    /// Copies a key from `bytes`. Returns `None` unless the length is exactly 32.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self)
     }
@@ -89,7 +89,7 @@ impl PartialEq for Key256 {
 
 impl Eq for Key256 {}
 
-/// Appends `bytes` to `buffer`; a buffer that has become too small is wiped before it is given back.
+/// Appends `bytes` to `buffer`. If the buffer has to grow, the old allocation is wiped before it is freed.
 pub fn append(buffer: &mut Zeroizing<Vec<u8>>, bytes: &[u8]) {
     let needed = buffer.len() + bytes.len();
     if needed > buffer.capacity() {

@@ -1,14 +1,14 @@
-//! Text files as editors save them: UTF-8 with a byte-order mark, or UTF-16, which Windows writes.
+//! Decodes text files that start with a byte-order mark: UTF-8, or UTF-16 as Windows writes it.
 
 use std::ops::Deref;
 
 use zeroize::Zeroizing;
 
-/// A file in UTF-8, without a byte-order mark.
+/// The content of a file as UTF-8, without a byte-order mark.
 pub enum Utf8<'a> {
-    /// The file itself.
+    /// The file needed no conversion.
     Same(&'a [u8]),
-    /// The file was UTF-16. Wiped on drop, as it may hold a secret.
+    /// The file was converted from UTF-16. Wiped on drop, because it may contain a secret.
     Decoded(Zeroizing<Vec<u8>>),
 }
 
@@ -23,7 +23,7 @@ impl Deref for Utf8<'_> {
     }
 }
 
-/// Decodes a file as its byte-order mark says. What is no text stays as it is, for the caller to refuse.
+/// Decodes a file according to its byte-order mark. Invalid text is returned unchanged, for the caller to reject.
 pub fn utf8(file: &[u8]) -> Utf8<'_> {
     let decoded = match file {
         [0xef, 0xbb, 0xbf, rest @ ..] => return Utf8::Same(rest),
@@ -38,7 +38,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<Zeroizing<Vec<u8>>> {
     let (pairs, []) = bytes.as_chunks::<2>() else {
         return None;
     };
-    // A unit takes three bytes at most, so that growing leaves no copies behind.
+    // Reserve the maximum of three bytes per UTF-16 unit, so that no reallocation leaves an unwiped copy.
     let mut text = Zeroizing::new(Vec::with_capacity(pairs.len() * 3));
     for char in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
         text.extend_from_slice(char.ok()?.encode_utf8(&mut [0; 4]).as_bytes());
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_decoded_by_their_mark() {
+    fn files_are_decoded_by_their_byte_order_mark() {
         let table: [(&[u8], &[u8]); 11] = [
             (b"", b""),
             (b"a", b"a"),
@@ -61,7 +61,7 @@ mod tests {
             (b"\xfe\xff\0a\0\n", b"a\n"),
             (b"\xff\xfe\xac\x20", "€".as_bytes()),
             (b"\xfe\xff\xd8\x3d\xdd\x11", "🔑".as_bytes()),
-            // An odd length, half a pair of surrogates, and bytes of a key.
+            // Returned unchanged: an odd length, an unpaired surrogate, and binary data.
             (b"\xff\xfea\0\n", b"\xff\xfea\0\n"),
             (b"\xff\xfe\x3d\xd8a\0", b"\xff\xfe\x3d\xd8a\0"),
             (b"\xff\x00\xfe", b"\xff\x00\xfe"),

@@ -1,9 +1,9 @@
-//! Which request, and which trace: the identifiers that spans, log lines and audit records share.
+//! Request, trace and span IDs, which spans, log lines and audit records share.
 //!
-//! Format of the header: W3C Trace Context, level 1, <https://www.w3.org/TR/trace-context/>.
+//! The header format is W3C Trace Context, level 1: <https://www.w3.org/TR/trace-context/>.
 //!
-//! None of these is a secret or has to be unguessable, so they come from a fast generator of the
-//! thread: drawing them makes no system call.
+//! The IDs are not secret and need not be unpredictable, so they come from a fast thread-local generator that makes no
+//! system calls.
 
 use std::fmt;
 use std::num::{NonZeroU64, NonZeroU128};
@@ -11,25 +11,25 @@ use std::num::{NonZeroU64, NonZeroU128};
 /// Name of the header that carries a [`TraceContext`].
 pub const TRACEPARENT: &str = "traceparent";
 
-/// Length of a `traceparent` of version 0.
+/// Length of a `traceparent` header of version 0.
 const TRACEPARENT_BYTES: usize = 55;
 
-/// A trace: everything that was done for one request, on whatever machines.
+/// ID of a trace, which covers all work for one request across machines.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct TraceId(NonZeroU128);
 
 impl TraceId {
-    /// A new one.
-    pub fn draw() -> Self {
+    /// Generates a random trace ID.
+    pub fn random() -> Self {
         Self(NonZeroU128::new(fastrand::u128(1..)).unwrap_or(NonZeroU128::MIN))
     }
 
-    /// As the bytes that OpenTelemetry uses.
+    /// Returns the ID as the big-endian bytes that OpenTelemetry uses.
     pub fn to_bytes(self) -> [u8; 16] {
         self.0.get().to_be_bytes()
     }
 
-    /// The reverse; `None` for zeros, which stand for no trace.
+    /// Creates an ID from big-endian bytes. Returns `None` for all zeros, which means no trace.
     pub fn from_bytes(bytes: [u8; 16]) -> Option<Self> {
         NonZeroU128::new(u128::from_be_bytes(bytes)).map(Self)
     }
@@ -41,22 +41,22 @@ impl fmt::Display for TraceId {
     }
 }
 
-/// A span within a trace.
+/// ID of a span within a trace.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct SpanId(NonZeroU64);
 
 impl SpanId {
-    /// A new one.
-    pub fn draw() -> Self {
+    /// Generates a random span ID.
+    pub fn random() -> Self {
         Self(NonZeroU64::new(fastrand::u64(1..)).unwrap_or(NonZeroU64::MIN))
     }
 
-    /// As the bytes that OpenTelemetry uses.
+    /// Returns the ID as the big-endian bytes that OpenTelemetry uses.
     pub fn to_bytes(self) -> [u8; 8] {
         self.0.get().to_be_bytes()
     }
 
-    /// The reverse; `None` for zeros, which stand for no span.
+    /// Creates an ID from big-endian bytes. Returns `None` for all zeros, which means no span.
     pub fn from_bytes(bytes: [u8; 8]) -> Option<Self> {
         NonZeroU64::new(u64::from_be_bytes(bytes)).map(Self)
     }
@@ -68,17 +68,17 @@ impl fmt::Display for SpanId {
     }
 }
 
-/// One request as this node received it.
+/// ID that this node assigns to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct RequestId(u64);
 
 impl RequestId {
-    /// A new one.
-    pub fn draw() -> Self {
+    /// Generates a random request ID.
+    pub fn random() -> Self {
         Self(fastrand::u64(..))
     }
 
-    /// As eight bytes, the most significant first.
+    /// Returns the ID as big-endian bytes.
     pub fn to_bytes(self) -> [u8; 8] {
         self.0.to_be_bytes()
     }
@@ -90,25 +90,25 @@ impl fmt::Display for RequestId {
     }
 }
 
-/// A place in a trace, as it goes from one process to the next.
+/// The trace context that a caller passes to another process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TraceContext {
-    /// The trace.
+    /// ID of the trace.
     pub trace: TraceId,
-    /// The caller's span.
+    /// ID of the caller's span.
     pub span: SpanId,
-    /// Whether the caller records it.
+    /// Whether the caller records the trace.
     pub is_sampled: bool,
 }
 
 impl TraceContext {
-    /// Reads a `traceparent`. `None` if it is malformed: such a header is to be ignored.
+    /// Parses a `traceparent` header. Returns `None` if it is malformed, in which case it must be ignored.
     pub fn parse(header: &str) -> Option<Self> {
         let bytes = header.as_bytes();
         let fields = bytes.get(..TRACEPARENT_BYTES)?;
         let version = hex(fields.get(..2)?)?;
         let is_longer = bytes.len() > TRACEPARENT_BYTES;
-        // Later versions may append fields; version 0 may not, and 255 does not exist.
+        // Later versions may append fields, but version 0 may not. Version 255 is invalid.
         let is_wrong_length = match version {
             0 => is_longer,
             0xff => true,
@@ -128,7 +128,7 @@ impl TraceContext {
     }
 }
 
-/// As `traceparent`.
+/// Formats the context as a `traceparent` header.
 impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let flags = u8::from(self.is_sampled);
@@ -136,7 +136,7 @@ impl fmt::Display for TraceContext {
     }
 }
 
-/// Lower-case hexadecimal digits; the standard allows no others.
+/// Parses lowercase hexadecimal digits. The standard doesn't allow uppercase.
 fn hex(digits: &[u8]) -> Option<u128> {
     digits.iter().try_fold(0, |value, digit| {
         let digit = match digit {
@@ -151,21 +151,21 @@ fn hex(digits: &[u8]) -> Option<u128> {
 /// The identifiers of one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestTrace {
-    /// The request.
+    /// ID of the request.
     pub request: RequestId,
-    /// Its trace: the caller's, or a new one.
+    /// The caller's trace ID, or a new one if the caller sent none.
     pub trace: TraceId,
-    /// Where in the trace the caller is, if it said so.
+    /// The caller's trace context, if the request had a valid `traceparent` header.
     pub parent: Option<TraceContext>,
 }
 
 impl RequestTrace {
-    /// For a request with this `traceparent`. One that is malformed counts as none.
+    /// Creates the IDs for a new request from its optional `traceparent` header. A malformed header is ignored.
     pub fn begin(traceparent: Option<&str>) -> Self {
         let parent = traceparent.and_then(TraceContext::parse);
         Self {
-            request: RequestId::draw(),
-            trace: parent.map_or_else(TraceId::draw, |parent| parent.trace),
+            request: RequestId::random(),
+            trace: parent.map_or_else(TraceId::random, |parent| parent.trace),
             parent,
         }
     }
@@ -178,7 +178,7 @@ mod tests {
     const EXAMPLE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[test]
-    fn the_example_of_the_standard_reads_and_writes() {
+    fn the_w3c_example_round_trips() {
         let context = TraceContext::parse(EXAMPLE).expect("valid");
         assert_eq!(
             context.trace.to_string(),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_standard_forbids_is_no_context() {
+    fn malformed_traceparent_headers_are_rejected() {
         let with = |from: &str, to: &str| EXAMPLE.replacen(from, to, 1);
         for header in [
             String::new(),

@@ -1,4 +1,4 @@
-//! Repairs files that a failed write has left different on the disk and in memory.
+//! Repairs files whose content on disk differs from the page cache after a failed write.
 //!
 //! If the kernel can't write a page of a file, it reports the error once and then treats the page as written. Programs
 //! keep reading the new content from the page cache, and the next fsync succeeds, but the content is lost when the
@@ -12,22 +12,22 @@ use std::path::Path;
 
 use rustix::fs::{Advice, fadvise};
 
-/// Size of the parts that are compared. The kernel drops only whole folios (blocks of the page cache) and aligns them to
-/// their size, which is far below this one.
+/// Chunk size for comparing a file's cached content with the disk. It is far larger than a folio (an aligned block of
+/// the page cache), because the kernel evicts only whole folios.
 const PART_BYTES: usize = 4 << 20;
 
-/// Makes the content of the file at `path` durable as programs read it: writes the parts again that differ on the disk.
-/// Blocks, and reads the whole file from the disk. No other thread or process may write to the file.
+/// Rewrites the parts of the file at `path` that differ between the page cache and the disk, and syncs the file.
+/// Blocks, and reads the whole file from the disk. No other thread or process may write to the file during the call.
 ///
 /// Pages that another process has mapped stay in the page cache, so they can't be compared with the disk.
 ///
 /// # Errors
 ///
-/// The error of the operating system if the file can't be opened, written or synced.
-pub fn write_again(path: &Path) -> io::Result<()> {
-    let bytes = write_again_after(path, |file, offset| {
+/// The operating system's error if the file can't be opened, written or synced.
+pub fn rewrite_lost_pages(path: &Path) -> io::Result<()> {
+    let bytes = rewrite_lost_pages_with(path, |file, offset| {
         let length = NonZeroU64::new(PART_BYTES as u64);
-        // Ignore the error: a file system that can't drop cached pages still works as before.
+        // Ignore the error: the file remains usable if the file system can't drop cached pages.
         let _ = fadvise(file, offset, length, Advice::DontNeed);
     })?;
     if bytes > 0 {
@@ -39,11 +39,12 @@ pub fn write_again(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Does the work of [`write_again`], and returns how many bytes it wrote. `drop_cached` drops the cached pages of the
-/// part at an offset.
-fn write_again_after(path: &Path, drop_cached: impl Fn(&File, u64)) -> io::Result<u64> {
+/// Implements [`rewrite_lost_pages`] and returns the number of bytes rewritten. The `drop_cached` callback evicts the
+/// chunk at a given offset from the page cache.
+fn rewrite_lost_pages_with(path: &Path, drop_cached: impl Fn(&File, u64)) -> io::Result<u64> {
     let file = File::open(path)?;
-    // Only pages without unwritten changes can be dropped. Ignore the error: the comparison finds what wasn't written.
+    // Sync first, because only clean pages can be evicted. Ignore the error: the comparison finds whatever wasn't
+    // written.
     let _ = file.sync_all();
     let length = file.metadata()?.len();
     let (mut cached, mut stored) = (vec![0; PART_BYTES], vec![0; PART_BYTES]);
@@ -52,7 +53,8 @@ fn write_again_after(path: &Path, drop_cached: impl Fn(&File, u64)) -> io::Resul
         let bytes =
             usize::try_from(length - offset).map_or(PART_BYTES, |rest| rest.min(PART_BYTES));
         let (cached, stored) = (&mut cached[..bytes], &mut stored[..bytes]);
-        // A part that can't be read is not in memory either. The caller finds out whether it needs that part.
+        // Skip unreadable chunks, because the page cache has no copy to repair them from. The caller sees the error if
+        // it reads such a chunk later.
         if file.read_exact_at(cached, offset).is_ok() {
             drop_cached(&file, offset);
             let is_stored = file.read_exact_at(stored, offset).is_ok() && cached == stored;
@@ -73,17 +75,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_disk_lacks_is_written_again() {
+    fn parts_that_differ_on_disk_are_rewritten() {
         let folder = tempfile::tempdir().expect("folder");
         let path = folder.path().join("file");
         let content: Vec<u8> = [3, 5, 7].repeat(PART_BYTES * 2 / 3 + 77);
         std::fs::write(&path, &content).expect("written");
-        let unchanged = write_again_after(&path, |_, _| {});
+        let unchanged = rewrite_lost_pages_with(&path, |_, _| {});
         assert_eq!(unchanged.expect("compared"), 0);
-        // The disk has something else in the second part, and in the last one.
+        // Simulate different content on the disk in the second part and in the last part.
         let disk = OpenOptions::new().write(true).open(&path).expect("open");
         let part = PART_BYTES as u64;
-        let rewritten = write_again_after(&path, |_, offset| {
+        let rewritten = rewrite_lost_pages_with(&path, |_, offset| {
             if offset > 0 {
                 disk.write_all_at(&[0; 77], offset).expect("written");
             }

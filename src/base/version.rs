@@ -1,10 +1,10 @@
-//! Which build this is.
+//! Version information of this build.
 
 /// Version of the package.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Commit that was built: that of the variable `KES_COMMIT`, or in an optimized build that of the
-/// checkout, with `-dirty` if it was changed (`proto/build.rs`).
+/// Git commit of this build, from the `KES_COMMIT` environment variable. If that is unset, optimized builds use the
+/// checked-out commit and append `-dirty` for local changes (`proto/build.rs`).
 pub const COMMIT: &str = match option_env!("KES_COMMIT") {
     Some(commit) => commit,
     None => "<unknown>",

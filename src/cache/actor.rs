@@ -1,7 +1,7 @@
-//! Lets keys go when their time has come.
+//! The actor that evicts expired keys from the cache.
 //!
-//! Hits and loads do not come through here, and never wait for this actor. Its own work on the
-//! keys, which may be many, is done on the blocking pool.
+//! Cache hits and loads bypass this actor and never wait for it. Eviction may touch many keys, so it runs on the
+//! blocking pool.
 
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture,
@@ -10,33 +10,34 @@ use actix::{
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::Expiry;
+use super::ExpirySettings;
 use super::handle::KeyCache;
 use super::messages::{Clear, ReplaceExpiry, Stop};
-use super::sweep::{Sweep, Timer, decide};
-use crate::base::exit::DeathWatch;
-use crate::base::limits::{MAILBOX_CAPACITY, STORE_DOUBT_PAUSE, STORE_PROBE_INTERVAL};
+use super::sweep::{EvictionScope, Timer, decide};
+use crate::base::exit::ActorExitGuard;
+use crate::base::limits::{MAILBOX_CAPACITY, STORE_PROBE_INTERVAL, STORE_REPROBE_INTERVAL_MIN};
+use crate::base::task;
 use crate::gateway::StoreStatus;
 
-/// The timers of a [`KeyCache`].
+/// Runs the expiry timers of a [`KeyCache`].
 pub(crate) struct KeyCacheActor {
     cache: KeyCache,
-    expiry: Expiry,
+    expiry: ExpirySettings,
     tickers: Vec<SpawnHandle>,
-    /// Runs while the store is offline.
+    /// Timer that runs while the keystore is offline.
     offline_ticker: Option<SpawnHandle>,
-    /// The store is being asked whether it is there, before keys go.
+    /// Whether an eviction is waiting for the result of a keystore probe.
     is_asking: bool,
-    /// Two sweeps for unused keys at a time would find no key used.
+    /// Whether a sweep for unused keys is running. A second, concurrent sweep would see all keys as unused.
     is_sweeping_unused: bool,
-    /// The generation of the store at the last look.
+    /// Keystore generation at the last check. It changes when the keystore is replaced.
     generation: u64,
-    watch: DeathWatch,
+    watch: ActorExitGuard,
 }
 
 impl KeyCacheActor {
-    /// The actor of `cache`, which must have no other.
-    pub(crate) fn new(cache: KeyCache, expiry: Expiry, watch: DeathWatch) -> Self {
+    /// Creates the actor for `cache`. A cache must have only one actor.
+    pub(crate) fn new(cache: KeyCache, expiry: ExpirySettings, watch: ActorExitGuard) -> Self {
         Self {
             generation: cache.gateway().generation(),
             cache,
@@ -63,7 +64,7 @@ impl KeyCacheActor {
         }
     }
 
-    /// Lets the time run for which keys are kept, from the moment at which the store is offline.
+    /// Starts the offline expiry timer if the keystore is offline, and cancels it otherwise.
     fn start_offline_ticker(&mut self, context: &mut Context<Self>) {
         if let Some(ticker) = self.offline_ticker.take() {
             context.cancel_future(ticker);
@@ -88,7 +89,7 @@ impl KeyCacheActor {
         let changed = async move { offline.changed().await.map(|()| offline) };
         let changed = changed.into_actor(self);
         context.spawn(changed.map(|changed, actor: &mut Self, context| {
-            // The gateway lives as long as the cache.
+            // The channel never closes, because the gateway lives as long as the cache.
             if let Ok(offline) = changed {
                 actor.start_offline_ticker(context);
                 actor.watch_offline(offline, context);
@@ -98,7 +99,7 @@ impl KeyCacheActor {
 
     fn tick(&mut self, timer: Timer, context: &mut Context<Self>) {
         let is_offline = self.cache.gateway().status() == StoreStatus::Offline;
-        if is_offline || !self.asks_before(timer) {
+        if is_offline || !self.should_probe_before(timer) {
             self.sweep(timer, is_offline, context);
             return;
         }
@@ -107,7 +108,7 @@ impl KeyCacheActor {
         }
         let gateway = self.cache.gateway().clone();
         let asked = async move {
-            let asked = gateway.ask_whether_it_serves(gateway.current());
+            let asked = gateway.check_serves_requests(gateway.current());
             asked.await.is_err()
         };
         let asked = asked.into_actor(self);
@@ -117,27 +118,27 @@ impl KeyCacheActor {
         }));
     }
 
-    /// Whether the store is asked before keys go: it may have gone away since the last probe, and then
-    /// they are to be kept.
-    fn asks_before(&self, timer: Timer) -> bool {
+    /// Returns whether to probe the keystore before `timer` evicts keys. If the keystore has gone offline since the
+    /// last probe, the keys must be kept.
+    fn should_probe_before(&self, timer: Timer) -> bool {
         let interval = timer.interval(&self.expiry);
         !self.expiry.offline.is_zero()
             && timer != Timer::Offline
-            && interval.is_some_and(|interval| interval >= STORE_DOUBT_PAUSE)
+            && interval.is_some_and(|interval| interval >= STORE_REPROBE_INTERVAL_MIN)
     }
 
     fn sweep(&mut self, timer: Timer, offline: bool, context: &mut Context<Self>) {
         match decide(&self.expiry, offline, timer) {
-            Sweep::Nothing => {}
-            Sweep::All => self.clear(context),
-            Sweep::Unused => self.drop_unused(context),
+            EvictionScope::Nothing => {}
+            EvictionScope::All => self.clear(context),
+            EvictionScope::Unused => self.drop_unused(context),
         }
     }
 
     fn clear(&self, context: &mut Context<Self>) {
         let cache = self.cache.clone();
         let runtime = self.cache.gateway().runtime();
-        let work = runtime.spawn_blocking(move || cache.clear());
+        let work = task::spawn_blocking_on(runtime, move || cache.clear());
         context.spawn(work.into_actor(self).map(|_done, _actor, _context| {}));
     }
 
@@ -148,14 +149,14 @@ impl KeyCacheActor {
         self.is_sweeping_unused = true;
         let cache = self.cache.clone();
         let runtime = self.cache.gateway().runtime();
-        let work = runtime.spawn_blocking(move || cache.drop_unused());
+        let work = task::spawn_blocking_on(runtime, move || cache.drop_unused());
         let work = work.into_actor(self);
         context.spawn(work.map(|_done, actor: &mut Self, _context| {
             actor.is_sweeping_unused = false;
         }));
     }
 
-    /// Keys of a replaced store are not served any more; here their memory is freed.
+    /// Frees the cached keys of a replaced keystore. The cache has already stopped serving them.
     fn drop_stale(&mut self, context: &mut Context<Self>) {
         let generation = self.cache.gateway().generation();
         if generation == self.generation {
@@ -164,7 +165,7 @@ impl KeyCacheActor {
         self.generation = generation;
         let cache = self.cache.clone();
         let runtime = self.cache.gateway().runtime();
-        let work = runtime.spawn_blocking(move || cache.drop_stale());
+        let work = task::spawn_blocking_on(runtime, move || cache.drop_stale());
         context.spawn(work.into_actor(self).map(|_done, _actor, _context| {}));
     }
 }
@@ -191,8 +192,8 @@ impl Handler<ReplaceExpiry> for KeyCacheActor {
         self.expiry = message.expiry;
         self.start_tickers(context);
         self.start_offline_ticker(context);
-        // Answered before the keys are wiped, which may take long: those of a replaced store are not
-        // served any more in any case. The sender may have given up waiting.
+        // Reply first, because wiping the keys can be slow. Keys from a replaced keystore are no longer served anyway.
+        // Ignore the error: the sender may have stopped waiting.
         let _ = message.reply.send(());
         self.clear(context);
     }

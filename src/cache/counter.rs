@@ -1,29 +1,29 @@
-//! A counter that many threads increment without disturbing each other.
+//! A sharded counter that many threads can increment without contention.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// More than this many threads share shards, which costs speed and nothing else.
+/// Number of shards. If there are more threads than shards, some threads share one, which is slower but still correct.
 const SHARDS: usize = 32;
 
-/// The next thread's shard. The only state of this module that counters share; it carries nothing
-/// but a distribution.
+/// Shard index to assign to the next new thread. All counters share it, because it only distributes threads across
+/// shards.
 static NEXT_SHARD: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     static SHARD: usize = NEXT_SHARD.fetch_add(1, Ordering::Relaxed) % SHARDS;
 }
 
-/// A count, spread over cache lines.
+/// A counter that is spread over several cache lines.
 #[derive(Default)]
 pub(super) struct Counter([Shard; SHARDS]);
 
-/// Two cache lines: processors fetch them in pairs.
+/// One shard, aligned to two cache lines because processors fetch them in pairs.
 #[derive(Default)]
 #[repr(align(128))]
 struct Shard(AtomicU64);
 
 impl Counter {
-    /// Hot path.
+    /// Adds one to this thread's shard. Hot path.
     pub(super) fn increment(&self) {
         let shard = SHARD.with(|shard| *shard);
         if let Some(shard) = self.0.get(shard) {

@@ -5,28 +5,30 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use crate::crypto::version_mark::FIRST_VERSION;
 use crate::crypto::versioned_key::VersionedKey;
 
-/// A decrypted key and what the cache knows about it.
+/// A decrypted key and its cache metadata.
 pub struct CachedKey {
     key: VersionedKey,
-    /// The generation of the gateway whose store the key came from.
+    /// Generation of the keystore from which the key was loaded. It changes when the keystore is replaced.
     generation: u64,
     /// Whether the key was used since the last sweep.
     used: AtomicBool,
-    /// For each version, the hour and the operations that were noted: so that of many uses one is.
-    marks: UseMarks,
+    /// Tracks which key uses were already recorded, so that each operation is recorded only once per key version and
+    /// hour.
+    marks: VersionLastUses,
 }
 
-/// What was noted of versions: the hour since 1970, and below it a bit for each operation.
-struct UseMarks {
+/// The last recorded use of each key version. Each mark holds the hours since 1970 in its high bits and one flag per
+/// operation in its low bits.
+struct VersionLastUses {
     first: AtomicU32,
-    /// From the second on, by their numbers.
+    /// Usage marks for key versions 2 and later, in order.
     later: Box<[AtomicU32]>,
 }
 
-/// Bits for operations.
+/// Number of low bits in a usage mark that hold the operation flags.
 const OPERATION_BITS: u32 = 8;
 
-impl UseMarks {
+impl VersionLastUses {
     fn new(key: &VersionedKey) -> Self {
         let later = key.highest_version().saturating_sub(FIRST_VERSION);
         Self {
@@ -35,7 +37,7 @@ impl UseMarks {
         }
     }
 
-    fn of(&self, number: u32) -> Option<&AtomicU32> {
+    fn for_version(&self, number: u32) -> Option<&AtomicU32> {
         match number.checked_sub(FIRST_VERSION)? {
             0 => Some(&self.first),
             place => self.later.get(usize::try_from(place).ok()? - 1),
@@ -46,14 +48,14 @@ impl UseMarks {
 impl CachedKey {
     pub(super) fn new(key: VersionedKey, generation: u64) -> Self {
         Self {
-            marks: UseMarks::new(&key),
+            marks: VersionLastUses::new(&key),
             key,
             generation,
             used: AtomicBool::new(true),
         }
     }
 
-    /// The key.
+    /// Returns the decrypted key.
     pub fn key(&self) -> &VersionedKey {
         &self.key
     }
@@ -62,19 +64,20 @@ impl CachedKey {
         self.generation
     }
 
-    /// Hot path: reads first, because a store would take the cache line away from all other
-    /// threads.
+    /// Marks the key as used. Hot path: reads the flag first, because a write would invalidate the cache line for all
+    /// other threads.
     pub(super) fn mark_used(&self) {
         if !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Takes note that the version `number` was used for `operation`, a bit, in that hour. Whether that is news.
+    /// Records that a key version was used for an operation in the given hour. `operation` is a single-bit flag.
+    /// Returns whether this is the first such use in that hour.
     ///
     /// Hot path.
-    pub fn note_use(&self, number: u32, hour: u32, operation: u8) -> bool {
-        let Some(mark) = self.marks.of(number) else {
+    pub fn record_use(&self, number: u32, hour: u32, operation: u8) -> bool {
+        let Some(mark) = self.marks.for_version(number) else {
             return false;
         };
         let known = mark.load(Ordering::Relaxed);
@@ -83,13 +86,13 @@ impl CachedKey {
             false => hour << OPERATION_BITS | u32::from(operation),
         };
         if noted != known {
-            // Two at once may both be news, which does no harm.
+            // Two concurrent calls may both return true, which is harmless.
             mark.store(noted, Ordering::Relaxed);
         }
         noted != known
     }
 
-    /// Whether the key was used since this was asked the last time.
+    /// Clears the used flag, and returns whether the key was used since the previous call.
     pub(super) fn take_used(&self) -> bool {
         self.used.swap(false, Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! The cache as others see it.
+//! The public interface of the key cache.
 
 mod loads;
 
@@ -7,36 +7,33 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tracing::Instrument;
 
 use super::counter::Counter;
 use super::entry::CachedKey;
-use super::flights::Flights;
+use super::in_flight::InFlightLoads;
 use super::map::KeyMap;
 use crate::base::limits::CACHED_KEYS_MAX;
 use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::cluster::RecentUses;
 use crate::crypto::key_version::DecodeError;
 use crate::crypto::version_mark::FIRST_VERSION;
-use crate::gateway::{Gateway, StoreCall, Versions, parsed};
+use crate::gateway::KeystoreHandle;
 use crate::keystore::StoreError;
-use crate::keystore::versions::{DeletedKey, KeyChange, MemberCheck, Restore, StoredKey};
-use crate::telemetry::request::carried;
+use crate::keystore::command::{Change, ChangeOutcome, KeyCommand, RestoreMode};
+use crate::keystore::recent_uses::UnreportedKeyUses;
 
-/// The short name of the cache in errors of its own: to an operator it is the server.
+/// Component name in the cache's error messages. Operators see the cache as part of the server.
 const SHORT_NAME: &str = "kes";
 
-/// Why a key cannot be had.
+/// Why a key can't be loaded.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LoadError {
     /// There is no such key.
     #[error("key does not exist")]
     NotFound,
-    /// The store failed; never [`StoreError::NotFound`].
+    /// The keystore failed. Never contains [`StoreError::NotFound`].
     #[error(transparent)]
     Store(Arc<StoreError>),
-    /// What the store has under that name is not a key.
+    /// The stored value is not a valid key.
     #[error(transparent)]
     Corrupt(Arc<DecodeError>),
 }
@@ -50,39 +47,39 @@ impl From<StoreError> for LoadError {
     }
 }
 
-/// Decrypted keys, and the way to those that are not here yet. Clones share them.
+/// Cache of decrypted keys that loads missing keys from the keystore. Clones share the cache.
 ///
-/// Keys are created and deleted through it, too, so that no answer is older than the answer to a
-/// change on this node. Absent keys are not remembered.
+/// The cache only reads from the keystore. Call [`Self::invalidate_after`] after each change. The absence of a key is not
+/// cached.
 #[derive(Clone)]
 pub struct KeyCache {
-    shared: Arc<Shared>,
+    shared: Arc<CacheState>,
 }
 
-struct Shared {
-    gateway: Gateway,
+struct CacheState {
+    gateway: KeystoreHandle,
     map: KeyMap,
-    /// Returns whether cached keys may have been deleted so long ago that they must be loaded again. `None` if only the
-    /// expiry of the cache limits their age.
+    /// Callback that returns whether cached keys must be reloaded because this node may have missed deletions for too
+    /// long. If `None`, keys stay valid until they expire.
     is_outdated: Option<IsOutdated>,
-    /// Also the lock of whoever inserts into `map` or removes a single key from it.
-    flights: Mutex<Flights>,
+    /// In-flight key loads. This lock must also be held when inserting into `map` or removing a single key from it.
+    flights: Mutex<InFlightLoads>,
     hits: Counter,
     misses: Counter,
     created: Instant,
-    /// When the first key came since the cache was emptied last: milliseconds after `created` and one;
-    /// 0 if none came.
+    /// When the first key was inserted after the cache was last cleared, in milliseconds since `created`, plus one.
+    /// Zero means that no key has been inserted.
     first_key: AtomicU64,
-    /// What the cluster does not know yet of when keys were used.
-    uses: Arc<RecentUses>,
-    /// When the keys go that are kept because the store is offline.
+    /// Recent key uses that are not yet reported to the cluster.
+    uses: Arc<UnreportedKeyUses>,
+    /// When the cached keys expire while the keystore is offline.
     offline_until: Mutex<Option<Instant>>,
 }
 
 type IsOutdated = Box<dyn Fn() -> bool + Send + Sync>;
 
-impl Shared {
-    /// Calls `f` with the key `name` if it is cached and may be used without another load.
+impl CacheState {
+    /// Calls `f` with the cached key named `name`. Returns `None` if the key has to be loaded first.
     ///
     /// Hot path.
     fn with_usable<R>(&self, name: &str, f: impl FnOnce(&Arc<CachedKey>) -> R) -> Option<R> {
@@ -98,58 +95,54 @@ impl Shared {
         is_outdated.is_some_and(|is_outdated| is_outdated())
     }
 
-    fn note_key(&self) {
+    fn record_first_insertion(&self) {
         let at = u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX - 1);
         let order = Ordering::Relaxed;
-        // If another one is the first, this is not.
+        // Ignore the error: another key was inserted first.
         let _ = self.first_key.compare_exchange(0, at + 1, order, order);
     }
-}
 
-impl Shared {
-    /// Detaches the loads of the key `name`, in every spelling if the store ignores case.
-    fn detach(&self, flights: &mut Flights, name: &str) {
+    /// Marks in-flight loads of the key `name` as outdated, so that their results are not cached. Ignores case if the
+    /// keystore is case-insensitive.
+    fn detach(&self, flights: &mut InFlightLoads, name: &str) {
         match self.gateway.ignores_case() {
-            true => flights.detach_in_any_case(name),
+            true => flights.detach_ignoring_case(name),
             false => flights.detach(name),
         }
     }
-
-    /// Drops what is cached of the key `name` under other spellings, if the store ignores case. Called without the lock of
-    /// `flights`, because it looks at all keys. The loads of that key must be detached before.
-    fn remove_other_spellings(&self, name: &str) {
-        if self.gateway.ignores_case() {
-            self.map.remove_in_any_case(name);
-        }
-    }
 }
 
-/// A cache whose store is offline.
+/// Describes a keystore outage and how long the cache keeps its keys during it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct OfflineCache {
-    /// Since when.
+pub struct OutageRetention {
+    /// When the keystore went offline.
     pub since: Instant,
-    /// Until when keys are kept however old they are, or were kept; `None` if they go as always.
+    /// Deadline until which cached keys are kept regardless of their age. It may be in the past. `None` if the normal
+    /// expiry applies.
     pub until: Option<Instant>,
 }
 
 impl KeyCache {
-    /// An empty cache in front of `gateway`.
-    pub fn new(gateway: Gateway) -> Self {
+    /// Creates an empty cache in front of `gateway`.
+    pub fn new(gateway: KeystoreHandle) -> Self {
         Self::with_capacity(gateway, CACHED_KEYS_MAX, None)
     }
 
-    /// Creates an empty cache in front of `gateway` whose keys are loaded again at each use while `is_outdated` returns
-    /// true. Each use of a cached key calls `is_outdated`, so it must be fast.
-    pub fn outdated_if(
-        gateway: Gateway,
+    /// Creates an empty cache in front of `gateway`. While `is_outdated` returns true, keys are reloaded on every use.
+    /// Each use of a cached key calls `is_outdated`, so it must be fast.
+    pub fn with_outdated_check(
+        gateway: KeystoreHandle,
         is_outdated: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
         Self::with_capacity(gateway, CACHED_KEYS_MAX, Some(Box::new(is_outdated)))
     }
 
-    fn with_capacity(gateway: Gateway, capacity: usize, is_outdated: Option<IsOutdated>) -> Self {
-        let shared = Shared {
+    fn with_capacity(
+        gateway: KeystoreHandle,
+        capacity: usize,
+        is_outdated: Option<IsOutdated>,
+    ) -> Self {
+        let shared = CacheState {
             is_outdated,
             gateway,
             map: KeyMap::new(capacity),
@@ -166,10 +159,10 @@ impl KeyCache {
         }
     }
 
-    /// Calls `f` with the key `name` if that is cached, and counts a hit or a miss.
+    /// Calls `f` with the key `name`, or returns `None` if it is not cached. Counts a hit or a miss.
     ///
-    /// Hot path: no lock, no allocation, no copy of the key. `f` holds up the memory of keys that
-    /// are dropped meanwhile, so it must not take long.
+    /// Hot path: no lock, no allocation, and no copy of the key. `f` must be quick, because evicted keys can't be freed
+    /// while it runs.
     pub fn with_cached<R>(&self, name: KeyName<'_>, f: impl FnOnce(&CachedKey) -> R) -> Option<R> {
         let result = self.shared.with_usable(name.as_str(), |entry| f(entry));
         match result {
@@ -179,64 +172,27 @@ impl KeyCache {
         result
     }
 
-    /// Stores `value` under `name`, see [`Gateway::create`]. The key is not cached by this. Whoever
-    /// asks for it afterwards does not get an answer from before, nor a key of that name from before.
+    /// Returns whether the cache holds the only remaining copy of the key `name`, because the keystore no longer has
+    /// it. Creating a key with that name would drop this copy.
     ///
-    /// The call goes on if the caller goes away.
-    ///
-    /// # Errors
-    ///
-    /// Those of the store; and [`StoreError::Exists`] if the key is served here although the store has lost it:
-    /// another key of that name would take its last copy.
-    pub async fn create(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
-        let cache = self.clone();
-        let key = name.as_str().to_owned();
-        let change = async move {
-            let name = KeyName::parse(&key).ok_or(StoreError::InvalidName { store: SHORT_NAME })?;
-            if cache.has_the_last_copy(name).await {
-                tracing::warn!(
-                    key = %name,
-                    "failed to create the key: this server has the key in use, but the keystore no \
-                     longer contains the key. Check whether the keystore was restored to an \
-                     earlier state. If the key was deleted on purpose, delete the key on this \
-                     server as well: kes key rm {name}"
-                );
-                return Err(StoreError::Exists);
-            }
-            let created = cache.shared.gateway.create(name, value).await;
-            let mut flights = cache.flights();
-            cache.shared.detach(&mut flights, &key);
-            if matches!(created, Ok(()) | Err(StoreError::Exists)) {
-                // What is cached may be a key of that name that somebody else has deleted.
-                cache.shared.map.remove(&key);
-                drop(flights);
-                cache.shared.remove_other_spellings(&key);
-            }
-            created
-        };
-        self.run(change.in_current_span()).await
-    }
-
-    /// Whether a key is cached that the store does not have any more. Not where this process hears of keys that
-    /// others delete: there it is about to.
-    async fn has_the_last_copy(&self, name: KeyName<'_>) -> bool {
+    /// Always returns `false` if the keystore notifies this node of deletions.
+    pub async fn has_last_copy(&self, name: KeyName<'_>) -> bool {
+        let CacheState { gateway, map, .. } = &*self.shared;
         let is_cached = |generation| {
-            let found = self.shared.map.with(name.as_str(), generation, |_| ());
-            found.is_some()
-                || self.shared.gateway.ignores_case()
-                    && self.shared.map.has_in_any_case(name.as_str(), generation)
+            map.with(name.as_str(), generation, |_| ()).is_some()
+                || gateway.ignores_case() && map.contains_ignoring_case(name.as_str(), generation)
         };
-        let gateway = &self.shared.gateway;
-        let current = gateway.current();
-        let generation = current.generation();
         let store = gateway.store();
-        // Files that others remove are noticed by the gateway.
-        let is_told = store.tells_of_deletions() || store.files().is_some();
-        if is_told || !is_cached(generation) {
+        // The gateway notices when another process removes key files.
+        if store.notifies_of_deletions() || store.files().is_some() {
+            return false;
+        }
+        let current = gateway.current();
+        if !is_cached(current.generation()) {
             return false;
         }
         let stored = gateway.get_from(current, name, FIRST_VERSION).await;
-        // A store that deletes in the background would take another key of that name in a moment.
+        // A keystore that deletes in the background will soon accept a new key with this name.
         let is_lost = matches!(
             stored,
             Err(StoreError::NotFound
@@ -245,255 +201,77 @@ impl KeyCache {
                     ..
                 })
         );
-        // Not if it went meanwhile.
+        // Check again, because the key may have been evicted in the meantime.
         is_lost && is_cached(gateway.generation())
     }
 
-    /// Removes the key `name` from the store and then from the cache, see [`Gateway::delete`].
-    /// Whoever asks for it afterwards does not get it, unless somebody created it again.
-    ///
-    /// The call goes on if the caller goes away.
-    ///
-    /// # Errors
-    ///
-    /// Those of the store. Only after [`StoreError::NotFound`] the key is not cached any more.
-    pub async fn delete(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        let cache = self.clone();
-        let key = name.as_str().to_owned();
-        let change = async move {
-            let name = KeyName::parse(&key).ok_or(StoreError::InvalidName { store: SHORT_NAME })?;
-            let deleted = cache.shared.gateway.delete(name).await;
-            let mut flights = cache.flights();
-            cache.shared.detach(&mut flights, &key);
-            let is_gone = matches!(
-                deleted,
-                Ok(()) | Err(StoreError::NotFound | StoreError::Deleted { .. })
-            );
-            if is_gone {
-                cache.shared.map.remove(&key);
-                drop(flights);
-                cache.shared.remove_other_spellings(&key);
+    /// Drops any cached keys that `command` may have changed, so that the client sees the change in its next request.
+    pub fn invalidate_after(
+        &self,
+        command: &KeyCommand,
+        result: &Result<ChangeOutcome, StoreError>,
+    ) {
+        let name = command.name().as_str();
+        let is_outdated = match (&command.change, result) {
+            // If the key already exists, the cache may hold an older key with the same name that another server has
+            // deleted.
+            (Change::Create(..), Ok(_) | Err(StoreError::Exists))
+            | (Change::Delete, Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => {
+                true
             }
-            deleted
-        };
-        self.run(change.in_current_span()).await
-    }
-
-    /// Removes the key `name` if it can be restored afterwards, see
-    /// [`KeyVersions::delete_restorable`](crate::keystore::versions::KeyVersions::delete_restorable). Returns for how many
-    /// hours.
-    ///
-    /// The call goes on if the caller goes away.
-    ///
-    /// # Errors
-    ///
-    /// Those of the store.
-    pub async fn delete_restorable(&self, name: KeyName<'_>) -> Result<u32, StoreError> {
-        let (cache, key) = (self.clone(), name.as_str().to_owned());
-        let change = async move {
-            let gateway = &cache.shared.gateway;
-            let of = key.clone();
-            let delete = move |versions: Versions| async move {
-                versions.of()?.delete_restorable(parsed(&of)?).await
-            };
-            let name = Some(parsed(&key)?);
-            let deleted = gateway.ask_versions(StoreCall::Delete, "delete", name, delete);
-            let deleted = deleted.await;
-            cache.forget(&key);
-            deleted
-        };
-        self.run(change.in_current_span()).await
-    }
-
-    /// Adds a version with that `value` to the key `name`, see [`Gateway::rotate`]; gives its number. Whoever uses the key
-    /// afterwards encrypts with that version or a later one.
-    ///
-    /// The call goes on if the caller goes away.
-    ///
-    /// # Errors
-    ///
-    /// Those of the store.
-    pub async fn rotate(&self, name: KeyName<'_>, value: SecretBytes) -> Result<u32, StoreError> {
-        let cache = self.clone();
-        let key = name.as_str().to_owned();
-        let change = async move {
-            let name = KeyName::parse(&key).ok_or(StoreError::InvalidName { store: SHORT_NAME })?;
-            let rotated = cache.shared.gateway.rotate(name, value).await;
-            // Whatever became of it: the next one who needs the key looks.
-            cache.forget(&key);
-            rotated
-        };
-        self.run(change.in_current_span()).await
-    }
-
-    /// Changes how the key `name` can be used, see
-    /// [`KeyVersions::change`](crate::keystore::versions::KeyVersions::change).
-    /// Whoever uses it afterwards finds it so.
-    ///
-    /// This and what follows goes on if the caller goes away.
-    ///
-    /// # Errors
-    ///
-    /// Those of the store.
-    pub async fn change(&self, name: KeyName<'_>, change: KeyChange) -> Result<(), StoreError> {
-        let call = move |versions: Versions, key: String| async move {
-            versions.of()?.change(parsed(&key)?, change).await
-        };
-        self.change_by("change", name, call).await
-    }
-
-    /// Brings a deleted key back, see [`KeyVersions::restore`](crate::keystore::versions::KeyVersions::restore).
-    ///
-    /// # Errors
-    ///
-    /// Those of the store.
-    pub async fn restore(
-        &self,
-        name: KeyName<'_>,
-        id: u128,
-        how: Restore,
-    ) -> Result<(), StoreError> {
-        let other = match &how {
-            Restore::As(to) => Some(to.clone()),
-            Restore::AsItWas | Restore::AddToKey { .. } => None,
-        };
-        let cache = self.clone();
-        let call = move |versions: Versions, key: String| async move {
-            let restored = versions.of()?.restore(parsed(&key)?, id, how).await;
-            // Nobody may join a load that began before there was such a key.
-            if let Some(other) = other {
-                cache.forget(&other);
+            // Keep the cached key. Clients retry creations and deletions during a keystore outage, when the cache has
+            // the only usable copy.
+            (Change::Create(..) | Change::Delete, Err(_)) => false,
+            (Change::Restore(_, RestoreMode::As(other)), _) => {
+                self.invalidate(other);
+                true
             }
-            restored
+            // Even a failed change may have taken effect.
+            _ => true,
         };
-        self.change_by("restore", name, call).await
+        match is_outdated {
+            true => self.invalidate(name),
+            false => self.shared.detach(&mut self.lock_loads(), name),
+        }
     }
 
-    /// Forgets a deleted key for good, see [`KeyVersions::purge`](crate::keystore::versions::KeyVersions::purge).
-    ///
-    /// # Errors
-    ///
-    /// Those of the store.
-    pub async fn purge(
-        &self,
-        name: KeyName<'_>,
-        id: u128,
-        check: MemberCheck,
-    ) -> Result<Vec<String>, StoreError> {
-        let call = move |versions: Versions, key: String| async move {
-            versions.of()?.purge(parsed(&key)?, id, check).await
-        };
-        self.change_by("purge", name, call).await
-    }
-
-    /// Forgets a removed version for good, see [`KeyVersions::erase`](crate::keystore::versions::KeyVersions::erase).
-    ///
-    /// # Errors
-    ///
-    /// Those of the store.
-    pub async fn erase(
-        &self,
-        name: KeyName<'_>,
-        number: u32,
-        check: MemberCheck,
-    ) -> Result<Vec<String>, StoreError> {
-        let call = move |versions: Versions, key: String| async move {
-            versions.of()?.erase(parsed(&key)?, number, check).await
-        };
-        self.change_by("erase", name, call).await
-    }
-
-    /// Has the store change the key `name` by `call`, and then looks anew at what it is.
-    async fn change_by<T, F>(
-        &self,
-        verb: &'static str,
-        name: KeyName<'_>,
-        call: impl FnOnce(Versions, String) -> F + Send + 'static,
-    ) -> Result<T, StoreError>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, StoreError>> + Send + 'static,
-    {
-        let (cache, key) = (self.clone(), name.as_str().to_owned());
-        let change = async move {
-            let gateway = &cache.shared.gateway;
-            let ask = |versions| call(versions, key.clone());
-            let name = Some(parsed(&key)?);
-            let changed = gateway.ask_versions(StoreCall::Change, verb, name, ask);
-            let changed = changed.await;
-            cache.forget(&key);
-            changed
-        };
-        self.run(change.in_current_span()).await
-    }
-
-    /// Lists deleted keys, see [`KeyVersions::deleted`](crate::keystore::versions::KeyVersions::deleted).
-    ///
-    /// # Errors
-    ///
-    /// Those of the store.
-    pub async fn deleted(
-        &self,
-        prefix: &str,
-        start: Option<String>,
-        limit: usize,
-    ) -> Result<(Vec<DeletedKey>, Option<String>), StoreError> {
-        let prefix = prefix.to_owned();
-        let ask = move |versions: Versions| async move {
-            let versions = versions.of()?;
-            versions.deleted(&prefix, start.as_deref(), limit).await
-        };
-        let gateway = &self.shared.gateway;
-        gateway
-            .ask_versions(StoreCall::List, "list", None, ask)
-            .await
-    }
-
-    /// All that the store has of the key `name`, whatever is cached.
-    ///
-    /// # Errors
-    ///
-    /// Those of the store.
-    pub async fn stored(&self, name: KeyName<'_>) -> Result<StoredKey, StoreError> {
-        let gateway = &self.shared.gateway;
-        gateway
-            .get_from(gateway.current(), name, FIRST_VERSION)
-            .await
-    }
-
-    /// Forgets the key `name`: the store has more of it by now.
-    pub fn forget(&self, name: &str) {
-        let mut flights = self.flights();
+    /// Drops the key `name` from the cache, because it has changed in the keystore.
+    pub fn invalidate(&self, name: &str) {
+        let mut flights = self.lock_loads();
         self.shared.detach(&mut flights, name);
         self.shared.map.remove(name);
         drop(flights);
-        self.shared.remove_other_spellings(name);
+        // Remove names that differ only in case. This scans all keys, so do it without holding the lock.
+        if self.shared.gateway.ignores_case() {
+            self.shared.map.remove_ignoring_case(name);
+        }
     }
 
-    /// What the cluster does not know yet of when keys were used.
-    pub fn uses(&self) -> &Arc<RecentUses> {
+    /// Returns the recent key uses that are not yet reported to the cluster.
+    pub fn uses(&self) -> &Arc<UnreportedKeyUses> {
         &self.shared.uses
     }
 
-    /// Forgets all keys. Blocks for as long as it takes to wipe them.
+    /// Drops all keys. Blocks until they are wiped.
     pub fn clear(&self) {
-        self.flights().detach_all();
-        // Not afterwards: a key that comes meanwhile must not be forgotten.
+        self.lock_loads().detach_all();
+        // Reset the time of the first insertion before clearing, so that a concurrent insertion can set it again.
         self.shared.first_key.store(0, Ordering::Relaxed);
         self.shared.map.clear();
     }
 
-    /// How many keys are cached.
+    /// Returns the number of cached keys.
     pub fn len(&self) -> usize {
         self.shared.map.len()
     }
 
-    /// Whether no key is cached.
+    /// Returns whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// No cached key is older than this: time since the first one came after the cache was emptied last.
+    /// Returns an upper bound on the age of any cached key. It is measured from the first insertion after the cache was
+    /// last cleared.
     pub fn age(&self) -> Duration {
         match self.shared.first_key.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -504,71 +282,58 @@ impl KeyCache {
         }
     }
 
-    /// How often [`Self::with_cached`] found the key.
+    /// Returns the number of cache hits in [`Self::with_cached`].
     pub fn hits(&self) -> u64 {
         self.shared.hits.total()
     }
 
-    /// How often [`Self::with_cached`] did not find the key.
+    /// Returns the number of cache misses in [`Self::with_cached`].
     pub fn misses(&self) -> u64 {
         self.shared.misses.total()
     }
 
-    /// Since when there is nothing but what is cached, and for how long; `None` if the store is there.
-    pub fn offline(&self) -> Option<OfflineCache> {
+    /// Returns when the keystore went offline and how long keys are kept, or `None` if it is online.
+    pub fn offline(&self) -> Option<OutageRetention> {
         let since = self.shared.gateway.offline_since()?;
         let until = *self.offline_until();
-        Some(OfflineCache { since, until })
+        Some(OutageRetention { since, until })
     }
 
-    /// Publishes when the keys go. For the actor alone.
+    /// Sets when the cached keys expire while the keystore is offline. Only the cache actor calls this.
     pub(super) fn set_offline_until(&self, until: Option<Instant>) {
         *self.offline_until() = until;
     }
 
     fn offline_until(&self) -> MutexGuard<'_, Option<Instant>> {
-        // It is set as a whole.
+        // Poisoning is harmless, because the value is always replaced as a whole.
         let until = self.shared.offline_until.lock();
         until.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where keys come from.
-    pub fn gateway(&self) -> &Gateway {
+    /// Returns the gateway from which keys are loaded.
+    pub fn gateway(&self) -> &KeystoreHandle {
         &self.shared.gateway
     }
 
-    /// Forgets keys that were not used since this was called the last time. Blocks.
+    /// Drops the keys that were not used since the previous call. Blocks.
     pub(super) fn drop_unused(&self) {
         self.shared.map.drop_unused();
     }
 
-    /// Wipes keys of stores that are not in use any more. Blocks.
+    /// Wipes cached keys that came from a replaced keystore. Blocks.
     pub(super) fn drop_stale(&self) {
         self.shared.map.drop_stale(self.shared.gateway.generation());
     }
 
-    async fn run<T: Send + 'static>(
-        &self,
-        change: impl Future<Output = Result<T, StoreError>> + Send + 'static,
-    ) -> Result<T, StoreError> {
-        match self.shared.gateway.runtime().spawn(carried(change)).await {
-            Ok(result) => result,
-            Err(aborted) => Err(StoreError::Failed {
-                store: SHORT_NAME,
-                source: aborted.into(),
-            }),
-        }
-    }
-
-    /// Keeps whoever changes the cache waiting while `f` runs.
+    /// Runs `f` while holding the lock that guards changes to the cache.
     #[cfg(test)]
-    pub(super) fn with_flights_held<R>(&self, f: impl FnOnce() -> R) -> R {
-        let _held = self.flights();
+    pub(super) fn with_loads_locked<R>(&self, f: impl FnOnce() -> R) -> R {
+        let _held = self.lock_loads();
         f()
     }
 
-    fn flights(&self) -> MutexGuard<'_, Flights> {
-        // Held for a few map operations, none of which can leave it half-changed.
+    fn lock_loads(&self) -> MutexGuard<'_, InFlightLoads> {
+        // Poisoning is harmless: the lock covers only a few map operations, none of which can leave a partial change.
         self.shared
             .flights
             .lock()

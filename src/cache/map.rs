@@ -1,7 +1,7 @@
-//! The cached keys by name.
+//! The concurrent map from names to cached keys.
 //!
-//! Hot path: readers take no lock and allocate nothing. Writers must not overlap for one name; who
-//! calls [`KeyMap::insert`] and [`KeyMap::remove`] holds a lock for that.
+//! Hot path: readers take no lock and allocate nothing. Writes to one name must not overlap, so callers of
+//! [`KeyMap::insert`] and [`KeyMap::remove`] hold a lock.
 
 use std::sync::Arc;
 
@@ -9,20 +9,20 @@ use papaya::{Guard, HashMap};
 
 use super::entry::CachedKey;
 
-/// Entries that an insertion into a full map looks at.
+/// Maximum number of entries to scan for eviction when inserting into a full map.
 const EVICTION_SCAN: usize = 1024;
 
-/// Entries that an insertion into a full map drops at most.
+/// Maximum number of entries to evict when inserting into a full map.
 const EVICTION_BATCH: usize = 64;
 
-/// Keys by name, at most a fixed number.
+/// Map from names to cached keys, with a fixed capacity.
 pub(super) struct KeyMap {
     entries: HashMap<Box<str>, Arc<CachedKey>>,
     capacity: usize,
 }
 
 impl KeyMap {
-    /// An empty map for `capacity` keys.
+    /// Creates an empty map for up to `capacity` keys.
     pub(super) fn new(capacity: usize) -> Self {
         Self {
             entries: HashMap::new(),
@@ -30,7 +30,8 @@ impl KeyMap {
         }
     }
 
-    /// Calls `f` with the key `name` of `generation`, and marks the key used.
+    /// Calls `f` with the key named `name` and marks the key as used. Returns `None` if the key is missing or came from
+    /// a replaced keystore.
     ///
     /// Hot path.
     pub(super) fn with<R>(
@@ -48,11 +49,11 @@ impl KeyMap {
         Some(f(entry))
     }
 
-    /// Inserts a key, unless the map is full of keys in use.
+    /// Inserts a key. Does nothing if the map is full and no unused key can be evicted.
     pub(super) fn insert(&self, name: &str, entry: Arc<CachedKey>) {
         let guard = self.entries.guard();
         let is_new = !self.entries.contains_key(name, &guard);
-        if is_new && self.entries.len() >= self.capacity && !self.make_room(&guard) {
+        if is_new && self.entries.len() >= self.capacity && !self.evict_unused(&guard) {
             return;
         }
         self.entries.insert(name.into(), entry, &guard);
@@ -66,17 +67,17 @@ impl KeyMap {
         guard.flush();
     }
 
-    /// Drops the keys whose names differ from `name` at most in upper and lower case. Looks at all keys.
-    pub(super) fn remove_in_any_case(&self, name: &str) {
+    /// Drops all keys whose names equal `name` when case is ignored. Scans the whole map.
+    pub(super) fn remove_ignoring_case(&self, name: &str) {
         let guard = self.entries.guard();
         self.entries
             .retain(|known, _| !known.eq_ignore_ascii_case(name), &guard);
         guard.flush();
     }
 
-    /// Whether there is a key of `generation` whose name differs from `name` at most in upper and lower case. Looks at all
-    /// keys.
-    pub(super) fn has_in_any_case(&self, name: &str, generation: u64) -> bool {
+    /// Returns whether the map has a key named `name`, ignoring case. Only keys from the given keystore generation
+    /// count. Scans the whole map.
+    pub(super) fn contains_ignoring_case(&self, name: &str, generation: u64) -> bool {
         let entries = self.entries.pin();
         let mut entries = entries.iter();
         entries.any(|(known, entry)| {
@@ -98,7 +99,7 @@ impl KeyMap {
         guard.flush();
     }
 
-    /// Drops the keys of other generations than `generation`.
+    /// Drops all keys that were loaded from a replaced keystore. `generation` identifies the current keystore.
     pub(super) fn drop_stale(&self, generation: u64) {
         let guard = self.entries.guard();
         self.entries
@@ -106,14 +107,14 @@ impl KeyMap {
         guard.flush();
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Drops some keys that are not in use. If there are none among those looked at, their marks
-    /// are gone now, and the next call finds some.
-    fn make_room(&self, guard: &impl Guard) -> bool {
+    /// Evicts some unused keys and returns whether it found any. The scan clears the used flags, so the next call can
+    /// evict keys that stay idle.
+    fn evict_unused(&self, guard: &impl Guard) -> bool {
         let mut dropped = 0;
         for (name, entry) in self.entries.iter(guard).take(EVICTION_SCAN) {
             if entry.take_used() {
@@ -165,9 +166,11 @@ mod tests {
         for name in ["my-key", "MY-KEY", "my-key2"] {
             map.insert(name, entry(0));
         }
-        assert!(map.has_in_any_case("My-Key", 0) && !map.has_in_any_case("My-Key", 1));
-        map.remove_in_any_case("My-Key");
-        assert!(!map.has_in_any_case("my-key", 0));
+        assert!(
+            map.contains_ignoring_case("My-Key", 0) && !map.contains_ignoring_case("My-Key", 1)
+        );
+        map.remove_ignoring_case("My-Key");
+        assert!(!map.contains_ignoring_case("my-key", 0));
         assert!(has(&map, "my-key2") && map.len() == 1);
     }
 
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_map_lets_go_of_what_is_not_in_use() {
+    fn a_full_map_evicts_unused_keys() {
         let map = KeyMap::new(4);
         for name in ["a", "b", "c", "d"] {
             map.insert(name, entry(0));

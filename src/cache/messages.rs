@@ -1,15 +1,15 @@
-//! What the cache's actor is told.
+//! Messages of the cache actor.
 
 use actix::Message;
 use tokio::sync::oneshot;
 
-use super::Expiry;
+use super::ExpirySettings;
 
-/// Use other times from now on, and begin with an empty cache.
+/// Replaces the expiry settings and clears the cache.
 pub(crate) struct ReplaceExpiry {
-    /// The new times.
-    pub(crate) expiry: Expiry,
-    /// Answered when the cache is empty.
+    /// The new expiry settings.
+    pub(crate) expiry: ExpirySettings,
+    /// Notified when the new settings are in effect, which is before the cache is cleared.
     pub(crate) reply: oneshot::Sender<()>,
 }
 
@@ -17,14 +17,14 @@ impl Message for ReplaceExpiry {
     type Result = ();
 }
 
-/// Forget all keys.
+/// Drops all cached keys.
 pub(crate) struct Clear;
 
 impl Message for Clear {
     type Result = ();
 }
 
-/// End the actor. The cache goes on; keys stay until they are deleted.
+/// Stops the actor. The cache keeps working, but keys no longer expire.
 pub(crate) struct Stop;
 
 impl Message for Stop {

@@ -1,13 +1,13 @@
-//! Decrypted keys in memory.
+//! In-memory cache of decrypted keys.
 //!
-//! [`KeyCache`] is what others hold. A hit takes no lock and asks nobody. The actor has the timers
-//! that let keys go; when it is dead hits go on, and so do loads.
+//! [`KeyCache`] is the handle for other modules. A cache hit takes no lock and sends no message. An actor runs the
+//! expiry timers, and hits and loads keep working if it stops.
 
 pub(crate) mod actor;
 mod counter;
 mod entry;
-mod flights;
 mod handle;
+mod in_flight;
 mod map;
 pub(crate) mod messages;
 mod sweep;
@@ -15,16 +15,16 @@ mod sweep;
 use std::time::Duration;
 
 pub use entry::CachedKey;
-pub use handle::{KeyCache, LoadError, OfflineCache};
+pub use handle::{KeyCache, LoadError, OutageRetention};
 
-/// When keys leave the cache. Zero turns a timer off.
+/// When keys are evicted from the cache. Zero disables a timer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Expiry {
-    /// All keys go this often.
+pub struct ExpirySettings {
+    /// Interval at which all keys are evicted.
     pub any: Duration,
-    /// Keys go that were not used for this long; an idle one stays at least for half of it.
+    /// Maximum time for which an unused key stays cached. It stays for at least half of this time.
     pub unused: Duration,
-    /// If not zero, the other two are suspended while the keystore is offline, and all keys go when it
-    /// has been offline for this long, and this often from then on.
+    /// How long keys are kept while the keystore is offline. If nonzero, this timer replaces the other two during an
+    /// outage. It starts with the outage and evicts all keys each time it fires.
     pub offline: Duration,
 }

@@ -1,38 +1,38 @@
-//! What to drop when a timer fires. Pure.
+//! Decides which keys to evict when a timer fires. Has no side effects.
 
 use std::time::Duration;
 
-use super::Expiry;
+use super::ExpirySettings;
 
-/// A timer spins no faster than this, however small an expiry is configured.
+/// Minimum timer interval, even if the configured expiry is shorter.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// The timers of the cache. Those of any and of unused keys run freely, the other one from the moment
-/// at which the store is offline.
+/// The expiry timers of the cache. `Any` and `Unused` run continuously, and `Offline` starts when the keystore goes
+/// offline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Timer {
-    /// [`Expiry::any`].
+    /// Fires every [`ExpirySettings::any`].
     Any,
-    /// Half of [`Expiry::unused`].
+    /// Fires twice per [`ExpirySettings::unused`].
     Unused,
-    /// [`Expiry::offline`].
+    /// Fires every [`ExpirySettings::offline`] while the keystore is offline.
     Offline,
 }
 
-/// What to drop.
+/// Which keys to evict.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Sweep {
-    /// Nothing.
+pub(super) enum EvictionScope {
+    /// No keys.
     Nothing,
     /// Every key.
     All,
-    /// The keys that were not used since the last such sweep.
+    /// Keys that have not been used since the previous sweep for unused keys.
     Unused,
 }
 
 impl Timer {
-    /// How often this timer fires; `None` if it is off.
-    pub(super) fn interval(self, expiry: &Expiry) -> Option<Duration> {
+    /// Returns the interval of this timer, or `None` if it is disabled.
+    pub(super) fn interval(self, expiry: &ExpirySettings) -> Option<Duration> {
         let (configured, interval) = match self {
             Self::Any => (expiry.any, expiry.any),
             Self::Unused => (expiry.unused, expiry.unused / 2),
@@ -42,13 +42,13 @@ impl Timer {
     }
 }
 
-/// What to drop when `timer` fires while the last probe of the keystore said `offline` or not.
-pub(super) fn decide(expiry: &Expiry, offline: bool, timer: Timer) -> Sweep {
+/// Returns which keys to evict when `timer` fires. `offline` is the result of the last keystore probe.
+pub(super) fn decide(expiry: &ExpirySettings, offline: bool, timer: Timer) -> EvictionScope {
     let offline_mode = offline && !expiry.offline.is_zero();
     match (timer, offline_mode) {
-        (Timer::Any, false) | (Timer::Offline, true) => Sweep::All,
-        (Timer::Unused, false) => Sweep::Unused,
-        (Timer::Any | Timer::Unused, true) | (Timer::Offline, false) => Sweep::Nothing,
+        (Timer::Any, false) | (Timer::Offline, true) => EvictionScope::All,
+        (Timer::Unused, false) => EvictionScope::Unused,
+        (Timer::Any | Timer::Unused, true) | (Timer::Offline, false) => EvictionScope::Nothing,
     }
 }
 
@@ -56,8 +56,8 @@ pub(super) fn decide(expiry: &Expiry, offline: bool, timer: Timer) -> Sweep {
 mod tests {
     use super::*;
 
-    fn expiry(any: u64, unused: u64, offline: u64) -> Expiry {
-        Expiry {
+    fn expiry(any: u64, unused: u64, offline: u64) -> ExpirySettings {
+        ExpirySettings {
             any: Duration::from_secs(any),
             unused: Duration::from_secs(unused),
             offline: Duration::from_secs(offline),
@@ -67,21 +67,27 @@ mod tests {
     #[test]
     fn offline_mode_suspends_the_usual_expiry() {
         let with = expiry(300, 30, 3600);
-        assert_eq!(decide(&with, false, Timer::Any), Sweep::All);
-        assert_eq!(decide(&with, false, Timer::Unused), Sweep::Unused);
-        assert_eq!(decide(&with, false, Timer::Offline), Sweep::Nothing);
-        assert_eq!(decide(&with, true, Timer::Any), Sweep::Nothing);
-        assert_eq!(decide(&with, true, Timer::Unused), Sweep::Nothing);
-        assert_eq!(decide(&with, true, Timer::Offline), Sweep::All);
+        assert_eq!(decide(&with, false, Timer::Any), EvictionScope::All);
+        assert_eq!(decide(&with, false, Timer::Unused), EvictionScope::Unused);
+        assert_eq!(decide(&with, false, Timer::Offline), EvictionScope::Nothing);
+        assert_eq!(decide(&with, true, Timer::Any), EvictionScope::Nothing);
+        assert_eq!(decide(&with, true, Timer::Unused), EvictionScope::Nothing);
+        assert_eq!(decide(&with, true, Timer::Offline), EvictionScope::All);
     }
 
     #[test]
     fn without_offline_caching_an_unreachable_store_changes_nothing() {
         let without = expiry(300, 30, 0);
         for offline in [false, true] {
-            assert_eq!(decide(&without, offline, Timer::Any), Sweep::All);
-            assert_eq!(decide(&without, offline, Timer::Unused), Sweep::Unused);
-            assert_eq!(decide(&without, offline, Timer::Offline), Sweep::Nothing);
+            assert_eq!(decide(&without, offline, Timer::Any), EvictionScope::All);
+            assert_eq!(
+                decide(&without, offline, Timer::Unused),
+                EvictionScope::Unused
+            );
+            assert_eq!(
+                decide(&without, offline, Timer::Offline),
+                EvictionScope::Nothing
+            );
         }
     }
 
@@ -96,7 +102,7 @@ mod tests {
             [Timer::Any, Timer::Unused, Timer::Offline].map(seconds),
             [Some(300), Some(15), Some(3600)]
         );
-        let tiny = Expiry {
+        let tiny = ExpirySettings {
             unused: Duration::from_nanos(1),
             ..all
         };

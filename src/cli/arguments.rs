@@ -1,17 +1,16 @@
-//! Positional arguments: how many a command wants, and what it says of those that are missing or too
-//! many.
+//! Reads a command's positional arguments and reports missing or extra ones.
 
 use super::failure::Failure;
 use crate::base::base64;
 
-/// Positional arguments of one command, taken in order, with its messages.
+/// The remaining positional arguments of one command.
 pub(super) struct Arguments<'a> {
     command: String,
     rest: std::slice::Iter<'a, String>,
 }
 
 impl<'a> Arguments<'a> {
-    /// The arguments `rest` of `command`.
+    /// Creates a reader for the positional arguments of `command`.
     pub(super) fn new(command: &str, rest: &'a [String]) -> Self {
         Self {
             command: command.to_owned(),
@@ -19,12 +18,13 @@ impl<'a> Arguments<'a> {
         }
     }
 
-    /// A complaint about the arguments.
+    /// Creates a usage error for this command.
     pub(super) fn usage(&self, message: impl Into<String>) -> Failure {
         Failure::usage(&self.command, message)
     }
 
-    /// The next argument, which is a `what`.
+    /// Takes the next argument, or returns a usage error if it is missing. `what` names the argument in the error
+    /// message.
     pub(super) fn required(&mut self, what: &str) -> Result<&'a str, Failure> {
         match self.rest.next() {
             Some(argument) => Ok(argument),
@@ -32,12 +32,12 @@ impl<'a> Arguments<'a> {
         }
     }
 
-    /// The next argument, if there is one.
+    /// Takes the next argument, if there is one.
     pub(super) fn optional(&mut self) -> Option<&'a str> {
         self.rest.next().map(String::as_str)
     }
 
-    /// Complains about arguments that nobody asked for.
+    /// Returns a usage error if any arguments remain.
     pub(super) fn finish(&mut self) -> Result<(), Failure> {
         match self.rest.next() {
             None => Ok(()),
@@ -45,7 +45,7 @@ impl<'a> Arguments<'a> {
         }
     }
 
-    /// Decodes an argument, which is a `what`.
+    /// Decodes a base64 argument. `what` names the argument in the usage error.
     pub(super) fn base64(&self, what: &str, text: &str) -> Result<Vec<u8>, Failure> {
         base64::decode(text.as_bytes())
             .map_err(|error| self.usage(format!("invalid {what}: {error}")))

@@ -1,4 +1,4 @@
-//! `kes audit`: checks the durable audit log. Works on files alone, and needs no server.
+//! `kes audit`, which verifies an audit log. It reads only files and needs no server.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -7,9 +7,11 @@ use serde::Serialize;
 
 use super::args::{AuditCommand, AuditKeyArgs, AuditVerifyArgs};
 use super::failure::Failure;
-use super::output::{Output, complain};
+use super::output::{Output, print_labeled_error};
 use crate::audit::load_key;
-use crate::audit::verify::{Finding, Options, Report, parse_public_key, public_key_text, verify};
+use crate::audit::verify::{
+    Options, Report, VerificationFailure, parse_public_key, public_key_text, verify,
+};
 
 /// Runs a command under `kes audit`.
 pub(super) fn run(command: &AuditCommand) -> Result<(), Failure> {
@@ -19,7 +21,7 @@ pub(super) fn run(command: &AuditCommand) -> Result<(), Failure> {
     }
 }
 
-/// Prints the public key of a key file.
+/// Prints the public key for an audit log signing key file.
 fn show_key(args: &AuditKeyArgs) -> Result<(), Failure> {
     let [path] = &args.files[..] else {
         let message = "exactly one key file is required";
@@ -30,9 +32,9 @@ fn show_key(args: &AuditKeyArgs) -> Result<(), Failure> {
     Output::detect().print(&format!("{text}\n"))
 }
 
-/// Whether `file` is one that lies beside a log, so that `audit.jsonl.*` means it, too: the head, the key,
-/// and what is not complete yet.
-fn is_companion(file: &Path) -> bool {
+/// Returns whether `file` is a head file, key file or temporary file. The shell pattern `audit.jsonl.*` matches these
+/// too, but they are not logs.
+fn is_auxiliary_file(file: &Path) -> bool {
     let extension = file.extension().and_then(OsStr::to_str);
     matches!(extension, Some("head" | "key" | "new"))
 }
@@ -52,7 +54,7 @@ fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
     let files: Vec<PathBuf> = args
         .files
         .iter()
-        .filter(|file| !is_companion(file))
+        .filter(|file| !is_auxiliary_file(file))
         .cloned()
         .collect();
     if files.is_empty() {
@@ -77,7 +79,7 @@ fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
         if public_key.is_none() {
             let warning = "the files were verified with the public key that they name, which does not \
                            prove who wrote them; specify a trusted key with '--key'";
-            complain("WARNING:", warning);
+            print_labeled_error("WARNING:", warning);
         }
     }
     match &report.finding {
@@ -94,8 +96,8 @@ fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
     }
 }
 
-/// One finding as a line.
-fn describe(finding: &Finding) -> String {
+/// Formats an audit log verification failure as one line.
+fn describe(finding: &VerificationFailure) -> String {
     let record = match finding.seq {
         Some(seq) => format!("record {seq}"),
         None => "a record".to_owned(),

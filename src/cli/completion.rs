@@ -1,7 +1,7 @@
-//! Completion: scripts for shells, their installation, and the `COMP_LINE` protocol.
+//! Shell completion: scripts, their installation, and the `COMP_LINE` protocol.
 //!
-//! Installations of the original call this program with `COMP_LINE` in the environment and read one
-//! candidate per line; they keep working. Scripts written by `kes completion` complete in the shell.
+//! The shell completion that MinIO KES installs runs this program with `COMP_LINE` in the environment and reads one
+//! candidate per line. This program supports that protocol, but the scripts of `kes completion` don't use it.
 
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
@@ -12,16 +12,16 @@ use clap::{Command, CommandFactory, ValueEnum};
 
 use super::args::{Cli, CompletionArgs, Shell};
 use super::failure::Failure;
-use super::output::{Env, Output, quote};
+use super::output::{EnvLookup, Output, quote};
 
-/// Offered first and in this order, as the original does.
-const FAMILIAR: [&str; 15] = [
+/// Commands that are offered first, in the same order as in MinIO KES.
+const MINIO_KES_COMMANDS: [&str; 15] = [
     "server", "key", "policy", "identity", "log", "status", "metric", "create", "import", "info",
     "ls", "rm", "encrypt", "decrypt", "dek",
 ];
 
-/// The candidates, if a shell asks for them through the environment.
-pub(super) fn requested(env: Env<'_>) -> Option<Vec<String>> {
+/// Returns the completion candidates for `COMP_LINE`, or `None` if the shell is not requesting completion.
+pub(super) fn requested_candidates(env: EnvLookup<'_>) -> Option<Vec<String>> {
     let shell = env("SHELL")?;
     if !(shell.ends_with("bash") || shell.ends_with("zsh")) {
         return None;
@@ -29,7 +29,7 @@ pub(super) fn requested(env: Env<'_>) -> Option<Vec<String>> {
     env("COMP_LINE").map(|line| candidates(&line))
 }
 
-/// What may follow or complete the last word of `line`.
+/// Returns the candidates that complete or follow the last word of `line`.
 fn candidates(line: &str) -> Vec<String> {
     let mut words: Vec<&str> = line.split_whitespace().skip(1).collect();
     let last = if line.ends_with(char::is_whitespace) {
@@ -69,15 +69,15 @@ fn subcommands(command: &Command) -> Vec<String> {
         .filter(|name| *name != "update");
     let mut names: Vec<String> = names.map(str::to_owned).collect();
     names.sort_by_key(|name| {
-        FAMILIAR
+        MINIO_KES_COMMANDS
             .iter()
             .position(|familiar| familiar == name)
-            .unwrap_or(FAMILIAR.len())
+            .unwrap_or(MINIO_KES_COMMANDS.len())
     });
     names
 }
 
-/// `kes completion`: prints a script.
+/// Runs `kes completion`, which prints a completion script.
 pub(super) fn run(args: &CompletionArgs) -> Result<(), Failure> {
     let usage = |message: String| Failure::usage("kes completion", message);
     let shell = match args.rest.as_slice() {
@@ -89,7 +89,7 @@ pub(super) fn run(args: &CompletionArgs) -> Result<(), Failure> {
     Output::detect().print(&script(shell))
 }
 
-/// The script that makes `shell` complete commands and flags.
+/// Generates the completion script for `shell`.
 fn script(shell: Shell) -> String {
     use clap_complete::Shell as Generator;
     let mut script = Vec::new();
@@ -117,7 +117,7 @@ enum InstallError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// `kes --auto-completion`: installs completion for the shell of this user.
+/// Runs `kes --auto-completion`, which installs completion for the user's shell.
 pub(super) fn install(program: &OsStr) -> Result<(), Failure> {
     let binary = std::env::current_exe().map_err(|source| Failure::System {
         what: "failed to locate this program",
@@ -130,8 +130,8 @@ pub(super) fn install(program: &OsStr) -> Result<(), Failure> {
     Output::detect().print(&message)
 }
 
-/// Adds what is missing to the start-up file of the shell; gives the message for the user.
-fn install_for(env: Env<'_>, binary: &Path, name: &str) -> Result<String, InstallError> {
+/// Adds the missing completion lines to the shell's startup file. Returns the message for the user.
+fn install_for(env: EnvLookup<'_>, binary: &Path, name: &str) -> Result<String, InstallError> {
     let shell = env("SHELL")
         .filter(|shell| !shell.is_empty())
         .ok_or(InstallError::NoShell)?;
@@ -146,7 +146,7 @@ fn install_for(env: Env<'_>, binary: &Path, name: &str) -> Result<String, Instal
         let config = env("XDG_CONFIG_HOME").map(PathBuf::from);
         let config = config.map_or_else(|| home().map(|home| home.join(".config")), Ok)?;
         let path = config.join("fish").join("completions").join("kes.fish");
-        prepare(&path).map_err(|source| InstallError::Io {
+        create_fish_file(&path).map_err(|source| InstallError::Io {
             path: path.clone(),
             source,
         })?;
@@ -190,8 +190,8 @@ fn install_for(env: Env<'_>, binary: &Path, name: &str) -> Result<String, Instal
     ))
 }
 
-/// fish reads one file per program, which nobody else creates.
-fn prepare(path: &Path) -> io::Result<()> {
+/// Creates fish's completion file for this program if it is missing. Unlike `.bashrc`, it doesn't exist by default.
+fn create_fish_file(path: &Path) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }

@@ -1,4 +1,4 @@
-//! Candidates as recorded, and installation into files of a temporary home.
+//! Tests of the completion candidates, and of installing completion into a temporary home directory.
 
 use super::*;
 
@@ -51,12 +51,19 @@ fn candidates_complete_the_last_word() {
 
 #[test]
 fn only_shells_with_the_protocol_get_candidates() {
-    let ask = |shell, line| requested(&environment(&[("SHELL", shell), ("COMP_LINE", line)]));
+    let ask =
+        |shell, line| requested_candidates(&environment(&[("SHELL", shell), ("COMP_LINE", line)]));
     assert_eq!(ask("/bin/bash", "kes met"), Some(vec!["metric".to_owned()]));
     assert_eq!(ask("/bin/zsh", "kes met"), Some(vec!["metric".to_owned()]));
     assert_eq!(ask("/bin/fish", "kes met"), None);
-    assert_eq!(requested(&environment(&[("SHELL", "/bin/bash")])), None);
-    assert_eq!(requested(&environment(&[("COMP_LINE", "kes ")])), None);
+    assert_eq!(
+        requested_candidates(&environment(&[("SHELL", "/bin/bash")])),
+        None
+    );
+    assert_eq!(
+        requested_candidates(&environment(&[("COMP_LINE", "kes ")])),
+        None
+    );
 }
 
 #[test]
@@ -125,7 +132,7 @@ fn other_shells_are_refused() {
 }
 
 #[test]
-fn every_script_knows_the_commands() {
+fn every_completion_script_lists_the_commands() {
     for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
         let script = script(shell);
         for word in [

@@ -1,7 +1,7 @@
-//! From the environment to a client: which server, and as whom.
+//! Builds a client from environment variables, which select the server and the credentials.
 //!
-//! Of several variables for one thing the first that is *set* wins, even if it is empty. That is how
-//! the original does it, and scripts unset what they do not mean by setting it to nothing.
+//! If a setting has several variables, the first one that is *set* wins, even if it is empty. MinIO KES behaves the
+//! same way, and scripts clear a setting by setting its variable to the empty string.
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
@@ -11,10 +11,12 @@ use super::args::InsecureFlag;
 use super::dev_trust;
 use super::failure::Failure;
 use super::files::{self, FileError};
-use super::output::{complain, note};
+use super::output::{print_labeled_error, print_stderr};
 use super::password;
-use crate::base::typed;
-use crate::client::{self, Client, ClientConfig, ClientError, Credentials, Trust};
+use crate::base::user_input;
+use crate::client::{
+    self, Client, ClientConfig, ClientError, Credentials, TrustedServerCertificates,
+};
 use crate::crypto::api_key::{ApiKey, ApiKeyError};
 use crate::crypto::certificate::{self, CertificateError};
 use crate::crypto::pem::{self, PemError};
@@ -33,28 +35,28 @@ const CERT_FILE: [&str; 3] = [
     "MINIO_KES_CLIENT_CERT",
 ];
 
-/// The server of this host.
+/// Endpoint that is used if no server is configured.
 const DEFAULT_SERVER: &str = "127.0.0.1:7373";
 
-/// Why there is no client.
+/// Error while building a client.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectError {
-    /// Nothing says who we are.
+    /// Neither an API key nor a key pair is configured.
     #[error("no API key specified. Consider setting MINIO_KES_API_KEY")]
     NoCredentials,
-    /// Two things say who we are.
+    /// Both an API key and a private key file are configured.
     #[error("API key and private key file cannot be used at the same time")]
     ApiKeyAndKeyFile,
-    /// Two things say who we are.
+    /// Both an API key and a certificate file are configured.
     #[error("API key and certificate file cannot be used at the same time")]
     ApiKeyAndCertFile,
-    /// Half of a key pair.
+    /// A private key file is configured without a certificate file.
     #[error("no certificate file specified. Consider setting MINIO_KES_CERT_FILE")]
     NoCertFile,
-    /// Half of a key pair.
+    /// A certificate file is configured without a private key file.
     #[error("no private key file specified. Consider setting MINIO_KES_KEY_FILE")]
     NoKeyFile,
-    /// The API key is none.
+    /// The API key is malformed.
     #[error("parsing API key: {0}")]
     ApiKey(#[from] ApiKeyError),
     /// The certificate file cannot be read.
@@ -63,9 +65,8 @@ pub(super) enum ConnectError {
     /// The certificate file holds no certificate.
     #[error("reading certificate file: '{}': {source}", path.display())]
     CertPem {
-        /// The file.
+        /// Path of the certificate file.
         path: PathBuf,
-        /// What is wrong with it.
         source: PemError,
     },
     /// The certificate is malformed.
@@ -80,9 +81,8 @@ pub(super) enum ConnectError {
     /// The private key cannot be used.
     #[error("failed to read TLS private key: '{}': {source}", path.display())]
     KeyPem {
-        /// The file.
+        /// Path of the private key file.
         path: PathBuf,
-        /// What is wrong with it.
         source: PemError,
     },
     /// The password cannot be read.
@@ -91,13 +91,13 @@ pub(super) enum ConnectError {
     /// The key share cannot be read.
     #[error("reading key share: {0}")]
     KeyShare(io::Error),
-    /// The password does not fit.
+    /// The password of the private key is wrong.
     #[error("incorrect password")]
     IncorrectPassword,
-    /// The private key cannot be decrypted, whatever the password.
+    /// Decrypting the private key failed for a reason other than a wrong password.
     #[error("failed to decrypt private key: {0}")]
     Decrypt(PemError),
-    /// The operating system has no random bytes.
+    /// The random number generator of the operating system failed.
     #[error(transparent)]
     Random(#[from] RandomError),
     /// The client cannot be set up.
@@ -105,31 +105,31 @@ pub(super) enum ConnectError {
     Client(#[from] ClientError),
 }
 
-/// What flags say instead of the environment.
+/// Flag values that take precedence over the environment.
 #[derive(Default)]
-pub(super) struct Overrides<'a> {
+pub(super) struct ConnectionFlagOverrides<'a> {
     pub(super) server: Option<&'a str>,
     pub(super) api_key: Option<&'a str>,
 }
 
-/// A client, and the endpoints as they are shown to people.
+/// A client, with its endpoints formatted for display.
 pub(super) struct Connection {
     pub(super) client: Client,
-    /// As `host:port`, without scheme.
+    /// Endpoints as `host:port`, without a scheme.
     pub(super) endpoints: Vec<String>,
 }
 
-/// A client as the environment says.
+/// Builds a client from the environment.
 pub(super) fn connect(insecure: InsecureFlag) -> Result<Connection, Failure> {
-    connect_with(insecure, &Overrides::default())
+    connect_with(insecure, &ConnectionFlagOverrides::default())
 }
 
-/// A client as the environment says; if it does not say who we are, as somebody whom no server knows.
-pub(super) fn connect_as_anybody(
+/// Builds a client from flags and the environment. Uses a random API key if no credentials are configured.
+pub(super) fn connect_with_optional_credentials(
     insecure: InsecureFlag,
-    overrides: &Overrides<'_>,
+    overrides: &ConnectionFlagOverrides<'_>,
 ) -> Result<Connection, Failure> {
-    let settings = Settings::of_environment(overrides);
+    let settings = Settings::from_environment(overrides);
     let credentials = match settings.credentials() {
         Err(ConnectError::NoCredentials) => {
             Credentials::ApiKey(ApiKey::generate().map_err(ConnectError::from)?)
@@ -139,12 +139,12 @@ pub(super) fn connect_as_anybody(
     connection(insecure, &settings, credentials)
 }
 
-/// A client as flags and the environment say.
+/// Builds a client from flags and the environment.
 pub(super) fn connect_with(
     insecure: InsecureFlag,
-    overrides: &Overrides<'_>,
+    overrides: &ConnectionFlagOverrides<'_>,
 ) -> Result<Connection, Failure> {
-    let settings = Settings::of_environment(overrides);
+    let settings = Settings::from_environment(overrides);
     let credentials = settings.credentials()?;
     connection(insecure, &settings, credentials)
 }
@@ -165,24 +165,26 @@ fn connection(
     };
     let mut client = Client::new(config).map_err(ConnectError::from)?;
     if io::stderr().is_terminal() {
-        client = client.tell_waiting(|server| note(&format!("waiting for {server}\n")));
+        client = client.on_slow_response(|server| print_stderr(&format!("waiting for {server}\n")));
     }
     Ok(Connection { client, endpoints })
 }
 
-/// Servers are verified; a development server of this user may also have the certificate that it left.
-fn trust(insecure: InsecureFlag, endpoints: &[String]) -> Trust {
+/// Chooses how to verify server certificates. Also trusts the certificate stored by this user's development server.
+fn trust(insecure: InsecureFlag, endpoints: &[String]) -> TrustedServerCertificates {
     if insecure.insecure {
-        return Trust::Insecure;
+        return TrustedServerCertificates::Insecure;
     }
     let certificates = endpoints
         .iter()
         .filter_map(|endpoint| dev_trust::certificate_for(endpoint));
-    Trust::Pinned(certificates.collect())
+    TrustedServerCertificates::Pinned(certificates.collect())
 }
 
-/// What environment and flags say, unchecked. Empty is the same as missing, except that an empty
-/// variable hides those with older names.
+/// Unvalidated connection settings from flags and the environment.
+///
+/// An empty value counts as missing. However, a variable that is set to the empty string still overrides the older
+/// variables for the same setting.
 struct Settings {
     server: Option<String>,
     api_key: String,
@@ -191,15 +193,18 @@ struct Settings {
 }
 
 impl Settings {
-    fn of_environment(overrides: &Overrides<'_>) -> Self {
+    fn from_environment(overrides: &ConnectionFlagOverrides<'_>) -> Self {
         Self::read(&|name| std::env::var_os(name), overrides)
     }
 
-    fn read(env: &dyn Fn(&str) -> Option<OsString>, overrides: &Overrides<'_>) -> Self {
+    fn read(
+        env: &dyn Fn(&str) -> Option<OsString>,
+        overrides: &ConnectionFlagOverrides<'_>,
+    ) -> Self {
         let first = |names: [&str; 3]| names.iter().find_map(|name| env(name));
         let text = |names| first(names).map(|value| value.to_string_lossy().into_owned());
         let path = |names| match first(names).map(OsString::into_string) {
-            Some(Ok(path)) => PathBuf::from(typed::meant(&path)),
+            Some(Ok(path)) => PathBuf::from(user_input::trim_input(&path)),
             Some(Err(path)) => PathBuf::from(path),
             None => PathBuf::new(),
         };
@@ -215,10 +220,10 @@ impl Settings {
         }
     }
 
-    /// The endpoints, without scheme. One that is empty if there are none, which the client refuses.
+    /// Returns the endpoints without their scheme. An empty list yields one empty endpoint, which the client rejects.
     fn endpoints(&self) -> Vec<String> {
         let list = self.server.as_deref().unwrap_or(DEFAULT_SERVER);
-        let endpoints = typed::parts(list).map(client::without_scheme);
+        let endpoints = user_input::split_list(list).map(client::without_scheme);
         let endpoints: Vec<_> = endpoints.map(str::to_owned).collect();
         match endpoints.is_empty() {
             true => vec![String::new()],
@@ -227,7 +232,7 @@ impl Settings {
     }
 
     fn credentials(&self) -> Result<Credentials, ConnectError> {
-        let api_key = typed::meant(&self.api_key);
+        let api_key = user_input::trim_input(&self.api_key);
         let has_api_key = !api_key.is_empty();
         let has_key_file = !self.key_file.as_os_str().is_empty();
         let has_cert_file = !self.cert_file.as_os_str().is_empty();
@@ -243,7 +248,7 @@ impl Settings {
     }
 }
 
-/// Reads certificates and their private key, and asks for its password if it has one.
+/// Reads a certificate chain and its private key. Prompts for the password if the key is encrypted.
 fn key_pair(key_file: &Path, cert_file: &Path) -> Result<Credentials, ConnectError> {
     let cert_pem = files::read(cert_file).map_err(ConnectError::CertFile)?;
     let chain = pem::certificates(cert_pem.expose()).map_err(|source| ConnectError::CertPem {
@@ -252,20 +257,21 @@ fn key_pair(key_file: &Path, cert_file: &Path) -> Result<Credentials, ConnectErr
     })?;
     if let Some(first) = chain.first() {
         certificate::identity_of(first).map_err(ConnectError::Certificate)?;
-        // Servers say only that a certificate is required.
+        // Warn about a CA certificate here, because a server only reports that a certificate is required.
         if certificate::is_ca(first).unwrap_or(false) {
             let file = cert_file.display();
             let warning = format!(
                 "'{file}' is the certificate of a CA (CA:TRUE), which servers reject; use one with CA:FALSE"
             );
-            complain("Warning:", &warning);
+            print_labeled_error("Warning:", &warning);
         }
     }
     let key_pem = files::read(key_file).map_err(ConnectError::KeyFile)?;
     let encrypted = pem::is_encrypted(key_pem.expose());
     let password = match encrypted {
         true => Some(
-            password::ask("Enter password for private key: ").map_err(ConnectError::Password)?,
+            password::prompt_for_secret("Enter password for private key: ")
+                .map_err(ConnectError::Password)?,
         ),
         false => None,
     };

@@ -1,10 +1,10 @@
-//! Which variable wins, and the table of credential rules.
+//! Tests of the precedence of environment variables and of the rules for credentials.
 
 use super::*;
 
 const KEY: &str = "kes:v1:AD9E7FSYWrMD+VjhI6q545cYT9YOyFxZb7UnjEepYDRc";
 
-fn settings(variables: &[(&str, &str)], overrides: &Overrides<'_>) -> Settings {
+fn settings(variables: &[(&str, &str)], overrides: &ConnectionFlagOverrides<'_>) -> Settings {
     let env = |name: &str| {
         variables
             .iter()
@@ -14,15 +14,15 @@ fn settings(variables: &[(&str, &str)], overrides: &Overrides<'_>) -> Settings {
     Settings::read(&env, overrides)
 }
 
-fn complaint(variables: &[(&str, &str)]) -> Option<String> {
-    settings(variables, &Overrides::default())
+fn credentials_error(variables: &[(&str, &str)]) -> Option<String> {
+    settings(variables, &ConnectionFlagOverrides::default())
         .credentials()
         .err()
         .map(|error| error.to_string())
 }
 
 #[test]
-fn credentials_follow_the_rules_in_order() {
+fn credential_settings_are_validated_in_order() {
     let (key, k, c) = (
         ("MINIO_KES_API_KEY", KEY),
         ("MINIO_KES_KEY_FILE", "nokey"),
@@ -67,23 +67,23 @@ fn credentials_follow_the_rules_in_order() {
         ),
     ] {
         assert_eq!(
-            complaint(variables).as_deref(),
+            credentials_error(variables).as_deref(),
             Some(message),
             "{variables:?}"
         );
     }
-    assert_eq!(complaint(&[key]), None);
+    assert_eq!(credentials_error(&[key]), None);
 }
 
 #[test]
 fn the_first_variable_that_is_set_wins_even_if_empty() {
-    assert_eq!(complaint(&[("MINIO_KMS_KES_API_KEY", KEY)]), None);
-    let hidden = complaint(&[("MINIO_KES_API_KEY", ""), ("KES_API_KEY", KEY)]);
+    assert_eq!(credentials_error(&[("MINIO_KMS_KES_API_KEY", KEY)]), None);
+    let hidden = credentials_error(&[("MINIO_KES_API_KEY", ""), ("KES_API_KEY", KEY)]);
     assert_eq!(
         hidden.as_deref(),
         Some("no API key specified. Consider setting MINIO_KES_API_KEY")
     );
-    let overrides = Overrides {
+    let overrides = ConnectionFlagOverrides {
         server: Some("a:1"),
         api_key: Some(KEY),
     };
@@ -92,7 +92,7 @@ fn the_first_variable_that_is_set_wins_even_if_empty() {
     assert!(settings.credentials().is_ok());
 }
 
-/// `docker run --env-file` keeps the quotes of its file.
+/// `docker run --env-file` passes the quotes in the file on as part of the value.
 #[test]
 fn quotes_and_spaces_are_not_part_of_a_value() {
     for key in [
@@ -100,10 +100,10 @@ fn quotes_and_spaces_are_not_part_of_a_value() {
         format!("'{KEY}'"),
         format!(" {KEY}\r\n"),
     ] {
-        assert_eq!(complaint(&[("KES_API_KEY", &key)]), None, "{key}");
+        assert_eq!(credentials_error(&[("KES_API_KEY", &key)]), None, "{key}");
     }
     let variables = [("KES_API_KEY", "\"\""), ("KES_CLIENT_KEY", "\"a.key\"")];
-    let settings = settings(&variables, &Overrides::default());
+    let settings = settings(&variables, &ConnectionFlagOverrides::default());
     assert_eq!(settings.key_file, Path::new("a.key"));
     let no_certificate = settings.credentials().err().expect("half a key pair");
     assert!(matches!(no_certificate, ConnectError::NoCertFile));
@@ -111,7 +111,13 @@ fn quotes_and_spaces_are_not_part_of_a_value() {
 
 #[test]
 fn servers_are_a_list_with_or_without_scheme() {
-    let endpoints = |value| settings(&[("KES_SERVER", value)], &Overrides::default()).endpoints();
+    let endpoints = |value| {
+        settings(
+            &[("KES_SERVER", value)],
+            &ConnectionFlagOverrides::default(),
+        )
+        .endpoints()
+    };
     assert_eq!(
         endpoints("https://a:1/, http://b:2,c:3"),
         ["a:1", "b:2", "c:3"]
@@ -121,7 +127,7 @@ fn servers_are_a_list_with_or_without_scheme() {
     assert_eq!(endpoints(""), [""]);
     assert_eq!(endpoints(","), [""]);
     assert_eq!(
-        settings(&[], &Overrides::default()).endpoints(),
+        settings(&[], &ConnectionFlagOverrides::default()).endpoints(),
         ["127.0.0.1:7373"]
     );
 }
@@ -163,7 +169,7 @@ fn a_key_pair_is_read_from_its_files() {
         key_file.display()
     );
     assert_eq!(message, Some(expected));
-    // Both in one file.
+    // One file may hold both the private key and the certificate.
     let both = format!("{}{}", key_text.expose(), pem::encode_certificate(&cert));
     std::fs::write(&key_file, both).expect("written");
     assert!(key_pair(&key_file, &key_file).is_ok());

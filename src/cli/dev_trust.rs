@@ -1,8 +1,8 @@
-//! How `kes key create my-key` trusts the development server of the same user, without `-k`.
+//! Lets commands such as `kes key create my-key` trust the same user's development server without `-k`.
 //!
-//! A development server makes a new certificate at each start. It leaves it in a directory that only
-//! its user can write, and the client trusts exactly that certificate, only for an endpoint of this
-//! host and this port. Whoever could plant a certificate there could replace the client as well.
+//! A development server generates a new certificate at each start and stores it in a directory that only its user can
+//! write. The client trusts exactly that certificate, and only for a loopback endpoint with the server's port. An
+//! attacker who can write to this directory could also replace the client.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -16,11 +16,11 @@ use super::files;
 use crate::base::secret::SecretBytes;
 use crate::crypto::pem;
 
-/// Stores the certificate of the development server at `port`; gives the file.
+/// Stores the certificate of the development server on `port` and returns the path of the file.
 ///
 /// # Errors
 ///
-/// If the directory is not ours alone, or the file cannot be written.
+/// Fails if the directory is not private to this user, or if the file cannot be written.
 pub fn store(port: u16, certificate: &CertificateDer<'_>) -> io::Result<PathBuf> {
     let directory = directory();
     match DirBuilder::new().mode(0o700).create(&directory) {
@@ -30,24 +30,24 @@ pub fn store(port: u16, certificate: &CertificateDer<'_>) -> io::Result<PathBuf>
     store_in(&directory, port, certificate)
 }
 
-/// Forgets the certificate of the development server at `port`.
+/// Removes the stored certificate of the development server on `port`.
 pub fn remove(port: u16) {
-    // A file that stays trusts a key that no longer exists.
+    // Ignore the error: a leftover certificate is harmless, because its private key no longer exists.
     let _ = fs::remove_file(file(&directory(), port));
 }
 
-/// The certificate of the development server at `port`, if one of this user runs there.
+/// Loads the certificate that this user's development server on `port` has stored, if any.
 pub(super) fn load(port: u16) -> Option<CertificateDer<'static>> {
     load_from(&directory(), port)
 }
 
-/// The certificate to trust at `endpoint`, which is `host:port` or `https://host:port`.
+/// Returns the development server certificate to trust for `endpoint`, if any. The endpoint is `host:port` or
+/// `https://host:port`.
 pub(super) fn certificate_for(endpoint: &str) -> Option<CertificateDer<'static>> {
     loopback_port(endpoint).and_then(load)
 }
 
-/// Where a development server leaves its API key: `kes-dev-apikey.txt` in the directory for
-/// temporary files.
+/// Returns the path where a development server stores its API key: `kes-dev-apikey.txt` in the temporary directory.
 pub fn api_key_path() -> PathBuf {
     std::env::temp_dir().join("kes-dev-apikey.txt")
 }
@@ -67,7 +67,7 @@ fn file(directory: &Path, port: u16) -> PathBuf {
 }
 
 fn store_in(directory: &Path, port: u16, certificate: &CertificateDer<'_>) -> io::Result<PathBuf> {
-    check(directory)?;
+    check_private_directory(directory)?;
     let path = file(directory, port);
     let text = pem::encode_certificate(certificate);
     files::write_private(&path, text.as_bytes(), true).map_err(io::Error::other)?;
@@ -75,13 +75,13 @@ fn store_in(directory: &Path, port: u16, certificate: &CertificateDer<'_>) -> io
 }
 
 fn load_from(directory: &Path, port: u16) -> Option<CertificateDer<'static>> {
-    check(directory).ok()?;
+    check_private_directory(directory).ok()?;
     let text: SecretBytes = files::read(&file(directory, port)).ok()?;
     pem::certificates(text.expose()).ok()?.into_iter().next()
 }
 
-/// Refuses a directory that is not ours, or that others can look into.
-fn check(directory: &Path) -> io::Result<()> {
+/// Checks that `directory` belongs to this user and is not accessible to other users.
+fn check_private_directory(directory: &Path) -> io::Result<()> {
     let metadata = fs::symlink_metadata(directory)?;
     let ours = metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw();
     if ours && metadata.mode() & 0o077 == 0 {
@@ -93,7 +93,7 @@ fn check(directory: &Path) -> io::Result<()> {
     )))
 }
 
-/// The port of `endpoint` if it is on this host.
+/// Returns the port of `endpoint`, or `None` if its host is not a loopback address or `localhost`.
 fn loopback_port(endpoint: &str) -> Option<u16> {
     let authority = endpoint.strip_prefix("https://").unwrap_or(endpoint);
     let authority = authority.split('/').next()?;
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_endpoints_of_this_host_count() {
+    fn only_loopback_endpoints_have_a_development_port() {
         for (endpoint, port) in [
             ("127.0.0.1:7373", Some(7373)),
             ("https://127.9.9.9:1/", Some(1)),
@@ -161,6 +161,6 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let link = directory.path().join("link");
         std::os::unix::fs::symlink(directory.path(), &link).expect("linked");
-        assert!(check(&link).is_err());
+        assert!(check_private_directory(&link).is_err());
     }
 }

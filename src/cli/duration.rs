@@ -1,20 +1,20 @@
-//! Durations of the command line: Go's, with its words for what is wrong with them.
+//! Parses and formats command-line durations, with the syntax and the error messages of Go.
 
 use crate::config::duration::GoDuration;
 
 use super::output::quote;
 
-/// Parses the value of a flag.
+/// Parses the value of a duration flag.
 ///
 /// # Errors
 ///
-/// A text as Go's `time.ParseDuration` has it: scripts see it on the terminal.
+/// Returns the same message as Go's `time.ParseDuration`, because scripts may match the text.
 pub(super) fn parse(text: &str) -> Result<GoDuration, String> {
-    GoDuration::parse(text).ok_or_else(|| complaint(text))
+    GoDuration::parse(text).ok_or_else(|| parse_error_text(text))
 }
 
-/// What is wrong with `text`: no unit, an unknown one, or something else.
-fn complaint(text: &str) -> String {
+/// Returns the error message for an invalid duration: missing unit, unknown unit or other syntax error.
+fn parse_error_text(text: &str) -> String {
     let is_number = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = text.trim_start_matches(['-', '+']);
     while rest.starts_with(|c: char| c.is_ascii_digit()) {
@@ -35,7 +35,7 @@ fn complaint(text: &str) -> String {
     format!("time: invalid duration {}", quote(text))
 }
 
-/// Prints nanoseconds as Go does: `0s`, `3ms`, `1.25s`; those of more than 292 years as that.
+/// Formats nanoseconds as Go does: `0s`, `3ms`, `1.25s`. Saturates at about 292 years.
 pub(super) fn format(nanos: u64) -> String {
     GoDuration::from_nanos(i64::try_from(nanos).unwrap_or(i64::MAX)).to_string()
 }
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_in_the_words_of_go() {
+    fn parse_errors_match_go() {
         for (text, message) in [
             ("10", "time: missing unit in duration \"10\""),
             ("1h10", "time: missing unit in duration \"1h10\""),
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn prints_as_go_prints() {
+    fn formatting_matches_go() {
         assert_eq!(format(0), "0s");
         assert_eq!(format(1_250_000_000), "1.25s");
         assert_eq!(format(u64::MAX), "2562047h47m16.854775807s");

@@ -1,4 +1,4 @@
-//! Why a command did not succeed, and what that means for standard error and the exit code.
+//! Command failures, with their messages on standard error and their exit codes.
 
 use std::io;
 use std::process::ExitCode;
@@ -6,80 +6,78 @@ use std::process::ExitCode;
 use super::connect::ConnectError;
 use super::identity::IdentityError;
 use super::migrate::MigrateError;
-use super::output::{complain, note};
+use super::output::{print_labeled_error, print_stderr};
 use super::usage;
 use crate::client::ClientError;
 
-/// Exit code of help that was asked for, or that stands in for missing arguments.
+/// Exit code after printing help, whether on request or because arguments are missing.
 const EXIT_HELP: u8 = 2;
 
-/// Exit code of a migration that came to its end, but not with all keys.
-const EXIT_LEFT_OUT: u8 = 3;
+/// Exit code of a migration that finished but left out some keys.
+const EXIT_KEYS_SKIPPED: u8 = 3;
 
-/// Everything that ends a command early.
+/// Reason why a command ends early.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    /// Help for this command is to be shown.
+    /// Print the help text of this command instead of running it.
     #[error("help for {0}")]
     Help(String),
-    /// The arguments do not make sense.
+    /// The arguments are invalid.
     #[error("{message}{}", hint.as_ref().map(|hint| format!(". See '{hint} --help'")).unwrap_or_default())]
     Usage {
-        /// What is wrong.
         message: String,
-        /// The command whose help may help.
+        /// Command whose `--help` the error message suggests.
         hint: Option<String>,
     },
-    /// The arguments make sense, but do not go together.
+    /// The command cannot be carried out, for example because its arguments conflict.
     #[error("{0}")]
     Refused(String),
-    /// There is no way to connect to a server.
+    /// The client could not be built.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The server refused, or could not be reached.
+    /// The server rejected the request or could not be reached.
     #[error("{context}{source}")]
     Server {
-        /// What was tried, with a colon and a blank; may be empty.
+        /// Message prefix that names the failed operation and ends with `": "`. May be empty.
         context: String,
-        /// What happened.
         source: ClientError,
     },
-    /// An API key, key file or certificate could not be made or read.
+    /// An API key, key file or certificate could not be created or read.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// Keys could not be copied.
     #[error(transparent)]
     Migrate(#[from] MigrateError),
-    /// Keys were copied, but not all.
+    /// The migration finished, but some keys are missing from the target or differ from the source.
     #[error("some keys of the source are missing from the target, or differ there")]
     LeftOut,
-    /// The user pressed Ctrl-C. Silent, unless the command has always said so.
+    /// The user pressed Ctrl-C.
     #[error("{}context canceled", context.as_deref().unwrap_or_default())]
     Interrupted {
-        /// What was being done, with a colon and a blank; `None` for silence.
+        /// Message prefix that names the interrupted operation and ends with `": "`. With `None`, no message is
+        /// printed.
         context: Option<String>,
     },
-    /// What was printed says that something is not well.
+    /// A server is not ready. The command has already printed the status, so no error message follows.
     #[error("not all servers are ready")]
-    NotWell,
+    NotReady,
     /// Standard output cannot be written.
     #[error("failed to write to standard output: {0}")]
     Output(io::Error),
-    /// A value has no JSON form.
+    /// A value could not be serialized as JSON.
     #[error("{0}")]
     Json(serde_json::Error),
-    /// The operating system refused something that every command needs.
+    /// An operating system call failed.
     #[error("{what}: {source}")]
     System {
-        /// What failed.
+        /// Description of the failed operation.
         what: &'static str,
-        /// Why.
         source: io::Error,
     },
 }
 
 impl Failure {
-    /// A complaint about the arguments of `command`, with a hint to its help.
+    /// Creates a usage error for `command` that points to its help.
     pub(super) fn usage(command: &str, message: impl Into<String>) -> Self {
         Self::Usage {
             message: message.into(),
@@ -87,33 +85,33 @@ impl Failure {
         }
     }
 
-    /// Tells the user, and gives the exit code of the process.
+    /// Prints the failure to standard error and returns the exit code of the process.
     pub(super) fn report(self) -> ExitCode {
         match self {
             Self::Help(command) => {
-                note(&usage::help(&command));
+                print_stderr(&usage::help(&command));
                 return ExitCode::from(EXIT_HELP);
             }
             Self::LeftOut => {
-                complain("Error:", &self.to_string());
-                return ExitCode::from(EXIT_LEFT_OUT);
+                print_labeled_error("Error:", &self.to_string());
+                return ExitCode::from(EXIT_KEYS_SKIPPED);
             }
-            Self::Interrupted { context: None } | Self::NotWell => {}
-            // Whoever read the output has seen enough.
+            Self::Interrupted { context: None } | Self::NotReady => {}
+            // The reader closed the pipe, so no message is needed.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
-            failure => complain("Error:", &failure.to_string()),
+            failure => print_labeled_error("Error:", &failure.to_string()),
         }
         ExitCode::FAILURE
     }
 }
 
-/// Gives errors of the client a prefix that says what was tried.
+/// Converts client errors to failures, with a prefix that names the failed operation.
 pub(super) trait OrFailure<T> {
-    /// The value, or a failure that reads `<context><error>`.
+    /// Converts an error to a failure whose message is `<context><error>`.
     ///
     /// # Errors
     ///
-    /// [`Failure::Server`] if there is no value.
+    /// [`Failure::Server`] if `self` is an error.
     fn or_failure(self, context: &str) -> Result<T, Failure>;
 }
 

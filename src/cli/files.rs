@@ -1,4 +1,4 @@
-//! Files of the command line: read with bounds, written without anybody else's eyes on them.
+//! File access for commands: reads with a size limit, and writes with restricted permissions.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -7,20 +7,20 @@ use std::path::{Path, PathBuf};
 
 use crate::base::secret::SecretBytes;
 
-/// Largest key or certificate file, in bytes.
+/// Maximum size of a key or certificate file, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A file could not be opened, read or written.
 #[derive(Debug, thiserror::Error)]
-#[error("{operation} {}: {}", path.display(), reason(source))]
+#[error("{operation} {}: {}", path.display(), io_error_text(source))]
 pub(super) struct FileError {
     operation: &'static str,
     path: PathBuf,
     source: io::Error,
 }
 
-/// The reason alone, as the original words it: without Rust's `(os error 2)`.
-fn reason(error: &io::Error) -> String {
+/// Returns the error text in the wording of MinIO KES, without Rust's `(os error 2)` suffix.
+fn io_error_text(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => "no such file or directory".to_owned(),
         io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
@@ -30,11 +30,11 @@ fn reason(error: &io::Error) -> String {
     }
 }
 
-/// The content of the file at `path`, which may be secret.
+/// Reads the file at `path`, which may contain secrets.
 ///
 /// # Errors
 ///
-/// [`FileError`] if it cannot be read, or has more than 1 MiB.
+/// [`FileError`] if the file cannot be read or is larger than 1 MiB.
 pub(super) fn read(path: &Path) -> Result<SecretBytes, FileError> {
     let failed = |operation: &'static str| {
         move |source| FileError {
@@ -47,11 +47,11 @@ pub(super) fn read(path: &Path) -> Result<SecretBytes, FileError> {
     read_bounded(file).map_err(failed("read"))
 }
 
-/// The content of standard input, as [`read`].
+/// Reads all of standard input, which may contain secrets.
 ///
 /// # Errors
 ///
-/// As [`read`].
+/// [`FileError`] if the input cannot be read or is larger than 1 MiB.
 pub(super) fn read_stdin() -> Result<SecretBytes, FileError> {
     read_bounded(io::stdin().lock()).map_err(|source| FileError {
         operation: "read",
@@ -63,7 +63,7 @@ pub(super) fn read_stdin() -> Result<SecretBytes, FileError> {
 fn read_bounded(source: impl Read) -> io::Result<SecretBytes> {
     let mut content = Vec::new();
     let read = source.take(FILE_BYTES_MAX + 1).read_to_end(&mut content);
-    // Wiped even if it is not used.
+    // Wrap the buffer before checking for errors, so that it is zeroized on failure too.
     let content = SecretBytes::new(content);
     if read? as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other("file is too large"));
@@ -71,12 +71,13 @@ fn read_bounded(source: impl Read) -> io::Result<SecretBytes> {
     Ok(content)
 }
 
-/// Writes a new file that only its owner can read. With `replace`, an existing one is replaced as a
-/// whole: nobody ever sees half of it, and its old permissions do not carry over.
+/// Writes a file that only its owner can read.
+///
+/// With `replace`, an existing file is replaced atomically and its permissions are not kept.
 ///
 /// # Errors
 ///
-/// [`FileError`] if it cannot be written, or exists and must not be replaced.
+/// [`FileError`] if the file cannot be written, or if it exists and `replace` is false.
 pub(super) fn write_private(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
     let failed = |source| FileError {
         operation: "open",
@@ -91,17 +92,17 @@ pub(super) fn write_private(path: &Path, content: &[u8], replace: bool) -> Resul
     let temporary = PathBuf::from(temporary);
     let written = create(&temporary, content).and_then(|()| fs::rename(&temporary, path));
     if written.is_err() {
-        // Not there, if that was the failure.
+        // Ignore the error: the temporary file doesn't exist if creating it failed.
         let _ = fs::remove_file(&temporary);
     }
     written.map_err(failed)
 }
 
-/// Writes a file that there must not be yet, and that everybody may read.
+/// Creates a new world-readable file.
 ///
 /// # Errors
 ///
-/// [`FileError`]; there is no new file then.
+/// [`FileError`] if the file exists or cannot be written. No partial file is left behind.
 pub(super) fn write_public(path: &Path, content: &[u8]) -> Result<(), FileError> {
     let written = create_with(path, content, 0o644);
     written.map_err(|source| FileError {
@@ -135,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_file_is_named() {
+    fn the_error_for_a_missing_file_includes_its_path() {
         let error = read(Path::new("nofile"))
             .err()
             .map(|error| error.to_string());

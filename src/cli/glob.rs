@@ -1,6 +1,6 @@
-//! Shell patterns over key names: `*`, `?`, `[abc]`, `[a-z]`, `[^a-z]`, and `\` before any of them.
+//! Shell patterns for key names: `*`, `?`, `[abc]`, `[a-z]`, `[^a-z]`, and `\` as the escape character.
 
-/// A pattern that has been checked.
+/// A parsed pattern.
 pub(super) struct Glob(Vec<Token>);
 
 enum Token {
@@ -8,26 +8,26 @@ enum Token {
     Any,
     /// Exactly one character.
     One,
-    /// This character.
+    /// A literal character.
     Char(char),
-    /// One character in these ranges, or outside of them.
+    /// One character inside the ranges, or outside of them if `negated` is set.
     Class {
         negated: bool,
         ranges: Vec<(char, char)>,
     },
 }
 
-/// The pattern has no end, or an empty range.
+/// The pattern is incomplete or contains an empty character class.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("syntax error in pattern")]
 pub(super) struct BadPattern;
 
 impl Glob {
-    /// Checks `pattern`.
+    /// Parses `pattern`.
     ///
     /// # Errors
     ///
-    /// [`BadPattern`] if a class is empty or not closed, or the pattern ends in `\`.
+    /// [`BadPattern`] if a character class is empty or not closed, or if the pattern ends in `\`.
     pub(super) fn parse(pattern: &str) -> Result<Self, BadPattern> {
         let mut tokens = Vec::new();
         let mut chars = pattern.chars().peekable();
@@ -53,16 +53,16 @@ impl Glob {
         Ok(Self(tokens))
     }
 
-    /// Whether every name fits.
-    pub(super) fn is_all(&self) -> bool {
+    /// Returns whether the pattern matches every name.
+    pub(super) fn matches_everything(&self) -> bool {
         !self.0.is_empty() && self.0.iter().all(|token| matches!(token, Token::Any))
     }
 
-    /// Whether all of `name` fits.
+    /// Returns whether the pattern matches the whole of `name`.
     pub(super) fn matches(&self, name: &str) -> bool {
         let name: Vec<char> = name.chars().collect();
         let (mut token, mut at) = (0, 0);
-        // Where to go on if the last `*` has to take one more character.
+        // Position to backtrack to if the last `*` has to consume one more character.
         let mut retry = None;
         loop {
             match (self.0.get(token), name.get(at)) {
@@ -71,7 +71,7 @@ impl Glob {
                     retry = Some((token + 1, at));
                     token += 1;
                 }
-                (Some(one), Some(&c)) if one.fits(c) => {
+                (Some(one), Some(&c)) if one.matches_char(c) => {
                     token += 1;
                     at += 1;
                 }
@@ -87,7 +87,7 @@ impl Glob {
         }
     }
 
-    /// The beginning that all matching names have, to ask a keystore only for those.
+    /// Returns the literal prefix of all matching names, so that a keystore can list only names with this prefix.
     pub(super) fn prefix(&self) -> String {
         let literal = self.0.iter().map_while(|token| match token {
             Token::Char(c) => Some(*c),
@@ -98,7 +98,7 @@ impl Glob {
 }
 
 impl Token {
-    fn fits(&self, c: char) -> bool {
+    fn matches_char(&self, c: char) -> bool {
         match self {
             Self::Any => false,
             Self::One => true,
@@ -110,7 +110,7 @@ impl Token {
     }
 }
 
-/// A character of a class; `]` and `-` need a `\`.
+/// Reads one character of a character class. `]` and `-` must be escaped with `\`.
 fn class_char(chars: &mut impl Iterator<Item = char>) -> Result<char, BadPattern> {
     match chars.next() {
         None | Some(']' | '-') => Err(BadPattern),
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_take_no_time() {
+    fn a_pattern_with_many_stars_matches_quickly() {
         let glob = Glob::parse(&"*a".repeat(40)).expect("a pattern");
         assert!(!glob.matches(&format!("{}b", "a".repeat(80))));
     }

@@ -1,7 +1,7 @@
-//! `kes identity`: API keys, private keys, certificates, and the identities that belong to them.
+//! `kes identity`: creates API keys, private keys and certificates, and computes their identities.
 //!
-//! Everything but `info`, `ls`, `aws` and `rm` happens on this host alone. A private key is written nowhere but
-//! to the file that was asked for; an API key is shown once.
+//! Only `info`, `ls`, `aws` and `rm` contact a server. A private key is written only to the requested file, and an API
+//! key is shown once.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -21,42 +21,37 @@ use super::policy_change;
 use crate::base::identity::Identity;
 use crate::base::redaction::API_KEY_PREFIX;
 use crate::base::secret::{SecretBytes, SecretString};
-use crate::base::{text, typed};
+use crate::base::{text, user_input};
 use crate::crypto::api_key::{ApiKey, ApiKeyError};
 use crate::crypto::certificate::{self, CertificateError, CertificateRequest};
 use crate::crypto::pem::{self, PemError};
 use crate::crypto::random::RandomError;
 
-/// Life of a certificate if nothing else is asked for: 30 days.
+/// Default validity of a certificate: 30 days.
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(720 * 60 * 60);
 
-/// Something is wrong with a key or a certificate on this host.
+/// Error while creating or reading a local key or certificate.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum IdentityError {
     /// A file cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Not an API key.
+    /// The API key is malformed.
     #[error(transparent)]
     ApiKey(#[from] ApiKeyError),
-    /// Not a certificate file.
+    /// The file contains no valid PEM certificate.
     #[error("failed to parse certificate in '{}': {source}", path.display())]
-    Certificate {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        source: PemError,
-    },
-    /// A certificate file whose certificate has no public key that can be read, or cannot be made.
+    Certificate { path: PathBuf, source: PemError },
+    /// A certificate cannot be created, or its public key cannot be parsed.
     #[error(transparent)]
     X509(#[from] CertificateError),
-    /// A file with neither a certificate nor a private key.
+    /// The file contains neither a certificate nor a private key.
     #[error("'{}' contains no valid PEM certificate or private key", .0.display())]
-    NothingInside(PathBuf),
-    /// A private key, but not an Ed25519 key in PKCS#8.
+    NoKeyOrCertificate(PathBuf),
+    /// The private key is not an Ed25519 key in PKCS#8 format.
     #[error("'{}' contains unsupported private key. Only ed25519 private keys are supported", .0.display())]
     UnsupportedKey(PathBuf),
-    /// The operating system has no random bytes.
+    /// The random number generator of the operating system failed.
     #[error(transparent)]
     Random(#[from] RandomError),
     /// A private key cannot be encrypted.
@@ -65,10 +60,10 @@ pub(super) enum IdentityError {
     /// The password cannot be read.
     #[error("{0}")]
     Password(io::Error),
-    /// The second password differs from the first.
+    /// The confirmation doesn't match the password.
     #[error("passwords don't match")]
     PasswordMismatch,
-    /// The file would be overwritten.
+    /// The output file exists and `--force` is not set.
     #[error("{0} already exists. Use --force to overwrite it")]
     Exists(&'static str),
 }
@@ -79,8 +74,8 @@ pub(super) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
         None => {
             let output = Output::detect_captured();
             let text = match args.rest.as_slice() {
-                [] => created(&output, &ApiKey::generate().map_err(IdentityError::from)?),
-                [argument] => computed(&output, argument)?,
+                [] => new_api_key_text(&output, &ApiKey::generate().map_err(IdentityError::from)?),
+                [argument] => computed_identity_text(&output, argument)?,
                 _ => return Err(Failure::usage("kes identity", "too many arguments")),
             };
             output.print(&text)
@@ -108,8 +103,8 @@ pub(super) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
     }
 }
 
-/// `kes identity` without an argument: the text for a new API key.
-fn created(output: &Output, key: &ApiKey) -> String {
+/// Formats a new API key for `kes identity` without an argument.
+fn new_api_key_text(output: &Output, key: &ApiKey) -> String {
     let text = key.to_text();
     if !output.terminal {
         return text.expose().to_owned();
@@ -139,9 +134,10 @@ fn created(output: &Output, key: &ApiKey) -> String {
     )
 }
 
-/// `kes identity KEY|FILE`: the identity, or the API key of a private key.
-fn computed(output: &Output, argument: &str) -> Result<String, IdentityError> {
-    let meant = typed::meant(argument);
+/// Builds the output for `kes identity KEY|FILE`. For an API key or certificate, it shows the identity. For a private
+/// key, it shows the API key.
+fn computed_identity_text(output: &Output, argument: &str) -> Result<String, IdentityError> {
+    let meant = user_input::trim_input(argument);
     match ApiKey::parse(meant) {
         Ok(key) => return Ok(identity_text(output, &key.identity())),
         Err(error) if meant.starts_with(API_KEY_PREFIX) => return Err(error.into()),
@@ -149,7 +145,7 @@ fn computed(output: &Output, argument: &str) -> Result<String, IdentityError> {
     }
     let path = Path::new(argument);
     let content = files::read(path)?;
-    if let Some(key) = api_key_in(&content)? {
+    if let Some(key) = parse_api_key_file(&content)? {
         return Ok(identity_text(output, &key.identity()));
     }
     for found in pem::blocks(content.expose()) {
@@ -160,12 +156,12 @@ fn computed(output: &Output, argument: &str) -> Result<String, IdentityError> {
             ));
         }
         if found.is_private_key() {
-            let key = pem::api_key_of_pkcs8(&found.der)
+            let key = pem::api_key_from_pkcs8(&found.der)
                 .ok_or_else(|| IdentityError::UnsupportedKey(path.to_owned()))?;
             return Ok(api_key_text(output, argument, &key.to_text()));
         }
     }
-    Err(IdentityError::NothingInside(path.to_owned()))
+    Err(IdentityError::NoKeyOrCertificate(path.to_owned()))
 }
 
 fn identity_text(output: &Output, identity: &Identity) -> String {
@@ -196,7 +192,7 @@ fn api_key_text(output: &Output, file: &str, key: &SecretString) -> String {
     emphasize(output, &block, key.expose())
 }
 
-/// Lines, indented by one column and filled to the same width, with a blank line around them.
+/// Formats `lines` as a block: indented by one column, padded to equal width and surrounded by blank lines.
 fn block(lines: &[&str]) -> String {
     let width = lines
         .iter()
@@ -211,24 +207,25 @@ fn block(lines: &[&str]) -> String {
     text
 }
 
-/// `text` with the first `part` in bold.
+/// Returns `text` with the first occurrence of `part` in bold.
 fn emphasize(output: &Output, text: &str, part: &str) -> String {
     text.replacen(part, &output.paint(Style::BOLD, part), 1)
 }
 
-/// The API key in a file that has nothing else.
-fn api_key_in(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKeyError> {
+/// Parses the contents of an API key file. Returns `None` if they don't start with the API key prefix.
+fn parse_api_key_file(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKeyError> {
     let content = text::utf8(content.expose());
-    let text = typed::meant(std::str::from_utf8(&content).unwrap_or_default());
+    let text = user_input::trim_input(std::str::from_utf8(&content).unwrap_or_default());
     match text.starts_with(API_KEY_PREFIX) {
         true => ApiKey::parse(text).map(Some),
         false => Ok(None),
     }
 }
 
-/// `kes identity of`: only certificates, or API keys with their prefix.
+/// Computes the identity for `kes identity of`. The argument is a prefixed API key, or the path to an API key file or
+/// certificate.
 pub(super) fn identity_of(argument: &str) -> Result<Identity, IdentityError> {
-    let meant = typed::meant(argument);
+    let meant = user_input::trim_input(argument);
     if meant.starts_with(API_KEY_PREFIX) {
         return Ok(ApiKey::parse(meant)?.identity());
     }
@@ -238,7 +235,7 @@ pub(super) fn identity_of(argument: &str) -> Result<Identity, IdentityError> {
         source,
     };
     let content = files::read(path)?;
-    if let Some(key) = api_key_in(&content)? {
+    if let Some(key) = parse_api_key_file(&content)? {
         return Ok(key.identity());
     }
     let certificates = pem::certificates(content.expose()).map_err(failed)?;
@@ -248,13 +245,13 @@ pub(super) fn identity_of(argument: &str) -> Result<Identity, IdentityError> {
     Ok(certificate::identity_of(first)?)
 }
 
-/// Where `kes identity new` writes to.
+/// Output files of `kes identity new`.
 struct KeyPairFiles<'a> {
     key: &'a Path,
     cert: &'a Path,
 }
 
-/// `kes identity new`.
+/// Runs `kes identity new`.
 fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
     let files = checked_files(args)?;
     let ([] | [_]) = args.rest.as_slice() else {
@@ -265,10 +262,10 @@ fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
         write_key_pair(args, files, &key)?;
     }
     let output = Output::detect();
-    output.print(&new_text(&output, &key, files.as_ref()))
+    output.print(&identity_new_text(&output, &key, files.as_ref()))
 }
 
-/// Checks which options go together.
+/// Validates the flags of `kes identity new` and returns the output files, or `None` if no files are requested.
 fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Failure> {
     let refused = |message: &str| Err(Failure::Refused(message.to_owned()));
     match (&args.key, &args.cert) {
@@ -300,7 +297,7 @@ fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Fai
     }
 }
 
-/// Writes private key and certificate, or neither.
+/// Writes the private key and the certificate. Removes the key file again if the certificate cannot be written.
 fn write_key_pair(
     args: &IdentityNewArgs,
     to: &KeyPairFiles<'_>,
@@ -327,19 +324,22 @@ fn write_key_pair(
         .map_err(IdentityError::from)?;
     let text = pem::encode_certificate(&certificate);
     files::write_private(to.cert, text.as_bytes(), args.force).map_err(|error| {
-        // A key without its certificate is of no use, and would be in the way of the next attempt.
+        // Remove the key file: it is useless without the certificate and would block the next attempt.
         let _ = fs::remove_file(to.key);
         IdentityError::from(error).into()
     })
 }
 
-/// The certificate that the flags ask for, for servers and clients.
+/// Creates the self-signed certificate that the flags describe. It is valid for both server and client authentication.
 fn self_signed(
     args: &IdentityNewArgs,
     key: &ApiKey,
     not_after: Duration,
 ) -> Result<CertificateDer<'static>, IdentityError> {
-    let names = args.dns.iter().flat_map(|list| typed::parts(list));
+    let names = args
+        .dns
+        .iter()
+        .flat_map(|list| user_input::split_list(list));
     let dns: Vec<String> = names.map(str::to_owned).collect();
     let ips: Vec<IpAddr> = args
         .ip
@@ -356,24 +356,24 @@ fn self_signed(
     Ok(certificate::self_signed(key, &request)?)
 }
 
-/// The private key as PEM, encrypted with a password that is asked for twice.
+/// Encodes the private key as PEM. With `encrypt`, prompts twice for a password and encrypts the key.
 fn key_pem(key: &ApiKey, encrypt: bool) -> Result<SecretString, IdentityError> {
     let der: SecretBytes = key.to_pkcs8_der();
     if !encrypt {
         return Ok(pem::encode_private_key(der.expose()));
     }
-    let password =
-        password::ask("Enter password for private key:").map_err(IdentityError::Password)?;
-    let again =
-        password::ask("Confirm password for private key:").map_err(IdentityError::Password)?;
+    let password = password::prompt_for_secret("Enter password for private key:")
+        .map_err(IdentityError::Password)?;
+    let again = password::prompt_for_secret("Confirm password for private key:")
+        .map_err(IdentityError::Password)?;
     if password.expose() != again.expose() {
         return Err(IdentityError::PasswordMismatch);
     }
     pem::encrypt_private_key(der.expose(), password.expose()).map_err(IdentityError::Encrypt)
 }
 
-/// What `kes identity new` prints: the same text for people and programs.
-fn new_text(output: &Output, key: &ApiKey, files: Option<&KeyPairFiles<'_>>) -> String {
+/// Formats the output of `kes identity new`, which is the same for terminals and pipes.
+fn identity_new_text(output: &Output, key: &ApiKey, files: Option<&KeyPairFiles<'_>>) -> String {
     let identity = key.identity();
     let key = key.to_text();
     let mut text = format!(

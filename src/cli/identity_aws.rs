@@ -1,4 +1,4 @@
-//! `kes identity aws`: what a client of the AWS KMS API signs its requests with.
+//! `kes identity aws`: prints the credentials that an AWS KMS client uses to sign its requests.
 
 use super::args::IdentityAwsArgs;
 use super::connect;
@@ -8,7 +8,7 @@ use super::output::Output;
 use crate::base::identity::Identity;
 use crate::crypto::signing_secret::{message_for, secret_of};
 
-/// Runs it. The output can be sourced by a shell, and is what AWS clients read from their environment.
+/// Runs `kes identity aws`. Prints the environment variables that AWS clients read, in a form that a shell can source.
 pub(super) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
     let [identity] = args.rest.as_slice() else {
         let message = match args.rest.is_empty() {
@@ -17,8 +17,8 @@ pub(super) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
         };
         return Err(Failure::usage("kes identity aws", message));
     };
-    let identity = match Identity::typed(identity) {
-        identity if identity.is_of_key() => identity,
+    let identity = match Identity::from_user_input(identity) {
+        identity if identity.is_key_hash() => identity,
         _ => identity_of(identity)?,
     };
     let client = connect::connect(args.insecure)?.client;

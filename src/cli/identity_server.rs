@@ -1,4 +1,4 @@
-//! `kes identity info` and `kes identity ls`: identities as a server knows them.
+//! `kes identity info` and `kes identity ls`: query the identities that a server knows.
 
 use super::args::{DescribeArgs, ListArgs};
 use super::connect;
@@ -6,20 +6,20 @@ use super::failure::{Failure, OrFailure};
 use super::ls;
 use super::output::{Output, Style};
 use super::time;
-use crate::base::printable::shown;
-use crate::base::typed;
+use crate::base::printable::escape_for_display;
+use crate::base::user_input;
 use crate::wire::identity::SelfDescription;
 use crate::wire::policy::Patterns;
 
 const IDENTITY: Style = Style::rgb(0x002e_42d1);
 const POLICY: Style = Style::rgb(0x00d1_bd2e);
 
-/// `kes identity info`.
+/// Runs `kes identity info`.
 pub(super) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let identity = match args.rest.as_slice() {
         [] => None,
-        [identity] => Some(typed::meant(identity)),
-        // Here the hint is right; that about unknown flags is not.
+        [identity] => Some(user_input::trim_input(identity)),
+        // Set the `--help` hint here, because the default hint for this command names the wrong command.
         _ => {
             let hint = Some("kes identity info".to_owned());
             return Err(Failure::Usage {
@@ -51,7 +51,7 @@ pub(super) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     }
 }
 
-/// The description for people and for scripts that cut columns.
+/// Formats an identity description in fixed columns, which scripts may rely on.
 fn text(output: &Output, description: &SelfDescription) -> String {
     let row = |label: &str, value: &str| {
         format!(
@@ -64,7 +64,10 @@ fn text(output: &Output, description: &SelfDescription) -> String {
         text.push_str(&row("Policy", &output.paint(POLICY, &description.policy)));
     }
     if time::is_known(&description.created_at) {
-        text.push_str(&row("Created At", &time::as_sent(&description.created_at)));
+        text.push_str(&row(
+            "Created At",
+            &time::format_in_server_zone(&description.created_at),
+        ));
     }
     text.push_str(&row(
         "Role",
@@ -79,7 +82,7 @@ fn text(output: &Output, description: &SelfDescription) -> String {
             let lines: String = patterns
                 .0
                 .iter()
-                .map(|pattern| format!("{:11} · {}\n", "", shown(pattern)))
+                .map(|pattern| format!("{:11} · {}\n", "", escape_for_display(pattern)))
                 .collect();
             text.push_str(&lines);
         }
@@ -87,7 +90,7 @@ fn text(output: &Output, description: &SelfDescription) -> String {
     text
 }
 
-/// `kes identity ls`.
+/// Runs `kes identity ls`.
 pub(super) async fn list(args: &ListArgs) -> Result<(), Failure> {
     let pattern = ls::pattern("kes identity ls", &args.rest)?.unwrap_or_default();
     let client = connect::connect(args.insecure)?.client;
@@ -102,7 +105,7 @@ pub(super) async fn list(args: &ListArgs) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::output::Palette;
+    use crate::cli::output::ColorSupport;
 
     fn description(admin: bool) -> SelfDescription {
         SelfDescription {
@@ -128,7 +131,7 @@ mod tests {
     fn rows_without_a_value_are_left_out() {
         let output = Output {
             terminal: false,
-            palette: Palette::None,
+            palette: ColorSupport::None,
         };
         assert_eq!(
             text(&output, &description(true)),

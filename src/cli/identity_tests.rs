@@ -1,17 +1,17 @@
-//! The public playground key, in every form and both modes.
+//! Tests of `kes identity` with the public playground key, in all its encodings, for terminals and pipes.
 
 use super::*;
-use crate::cli::output::Palette;
+use crate::cli::output::ColorSupport;
 
 const KEY: &str = "kes:v1:AD9E7FSYWrMD+VjhI6q545cYT9YOyFxZb7UnjEepYDRc";
 const IDENTITY: &str = "3ecfcdf38fcbe141ae26a1030f81e96b753365a46760ae6b578698a97c59fd22";
 const PIPE: Output = Output {
     terminal: false,
-    palette: Palette::None,
+    palette: ColorSupport::None,
 };
 const TERMINAL: Output = Output {
     terminal: true,
-    palette: Palette::Ansi256,
+    palette: ColorSupport::Ansi256,
 };
 
 fn key() -> ApiKey {
@@ -35,16 +35,24 @@ fn new_args(line: &str) -> IdentityNewArgs {
 
 #[test]
 fn a_pipe_gets_the_bare_value() {
-    assert_eq!(created(&PIPE, &key()), KEY);
-    assert_eq!(computed(&PIPE, KEY).ok().as_deref(), Some(IDENTITY));
+    assert_eq!(new_api_key_text(&PIPE, &key()), KEY);
+    assert_eq!(
+        computed_identity_text(&PIPE, KEY).ok().as_deref(),
+        Some(IDENTITY)
+    );
     let without_prefix = KEY.strip_prefix(API_KEY_PREFIX).expect("a prefix");
     assert_eq!(
-        computed(&PIPE, without_prefix).ok().as_deref(),
+        computed_identity_text(&PIPE, without_prefix)
+            .ok()
+            .as_deref(),
         Some(IDENTITY)
     );
     for key in [KEY, &format!(" \"{KEY}\"")] {
         assert_eq!(identity_of(key).ok(), Some(Identity::from(IDENTITY)));
-        assert_eq!(computed(&PIPE, key).ok().as_deref(), Some(IDENTITY));
+        assert_eq!(
+            computed_identity_text(&PIPE, key).ok().as_deref(),
+            Some(IDENTITY)
+        );
     }
 }
 
@@ -56,13 +64,16 @@ fn an_api_key_may_be_in_a_file() {
     for content in [format!("{KEY}\n"), format!("\u{feff}\"{KEY}\"\r\n")] {
         fs::write(&path, content).expect("written");
         assert_eq!(identity_of(file).ok(), Some(Identity::from(IDENTITY)));
-        assert_eq!(computed(&PIPE, file).ok().as_deref(), Some(IDENTITY));
+        assert_eq!(
+            computed_identity_text(&PIPE, file).ok().as_deref(),
+            Some(IDENTITY)
+        );
     }
 }
 
 #[test]
 fn a_terminal_gets_a_block_of_lines_of_equal_width() {
-    let text = created(&TERMINAL, &key())
+    let text = new_api_key_text(&TERMINAL, &key())
         .replace("\x1b[1m", "")
         .replace("\x1b[0m", "");
     let lines: Vec<&str> = text.split('\n').collect();
@@ -75,7 +86,7 @@ fn a_terminal_gets_a_block_of_lines_of_equal_width() {
             .all(|line| line.starts_with(' ') && line.chars().count() == width)
     );
     assert!(text.contains(&format!("    {KEY}")) && text.contains(&format!("    {IDENTITY}")));
-    assert!(created(&TERMINAL, &key()).contains(&format!("\x1b[1m{IDENTITY}\x1b[0m")));
+    assert!(new_api_key_text(&TERMINAL, &key()).contains(&format!("\x1b[1m{IDENTITY}\x1b[0m")));
 }
 
 #[test]
@@ -93,7 +104,7 @@ fn bad_api_keys_are_explained() {
             Some(message)
         );
         assert_eq!(
-            computed(&PIPE, text)
+            computed_identity_text(&PIPE, text)
                 .err()
                 .map(|error| error.to_string())
                 .as_deref(),
@@ -103,7 +114,7 @@ fn bad_api_keys_are_explained() {
 }
 
 #[test]
-fn options_that_need_files_are_refused_without() {
+fn certificate_options_require_output_files() {
     let requires = |flag| {
         format!(
             "'{flag}' requires a private key and certificate file. Set the '--cert' and '--key' flag"
@@ -132,7 +143,7 @@ fn options_that_need_files_are_refused_without() {
 }
 
 #[test]
-fn a_key_pair_leads_back_to_the_same_identity() {
+fn a_written_key_pair_has_the_identity_of_its_api_key() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name: &str| {
         directory
@@ -149,8 +160,14 @@ fn a_key_pair_leads_back_to_the_same_identity() {
     let files = checked_files(&args).ok().flatten().expect("files");
     write_key_pair(&args, &files, &key()).expect("written");
 
-    assert_eq!(computed(&PIPE, &key_file).ok().as_deref(), Some(KEY));
-    assert_eq!(computed(&PIPE, &cert_file).ok().as_deref(), Some(IDENTITY));
+    assert_eq!(
+        computed_identity_text(&PIPE, &key_file).ok().as_deref(),
+        Some(KEY)
+    );
+    assert_eq!(
+        computed_identity_text(&PIPE, &cert_file).ok().as_deref(),
+        Some(IDENTITY)
+    );
     assert_eq!(identity_of(&cert_file).ok(), Some(Identity::from(IDENTITY)));
     let message = identity_of(&key_file).err().map(|error| error.to_string());
     let expected = format!(
@@ -176,7 +193,7 @@ fn a_key_pair_leads_back_to_the_same_identity() {
 }
 
 #[test]
-fn a_failed_certificate_takes_the_key_with_it() {
+fn the_key_file_is_removed_if_writing_the_certificate_fails() {
     let directory = tempfile::tempdir().expect("a directory");
     let key_file = directory.path().join("a.key");
     let line = format!(
@@ -191,12 +208,14 @@ fn a_failed_certificate_takes_the_key_with_it() {
 }
 
 #[test]
-fn files_with_nothing_useful_are_named() {
+fn files_without_a_key_or_certificate_are_reported() {
     let directory = tempfile::tempdir().expect("a directory");
     let junk = directory.path().join("junk");
     let junk = junk.to_str().expect("UTF-8");
     fs::write(junk, "nothing").expect("written");
-    let message = computed(&PIPE, junk).err().map(|error| error.to_string());
+    let message = computed_identity_text(&PIPE, junk)
+        .err()
+        .map(|error| error.to_string());
     assert_eq!(
         message,
         Some(format!(
@@ -220,12 +239,15 @@ fn the_text_for_a_new_key_lists_key_identity_and_files() {
         key: Path::new("c.key"),
         cert: Path::new("c.crt"),
     };
-    let text = new_text(&PIPE, &key(), Some(&files));
+    let text = identity_new_text(&PIPE, &key(), Some(&files));
     assert!(text.starts_with(&format!("Your API key:\n\n   {KEY}\n\n")));
     assert!(text.contains(&format!("\nYour Identity:\n\n   {IDENTITY}\n\n")));
     assert!(text.contains("The generated TLS private key is stored at: c.key\n"));
     assert!(text.ends_with(&format!(
         "\n\n    kes identity of {KEY}\n    kes identity of c.crt\n"
     )));
-    assert!(new_text(&PIPE, &key(), None).ends_with(&format!("\n\n    kes identity of {KEY}\n\n")));
+    assert!(
+        identity_new_text(&PIPE, &key(), None)
+            .ends_with(&format!("\n\n    kes identity of {KEY}\n\n"))
+    );
 }

@@ -1,4 +1,4 @@
-//! `kes key`: keys of a server, and cryptography with them.
+//! `kes key`: manages the keys of a server and runs cryptographic operations with them.
 
 use super::args::{DescribeArgs, KeyCommand, KeyImportArgs, KeyListArgs, NamesArgs};
 use super::arguments::Arguments;
@@ -9,7 +9,7 @@ use super::ls;
 use super::output::{Output, json, quote};
 use super::time;
 use crate::base::base64;
-use crate::base::printable::shown;
+use crate::base::printable::escape_for_display;
 use crate::base::secret::SecretBytes;
 use crate::wire::key::KeyVersionDescription;
 
@@ -70,33 +70,33 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     if args.json {
         return output.print_json(&key, false);
     }
-    // The last line has never had an end.
+    // For compatibility, the output doesn't end with a newline.
     output.print(&format!(
         "{:<11} {}\n{:<11} {}\n{:<11} {}\n{:<11} {}{}",
         "Name",
-        shown(&key.name),
+        escape_for_display(&key.name),
         "Algorithm",
-        shown(&key.algorithm),
+        escape_for_display(&key.algorithm),
         "Date",
-        time::as_sent(&key.created_at),
+        time::format_in_server_zone(&key.created_at),
         "Owner",
-        shown(&key.created_by),
+        escape_for_display(&key.created_by),
         status_text(&key) + &versions_text(&key.versions),
     ))
 }
 
-/// A table of the versions, the latest first; nothing if the key was never rotated.
+/// Formats a table of key versions, latest first. Returns an empty string if the key was never rotated.
 fn versions_text(versions: &[KeyVersionDescription]) -> String {
     if versions.is_empty() {
         return String::new();
     }
     let line = |version: &KeyVersionDescription| {
-        let date = time::as_sent(&version.created_at);
+        let date = time::format_in_server_zone(&version.created_at);
         let state = match version.state.as_str() {
             "" => "enabled",
             state => state,
         };
-        let (number, state) = (version.version, shown(state));
+        let (number, state) = (version.version, escape_for_display(state));
         let last_use = last_use_text(version.last_use.as_ref());
         format!("\n{number:<11} {date:<19} {state:<9} {last_use}")
     };
@@ -165,7 +165,7 @@ fn print_values(values: &[(&str, &str)]) -> Result<(), Failure> {
     output.print(&values_text(output.terminal, values)?)
 }
 
-/// Labels and values: lines for people, one JSON object without a newline for programs.
+/// Formats labelled values: aligned lines for a terminal, otherwise one JSON object without a trailing newline.
 fn values_text(terminal: bool, values: &[(&str, &str)]) -> Result<String, Failure> {
     if terminal {
         let width = values
@@ -178,7 +178,7 @@ fn values_text(terminal: bool, values: &[(&str, &str)]) -> Result<String, Failur
         let lines: String = values.iter().map(line).collect();
         return Ok(format!("\n{lines}"));
     }
-    // Not a map: the order of members is part of the format.
+    // Build the object by hand, because the order of its members is part of the output format.
     let member = |(label, value): &(&str, &str)| {
         Ok(format!("{}:{}", json(label, false)?, json(value, false)?))
     };
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
     use crate::wire::key::KeyLastUse;
 
-    async fn complaint(command: &str, rest: &[&str]) -> String {
+    async fn usage_error_text(command: &str, rest: &[&str]) -> String {
         let line: Vec<_> = ["kes", "key", command]
             .iter()
             .chain(rest)
@@ -302,7 +302,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                complaint(command, rest).await,
+                usage_error_text(command, rest).await,
                 message,
                 "{command} {rest:?}"
             );
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_aligned_for_people_and_json_for_programs() {
+    fn values_are_aligned_on_a_terminal_and_json_in_a_pipe() {
         let text = |terminal, values: &[(&str, &str)]| values_text(terminal, values).expect("text");
         let both = [("plaintext", "AA=="), ("ciphertext", "BB==")];
         assert_eq!(text(true, &both), "\nplaintext:  AA==\nciphertext: BB==\n");

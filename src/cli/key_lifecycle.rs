@@ -1,4 +1,5 @@
-//! `kes key`, as far as it decides whether keys can be used: rotation, versions, removal and restoring.
+//! The `kes key` subcommands for the lifecycle of a key: rotating, disabling, removing, restoring and purging keys and
+//! their versions.
 
 use std::io::{self, IsTerminal as _};
 
@@ -9,19 +10,19 @@ use super::args::{
 use super::arguments::Arguments;
 use super::connect;
 use super::failure::{Failure, OrFailure};
-use super::output::{Output, note, quote};
+use super::output::{Output, print_stderr, quote};
 use super::time;
 use crate::base::clock::Timestamp;
-use crate::base::printable::shown;
+use crate::base::printable::escape_for_display;
 use crate::client::Client;
 use crate::wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
-use crate::wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, RestoreRequest};
+use crate::wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, RestoreOrPurgeRequest};
 
-/// A key that was used in so many days before is removed only if somebody at a terminal says so twice.
+/// Number of days for which a key counts as recently used. Removing such a key interactively requires confirmation.
 const RECENT_DAYS: i64 = 7;
 
-/// Digits of an id that are shown, if they tell it from the others.
-const SHORT_ID: usize = 8;
+/// Minimum number of digits to show when abbreviating a removed key's ID.
+const SHORT_ID_DIGITS_MIN: usize = 8;
 
 pub(super) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
     let names = &args.keys.rest;
@@ -37,7 +38,7 @@ pub(super) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
         };
         let scheduled = client.schedule_rotation(name, every).await;
         scheduled.or_failure(&context)?;
-        let (name, every) = (quote(name), period(u64::from(every)));
+        let (name, every) = (quote(name), format_hours(u64::from(every)));
         output.print(&match args.every {
             Some(0) => format!("Key {name} is not rotated by itself any more\n"),
             _ => format!("Key {name} is rotated every {every}, for the first time in {every}\n"),
@@ -46,7 +47,7 @@ pub(super) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Runs `kes key enable`, or `kes key disable`.
+/// Runs `kes key enable` or `kes key disable`.
 pub(super) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<(), Failure> {
     let verb = if is_enabled { "enable" } else { "disable" };
     Arguments::new(&format!("kes key {verb}"), &args.rest).required("key name")?;
@@ -85,9 +86,9 @@ pub(super) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         verb => verb,
     };
     let context = format!("failed to {told} version {number} of key {}: ", quote(name));
-    let version = RestoreRequest {
+    let version = RestoreOrPurgeRequest {
         version: Some(number),
-        ..RestoreRequest::default()
+        ..RestoreOrPurgeRequest::default()
     };
     let changed = match command {
         KeyVersionCommand::Disable(_) => client.disable_key(name, Some(number)).await,
@@ -95,15 +96,15 @@ pub(super) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         KeyVersionCommand::Rm(_) => client.remove_version(name, number).await,
         KeyVersionCommand::Restore(_) => client.restore_key(name, &version).await,
         KeyVersionCommand::Purge(args) => {
-            if !is_purge_confirmed(&format!("version {number} of key {}", quote(name)))? {
+            if !confirm_purge(&format!("version {number} of key {}", quote(name)))? {
                 return Ok(());
             }
-            let purge = RestoreRequest {
+            let purge = RestoreOrPurgeRequest {
                 skip_member_check: args.members.skip_member_check,
                 ..version
             };
             let pending = client.purge_key(name, &purge).await;
-            tell_pending(&pending.or_failure(&context)?);
+            report_pending_nodes(&pending.or_failure(&context)?);
             return Ok(());
         }
     };
@@ -119,12 +120,12 @@ pub(super) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     let names = &args.keys.rest;
     Arguments::new("kes key rm", names).required("key name")?;
     let client = connect::connect(args.keys.insecure)?.client;
-    // Scripts have always removed what they name, and heard nothing.
-    let is_by_hand = is_by_hand();
+    // For compatibility, scripts get neither a prompt nor a message.
+    let is_by_hand = is_interactive_session();
     for name in names {
         let context = format!("failed to remove key {}: ", quote(name));
-        if is_by_hand && !args.force && !is_confirmed(&client, name).await? {
-            note(&format!("Kept key {}\n", quote(name)));
+        if is_by_hand && !args.force && !confirm_removal(&client, name).await? {
+            print_stderr(&format!("Kept key {}\n", quote(name)));
             continue;
         }
         let before = match is_by_hand {
@@ -133,15 +134,16 @@ pub(super) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
         };
         client.delete_key(name).await.or_failure(&context)?;
         if let Some(before) = before {
-            tell_whether_restorable(&client, name, &before).await;
+            print_restore_hint(&client, name, &before).await;
         }
     }
     Ok(())
 }
 
-/// Whether the key `name` was not used lately, or shall be removed all the same.
-async fn is_confirmed(client: &Client, name: &str) -> Result<bool, Failure> {
-    // Whoever may not ask can remove it as before; what is wrong with the key the removal tells.
+/// Returns whether the key `name` may be removed. Prompts the user if the key was used recently.
+async fn confirm_removal(client: &Client, name: &str) -> Result<bool, Failure> {
+    // Don't block the removal if the describe request fails. The user may lack only that permission, and any other
+    // error will also show up in the removal.
     let Ok(key) = client.describe_key_with_versions(name).await else {
         return Ok(true);
     };
@@ -149,29 +151,29 @@ async fn is_confirmed(client: &Client, name: &str) -> Result<bool, Failure> {
         return Ok(true);
     };
     let when = last_use_text(Some(&last));
-    ask(&format!(
+    prompt_yes_no(&format!(
         "Key {} was last used {when}. Remove it?",
         quote(name)
     ))
 }
 
-/// Whether somebody sits at a terminal, and reads what is asked.
-fn is_by_hand() -> bool {
+/// Returns whether the session is interactive: standard input and standard error are terminals.
+fn is_interactive_session() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// Whether what cannot be undone shall be done. Scripts are not asked.
-fn is_purge_confirmed(what: &str) -> Result<bool, Failure> {
-    match is_by_hand() {
-        true => ask(&format!(
+/// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if the session is not interactive.
+fn confirm_purge(what: &str) -> Result<bool, Failure> {
+    match is_interactive_session() {
+        true => prompt_yes_no(&format!(
             "Remove {what} for good? It cannot be restored afterwards."
         )),
         false => Ok(true),
     }
 }
 
-fn ask(question: &str) -> Result<bool, Failure> {
-    note(&format!("{question} [y/N] "));
+fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
+    print_stderr(&format!("{question} [y/N] "));
     let mut answer = String::new();
     let read = io::stdin().read_line(&mut answer);
     read.map_err(|error| Failure::Refused(error.to_string()))?;
@@ -186,34 +188,36 @@ fn is_recent(at: &str) -> bool {
     at.is_some_and(|at| Timestamp::now().seconds - at.seconds < RECENT_DAYS * 24 * 3600)
 }
 
-/// Returns the removed keys `name`, or `None` if the server does not list them at the moment.
+/// Lists the removed (deleted but restorable) keys named `name`. Returns `None` if the request fails.
 async fn deleted_keys(client: &Client, name: &str) -> Option<Vec<DeletedKeyDescription>> {
     match client.deleted_keys(name).await {
         Ok(deleted) => Some(deleted),
-        // The keystore keeps no removed keys, or the server is of a release that keeps none.
+        // The keystore or this server version doesn't support restoring deleted keys.
         Err(error) if matches!(error.status(), Some(404 | 501)) => Some(Vec::new()),
         Err(_) => None,
     }
 }
 
-/// Tells how to get a key back that was just removed. `before` has the keys of this name that were removed earlier.
-async fn tell_whether_restorable(client: &Client, name: &str, before: &[DeletedKeyDescription]) {
+/// Tells the user whether and how a just-removed key can be restored. `before` lists previously removed keys with the
+/// same name.
+async fn print_restore_hint(client: &Client, name: &str, before: &[DeletedKeyDescription]) {
     let Some(deleted) = deleted_keys(client, name).await else {
         return;
     };
-    match restorable_for(name, before, &deleted) {
-        Some(hours) => note(&format!(
+    match restorable_hours(name, before, &deleted) {
+        Some(hours) => print_stderr(&format!(
             "Key {} can be restored for {}: kes key restore {name}\n",
             quote(name),
-            period(hours)
+            format_hours(hours)
         )),
-        None => note(&format!("Key {} is removed for good\n", quote(name))),
+        None => print_stderr(&format!("Key {} is removed for good\n", quote(name))),
     }
 }
 
-/// Returns for how many hours the key `name` can be restored that is among the removed keys `after` its removal, but not
-/// `before`. Returns `None` if there is no such key.
-fn restorable_for(
+/// Returns how many hours remain to restore a just-removed key, or `None` if it can't be restored.
+///
+/// `before` and `after` list the restorable keys before and after the removal.
+fn restorable_hours(
     name: &str,
     before: &[DeletedKeyDescription],
     after: &[DeletedKeyDescription],
@@ -231,8 +235,8 @@ pub(super) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
     arguments.finish()?;
     let client = connect::connect(args.keys.insecure)?.client;
     let context = format!("failed to restore key {}: ", quote(name));
-    let id = find(&client, name, args.id.as_deref(), args.add, &context).await?;
-    let request = RestoreRequest {
+    let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), args.add, &context).await?;
+    let request = RestoreOrPurgeRequest {
         version: None,
         id: Some(id),
         to: args.to.clone(),
@@ -257,35 +261,39 @@ pub(super) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     arguments.finish()?;
     let client = connect::connect(args.keys.insecure)?.client;
     let context = format!("failed to purge key {}: ", quote(name));
-    let id = find(&client, name, args.id.as_deref(), false, &context).await?;
-    if !args.force && !is_purge_confirmed(&format!("the removed key {}", quote(name)))? {
+    let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), false, &context).await?;
+    if !args.force && !confirm_purge(&format!("the removed key {}", quote(name)))? {
         return Ok(());
     }
-    let request = RestoreRequest {
+    let request = RestoreOrPurgeRequest {
         id: Some(id),
         skip_member_check: args.members.skip_member_check,
-        ..RestoreRequest::default()
+        ..RestoreOrPurgeRequest::default()
     };
     let pending = client.purge_key(name, &request).await;
-    tell_pending(&pending.or_failure(&context)?);
+    report_pending_nodes(&pending.or_failure(&context)?);
     Ok(())
 }
 
-fn tell_pending(nodes: &[String]) {
+fn report_pending_nodes(nodes: &[String]) {
     if !nodes.is_empty() {
-        let names: Vec<_> = nodes.iter().map(|name| shown(name).into_owned()).collect();
-        note(&format!(
+        let names: Vec<_> = nodes
+            .iter()
+            .map(|name| escape_for_display(name).into_owned())
+            .collect();
+        print_stderr(&format!(
             "The disks of these nodes may still have it: {}. They remove it as soon as they can; 'kes cluster status' \
              tells when that is done\n",
             names.join(", ")
         ));
     }
-    note("Snapshots that were saved before still have it\n");
+    print_stderr("Snapshots that were saved before still have it\n");
 }
 
-/// The whole id of the removed key `name`, of which `id` is the beginning; without it there must be only one. Those that are part
-/// of the current key count only `with_added`, and if there are no others.
-async fn find(
+/// Expands an ID prefix to the full ID of a removed key named `name`. Fails if no key or several keys match.
+///
+/// If `with_added` is set and nothing matches, also searches removed keys that have been merged into the current key.
+async fn resolve_deleted_key_id(
     client: &Client,
     name: &str,
     id: Option<&str>,
@@ -297,7 +305,7 @@ async fn find(
         deleted.name == name && id.is_none_or(|id| deleted.id.starts_with(id))
     };
     let found: Vec<_> = deleted.iter().filter(is_meant).collect();
-    // Those that are part of the current key have no time.
+    // A removed key that has been merged into the current key has no purge time.
     let on_their_own = found
         .iter()
         .filter(|deleted| deleted.purge_in_hours.is_some());
@@ -306,7 +314,7 @@ async fn find(
         if !with_added {
             return Err(Failure::Refused(format!(
                 "{context}the removed key {} is part of the current key, and cannot be restored or purged on its own",
-                shown(short(added, &found))
+                escape_for_display(shortest_unique_id(added, &found))
             )));
         }
         on_their_own = found;
@@ -318,8 +326,11 @@ async fn find(
         [one] => Ok(one.id.clone()),
         several => {
             let lines = several.iter().map(|deleted| {
-                let date = time::as_sent(&deleted.deleted_at);
-                format!("\n  {}  removed {date}", short(deleted, several))
+                let date = time::format_in_server_zone(&deleted.deleted_at);
+                format!(
+                    "\n  {}  removed {date}",
+                    shortest_unique_id(deleted, several)
+                )
             });
             let lines: String = lines.collect();
             Err(Failure::Refused(format!(
@@ -329,8 +340,12 @@ async fn find(
     }
 }
 
-/// The beginning of an id, long enough to tell it from those of `others`.
-fn short<'a>(deleted: &'a DeletedKeyDescription, others: &[&DeletedKeyDescription]) -> &'a str {
+/// Abbreviates a removed key's ID to the shortest prefix that is unique among `others`. Keeps at least
+/// `SHORT_ID_DIGITS_MIN` digits.
+fn shortest_unique_id<'a>(
+    deleted: &'a DeletedKeyDescription,
+    others: &[&DeletedKeyDescription],
+) -> &'a str {
     let begins = |length: usize| deleted.id.get(..length).unwrap_or(&deleted.id);
     let is_unique = |length: &usize| {
         let same = others
@@ -338,7 +353,7 @@ fn short<'a>(deleted: &'a DeletedKeyDescription, others: &[&DeletedKeyDescriptio
             .filter(|other| other.id.starts_with(begins(*length)));
         same.count() <= 1
     };
-    let length = (SHORT_ID..deleted.id.len()).find(is_unique);
+    let length = (SHORT_ID_DIGITS_MIN..deleted.id.len()).find(is_unique);
     length.map_or(&deleted.id, begins)
 }
 
@@ -364,18 +379,18 @@ pub(super) async fn list_deleted(
         "{:<width$}  {:<9} {:<19} Restorable for\n",
         "Key", "ID", "Removed"
     );
-    // An id has to tell a key only from others of its name.
+    // A shortened ID only has to be unique among the keys with the same name.
     for of_name in all.chunk_by(|one, next| one.name == next.name) {
         for one in of_name {
             let left = match one.purge_in_hours {
-                Some(hours) => period(hours),
+                Some(hours) => format_hours(hours),
                 None => "is part of the current key".to_owned(),
             };
             text.push_str(&format!(
                 "{:<width$}  {:<9} {:<19} {left}\n",
-                shown(&one.name),
-                shown(short(one, of_name)),
-                time::as_sent(&one.deleted_at)
+                escape_for_display(&one.name),
+                escape_for_display(shortest_unique_id(one, of_name)),
+                time::format_in_server_zone(&one.deleted_at)
             ));
         }
     }
@@ -392,7 +407,7 @@ pub(super) async fn list_uses(
     for name in &names {
         match client.describe_key_with_versions(name).await {
             Ok(key) => keys.push(key),
-            // It was removed meanwhile.
+            // The key was removed after it was listed.
             Err(error) if error.is_api(404, KEY_NOT_FOUND) => {}
             Err(error) => return Err(error).or_failure("failed to describe keys: "),
         }
@@ -407,22 +422,25 @@ pub(super) async fn list_uses(
         let last = last_use_text(key.last_use.as_ref());
         let state = match key.state.as_str() {
             "" => String::new(),
-            state => format!("  {}", shown(state)),
+            state => format!("  {}", escape_for_display(state)),
         };
-        text.push_str(&format!("{:<width$}  {last}{state}\n", shown(&key.name)));
+        text.push_str(&format!(
+            "{:<width$}  {last}{state}\n",
+            escape_for_display(&key.name)
+        ));
     }
     output.print(&text)
 }
 
-/// What is set for a key, and when it was used: a line for each, or nothing.
+/// Formats the state, rotation schedule and last use of a key, one line each. Omits values that are not set.
 pub(super) fn status_text(key: &KeyDescription) -> String {
     let mut text = String::new();
     let mut line = |label: &str, value: &str| text.push_str(&format!("\n{label:<11} {value}"));
     if !key.state.is_empty() {
-        line("State", &shown(&key.state));
+        line("State", &escape_for_display(&key.state));
     }
     if let (Some(every), Some(next)) = (key.rotate_every_hours, key.rotate_in_hours) {
-        let (every, next) = (period(u64::from(every)), period(next));
+        let (every, next) = (format_hours(u64::from(every)), format_hours(next));
         line("Rotation", &format!("every {every}, next in {next}"));
     }
     if key.last_use.is_some() {
@@ -431,19 +449,19 @@ pub(super) fn status_text(key: &KeyDescription) -> String {
     text
 }
 
-/// When something was used last, to the hour, and what for.
+/// Formats when a key was last used, to the hour, and for which operations.
 pub(super) fn last_use_text(last: Option<&KeyLastUse>) -> String {
     let Some(last) = last else {
         return "-".to_owned();
     };
-    let at = time::as_sent(&last.at);
+    let at = time::format_in_server_zone(&last.at);
     let at = at.get(..16).unwrap_or(&at);
     let operations = last.operations.join(", ");
-    format!("{at} ({})", shown(&operations))
+    format!("{at} ({})", escape_for_display(&operations))
 }
 
-/// Hours as people read them.
-fn period(hours: u64) -> String {
+/// Formats a number of hours for display, in days where appropriate.
+fn format_hours(hours: u64) -> String {
     match (hours / 24, hours % 24) {
         (0, 1) => "1 hour".to_owned(),
         (0, hours) => format!("{hours} hours"),
@@ -459,8 +477,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hours_are_told_in_days() {
-        let told = [0, 1, 23, 24, 30, 48, 720, 721].map(period);
+    fn hours_are_formatted_as_days() {
+        let told = [0, 1, 23, 24, 30, 48, 720, 721].map(format_hours);
         let expected = [
             "0 hours", "1 hour", "23 hours", "1 day", "30 hours", "2 days", "30 days", "30 days",
         ];
@@ -468,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_as_short_as_they_can_be() {
+    fn ids_are_shortened_to_a_unique_prefix() {
         let deleted = |id: &str| DeletedKeyDescription {
             name: "k".to_owned(),
             id: id.to_owned(),
@@ -481,9 +499,9 @@ mod tests {
             deleted("1123456789abcdef"),
         );
         let all = [&a, &b, &c];
-        assert_eq!(short(&a, &all), "0123456789");
-        assert_eq!(short(&c, &all), "11234567");
-        assert_eq!(short(&a, &[&a]), "01234567");
+        assert_eq!(shortest_unique_id(&a, &all), "0123456789");
+        assert_eq!(shortest_unique_id(&c, &all), "11234567");
+        assert_eq!(shortest_unique_id(&a, &[&a]), "01234567");
     }
 
     #[test]
@@ -496,12 +514,12 @@ mod tests {
         };
         let (old, new) = (deleted("1"), deleted("2"));
         let before = [old.clone()];
-        assert_eq!(restorable_for("k", &before, &before), None);
-        assert_eq!(restorable_for("k", &before, &[old, new]), Some(720));
+        assert_eq!(restorable_hours("k", &before, &before), None);
+        assert_eq!(restorable_hours("k", &before, &[old, new]), Some(720));
     }
 
     #[test]
-    fn a_use_long_ago_is_no_reason_to_ask() {
+    fn an_old_last_use_needs_no_confirmation() {
         assert!(is_recent(&Timestamp::now().to_rfc3339()));
         assert!(!is_recent("2020-01-02T03:00:00Z") && !is_recent("yesterday"));
     }

@@ -1,4 +1,4 @@
-//! `kes kubernetes-kms`: serves an API server of Kubernetes until it is stopped.
+//! `kes kubernetes-kms`: runs the KMS plugin for a Kubernetes API server until a signal stops the process.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use super::args::KubernetesKmsArgs;
 use super::arguments::Arguments;
 use super::connect;
 use super::failure::Failure;
-use super::output::note;
+use super::output::print_stderr;
 use crate::kubernetes_kms::{Provider, Socket, serve};
 
 /// Runs `kes kubernetes-kms`.
@@ -23,14 +23,14 @@ pub(super) async fn run(args: &KubernetesKmsArgs) -> Result<(), Failure> {
     let client = connect::connect(args.insecure)?.client;
     let path = Path::new(args.socket.trim_start_matches("unix://"));
     let socket = Socket::bind(path).map_err(|error| Failure::Refused(error.to_string()))?;
-    note(&format!("Listening on {}\n", path.display()));
+    print_stderr(&format!("Listening on {}\n", path.display()));
     let stop = async {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
     };
-    let tell = |problem: &str| note(&format!("{problem}\n"));
+    let tell = |problem: &str| print_stderr(&format!("{problem}\n"));
     let served = serve(Provider::new(client, &args.key), &socket, stop, tell).await;
     served.map_err(|error| Failure::Refused(error.to_string()))
 }

@@ -1,4 +1,4 @@
-//! `kes log`: follows what a server does.
+//! `kes log`: streams the audit events or the error log of a server.
 
 use super::args::{LogArgs, LogCommand};
 use super::connect::{self, Connection};
@@ -7,10 +7,12 @@ use super::failure::{Failure, OrFailure};
 use super::log_level;
 use super::output::{Output, Style};
 use super::time;
-use crate::base::printable::{shown, shown_json, shown_lines};
+use crate::base::printable::{
+    escape_for_display, escape_json_for_display, escape_lines_for_display,
+};
 use crate::wire::log::AuditEvent;
 
-/// In front of the error of both logs: scripts know it.
+/// Prefix for connection errors. The audit stream uses the same text, because scripts may match it.
 const CONTEXT: &str = "failed to connect to error log: ";
 
 const HEADER: Style = Style {
@@ -26,7 +28,7 @@ pub(super) async fn run(args: &LogArgs) -> Result<(), Failure> {
         return log_level::run(args).await;
     }
     if !args.rest.is_empty() {
-        // The hint names the help of another command; it has always done so.
+        // The help hint names the wrong command on purpose, for compatibility.
         return Err(Failure::usage("kes key import", "too many arguments"));
     }
     if args.audit == Some(true) && args.error {
@@ -60,9 +62,11 @@ async fn follow_errors(
     while let Some(event) = events.next().await {
         let event = event.or_failure("")?;
         match json {
-            true => output.print(&shown_json(&String::from_utf8_lossy(&event.to_line())))?,
+            true => output.print(&escape_json_for_display(&String::from_utf8_lossy(
+                &event.to_line(),
+            )))?,
             false => {
-                let message = shown_lines(event.message.trim_end_matches('\n'));
+                let message = escape_lines_for_display(event.message.trim_end_matches('\n'));
                 output.print(&format!("{message}\n"))?;
             }
         }
@@ -82,7 +86,7 @@ async fn follow_audit(connection: &Connection, json: bool, output: &Output) -> R
     while let Some(event) = events.next().await {
         let event = event.or_failure("")?;
         match json {
-            true => output.print(&shown_json(&String::from_utf8_lossy(
+            true => output.print(&escape_json_for_display(&String::from_utf8_lossy(
                 &event.to_client_line(),
             )))?,
             false => output.print(&audit_line(output, &event))?,
@@ -91,7 +95,7 @@ async fn follow_audit(connection: &Connection, json: bool, output: &Output) -> R
     Ok(())
 }
 
-/// One event as a row.
+/// Formats an audit event as a table row.
 fn audit_line(output: &Output, event: &AuditEvent) -> String {
     let style = if event.response.code == 200 {
         OK
@@ -105,10 +109,10 @@ fn audit_line(output: &Output, event: &AuditEvent) -> String {
         .unwrap_or("<unknown>");
     let row = format!(
         "{}    {status}     {:<20}    {:<15}    {:<30}    {}",
-        time::clock_as_sent(&event.time),
-        shown(&identity),
-        shown(ip),
-        shown(&event.request.path),
+        time::time_of_day_in_server_zone(&event.time),
+        escape_for_display(&identity),
+        escape_for_display(ip),
+        escape_for_display(&event.request.path),
         duration::format(event.response.time),
     );
     format!("{row}\n")

@@ -1,19 +1,19 @@
-//! `kes log level`: what the error log of a server keeps.
+//! `kes log level`: shows or temporarily changes the levels of a server's error log.
 
 use super::args::LogLevelArgs;
-use super::connect::{self, Overrides};
+use super::connect::{self, ConnectionFlagOverrides};
 use super::duration;
 use super::failure::{Failure, OrFailure};
 use super::output::{Output, quote};
 use crate::config::Level;
-use crate::wire::log_level::{LevelChange, LogLevels, ModuleLevel};
+use crate::wire::log_level::{LogLevels, ModuleLevel, ModuleLevelOverride};
 
 const COMMAND: &str = "kes log level";
 
 /// Runs `kes log level`.
 pub(super) async fn run(args: &LogLevelArgs) -> Result<(), Failure> {
     let changes = changes(args)?;
-    let overrides = Overrides {
+    let overrides = ConnectionFlagOverrides {
         server: args.server.as_deref(),
         api_key: None,
     };
@@ -33,15 +33,16 @@ pub(super) async fn run(args: &LogLevelArgs) -> Result<(), Failure> {
     }
 }
 
-/// What to ask for, at least once: without a change the server tells what holds.
-fn changes(args: &LogLevelArgs) -> Result<Vec<LevelChange>, Failure> {
+/// Returns the level changes to request. Without arguments, returns one empty change, which only queries the current
+/// levels.
+fn changes(args: &LogLevelArgs) -> Result<Vec<ModuleLevelOverride>, Failure> {
     let seconds = args.time.to_std().map_or(0, |time| time.as_secs());
     if seconds == 0 {
         let message = "'--for' must be at least 1s";
         return Err(Failure::usage(COMMAND, message));
     }
     if args.rest.is_empty() {
-        return Ok(vec![LevelChange::default()]);
+        return Ok(vec![ModuleLevelOverride::default()]);
     }
     let change = |text: &String| {
         let (module, level) = text.split_once('=').ok_or_else(|| {
@@ -50,7 +51,7 @@ fn changes(args: &LogLevelArgs) -> Result<Vec<LevelChange>, Failure> {
         })?;
         let level =
             Level::parse(level).map_err(|error| Failure::usage(COMMAND, error.to_string()))?;
-        Ok(LevelChange {
+        Ok(ModuleLevelOverride {
             module: module.to_owned(),
             level: level.to_string(),
             seconds,
@@ -59,7 +60,7 @@ fn changes(args: &LogLevelArgs) -> Result<Vec<LevelChange>, Failure> {
     args.rest.iter().map(change).collect()
 }
 
-/// One line for each part of the server that is not as the others.
+/// Formats the default level, followed by one line for each module that has its own level.
 fn text(levels: &LogLevels) -> String {
     let line = |level: &ModuleLevel| {
         let left = match level.seconds {
@@ -86,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_changed_for_a_time_hides_what_is_configured() {
+    fn a_temporary_level_overrides_the_configured_level() {
         let level = |module: &str, level: &str, seconds| ModuleLevel {
             module: module.to_owned(),
             level: level.to_owned(),

@@ -1,21 +1,21 @@
-//! `kes ls`, and what the list commands of each kind have in common with it.
+//! `kes ls`, and the helpers that it shares with the `ls` subcommands for keys, policies and identities.
 
 use std::future::Future;
 
 use super::args::{ListArgs, LsArgs};
-use super::connect::{self, Overrides};
+use super::connect::{self, ConnectionFlagOverrides};
 use super::failure::{Failure, OrFailure};
 use super::output::{Output, Style, name_list};
 use crate::client::ClientError;
 
-/// Runs `kes ls`. Its errors have no prefix and no hint.
+/// Runs `kes ls`. Its error messages have no context prefix and no `--help` hint.
 pub(super) async fn run(args: &LsArgs) -> Result<(), Failure> {
     if args.identity && args.policy {
         let message = "'-p / --policy' and '-i / --identity' must not be used at the same time";
         return Err(Failure::Refused(message.to_owned()));
     }
     let prefix = pattern("kes ls", &args.rest)?.unwrap_or_default();
-    let overrides = Overrides {
+    let overrides = ConnectionFlagOverrides {
         server: args.server.as_deref(),
         api_key: args.api_key.as_deref(),
     };
@@ -30,7 +30,7 @@ pub(super) async fn run(args: &LsArgs) -> Result<(), Failure> {
     show(header, names, args.json, &Output::detect())
 }
 
-/// The only argument of a list command, if there is one.
+/// Returns the pattern argument of a list command, or `None` if there is no argument.
 pub(super) fn pattern<'a>(command: &str, rest: &'a [String]) -> Result<Option<&'a str>, Failure> {
     match rest {
         [] => Ok(None),
@@ -39,7 +39,7 @@ pub(super) fn pattern<'a>(command: &str, rest: &'a [String]) -> Result<Option<&'
     }
 }
 
-/// Waits for a listing. Ctrl-C is not silent here.
+/// Waits for a list request to finish. Prints an error on Ctrl-C, which other commands don't do.
 pub(super) async fn fetch(
     context: &str,
     listing: impl Future<Output = Result<Vec<String>, ClientError>>,

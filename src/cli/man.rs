@@ -1,4 +1,4 @@
-//! `kes man`: the manual pages, one for each command, from the definitions that make the help.
+//! `kes man`: generates one manual page per command from the clap definitions.
 
 use std::fs;
 use std::io;
@@ -10,10 +10,10 @@ use super::args::{Cli, ManArgs};
 use super::failure::Failure;
 use crate::base::version::VERSION;
 
-/// How the part of a help text begins that has examples.
+/// Heading of the examples in a help text.
 const EXAMPLES: &str = "Examples:\n";
 
-/// Writes all pages.
+/// Writes all manual pages to the directory given in `args`.
 pub(super) fn run(args: &ManArgs) -> Result<(), Failure> {
     let [folder] = args.rest.as_slice() else {
         return Err(Failure::usage("kes man", "specify one directory"));
@@ -27,19 +27,19 @@ pub(super) fn run(args: &ManArgs) -> Result<(), Failure> {
 }
 
 fn write_pages(command: &Command, folder: &Path) -> io::Result<()> {
-    for below in visible_below(command) {
+    for below in visible_subcommands(command) {
         write_pages(below, folder)?;
     }
     fs::write(folder.join(format!("{}.1", name(command))), page(command))
 }
 
-fn visible_below(command: &Command) -> impl Iterator<Item = &Command> {
+fn visible_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
     command
         .get_subcommands()
         .filter(|below| !below.is_hide_set())
 }
 
-/// `kes-key-create`
+/// Returns the name of the command's page, such as `kes-key-create`.
 fn name(command: &Command) -> &str {
     command.get_display_name().unwrap_or("kes")
 }
@@ -51,7 +51,7 @@ fn about(command: &Command) -> String {
         .unwrap_or_default()
 }
 
-/// The page in the language of `man`: a line that begins with a dot is an instruction.
+/// Renders the page of `command` in roff, where a line that starts with a dot is a formatting instruction.
 fn page(command: &Command) -> String {
     let name = name(command);
     let title = name.to_uppercase();
@@ -61,31 +61,37 @@ fn page(command: &Command) -> String {
             page.push_str(&format!(".SH {title}\n{text}"));
         }
     };
-    section("NAME", &literal(&format!("{name} - {}", about(command))));
+    section(
+        "NAME",
+        &escape_roff(&format!("{name} - {}", about(command))),
+    );
 
     let usage = command.clone().render_usage().to_string();
     let usage = usage.trim_start_matches("Usage:").lines().map(str::trim);
-    section("SYNOPSIS", &as_it_stands(usage));
+    section("SYNOPSIS", &preformatted_block(usage));
 
     let help = command.get_after_help().map(ToString::to_string);
     let help = help.unwrap_or_default();
     let (notes, examples) = help.split_once(EXAMPLES).unwrap_or((&help, ""));
     let notes = notes.trim().split("\n\n").filter(|text| !text.is_empty());
     let notes: String = notes
-        .map(|text| format!(".PP\n{}", literal(text)))
+        .map(|text| format!(".PP\n{}", escape_roff(text)))
         .collect();
-    let summary = literal(&format!("{}.", about(command)));
+    let summary = escape_roff(&format!("{}.", about(command)));
     section("DESCRIPTION", &format!("{summary}{notes}"));
 
     let options = command.get_arguments().filter(|arg| !arg.is_hide_set());
     section("OPTIONS", &options.map(option).collect::<String>());
 
-    let commands = visible_below(command).map(|below| {
-        let reference = literal(&format!("{}(1)", self::name(below)));
-        format!(".TP\n{reference}{}", literal(&about(below)))
+    let commands = visible_subcommands(command).map(|below| {
+        let reference = escape_roff(&format!("{}(1)", self::name(below)));
+        format!(".TP\n{reference}{}", escape_roff(&about(below)))
     });
     section("COMMANDS", &commands.collect::<String>());
-    section("EXAMPLES", &as_it_stands(examples.lines().map(str::trim)));
+    section(
+        "EXAMPLES",
+        &preformatted_block(examples.lines().map(str::trim)),
+    );
     page
 }
 
@@ -96,21 +102,21 @@ fn option(arg: &Arg) -> String {
     if let Some(default) = arg.get_default_values().first().filter(|_| shows_default) {
         help.push_str(&format!(" [default: {}]", default.to_string_lossy()));
     }
-    let typed = literal(&format!("{}{arg}", short.unwrap_or_default()));
-    format!(".TP\n{typed}{}", literal(&help))
+    let typed = escape_roff(&format!("{}{arg}", short.unwrap_or_default()));
+    format!(".TP\n{typed}{}", escape_roff(&help))
 }
 
-/// Lines that are not to be joined.
-fn as_it_stands<'a>(lines: impl Iterator<Item = &'a str>) -> String {
-    let text: String = lines.map(literal).collect();
+/// Renders `lines` as a preformatted block, which `man` doesn't reflow.
+fn preformatted_block<'a>(lines: impl Iterator<Item = &'a str>) -> String {
+    let text: String = lines.map(escape_roff).collect();
     match text.is_empty() {
         true => text,
         false => format!(".nf\n{text}.fi\n"),
     }
 }
 
-/// Text without instructions, and with hyphens that can be copied.
-fn literal(text: &str) -> String {
+/// Escapes `text` for roff, so that no line is parsed as an instruction and hyphens can be copied as ASCII.
+fn escape_roff(text: &str) -> String {
     let escaped = text.replace('\\', "\\e").replace('-', "\\-");
     let lines = escaped
         .lines()
@@ -147,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn text_has_no_instructions() {
-        assert_eq!(literal(".SH\n'a\\b-c"), "\\&.SH\n\\&'a\\eb\\-c\n");
+    fn roff_instructions_in_text_are_escaped() {
+        assert_eq!(escape_roff(".SH\n'a\\b-c"), "\\&.SH\n\\&'a\\eb\\-c\n");
     }
 }

@@ -1,4 +1,4 @@
-//! `kes metric`: samples of a server's metrics, one JSON object a line or a table that redraws itself.
+//! `kes metric`: samples a server's metrics, and prints them as JSON lines or as a table that is redrawn in place.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -72,7 +72,7 @@ async fn sample_repeatedly(
     }
 }
 
-/// What the server counted, in the order and under the names that programs read.
+/// One sample of a server's metrics. Field names and order are part of the JSON output format.
 #[derive(Serialize, Default, PartialEq, Eq, Debug)]
 struct Sample {
     kes_http_request_success: u64,
@@ -81,9 +81,10 @@ struct Sample {
     kes_http_request_active: u64,
     kes_log_audit_events: u64,
     kes_log_error_events: u64,
-    /// Requests that took at most so many nanoseconds; the keys are text, and sorted as such.
+    /// Cumulative request counts by upper latency bound in nanoseconds. The keys are strings and sort
+    /// lexicographically.
     kes_http_response_time: BTreeMap<String, u64>,
-    /// Nanoseconds, whole seconds.
+    /// Uptime in nanoseconds, truncated to whole seconds.
     kes_system_up_time: u64,
     kes_system_num_cpu: u64,
     kes_system_num_cpu_used: u64,
@@ -94,15 +95,15 @@ struct Sample {
 }
 
 impl Sample {
-    /// Reads the Prometheus text format. Families that are not known are skipped; samples of one
-    /// family that differ only in labels are added up.
+    /// Parses the Prometheus text format. Skips unknown metric families, and sums the samples of a family that differ
+    /// only in labels.
     fn parse(text: &str) -> Self {
         let mut sample = Self::default();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             let Some((series, value)) = line.trim().rsplit_once(' ') else {
                 continue;
             };
-            let Some(value) = value.parse().ok().and_then(whole) else {
+            let Some(value) = value.parse().ok().and_then(truncate_to_u64) else {
                 continue;
             };
             let (name, labels) = series.split_once('{').unwrap_or((series, ""));
@@ -146,7 +147,7 @@ impl Sample {
             .saturating_add(self.kes_http_request_failure)
     }
 
-    /// The mean response time in nanoseconds, as if each request had taken its bucket's upper bound.
+    /// Estimates the mean response time in nanoseconds, counting each request at the upper bound of its bucket.
     fn mean_latency(&self) -> u64 {
         let parsed = self.kes_http_response_time.iter();
         let mut buckets: Vec<(u64, u64)> = parsed
@@ -164,18 +165,18 @@ impl Sample {
     }
 }
 
-/// A metric's value as a whole number, fraction cut off; `None` for what cannot be counted.
-fn whole(value: f64) -> Option<u64> {
+/// Truncates a metric value to an integer. Returns `None` if the value is negative, too large or not finite.
+fn truncate_to_u64(value: f64) -> Option<u64> {
     format!("{:.0}", value.trunc()).parse().ok()
 }
 
-/// The upper bound of a bucket in nanoseconds; `None` for the one without bound.
+/// Returns the upper bound of a histogram bucket in nanoseconds, or `None` for the `+Inf` bucket.
 fn bucket_nanos(labels: &str) -> Option<u64> {
     let bound = labels.split("le=\"").nth(1)?.split('"').next()?;
-    whole((bound.parse::<f64>().ok()? * 1e9).round())
+    truncate_to_u64((bound.parse::<f64>().ok()? * 1e9).round())
 }
 
-/// `part / total`, 0 if there is nothing.
+/// Returns `part / total`, or 0 if `total` is 0.
 fn ratio(part: u64, total: u64) -> f64 {
     let float = |value: u64| value.to_string().parse::<f64>().unwrap_or(0.0);
     if total == 0 {
@@ -185,7 +186,7 @@ fn ratio(part: u64, total: u64) -> f64 {
     }
 }
 
-/// The table of the terminal: eight lines.
+/// Formats the eight-line table that is shown on a terminal.
 fn table(output: &Output, sample: &Sample, frequency: f64) -> String {
     let counts = [
         (OK, 19, sample.kes_http_request_success),
@@ -220,7 +221,7 @@ fn table(output: &Output, sample: &Sample, frequency: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::output::Palette;
+    use crate::cli::output::ColorSupport;
 
     const TEXT: &str = "\
 # HELP kes_http_request_success Number of requests.
@@ -254,7 +255,7 @@ something_else 5
                 (&"1500000000".to_owned(), &28)
             ]
         );
-        // 20 requests of 10 ms and 8 of 1.5 s
+        // The mean of 20 requests of 10 ms and 8 requests of 1.5 s.
         assert_eq!(sample.mean_latency(), 435_714_285);
     }
 
@@ -270,7 +271,7 @@ something_else 5
     fn the_table_has_eight_lines_in_columns() {
         let output = Output {
             terminal: true,
-            palette: Palette::None,
+            palette: ColorSupport::None,
         };
         let table = table(&output, &Sample::parse(TEXT), 1.5);
         let lines: Vec<&str> = table.split('\n').collect();

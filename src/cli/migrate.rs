@@ -1,22 +1,23 @@
-//! `kes migrate`: copies keys from one keystore to another, as they are stored.
+//! `kes migrate`: copies keys from one keystore to another in their stored form.
 //!
-//! It works on the keystores themselves; no server is involved, and none should write to the target
-//! meanwhile. Values are copied byte for byte, and each copy is read back. What is not a key is not copied.
+//! The command accesses the keystores directly, and no server should write to the target while it runs. Values are
+//! copied byte for byte, and each copy is read back. Entries that are not keys are not copied.
 //!
-//! No key is ever lost. A value is read from the source before anything happens at the target, and
-//! the source is only read. Keystores have no update, so `--force` has to delete before it creates:
+//! No key is ever lost. The source is never written, and each value is read from it before the target is changed.
+//! Keystores have no update operation, so `--force` has to delete a key before creating it:
 //!
-//! * a target value equal to the source's is left alone, which also makes it harmless to name the
-//!   same keystore twice and to start over after an interruption;
-//! * a crash between delete and create leaves the name without a value at the target, but the value
-//!   that was to be written is still at the source, and running the same command again writes it;
-//! * if create fails, the old value is put back;
-//! * Ctrl-C and errors let the keys that are under way come to their end.
+//! * A target value that equals the source value is left alone. It is therefore safe to name the same keystore twice,
+//!   or to start over after an interruption.
+//! * A crash between delete and create leaves the name without a value at the target. The source still has the new
+//!   value, and running the command again writes it.
+//! * If the create fails, the old value is written back.
+//! * After Ctrl-C or an error, copies in flight run to completion.
 //!
-//! A keystore that was empty is noted as incomplete until all keys are there, so that no server takes it for the
-//! right one after an interruption.
+//! A target that was empty is marked as incomplete until all keys are copied, so that no server uses it after an
+//! interruption.
 //!
-//! Names are listed first, then several keys are copied at a time: the time is that of the slower store.
+//! The names are listed first, and then several keys are copied concurrently. The slower keystore determines the total
+//! time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
@@ -29,7 +30,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::args::MigrateArgs;
 use super::failure::Failure;
 use super::glob::{BadPattern, Glob};
-use super::migrate_report::{Counts, add_one, progress, summary};
+use super::migrate_report::{MigrationCounts, add_one, progress, summary};
 use super::migrate_store;
 use super::output::Output;
 use crate::base::name::KeyName;
@@ -37,87 +38,81 @@ use crate::base::secret::SecretBytes;
 use crate::config::{self, ConfigError};
 use crate::crypto::key_version::KeyVersion;
 use crate::keystore::{KeyStore, StoreError};
-use crate::migration::{note_complete, note_incomplete};
+use crate::migration::{mark_complete, mark_incomplete};
 
-/// Names of one page of a listing.
+/// Number of names requested per page of a listing.
 const PAGE_NAMES: usize = 250;
 
 /// Time between two progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keys that are copied at the same time.
-const COPIED_AT_ONCE: usize = 16;
+/// Number of keys that are copied concurrently.
+const CONCURRENT_COPIES: usize = 16;
 
-/// Entries of the source that cannot be read. With more, it is the keystore that is in trouble.
+/// Maximum number of unreadable source entries that are skipped. More than this indicates a failure of the keystore
+/// itself.
 const UNREADABLE_MAX: usize = 100;
 
-/// Why keys cannot be copied.
+/// Error of a migration.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum MigrateError {
-    /// A configuration cannot be used.
+    /// A configuration file is invalid or cannot be read.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// A keystore cannot be opened.
     #[error("'{}': {reason}", config.display())]
     Open {
-        /// The configuration that names it.
+        /// Configuration file that describes the keystore.
         config: PathBuf,
-        /// Why not.
         reason: String,
     },
-    /// The pattern is not one.
+    /// The name pattern is invalid.
     #[error(transparent)]
     Pattern(#[from] BadPattern),
-    /// The target has such a key. The words are the ones that scripts know.
+    /// The target keystore already has a key with this name. Scripts match this message.
     #[error("key already exists")]
     Exists,
-    /// A keystore failed at a key.
+    /// A keystore operation on one key failed.
     #[error("key '{name}': {source}")]
-    Key {
-        /// The key.
-        name: String,
-        /// What happened.
-        source: StoreError,
-    },
+    Key { name: String, source: StoreError },
     /// The keystore cannot be listed.
     #[error(transparent)]
     List(StoreError),
-    /// The target has all keys, and says otherwise.
+    /// All keys were copied, but the target is still marked as incomplete.
     #[error(
         "all keys were copied, but the entry '{note}', which marks the target as incomplete, could not be removed: {0}; \
          run this again with '--merge', or remove that entry",
         note = KeyName::INCOMPLETE
     )]
     Note(StoreError),
-    /// Two keys of the source have the same name at the target, so that one would replace the other.
+    /// Two source keys map to the same name in a case-insensitive target, so one would replace the other.
     #[error(
         "key '{0}': the target ignores the case of names, and the source has a different key whose name differs only in \
          case; select one of them with a pattern"
     )]
     SameName(String),
-    /// The target does not give back what was written.
+    /// Reading a key back from the target returned a different value than was written.
     #[error("key '{0}': the target returns a different value than was written")]
     Verification(String),
-    /// Neither the new nor the old value could be written.
+    /// A key was deleted at the target, and then neither the new nor the old value could be written.
     #[error("key '{name}': {source}; failed to restore the previous value: {restore}")]
     Restore {
-        /// The key.
         name: String,
-        /// Why the new value was not written.
+        /// Error from writing the new value.
         source: StoreError,
-        /// Why the old value was not written.
+        /// Error from writing the old value back.
         restore: StoreError,
     },
 }
 
-/// What to do with a key that the target has, too.
+/// How to handle a key name that already exists at the target.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum OnConflict {
-    /// Stop.
+    /// Abort the migration.
     Fail,
-    /// Leave it (`--merge`).
+    /// Keep the target's key (`--merge`).
     Skip,
-    /// Replace it (`--force`).
+    /// Replace the target's key (`--force`).
     Replace,
 }
 
@@ -126,8 +121,8 @@ pub(super) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
     let plan = Plan::check(args)?;
     let from_config = config::load(plan.from).map_err(MigrateError::from)?;
     let to_config = config::load(plan.to).map_err(MigrateError::from)?;
-    let from = migrate_store::source(plan.from, from_config).await?;
-    let to = migrate_store::target(plan.to, to_config).await?;
+    let from = migrate_store::open_source(plan.from, from_config).await?;
+    let to = migrate_store::open_target(plan.to, to_config).await?;
     let output = Output::detect();
     output.print("Starting key migration:\n\n")?;
     let migration = Migration {
@@ -137,7 +132,7 @@ pub(super) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
         on_conflict: plan.on_conflict,
         dry_run: args.dry_run,
         waits: args.wait && !args.dry_run,
-        counts: Counts::default(),
+        counts: MigrationCounts::default(),
         same_names: RefCell::default(),
         stopping: Cell::new(false),
     };
@@ -146,13 +141,13 @@ pub(super) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
     to.close().await.map_err(MigrateError::List)?;
     result?;
     output.print(&summary(&migration))?;
-    match migration.counts.are_any_left_out(plan.on_conflict) {
+    match migration.counts.has_unmigrated_keys(plan.on_conflict) {
         true => Err(Failure::LeftOut),
         false => Ok(()),
     }
 }
 
-/// Arguments that go together.
+/// Validated arguments of `kes migrate`.
 struct Plan<'a> {
     from: &'a PathBuf,
     to: &'a PathBuf,
@@ -161,7 +156,7 @@ struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// The checks, in the order that the original has them.
+    /// Validates the arguments, in the same order as MinIO KES.
     fn check(args: &'a MigrateArgs) -> Result<Self, Failure> {
         let refused = |message: &str| Failure::Refused(message.to_owned());
         let pattern = match args.rest.as_slice() {
@@ -221,25 +216,25 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// A migration under way.
+/// State of a running migration.
 pub(super) struct Migration<'a> {
     pub(super) from: &'a dyn KeyStore,
     to: &'a dyn KeyStore,
     glob: Glob,
     pub(super) on_conflict: OnConflict,
-    /// Only reads.
+    /// Whether to only report what would be copied, without writing.
     pub(super) dry_run: bool,
-    /// Lists the source again when that surely has all names.
+    /// Whether to wait for recently created keys to appear in the source's listing, and then list it again (`--wait`).
     pub(super) waits: bool,
-    pub(super) counts: Counts,
-    /// Names in lower case that several keys of the source have, if the target ignores case.
+    pub(super) counts: MigrationCounts,
+    /// Lowercased names of source keys that differ only in case. Empty if the target keystore is case-sensitive.
     same_names: RefCell<HashSet<String>>,
-    /// Set by Ctrl-C, and by the first error.
+    /// Whether the migration has stopped starting new copies, after Ctrl-C or the first error.
     stopping: Cell<bool>,
 }
 
 impl Migration<'_> {
-    /// Copies, tells how far it got, and listens for Ctrl-C.
+    /// Runs the migration while printing progress and handling Ctrl-C.
     async fn run_with_progress(&self, output: &Output) -> Result<(), Failure> {
         let mut copying = std::pin::pin!(self.run());
         let mut interrupts = signal(SignalKind::interrupt()).map_err(|source| Failure::System {
@@ -247,7 +242,7 @@ impl Migration<'_> {
             source,
         })?;
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
-        ticks.tick().await; // the first one comes at once
+        ticks.tick().await; // The first tick completes immediately.
         let mut shown = false;
         let result = loop {
             tokio::select! {
@@ -268,22 +263,22 @@ impl Migration<'_> {
 
     /// Copies every key that the pattern selects.
     async fn run(&self) -> Result<(), Failure> {
-        let is_whole = !self.dry_run && self.glob.is_all();
+        let is_whole = !self.dry_run && self.glob.matches_everything();
         if is_whole {
-            let noted = note_incomplete(self.to, self.from).await;
+            let noted = mark_incomplete(self.to, self.from).await;
             noted.map_err(MigrateError::List)?;
         }
         let names = self.names().await?;
         let known: HashSet<String> = names.iter().cloned().collect();
-        if self.to.ignores_case() {
+        if self.to.properties().ignores_case {
             let mut seen = HashSet::new();
             let lower = names.iter().map(|name| name.to_ascii_lowercase());
             let same = lower.filter(|name| !seen.insert(name.clone()));
             self.same_names.borrow_mut().extend(same);
         }
         self.copy_all(names).await?;
-        if self.waits && !self.from.listing_lag().is_zero() {
-            let mut left = self.from.listing_lag();
+        if self.waits && !self.from.properties().listing_lag.is_zero() {
+            let mut left = self.from.properties().listing_lag;
             while !left.is_zero() && !self.stopping.get() {
                 let pause = left.min(PROGRESS_INTERVAL);
                 tokio::time::sleep(pause).await;
@@ -294,12 +289,13 @@ impl Migration<'_> {
             self.copy_all(names).await?;
         }
         if is_whole {
-            note_complete(self.to).await.map_err(MigrateError::Note)?;
+            mark_complete(self.to).await.map_err(MigrateError::Note)?;
         }
         Ok(())
     }
 
-    /// Copies keys in this order. The first error ends it, once the keys that are under way have come to their end.
+    /// Copies the named keys concurrently, starting them in order. On failure, waits for the copies in flight and
+    /// returns the first error.
     async fn copy_all(&self, names: Vec<String>) -> Result<(), Failure> {
         let total = self.counts.total.get().unwrap_or_default();
         self.counts.total.set(Some(total + names.len() as u64));
@@ -307,7 +303,7 @@ impl Migration<'_> {
         let copied = names.map(|name| async move {
             let copied = match KeyName::parse(&name) {
                 Some(key) => self.copy(key).await,
-                // Something else that is kept there: no server was ever asked for it.
+                // Not a valid key name, so no server can have used this entry.
                 None => {
                     self.counts.foreign.borrow_mut().push(name);
                     Ok(())
@@ -316,7 +312,7 @@ impl Migration<'_> {
             add_one(&self.counts.done);
             copied
         });
-        let mut copied = copied.buffer_unordered(COPIED_AT_ONCE);
+        let mut copied = copied.buffer_unordered(CONCURRENT_COPIES);
         let mut failed = None;
         while let Some(result) = copied.next().await {
             if let Err(error) = result {
@@ -331,7 +327,7 @@ impl Migration<'_> {
         }
     }
 
-    /// The names that the pattern selects.
+    /// Lists the source names that match the pattern.
     async fn names(&self) -> Result<Vec<String>, Failure> {
         let prefix = self.glob.prefix();
         let (mut names, mut start) = (Vec::new(), None);
@@ -351,15 +347,17 @@ impl Migration<'_> {
         }
     }
 
-    /// The key to copy. What has no value, cannot be read or is not a key is left out and told of: one such entry
-    /// must not keep all others from being copied, and never replaces anything.
+    /// Reads a key from the source keystore. Returns `None` if the entry is missing, unreadable or not a valid key.
+    ///
+    /// Such entries are skipped and listed in the summary. They neither stop the migration nor replace a key at the
+    /// target.
     async fn read(&self, name: KeyName<'_>) -> Result<Option<SecretBytes>, MigrateError> {
         let problem = match self.from.get_newest(name).await {
             Ok(value) => match KeyVersion::decode(value.expose()) {
                 Ok(_) => return Ok(Some(value)),
                 Err(error) => error.to_string(),
             },
-            // A store that deletes in the background still lists what it does not have any more.
+            // A keystore that deletes in the background still lists keys that it no longer has.
             Err(
                 StoreError::NotFound
                 | StoreError::Deleted {
@@ -369,7 +367,7 @@ impl Migration<'_> {
                 self.counts.absent.borrow_mut().push(name.to_string());
                 return Ok(None);
             }
-            // It can be brought back, but not here.
+            // The key is soft-deleted in the source keystore, and a migration can't recover it.
             Err(error @ StoreError::Deleted { .. }) => error.to_string(),
             Err(error @ (StoreError::Failed { .. } | StoreError::NotAuthentic { .. }))
                 if self.counts.unreadable.get() < UNREADABLE_MAX =>
@@ -377,14 +375,14 @@ impl Migration<'_> {
                 self.counts.unreadable.set(self.counts.unreadable.get() + 1);
                 error.to_string()
             }
-            Err(source) => return Err(failed(name, source)),
+            Err(source) => return Err(key_error(name, source)),
         };
         let mut damaged = self.counts.damaged.borrow_mut();
         damaged.push(format!("{name}: {problem}"));
         Ok(None)
     }
 
-    /// Copies one key, or does what is to be done if the target has it.
+    /// Copies one key, and resolves the conflict if the target already has the name.
     async fn copy(&self, name: KeyName<'_>) -> Result<(), MigrateError> {
         let Some(value) = self.read(name).await? else {
             return Ok(());
@@ -401,13 +399,13 @@ impl Migration<'_> {
             Ok(()) if self.dry_run => {}
             Ok(()) => self.verify(name, &value).await?,
             Err(StoreError::Exists) => return self.resolve(name, value).await,
-            Err(source) => return Err(failed(name, source)),
+            Err(source) => return Err(key_error(name, source)),
         }
         add_one(&self.counts.migrated);
         Ok(())
     }
 
-    /// The target has a key of that name.
+    /// Handles a key that already exists in the target keystore, according to `on_conflict`.
     async fn resolve(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), MigrateError> {
         if self.on_conflict == OnConflict::Fail && !self.dry_run {
             return Err(MigrateError::Exists);
@@ -417,13 +415,13 @@ impl Migration<'_> {
             Err(
                 StoreError::NotFound | StoreError::Deleted { .. } | StoreError::NotAuthentic { .. },
             ) => false,
-            Err(source) => return Err(failed(name, source)),
+            Err(source) => return Err(key_error(name, source)),
         };
         if !is_same {
             self.counts.differing.borrow_mut().push(name.to_string());
         }
         match self.on_conflict {
-            OnConflict::Replace if !is_same && self.has_same_name(name) => {
+            OnConflict::Replace if !is_same && self.has_case_collision(name) => {
                 return Err(MigrateError::SameName(name.to_string()));
             }
             OnConflict::Replace => {
@@ -438,26 +436,26 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Whether the target has one name for `name` and another key of the source.
-    fn has_same_name(&self, name: KeyName<'_>) -> bool {
+    /// Returns whether `name` collides with another source key because the target keystore is case-insensitive.
+    fn has_case_collision(&self, name: KeyName<'_>) -> bool {
         let lower = name.as_str().to_ascii_lowercase();
         self.same_names.borrow().contains(&lower)
     }
 
-    /// Replaces what the target has under `name`.
+    /// Replaces the target's value for `name`. Writes the old value back if creating the new one fails.
     async fn replace(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), MigrateError> {
         let previous = match self.to.get_newest(name).await {
             Ok(previous) if previous == value => return Ok(()),
             Ok(previous) => Some(previous),
-            // Damaged or gone meanwhile: nothing that could be put back.
+            // The old value is corrupted or was deleted in the meantime, so there is nothing to write back.
             Err(
                 StoreError::NotFound | StoreError::Deleted { .. } | StoreError::NotAuthentic { .. },
             ) => None,
-            Err(source) => return Err(failed(name, source)),
+            Err(source) => return Err(key_error(name, source)),
         };
         match self.to.delete(name).await {
             Ok(()) | Err(StoreError::NotFound) => {}
-            Err(source) => return Err(failed(name, source)),
+            Err(source) => return Err(key_error(name, source)),
         }
         let Err(source) = self.to.create(name, value.clone()).await else {
             return self.verify(name, &value).await;
@@ -471,20 +469,20 @@ impl Migration<'_> {
                 restore,
             });
         }
-        Err(failed(name, source))
+        Err(key_error(name, source))
     }
 
-    /// Reads back what was written.
+    /// Reads the key back from the target keystore and checks that it equals `value`.
     async fn verify(&self, name: KeyName<'_>, value: &SecretBytes) -> Result<(), MigrateError> {
         match self.to.get_newest(name).await {
             Ok(read) if read == *value => Ok(()),
             Ok(_) => Err(MigrateError::Verification(name.to_string())),
-            Err(source) => Err(failed(name, source)),
+            Err(source) => Err(key_error(name, source)),
         }
     }
 }
 
-fn failed(name: KeyName<'_>, source: StoreError) -> MigrateError {
+fn key_error(name: KeyName<'_>, source: StoreError) -> MigrateError {
     MigrateError::Key {
         name: name.to_string(),
         source,

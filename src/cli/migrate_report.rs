@@ -1,39 +1,39 @@
-//! What `kes migrate` tells: how far it is, and what became of the keys.
+//! Progress output and final summary of `kes migrate`.
 
 use std::cell::{Cell, RefCell};
 
 use super::migrate::{Migration, OnConflict};
 use super::output::Output;
 
-/// Width of the bar on a terminal.
+/// Width of the progress bar on a terminal.
 const BAR_COLUMNS: u64 = 30;
 
-/// How far it is.
+/// Progress and results of a migration.
 #[derive(Default)]
-pub(super) struct Counts {
-    /// Keys to look at; `None` until they are listed.
+pub(super) struct MigrationCounts {
+    /// Number of keys to process, or `None` until the source has been listed.
     pub(super) total: Cell<Option<u64>>,
-    /// Keys that were looked at.
+    /// Number of keys processed so far.
     pub(super) done: Cell<u64>,
-    /// Keys that are at the target now as they are at the source, and with `--force` all of these.
+    /// Number of keys copied. With `--force`, this includes keys that were already identical at the target.
     pub(super) migrated: Cell<u64>,
-    /// Keys that were left alone because the target has the same.
+    /// Number of keys skipped because the target has an identical key.
     pub(super) same: Cell<u64>,
-    /// Names under which the target has, or had, another key.
+    /// Names of keys that differ between source and target, including those that `--force` has replaced.
     pub(super) differing: RefCell<Vec<String>>,
-    /// Names that the source lists, and has no key for.
+    /// Key names that appear in the source's listing but have no value.
     pub(super) absent: RefCell<Vec<String>>,
-    /// Names that no key can have.
+    /// Names in the source that are not valid key names.
     pub(super) foreign: RefCell<Vec<String>>,
-    /// Names under which the source has no valid key, each with the reason.
+    /// Names whose source value is corrupted or unreadable, each with the reason.
     pub(super) damaged: RefCell<Vec<String>>,
-    /// Those of them that could not be read at all.
+    /// Number of entries in `damaged` that could not be read at all.
     pub(super) unreadable: Cell<usize>,
 }
 
-impl Counts {
-    /// Whether a key of the source is not at the target.
-    pub(super) fn are_any_left_out(&self, on_conflict: OnConflict) -> bool {
+impl MigrationCounts {
+    /// Returns whether any source key is missing from the target or differs there.
+    pub(super) fn has_unmigrated_keys(&self, on_conflict: OnConflict) -> bool {
         let stay = on_conflict != OnConflict::Replace && !self.differing.borrow().is_empty();
         stay || !self.damaged.borrow().is_empty()
     }
@@ -43,11 +43,11 @@ pub(super) fn add_one(count: &Cell<u64>) {
     count.set(count.get() + 1);
 }
 
-/// The last lines. The first of them is the one that scripts know, if all went well.
+/// Formats the final summary. After a successful migration, scripts match its first line.
 pub(super) fn summary(migration: &Migration<'_>) -> String {
     let counts = &migration.counts;
     let (migrated, same) = (counts.migrated.get(), counts.same.get());
-    let is_all = !counts.are_any_left_out(migration.on_conflict);
+    let is_all = !counts.has_unmigrated_keys(migration.on_conflict);
     let mut text = match (migration.dry_run, migrated) {
         (true, _) => format!("Would migrate {migrated:6} keys. Nothing was changed.\n"),
         (false, _) if !is_all => format!("Migrated {migrated:6} keys, but not all:\n"),
@@ -83,7 +83,12 @@ pub(super) fn summary(migration: &Migration<'_>) -> String {
         "are listed in the source, but were deleted there",
     );
     tell(&counts.foreign, "have invalid names, and were skipped");
-    let lag = migration.from.listing_lag().as_secs().div_ceil(60);
+    let lag = migration
+        .from
+        .properties()
+        .listing_lag
+        .as_secs()
+        .div_ceil(60);
     if lag > 0 && !migration.waits {
         text.push_str(&format!(
             "The source may list new keys late: usually {lag} minutes, with GCP sometimes hours. If keys were created \
@@ -93,8 +98,8 @@ pub(super) fn summary(migration: &Migration<'_>) -> String {
     text
 }
 
-/// One line of progress: a bar that is redrawn in place on a terminal, and line after line elsewhere.
-pub(super) fn progress(output: &Output, counts: &Counts) -> String {
+/// Formats the progress: a bar that is redrawn in place on a terminal, otherwise a plain line.
+pub(super) fn progress(output: &Output, counts: &MigrationCounts) -> String {
     let count = counts.migrated.get();
     let noun = if count <= 1 { "key " } else { "keys" };
     if !output.terminal {

@@ -10,12 +10,16 @@ use crate::migration::check_in_use;
 use crate::node::NodeError;
 use crate::node::open_keystore;
 
-/// The keystore to read: it must be there, and have all keys.
+/// Opens the source keystore, which must already exist. An incomplete keystore is accepted only with
+/// `allow_missing_keys`.
 ///
 /// # Errors
 ///
-/// [`MigrateError`] if it is missing or cannot be opened.
-pub(super) async fn source(path: &Path, config: Config) -> Result<Arc<dyn KeyStore>, MigrateError> {
+/// [`MigrateError`] if the keystore is missing, is incomplete or cannot be opened.
+pub(super) async fn open_source(
+    path: &Path,
+    config: Config,
+) -> Result<Arc<dyn KeyStore>, MigrateError> {
     let allows_missing_keys = config.allow_missing_keys;
     let store = open(path, config, true).await?;
     if !allows_missing_keys {
@@ -28,12 +32,15 @@ pub(super) async fn source(path: &Path, config: Config) -> Result<Arc<dyn KeySto
     Ok(store)
 }
 
-/// The keystore to write, made if need be.
+/// Opens the target keystore, creating it if necessary.
 ///
 /// # Errors
 ///
-/// [`MigrateError`] if it cannot be opened.
-pub(super) async fn target(path: &Path, config: Config) -> Result<Arc<dyn KeyStore>, MigrateError> {
+/// [`MigrateError`] if the keystore cannot be opened.
+pub(super) async fn open_target(
+    path: &Path,
+    config: Config,
+) -> Result<Arc<dyn KeyStore>, MigrateError> {
     open(path, config, false).await
 }
 

@@ -1,14 +1,15 @@
-//! The order of checks, and every combination of a conflict with a flag.
+//! Tests of `kes migrate`: the order of argument checks, and name conflicts with each flag.
 
 use super::*;
 use crate::cli::args::Command;
-use crate::cli::output::Palette;
-use crate::crypto::key_version::stored_by;
-use crate::keystore::fault::FaultStore;
+use crate::cli::output::ColorSupport;
+use crate::crypto::key_version::encoded_test_key;
+use crate::keystore::command::{ChangeOutcome, KeyCommand};
+use crate::keystore::fault_store::FaultStore;
 use crate::keystore::memory::MemoryStore;
-use crate::keystore::{Page, StoreDescription, StoreFuture};
+use crate::keystore::{KeystoreGuarantees, Page, StoreDescription, StoreFuture};
 
-fn checked(line: &str) -> Result<(), String> {
+fn check_arguments(line: &str) -> Result<(), String> {
     let line = format!("kes migrate {line}");
     let words: Vec<_> = line.split_whitespace().map(Into::into).collect();
     let command = super::super::usage::parse(&words)
@@ -23,7 +24,7 @@ fn checked(line: &str) -> Result<(), String> {
 }
 
 #[test]
-fn checks_come_in_order() {
+fn arguments_are_checked_in_order() {
     for (line, message) in [
         ("a b", "too many arguments"),
         (
@@ -65,10 +66,13 @@ fn checks_come_in_order() {
         ),
         ("--from f --to t [", "syntax error in pattern"),
     ] {
-        assert_eq!(checked(line), Err(message.to_owned()), "{line}");
+        assert_eq!(check_arguments(line), Err(message.to_owned()), "{line}");
     }
-    assert!(checked("--from f -s h -e e -a a").is_err_and(|text| text.contains("another product")));
-    assert_eq!(checked("--from f --to t --merge my*"), Ok(()));
+    assert!(
+        check_arguments("--from f -s h -e e -a a")
+            .is_err_and(|text| text.contains("another product"))
+    );
+    assert_eq!(check_arguments("--from f --to t --merge my*"), Ok(()));
 }
 
 fn name(text: &str) -> KeyName<'_> {
@@ -79,14 +83,14 @@ async fn store(entries: &[(&str, &str)]) -> MemoryStore {
     let store = MemoryStore::new();
     for (key, value) in entries {
         store
-            .create(name(key), stored_by(value))
+            .create(name(key), encoded_test_key(value))
             .await
             .expect("created");
     }
     store
 }
 
-/// Who made the key, which is what tells the keys of these tests from each other.
+/// Returns the `created_by` field of a key, which these tests use to tell keys apart.
 async fn value(store: &dyn KeyStore, key: &str) -> Option<String> {
     let value = store.get(name(key)).await.ok()?;
     Some(KeyVersion::decode(value.expose()).ok()?.created_by)
@@ -117,7 +121,7 @@ fn migration<'a>(
         on_conflict,
         dry_run: false,
         waits: false,
-        counts: Counts::default(),
+        counts: MigrationCounts::default(),
         same_names: RefCell::default(),
         stopping: Cell::new(false),
     }
@@ -133,7 +137,7 @@ async fn copies_what_the_pattern_selects_on_all_pages() {
         .map(|name| (name.as_str(), name.as_str()))
         .collect();
     let from = store(&entries).await;
-    from.create(name("other"), stored_by("x"))
+    from.create(name("other"), encoded_test_key("x"))
         .await
         .expect("created");
     let to = MemoryStore::new();
@@ -158,7 +162,7 @@ async fn a_conflict_stops_skips_or_replaces() {
     assert_eq!(value(&to, "a").await.as_deref(), Some("1"));
     assert_eq!(value(&to, "b").await.as_deref(), Some("old"));
 
-    // What was under way came to its end.
+    // The copy that was in flight has completed.
     assert_eq!(value(&to, "c").await.as_deref(), Some("3"));
     assert_eq!(migrate(&from, &to, "*", OnConflict::Skip).await, Ok(0));
     to.delete(name("c")).await.expect("deleted");
@@ -189,33 +193,30 @@ async fn a_store_migrated_onto_itself_stays_as_it_is() {
     assert_eq!(value(&both, "a").await.as_deref(), Some("1"));
 }
 
-/// A store that fails or lies when the new value is written.
-struct Faulty {
+/// A keystore that rejects or corrupts the values written to it.
+struct FaultyKeyStore {
     inner: MemoryStore,
     refuses: Option<&'static str>,
     garbles: bool,
 }
 
-impl KeyStore for Faulty {
+impl KeyStore for FaultyKeyStore {
     fn describe(&self) -> StoreDescription {
         self.inner.describe()
     }
-    fn has_atomic_create(&self) -> bool {
-        true
-    }
-    fn ignores_case(&self) -> bool {
-        self.inner.ignores_case()
+    fn properties(&self) -> KeystoreGuarantees {
+        self.inner.properties()
     }
     fn status(&self) -> StoreFuture<'_, Duration> {
         self.inner.status()
     }
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        Box::pin(async move {
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        let create = |name, value: SecretBytes| async move {
             let present = self.inner.get(name).await.is_ok();
             if !present
                 && self
                     .refuses
-                    .is_some_and(|refused| value == stored_by(refused))
+                    .is_some_and(|refused| value == encoded_test_key(refused))
             {
                 return Err(StoreError::Failed {
                     store: "faulty",
@@ -228,13 +229,11 @@ impl KeyStore for Faulty {
                 value
             };
             self.inner.create(name, value).await
-        })
+        };
+        command.create_or_delete(self, create, |name| self.inner.delete(name))
     }
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         self.inner.get(name)
-    }
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        self.inner.delete(name)
     }
     fn list<'a>(
         &'a self,
@@ -250,9 +249,9 @@ impl KeyStore for Faulty {
 }
 
 #[tokio::test]
-async fn the_old_value_comes_back_if_the_new_one_cannot_be_written() {
+async fn the_old_value_is_restored_if_the_new_one_cannot_be_written() {
     let from = store(&[("a", "new")]).await;
-    let to = Faulty {
+    let to = FaultyKeyStore {
         inner: store(&[("a", "old")]).await,
         refuses: Some("new"),
         garbles: false,
@@ -265,7 +264,7 @@ async fn the_old_value_comes_back_if_the_new_one_cannot_be_written() {
 #[tokio::test]
 async fn a_copy_that_differs_is_reported() {
     let from = store(&[("a", "new")]).await;
-    let to = Faulty {
+    let to = FaultyKeyStore {
         inner: MemoryStore::new(),
         refuses: None,
         garbles: true,
@@ -277,9 +276,9 @@ async fn a_copy_that_differs_is_reported() {
     );
 }
 
-/// The first error ends it: of many keys no more are begun.
+/// After the first error, no further copies are started.
 #[tokio::test]
-async fn nothing_is_begun_after_an_error() {
+async fn no_copy_starts_after_an_error() {
     let names: Vec<String> = (0..100).map(|n| format!("key-{n:05}")).collect();
     let entries: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "v")).collect();
     let from = store(&entries).await;
@@ -287,11 +286,11 @@ async fn nothing_is_begun_after_an_error() {
     let stopped = migrate(&from, &to, "*", OnConflict::Fail).await;
     assert_eq!(stopped, Err("key already exists".to_owned()));
     let copied = to.list("", None, 100).await.expect("names").names.len();
-    assert!(copied <= COPIED_AT_ONCE, "{copied}");
+    assert!(copied <= CONCURRENT_COPIES, "{copied}");
 }
 
 #[tokio::test]
-async fn a_dry_run_tells_what_would_happen_and_changes_nothing() {
+async fn a_dry_run_reports_the_changes_without_writing() {
     let from = store(&[("a", "1"), ("b", "2"), ("c", "3")]).await;
     let to = store(&[("b", "2"), ("c", "other")]).await;
     for (on_conflict, expected) in [
@@ -318,9 +317,9 @@ async fn a_dry_run_tells_what_would_happen_and_changes_nothing() {
     }
 }
 
-/// `--merge` leaves keys alone that differ, and says which.
+/// `--merge` keeps target keys that differ from the source, and lists them in the summary.
 #[tokio::test]
-async fn keys_that_stay_different_are_named() {
+async fn merge_keeps_and_reports_differing_keys() {
     let from = store(&[("a", "1"), ("b", "2"), ("c", "3")]).await;
     let to = store(&[("b", "2"), ("c", "other")]).await;
     let migration = migration(&from, &to, "*", OnConflict::Skip);
@@ -331,15 +330,15 @@ async fn keys_that_stay_different_are_named() {
          1 keys already exist in the target, and are the same.\n              \
          1 keys are different in the target, and were not replaced:\n         c\n"
     );
-    assert!(migration.counts.are_any_left_out(OnConflict::Skip));
+    assert!(migration.counts.has_unmigrated_keys(OnConflict::Skip));
 }
 
-/// What is no key neither replaces one nor keeps others from being copied.
+/// An invalid source entry neither replaces a target key nor blocks the other keys.
 #[tokio::test]
-async fn a_damaged_key_is_left_out_and_named() {
+async fn a_corrupted_key_is_skipped_and_reported() {
     for on_conflict in [OnConflict::Fail, OnConflict::Skip, OnConflict::Replace] {
         let from = store(&[("a", "1"), ("c", "3")]).await;
-        let whole = stored_by("2");
+        let whole = encoded_test_key("2");
         let truncated = SecretBytes::new(whole.expose()[..30].to_vec());
         from.create(name("b"), truncated).await.expect("created");
         let to = store(&[("b", "good")]).await;
@@ -352,20 +351,20 @@ async fn a_damaged_key_is_left_out_and_named() {
             text.contains("but not all") && text.contains("\n         b: "),
             "{text}"
         );
-        assert!(migration.counts.are_any_left_out(on_conflict));
+        assert!(migration.counts.has_unmigrated_keys(on_conflict));
     }
 }
 
-/// A secret that was deleted by hand stays listed. There is nothing to copy, and the others are copied all the same.
+/// A manually deleted secret can stay in the listing. It is skipped, and the other keys are still copied.
 #[tokio::test]
-async fn a_name_without_a_key_is_left_out_and_named() {
+async fn a_listed_name_without_a_value_is_skipped_and_reported() {
     let from = FaultStore::new();
     for key in ["a", "c"] {
-        from.create(name(key), stored_by(key))
+        from.create(name(key), encoded_test_key(key))
             .await
             .expect("created");
     }
-    from.list_also("b");
+    from.add_to_listings("b");
     let to = MemoryStore::new();
     let migration = migration(&*from, &to, "*", OnConflict::Fail);
     migration.run().await.expect("migrated");
@@ -373,20 +372,20 @@ async fn a_name_without_a_key_is_left_out_and_named() {
     assert_eq!(value(&to, "c").await.as_deref(), Some("c"));
     let text = summary(&migration);
     assert!(text.contains("were deleted there:\n         b\n"), "{text}");
-    assert!(!migration.counts.are_any_left_out(OnConflict::Fail));
+    assert!(!migration.counts.has_unmigrated_keys(OnConflict::Fail));
 }
 
-/// What listings of the source lack at first is copied after the time that they may be late.
+/// With `--wait`, keys that appear late in the source's listing are copied too.
 #[tokio::test(start_paused = true)]
-async fn it_waits_for_a_listing_that_has_all_keys() {
+async fn wait_copies_keys_that_are_listed_late() {
     for waits in [false, true] {
         let from = FaultStore::new();
         for key in ["old", "fresh"] {
-            from.create(name(key), stored_by(key))
+            from.create(name(key), encoded_test_key(key))
                 .await
                 .expect("created");
         }
-        from.list_late("fresh", Duration::from_secs(300));
+        from.hide_from_listings("fresh", Duration::from_secs(300));
         let to = MemoryStore::new();
         let migration = Migration {
             waits,
@@ -399,11 +398,11 @@ async fn it_waits_for_a_listing_that_has_all_keys() {
     }
 }
 
-/// A server refuses the target of a migration that was interrupted, until all keys are there.
+/// A server rejects the target of an interrupted migration until all keys are copied.
 #[tokio::test]
-async fn a_new_target_is_noted_as_incomplete_until_the_end() {
+async fn a_new_target_is_marked_incomplete_until_all_keys_are_copied() {
     let from = store(&[("a", "1"), ("b", "2")]).await;
-    let to = Faulty {
+    let to = FaultyKeyStore {
         inner: MemoryStore::new(),
         refuses: Some("2"),
         garbles: false,
@@ -424,9 +423,9 @@ async fn a_new_target_is_noted_as_incomplete_until_the_end() {
 fn progress_is_a_line_or_a_bar() {
     let plain = Output {
         terminal: false,
-        palette: Palette::None,
+        palette: ColorSupport::None,
     };
-    let counts = Counts::default();
+    let counts = MigrationCounts::default();
     counts.migrated.set(1);
     assert_eq!(progress(&plain, &counts), "Migrated      1 key  ...\n");
     counts.migrated.set(12);

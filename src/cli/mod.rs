@@ -1,11 +1,11 @@
-//! The command line. One file per command, a folder for `kes cluster`; nothing below knows that
-//! it exists.
+//! The command-line interface, with one file per command and a folder for `kes cluster`. No other module depends on
+//! this one.
 //!
-//! * `args` defines what can be typed, `usage` reads it by the rules of the original.
-//! * `connect` goes from the environment to a client.
-//! * `output` writes for people and for programs, `failure` is every way to end early.
+//! * `args` defines the commands and flags, and `usage` parses them by the rules of MinIO KES.
+//! * `connect` builds a client from the environment.
+//! * `output` writes to terminals and pipes, and `failure` defines the ways a command can end early.
 //!
-//! Output that scripts parse is a contract; help and notices are not.
+//! Output that scripts parse must stay compatible. Help texts and notices may change.
 
 mod args;
 mod arguments;
@@ -58,11 +58,11 @@ use output::Output;
 
 use crate::node::harden;
 
-/// Runs the command that the arguments of this process name; gives the exit code: 0 for success, 1
-/// for any error, 2 for help, 3 for a migration that left keys out.
+/// Runs the command given in the process arguments and returns the exit code: 0 for success, 1 for an error, 2 for
+/// help, 3 for a migration that left out keys.
 pub fn run() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    if let Some(candidates) = completion::requested(&|name| std::env::var(name).ok()) {
+    if let Some(candidates) = completion::requested_candidates(&|name| std::env::var(name).ok()) {
         let lines: String = candidates
             .iter()
             .map(|candidate| format!("{candidate}\n"))
@@ -73,10 +73,10 @@ pub fn run() -> ExitCode {
         Ok(cli) => cli,
         Err(failure) => return failure.report(),
     };
-    // Fails only if there is one already.
+    // Ignore the error: it only occurs if a default provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     match cli.command {
-        Some(Command::Server(args)) => match server_arguments(&args) {
+        Some(Command::Server(args)) => match check_server_arguments(&args) {
             Ok(()) => server::run(&args),
             Err(failure) => failure.report(),
         },
@@ -84,9 +84,9 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Runs anything but the server.
+/// Runs any command other than `kes server`.
 fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
-    // API keys, root keys and plaintexts pass through most commands, and all keys through some.
+    // Harden the process: most commands handle API keys, root keys or plaintexts, and some handle every key.
     harden(true);
     match &cli.command {
         _ if cli.version => version::run(),
@@ -102,9 +102,9 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         Some(Command::Log(args)) => block_on(log::run(args)),
         Some(Command::Status(args)) => block_on(status::run(args)),
         Some(Command::Metric(args)) => block_on(metric::run(args)),
-        Some(Command::Migrate(args)) => block_on_through_interrupts(migrate::run(args)),
+        Some(Command::Migrate(args)) => block_on_without_ctrl_c_handler(migrate::run(args)),
         Some(Command::KubernetesKms(args)) => {
-            block_on_through_interrupts(kubernetes_kms::run(args))
+            block_on_without_ctrl_c_handler(kubernetes_kms::run(args))
         }
         Some(Command::Completion(args)) => completion::run(args),
         Some(Command::Man(args)) => man::run(args),
@@ -113,8 +113,8 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
     }
 }
 
-/// The checks of `kes server` that need no configuration, and warnings about flags without effect.
-fn server_arguments(args: &ServerArgs) -> Result<(), Failure> {
+/// Runs the checks of `kes server` that need no configuration, and warns about flags that have no effect.
+fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
     if !args.rest.is_empty() {
         return Err(Failure::usage("kes server", "too many arguments"));
     }
@@ -134,14 +134,14 @@ fn server_arguments(args: &ServerArgs) -> Result<(), Failure> {
         let message = format!(
             "'{flag}' flag is deprecated and no longer honored. Set {what} in the config file"
         );
-        output::complain("WARNING:", &message);
+        output::print_labeled_error("WARNING:", &message);
     }
     Ok(())
 }
 
-/// Runs one command on this thread; Ctrl-C ends it silently, unless the command is first to react.
+/// Runs a command on the current thread. Ctrl-C ends it silently, unless the command handles the signal itself.
 fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    block_on_through_interrupts(async {
+    block_on_without_ctrl_c_handler(async {
         tokio::select! {
             biased;
             result = command => result,
@@ -150,8 +150,8 @@ fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Fa
     })
 }
 
-/// Runs one command on this thread; Ctrl-C is its own business.
-fn block_on_through_interrupts(
+/// Runs a command on the current thread and leaves Ctrl-C handling to the command.
+fn block_on_without_ctrl_c_handler(
     command: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()

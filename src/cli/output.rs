@@ -1,7 +1,7 @@
-//! What the commands write: terminal mode, colors, JSON in the style of Go.
+//! Command output: terminal mode, colors and Go-compatible JSON.
 //!
-//! Two things are decided apart from each other. The *layout* is for people in terminal mode and
-//! for programs otherwise; *colors* depend on what standard output can show.
+//! Layout and colors are chosen independently. The *layout* is human-readable in terminal mode and machine-readable
+//! otherwise. *Colors* depend on what standard output supports.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -9,28 +9,30 @@ use serde::Serialize;
 
 use super::args::When;
 use super::failure::Failure;
-use crate::base::printable::{shown, shown_json, shown_lines};
-use crate::base::redaction::without_keys;
+use crate::base::printable::{
+    escape_for_display, escape_json_for_display, escape_lines_for_display,
+};
+use crate::base::redaction::redact_keys;
 
-/// How many colors standard output can show.
+/// The range of colors that a terminal supports.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Palette {
-    /// No escapes at all, not even bold.
+pub(super) enum ColorSupport {
+    /// No escape sequences at all, not even for bold.
     None,
-    /// The sixteen of the first terminals.
+    /// The 16 basic ANSI colors.
     Ansi16,
-    /// The 6 × 6 × 6 cube.
+    /// The 6 × 6 × 6 color cube of 256-color terminals.
     Ansi256,
-    /// 24 bit.
+    /// 24-bit color.
     True,
 }
 
-/// The environment, so that tests can have their own.
-pub(super) type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
+/// Looks up an environment variable. Tests substitute their own environment.
+pub(super) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-impl Palette {
-    /// What standard output can show, by the variables that terminals and users set.
-    fn detect(env: Env<'_>, stdout_is_terminal: bool) -> Self {
+impl ColorSupport {
+    /// Detects the color support of standard output from environment variables.
+    fn detect(env: EnvLookup<'_>, stdout_is_terminal: bool) -> Self {
         let is = |name: &str, value: &str| env(name).as_deref() == Some(value);
         let forced = env("CLICOLOR_FORCE").is_some_and(|value| !value.is_empty() && value != "0");
         if env("NO_COLOR").is_some_and(|value| !value.is_empty())
@@ -50,7 +52,7 @@ impl Palette {
         }
     }
 
-    fn of_terminal(env: Env<'_>) -> Self {
+    fn of_terminal(env: EnvLookup<'_>) -> Self {
         let term = env("TERM").unwrap_or_default();
         match env("COLORTERM").unwrap_or_default().to_lowercase().as_str() {
             "truecolor" | "24bit" if term.starts_with("screen") => return Self::Ansi256,
@@ -67,7 +69,7 @@ impl Palette {
     }
 }
 
-/// How a piece of text looks.
+/// Text attributes and foreground color.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Style {
     pub(super) bold: bool,
@@ -77,22 +79,20 @@ pub(super) struct Style {
 }
 
 impl Style {
-    /// Bold.
     pub(super) const BOLD: Self = Self {
         bold: true,
         ..Self::PLAIN
     };
-    /// Faint.
     pub(super) const FAINT: Self = Self {
         faint: true,
         ..Self::PLAIN
     };
-    /// Underlined, for headers of lists.
+    /// Style of list headers.
     pub(super) const UNDERLINE: Self = Self {
         underline: true,
         ..Self::PLAIN
     };
-    /// Headings of tables.
+    /// Style of table headings.
     pub(super) const HEADING: Self = Self {
         bold: true,
         faint: true,
@@ -105,7 +105,7 @@ impl Style {
         rgb: None,
     };
 
-    /// A color.
+    /// Creates a style with the foreground color `0xRRGGBB`.
     pub(super) const fn rgb(rgb: u32) -> Self {
         let [_, r, g, b] = rgb.to_be_bytes();
         Self {
@@ -114,15 +114,15 @@ impl Style {
         }
     }
 
-    /// The same, bold.
+    /// Returns this style with bold added.
     pub(super) const fn bold(self) -> Self {
         Self { bold: true, ..self }
     }
 
-    /// `text` in this style.
-    pub(super) fn paint(self, palette: Palette, text: &str) -> String {
+    /// Wraps `text` in this style's escape sequences, using only those that `palette` supports.
+    pub(super) fn paint(self, palette: ColorSupport, text: &str) -> String {
         let mut codes: Vec<String> = Vec::new();
-        if palette != Palette::None && !text.is_empty() {
+        if palette != ColorSupport::None && !text.is_empty() {
             let attributes = [(self.bold, "1"), (self.faint, "2"), (self.underline, "4")];
             codes.extend(
                 attributes
@@ -139,12 +139,13 @@ impl Style {
     }
 }
 
-/// The part of the escape that selects the foreground color nearest to `rgb`.
-fn color_code(palette: Palette, rgb: [u8; 3]) -> String {
+/// Returns the escape sequence parameters for the foreground color nearest to `rgb`.
+fn color_code(palette: ColorSupport, rgb: [u8; 3]) -> String {
     match palette {
-        Palette::None => String::new(),
-        Palette::Ansi16 => {
-            // Above a third of full intensity a component counts; above three quarters it is bright.
+        ColorSupport::None => String::new(),
+        ColorSupport::Ansi16 => {
+            // A color component counts as on if it exceeds a third of full intensity. The color is bright if any
+            // component exceeds three quarters.
             let bit = |component: u8, value: u8| if component > 85 { value } else { 0 };
             let [r, g, b] = rgb;
             let base = if rgb.iter().any(|&component| component > 191) {
@@ -154,7 +155,7 @@ fn color_code(palette: Palette, rgb: [u8; 3]) -> String {
             };
             (base + bit(r, 1) + bit(g, 2) + bit(b, 4)).to_string()
         }
-        Palette::Ansi256 => {
+        ColorSupport::Ansi256 => {
             const LEVELS: [u8; 6] = [0, 95, 135, 175, 215, 255];
             let nearest = |component: u8| {
                 let distances = (0u8..6).zip(LEVELS.map(|level| level.abs_diff(component)));
@@ -165,31 +166,32 @@ fn color_code(palette: Palette, rgb: [u8; 3]) -> String {
             let [r, g, b] = rgb.map(nearest);
             format!("38;5;{}", 16 + 36 * r + 6 * g + b)
         }
-        Palette::True => format!("38;2;{};{};{}", rgb[0], rgb[1], rgb[2]),
+        ColorSupport::True => format!("38;2;{};{};{}", rgb[0], rgb[1], rgb[2]),
     }
 }
 
-/// Where a command writes, and how.
+/// Layout and color settings for standard output.
 #[derive(Clone, Copy)]
 pub(super) struct Output {
-    /// Layout for people.
+    /// Whether to use the human-readable layout (terminal mode).
     pub(super) terminal: bool,
-    /// Colors of standard output.
-    pub(super) palette: Palette,
+    /// Color support of standard output.
+    pub(super) palette: ColorSupport,
 }
 
 impl Output {
-    /// Terminal mode if standard output *or* standard error is one.
+    /// Detects the output settings. Terminal mode is on if standard output *or* standard error is a terminal.
     pub(super) fn detect() -> Self {
         let stdout = io::stdout().is_terminal();
         Self {
             terminal: stdout || io::stderr().is_terminal(),
-            palette: Palette::detect(&|name| std::env::var(name).ok(), stdout),
+            palette: ColorSupport::detect(&|name| std::env::var(name).ok(), stdout),
         }
     }
 
-    /// Terminal mode only if standard output is a terminal, for commands whose output is captured
-    /// by `$(...)` and pipes in interactive shells.
+    /// Detects the output settings, with terminal mode on only if standard output is a terminal.
+    ///
+    /// Use this for commands whose output is often captured with `$(...)` or a pipe in an interactive shell.
     pub(super) fn detect_captured() -> Self {
         Self {
             terminal: io::stdout().is_terminal(),
@@ -197,26 +199,26 @@ impl Output {
         }
     }
 
-    /// Applies `--color`.
+    /// Applies the `--color` flag to these settings.
     pub(super) fn with_color(self, when: When) -> Self {
         let palette = match when {
             When::Auto => self.palette,
-            When::Always => self.palette.max(Palette::Ansi256),
-            When::Never => Palette::None,
+            When::Always => self.palette.max(ColorSupport::Ansi256),
+            When::Never => ColorSupport::None,
         };
         Self { palette, ..self }
     }
 
-    /// `text` in `style`, as far as standard output can show it.
+    /// Applies `style` to `text`, limited to what standard output supports.
     pub(super) fn paint(&self, style: Style, text: &str) -> String {
         style.paint(self.palette, text)
     }
 
-    /// Writes to standard output, at once.
+    /// Writes `text` to standard output and flushes it.
     ///
     /// # Errors
     ///
-    /// [`Failure::Output`] if nobody reads anymore, or the disk behind it is full.
+    /// [`Failure::Output`] if the write fails, for example on a closed pipe or a full disk.
     pub(super) fn print(&self, text: &str) -> Result<(), Failure> {
         let mut stdout = io::stdout().lock();
         stdout
@@ -225,11 +227,11 @@ impl Output {
             .map_err(Failure::Output)
     }
 
-    /// Writes `value` as JSON; indented only in terminal mode and if `may_indent`.
+    /// Writes `value` as JSON. The output is indented only in terminal mode and if `may_indent` is set.
     ///
     /// # Errors
     ///
-    /// As [`Self::print`].
+    /// Fails if `value` cannot be serialized or standard output cannot be written.
     pub(super) fn print_json<T: Serialize>(
         &self,
         value: &T,
@@ -241,42 +243,45 @@ impl Output {
     }
 }
 
-/// Writes a line to standard error, its first word (`Error:`, `WARNING:`) in color. The color
-/// depends on standard output, as it always did. Servers may have chosen parts of the message.
-pub(super) fn complain(label: &str, message: &str) {
+/// Writes a line to standard error with a colored label such as `Error:` or `WARNING:`.
+///
+/// For compatibility, color support is detected on standard output. Control characters are escaped, because parts of
+/// the message may come from a server.
+pub(super) fn print_labeled_error(label: &str, message: &str) {
     const RED: Style = Style::rgb(0x00ac_0000);
     let label = RED.paint(Output::detect().palette, &format!("{label} "));
-    note(&format!("{label}{}\n", shown_lines(message)));
+    print_stderr(&format!("{label}{}\n", escape_lines_for_display(message)));
 }
 
-/// Writes to standard error. That fails only if nobody can be told anymore. API keys never go there: one that was taken
-/// for a name would stay in the logs of whoever runs the command.
-pub(super) fn note(text: &str) {
-    let _ = io::stderr().lock().write_all(without_keys(text).as_bytes());
+/// Writes `text` to standard error and ignores write errors, which cannot be reported anywhere.
+///
+/// API keys are redacted, so that a key that was passed as a name doesn't end up in the user's logs.
+pub(super) fn print_stderr(text: &str) {
+    let _ = io::stderr().lock().write_all(redact_keys(text).as_bytes());
 }
 
-/// `value` as Go's encoder writes it: `<`, `>` and `&` escaped; no newline at the end. What could deceive who reads it
-/// is escaped, too.
+/// Serializes `value` like Go's JSON encoder: with `<`, `>` and `&` escaped, and without a trailing newline. Also
+/// escapes characters that could mislead a reader on a terminal.
 ///
 /// # Errors
 ///
-/// [`Failure::Json`] if `value` has no JSON form.
+/// [`Failure::Json`] if `value` cannot be serialized.
 pub(super) fn json<T: Serialize>(value: &T, indent: bool) -> Result<String, Failure> {
     let text = if indent {
         serde_json::to_string_pretty(value)
     } else {
         serde_json::to_string(value)
     };
-    // Outside of strings, JSON has none of these characters.
+    // A plain replacement is safe, because these characters only occur inside JSON strings.
     let text = text
         .map_err(Failure::Json)?
         .replace('<', "\\u003c")
         .replace('>', "\\u003e")
         .replace('&', "\\u0026");
-    Ok(shown_json(&text).into_owned())
+    Ok(escape_json_for_display(&text).into_owned())
 }
 
-/// `text` in double quotes, as Go's `%q` has it for printable text.
+/// Quotes `text` like Go's `%q` does for printable text.
 pub(super) fn quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
@@ -296,14 +301,14 @@ pub(super) fn quote(text: &str) -> String {
     quoted
 }
 
-/// The text of a list: a header and sorted names; nothing at all for an empty list.
+/// Formats a header followed by one name per line. Returns an empty string if there are no names.
 pub(super) fn name_list(header: &str, names: &[String]) -> String {
     if names.is_empty() {
         return String::new();
     }
     let mut text = format!("{header}\n");
     for name in names {
-        text.push_str(&shown(name));
+        text.push_str(&escape_for_display(name));
         text.push('\n');
     }
     text
@@ -313,50 +318,56 @@ pub(super) fn name_list(header: &str, names: &[String]) -> String {
 mod tests {
     use super::*;
 
-    fn detect(variables: &[(&str, &str)], terminal: bool) -> Palette {
+    fn detect(variables: &[(&str, &str)], terminal: bool) -> ColorSupport {
         let env = |name: &str| {
             variables
                 .iter()
                 .find(|(key, _)| *key == name)
                 .map(|(_, value)| (*value).to_owned())
         };
-        Palette::detect(&env, terminal)
+        ColorSupport::detect(&env, terminal)
     }
 
     #[test]
-    fn colors_follow_the_terminal() {
+    fn color_support_is_detected_from_the_terminal() {
         for (variables, palette) in [
-            (&[("TERM", "dumb")][..], Palette::None),
-            (&[("TERM", "xterm")], Palette::None),
-            (&[("TERM", "screen")], Palette::None),
-            (&[], Palette::None),
-            (&[("TERM", "linux")], Palette::Ansi16),
-            (&[("TERM", "xterm-256color")], Palette::Ansi256),
+            (&[("TERM", "dumb")][..], ColorSupport::None),
+            (&[("TERM", "xterm")], ColorSupport::None),
+            (&[("TERM", "screen")], ColorSupport::None),
+            (&[], ColorSupport::None),
+            (&[("TERM", "linux")], ColorSupport::Ansi16),
+            (&[("TERM", "xterm-256color")], ColorSupport::Ansi256),
             (
                 &[("TERM", "xterm-256color"), ("COLORTERM", "truecolor")],
-                Palette::True,
+                ColorSupport::True,
             ),
             (
                 &[("TERM", "xterm-256color"), ("NO_COLOR", "1")],
-                Palette::None,
+                ColorSupport::None,
             ),
             (
                 &[("TERM", "xterm-256color"), ("CLICOLOR", "0")],
-                Palette::None,
+                ColorSupport::None,
             ),
             (
                 &[("TERM", "xterm"), ("CLICOLOR_FORCE", "1")],
-                Palette::Ansi16,
+                ColorSupport::Ansi16,
             ),
         ] {
             assert_eq!(detect(variables, true), palette, "{variables:?}");
         }
-        assert_eq!(detect(&[("TERM", "xterm-256color")], false), Palette::None);
-        assert_eq!(detect(&[("CLICOLOR_FORCE", "1")], false), Palette::Ansi16);
+        assert_eq!(
+            detect(&[("TERM", "xterm-256color")], false),
+            ColorSupport::None
+        );
+        assert_eq!(
+            detect(&[("CLICOLOR_FORCE", "1")], false),
+            ColorSupport::Ansi16
+        );
     }
 
     #[test]
-    fn colors_are_mapped_to_the_cube_as_recorded() {
+    fn rgb_colors_map_to_the_expected_256_color_codes() {
         for (rgb, code) in [
             (0x00ac_0000, "38;5;124"),
             (0x0026_8bd2, "38;5;32"),
@@ -366,40 +377,46 @@ mod tests {
             (0x00fe_de00, "38;5;220"),
             (0x00fe_0000, "38;5;196"),
         ] {
-            let painted = Style::rgb(rgb).paint(Palette::Ansi256, "x");
+            let painted = Style::rgb(rgb).paint(ColorSupport::Ansi256, "x");
             assert_eq!(painted, format!("\x1b[{code}mx\x1b[0m"));
         }
     }
 
     #[test]
-    fn styles_combine_and_vanish() {
+    fn styles_combine_and_are_omitted_without_color_support() {
         let style = Style::rgb(0x0000_f700).bold();
         assert_eq!(
-            style.paint(Palette::Ansi256, "●"),
+            style.paint(ColorSupport::Ansi256, "●"),
             "\x1b[1;38;5;46m●\x1b[0m"
         );
         assert_eq!(
-            style.paint(Palette::True, "●"),
+            style.paint(ColorSupport::True, "●"),
             "\x1b[1;38;2;0;247;0m●\x1b[0m"
         );
-        assert_eq!(style.paint(Palette::None, "●"), "●");
-        assert_eq!(Style::default().paint(Palette::True, "x"), "x");
+        assert_eq!(style.paint(ColorSupport::None, "●"), "●");
+        assert_eq!(Style::default().paint(ColorSupport::True, "x"), "x");
     }
 
     #[test]
-    fn always_colors_what_is_no_terminal_and_never_strips() {
+    fn color_always_forces_colors_and_color_never_disables_them() {
         let plain = Output {
             terminal: false,
-            palette: Palette::None,
+            palette: ColorSupport::None,
         };
-        assert_eq!(plain.with_color(When::Always).palette, Palette::Ansi256);
-        assert_eq!(plain.with_color(When::Auto).palette, Palette::None);
+        assert_eq!(
+            plain.with_color(When::Always).palette,
+            ColorSupport::Ansi256
+        );
+        assert_eq!(plain.with_color(When::Auto).palette, ColorSupport::None);
         let colorful = Output {
             terminal: true,
-            palette: Palette::True,
+            palette: ColorSupport::True,
         };
-        assert_eq!(colorful.with_color(When::Always).palette, Palette::True);
-        assert_eq!(colorful.with_color(When::Never).palette, Palette::None);
+        assert_eq!(
+            colorful.with_color(When::Always).palette,
+            ColorSupport::True
+        );
+        assert_eq!(colorful.with_color(When::Never).palette, ColorSupport::None);
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Asks for a password on the terminal behind standard error, without showing it.
+//! Prompts for a password on the terminal, without echoing it.
 //!
-//! Standard input may be data, and standard output may be captured: standard error is where a person
-//! is. A password is never taken from a pipe.
+//! The prompt uses standard error, because standard input may carry data and standard output may be captured. A
+//! password is never read from a pipe.
 
 use std::io::{self, Write};
 
@@ -10,31 +10,31 @@ use zeroize::Zeroizing;
 
 use crate::base::secret::SecretString;
 
-/// Longest password, in bytes: what a terminal takes as one line.
+/// Maximum password length in bytes. Matches a terminal's line length limit.
 const PASSWORD_BYTES_MAX: usize = 4096;
 
 /// Prints `prompt`, then reads one line with echo switched off.
 ///
 /// # Errors
 ///
-/// `inappropriate ioctl for device` if standard error is no terminal; whatever reading from it says.
-pub(super) fn ask(prompt: &str) -> io::Result<SecretString> {
+/// `inappropriate ioctl for device` if standard error is not a terminal, or the error from reading the terminal.
+pub(super) fn prompt_for_secret(prompt: &str) -> io::Result<SecretString> {
     let mut stderr = io::stderr();
     stderr.write_all(prompt.as_bytes())?;
     stderr.flush()?;
-    let quiet = Quiet::start().map_err(io_error)?;
+    let quiet = NoEchoGuard::start().map_err(io_error)?;
     let password = read_line();
     drop(quiet);
     stderr.write_all(b"\n")?;
     password
 }
 
-/// A terminal that shows nothing and hands over every key, until this is dropped.
+/// Guard that disables echo and line buffering of the terminal until it is dropped.
 ///
-/// Keys that send signals are read as well: otherwise Ctrl-C would leave the shell without echo.
-struct Quiet(Termios);
+/// It also disables the keys that send signals. Otherwise Ctrl-C would leave the shell without echo.
+struct NoEchoGuard(Termios);
 
-impl Quiet {
+impl NoEchoGuard {
     fn start() -> rustix::io::Result<Self> {
         let before = termios::tcgetattr(io::stderr())?;
         let mut quiet = before.clone();
@@ -48,22 +48,22 @@ impl Quiet {
     }
 }
 
-impl Drop for Quiet {
+impl Drop for NoEchoGuard {
     fn drop(&mut self) {
-        // The terminal may be gone; then there is nothing to restore.
+        // Ignore the error: if the terminal was closed, there is nothing to restore.
         let _ = termios::tcsetattr(io::stderr(), OptionalActions::Now, &self.0);
     }
 }
 
-/// Reads a line from the terminal behind standard error.
+/// Reads a line from the terminal that standard error is connected to.
 fn read_line() -> io::Result<SecretString> {
-    let mut line = Line::new();
+    let mut line = PasswordBuffer::new();
     let mut byte = Zeroizing::new([0u8; 1]);
     loop {
         match rustix::io::read(io::stderr(), byte.as_mut_slice()) {
             Ok(0) => return line.finish(),
             Ok(_) => {
-                if let Some(password) = line.key(byte[0]) {
+                if let Some(password) = line.handle_byte(byte[0]) {
                     return password;
                 }
             }
@@ -73,17 +73,17 @@ fn read_line() -> io::Result<SecretString> {
     }
 }
 
-/// A line being typed.
-struct Line(Zeroizing<Vec<u8>>);
+/// Edit buffer for the password being typed.
+struct PasswordBuffer(Zeroizing<Vec<u8>>);
 
-impl Line {
+impl PasswordBuffer {
     fn new() -> Self {
-        // Reserved at once, so that growing leaves no copies behind.
+        // Allocate the full capacity now, because reallocation would leave copies of the password in memory.
         Self(Zeroizing::new(Vec::with_capacity(PASSWORD_BYTES_MAX)))
     }
 
-    /// Takes one byte from the keyboard; gives the password, or why there is none, once that is clear.
-    fn key(&mut self, byte: u8) -> Option<io::Result<SecretString>> {
+    /// Processes one input byte. Returns the password or an error when the input ends, and `None` until then.
+    fn handle_byte(&mut self, byte: u8) -> Option<io::Result<SecretString>> {
         const CTRL_C: u8 = 0x03;
         const CTRL_D: u8 = 0x04;
         const BACKSPACE: u8 = 0x08;
@@ -93,7 +93,7 @@ impl Line {
             b'\n' | CTRL_D => return Some(self.finish()),
             CTRL_C => return Some(Err(io::Error::other("interrupted"))),
             CTRL_U => self.0.clear(),
-            // A character is its first byte and the continuation bytes behind it.
+            // Remove a whole UTF-8 character: its continuation bytes and its first byte.
             BACKSPACE | DELETE => while self.0.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {},
             _ if self.0.len() == PASSWORD_BYTES_MAX => {
                 return Some(Err(io::Error::other("password is too long")));
@@ -111,7 +111,7 @@ impl Line {
     }
 }
 
-/// The error of a missing terminal has the text that it has always had.
+/// Converts an errno to an I/O error. For compatibility, a missing terminal gets a fixed message.
 fn io_error(error: rustix::io::Errno) -> io::Error {
     match error {
         rustix::io::Errno::NOTTY => io::Error::other("inappropriate ioctl for device"),
@@ -124,8 +124,8 @@ mod tests {
     use super::*;
 
     fn typed(keys: &[u8]) -> Option<Result<String, String>> {
-        let mut line = Line::new();
-        let password = keys.iter().find_map(|&key| line.key(key))?;
+        let mut line = PasswordBuffer::new();
+        let password = keys.iter().find_map(|&key| line.handle_byte(key))?;
         Some(match password {
             Ok(password) => Ok(password.expose().to_owned()),
             Err(error) => Err(error.to_string()),
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn ctrl_c_and_endless_lines_give_no_password() {
+    fn ctrl_c_and_overlong_lines_are_errors() {
         assert_eq!(typed(b"se\x03"), Some(Err("interrupted".to_owned())));
         let long = vec![b'a'; PASSWORD_BYTES_MAX + 1];
         assert_eq!(typed(&long), Some(Err("password is too long".to_owned())));

@@ -1,4 +1,4 @@
-//! `kes policy`: what a server lets its clients do.
+//! `kes policy`: shows and manages the policies that define what clients may do.
 
 use std::io::{self, IsTerminal as _};
 
@@ -11,7 +11,7 @@ use super::ls;
 use super::output::{Output, Style};
 use super::policy_change;
 use super::time;
-use crate::base::printable::shown;
+use crate::base::printable::escape_for_display;
 use crate::wire::policy::Patterns;
 
 const ALLOW: Style = Style::rgb(0x0000_a700).bold();
@@ -25,8 +25,8 @@ pub(super) async fn run(command: &PolicyCommand) -> Result<(), Failure> {
         PolicyCommand::Create(args) => policy_change::create(args).await,
         PolicyCommand::Assign(args) => policy_change::assign(args).await,
         PolicyCommand::Rm(args) => {
-            // Scripts have always removed what they name.
-            let only_unused = !args.force && is_by_hand();
+            // For compatibility, a non-interactive call removes a policy even if it is still assigned.
+            let only_unused = !args.force && is_interactive_session();
             policy_change::remove(&args.names, only_unused).await
         }
         PolicyCommand::Info(args) => info(args).await,
@@ -35,12 +35,12 @@ pub(super) async fn run(command: &PolicyCommand) -> Result<(), Failure> {
     }
 }
 
-/// Whether somebody sits at a terminal, and reads what is said.
-fn is_by_hand() -> bool {
+/// Returns whether the session is interactive: all three standard streams are terminals.
+fn is_interactive_session() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal()
 }
 
-/// The name of the policy. Further arguments have always been ignored.
+/// Returns the policy name argument. For compatibility, further arguments are ignored.
 fn policy_name<'a>(command: &str, rest: &'a [String]) -> Result<&'a str, Failure> {
     rest.first()
         .map(String::as_str)
@@ -63,7 +63,10 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     };
     let mut text = row("Name", &output.paint(NAME, name));
     if time::is_known(&policy.created_at) {
-        text.push_str(&row("Date", &time::local(&policy.created_at)));
+        text.push_str(&row(
+            "Date",
+            &time::format_in_local_zone(&policy.created_at),
+        ));
     }
     if !policy.created_by.is_empty() {
         text.push_str(&row("Created by", &policy.created_by));
@@ -71,7 +74,8 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     output.print(&text)
 }
 
-/// `kes policy ls`. Header and error speak of keys; scripts may have got used to it.
+/// Runs `kes policy ls`. The header and the error message deliberately say "keys" rather than "policies", because
+/// scripts may match the text.
 async fn list(args: &ListArgs) -> Result<(), Failure> {
     let pattern = ls::pattern("kes policy ls", &args.rest)?.unwrap_or("*");
     let client = connect::connect(args.insecure)?.client;
@@ -79,7 +83,7 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
     ls::print("Key", names, args)
 }
 
-/// What `kes policy show` prints for programs.
+/// JSON output of `kes policy show`.
 #[derive(Serialize)]
 struct PolicyRules {
     #[serde(skip_serializing_if = "Patterns::is_empty")]
@@ -108,7 +112,7 @@ async fn show(args: &PolicyShowArgs) -> Result<(), Failure> {
     }
 }
 
-/// The rules for people, sorted.
+/// Formats the sorted rules of a policy for a terminal.
 fn rules_text(output: &Output, rules: &PolicyRules) -> String {
     let mut text = String::new();
     for (heading, style, patterns) in [
@@ -120,7 +124,7 @@ fn rules_text(output: &Output, rules: &PolicyRules) -> String {
             let lines: String = patterns
                 .0
                 .iter()
-                .map(|pattern| format!("  · {}\n", shown(pattern)))
+                .map(|pattern| format!("  · {}\n", escape_for_display(pattern)))
                 .collect();
             text.push_str(&format!("{lines}\n"));
         }
@@ -129,7 +133,7 @@ fn rules_text(output: &Output, rules: &PolicyRules) -> String {
     text.push_str(&format!(
         "\n{} {}\n{} {}\n",
         output.paint(CREATED, "Created at:"),
-        time::local(&rules.created_at),
+        time::format_in_local_zone(&rules.created_at),
         output.paint(CREATED, "Created by:"),
         created_by.unwrap_or("<unknown>"),
     ));
@@ -139,7 +143,7 @@ fn rules_text(output: &Output, rules: &PolicyRules) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::output::{Palette, json};
+    use crate::cli::output::{ColorSupport, json};
 
     fn rules(allow: &[&str], deny: &[&str]) -> PolicyRules {
         PolicyRules {
@@ -160,10 +164,10 @@ mod tests {
     }
 
     #[test]
-    fn people_get_headings_and_two_empty_lines() {
+    fn terminal_output_has_headings_and_two_empty_lines() {
         let output = Output {
             terminal: true,
-            palette: Palette::None,
+            palette: ColorSupport::None,
         };
         let text = rules_text(&output, &rules(&["/b", "/a"], &["/c"]));
         assert!(
@@ -171,7 +175,7 @@ mod tests {
             "{text}"
         );
         assert!(text.ends_with("\nCreated by: <unknown>\n"));
-        // It would hide the line above it.
+        // Printed unescaped, this escape sequence would hide the line above.
         let text = rules_text(&output, &rules(&["/v1/key/*", "/v1/status\u{1b}[1A"], &[]));
         let expected = "Allow:\n  · /v1/key/*\n  · /v1/status\\u{1b}[1A\n";
         assert!(text.starts_with(expected), "{text}");

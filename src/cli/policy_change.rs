@@ -1,5 +1,7 @@
-//! `kes policy create`, `assign` and `rm`, and `kes identity rm`: what a cluster lets its clients do.
-//! Other servers have their policies from the configuration alone, and refuse.
+//! Commands that change a cluster's policies and assignments: `kes policy create`, `assign` and `rm`, and
+//! `kes identity rm`.
+//!
+//! A standalone server reads policies only from its configuration file, and rejects these requests.
 
 use std::path::Path;
 
@@ -12,37 +14,38 @@ use super::failure::{Failure, OrFailure};
 use super::files::{self, FileError};
 use super::output::quote;
 use crate::base::secret::SecretBytes;
-use crate::base::{text, typed};
+use crate::base::{text, user_input};
 use crate::client::ClientError;
 use crate::wire::error::POLICY_IN_USE;
 use crate::wire::policy::Patterns;
-use crate::wire::policy_request::{PolicyRequest, parse_policy_request};
+use crate::wire::policy_request::{WritePolicyRequest, parse_policy_request};
 
-/// Stands for standard input.
+/// File argument that selects standard input.
 const STDIN: &str = "-";
 
-/// The members of a policy file that mean something, and those that `kes policy show` and older
-/// clients write beside them. Anything else is a mistake: a misspelled `deny` would allow too much.
-const MEMBERS: [&str; 6] = ["allow", "deny", "name", "created_at", "created_by", "info"];
+/// JSON fields allowed in a policy file: the rules, plus the metadata that `kes policy show` and older clients write.
+///
+/// Unknown fields are rejected, because ignoring a misspelled `deny` would grant too much access.
+const POLICY_FILE_FIELDS: [&str; 6] = ["allow", "deny", "name", "created_at", "created_by", "info"];
 
-/// Why a policy file cannot be used.
+/// Error while reading a policy file.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PolicyFileError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("{0}")]
     File(#[from] FileError),
-    /// It is no JSON.
+    /// The file is not a valid JSON object.
     #[error("{0}")]
     Json(#[from] serde_json::Error),
-    /// It has a member that no policy has.
+    /// The file contains an unknown JSON field.
     #[error("unknown member {}", quote(.0))]
     UnknownMember(String),
-    /// It is JSON of another shape.
+    /// `allow` or `deny` has the wrong JSON type.
     #[error("'allow' and 'deny' must be lists of paths, or objects with paths as names")]
     Shape,
 }
 
-/// `kes policy create`. As on the server, a policy of that name is replaced.
+/// Runs `kes policy create`. An existing policy with the same name is replaced.
 pub(super) async fn create(args: &NamesArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes policy create", &args.rest);
     let name = arguments.required("policy name")?;
@@ -67,7 +70,7 @@ pub(super) async fn create(args: &NamesArgs) -> Result<(), Failure> {
         .or_failure(&context)
 }
 
-/// `kes policy assign`.
+/// Runs `kes policy assign`.
 pub(super) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes policy assign", &args.rest);
     let policy = arguments.required("policy name")?;
@@ -75,7 +78,7 @@ pub(super) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
     let client = connect::connect(args.insecure)?.client;
     let others = std::iter::from_fn(|| arguments.optional());
     for identity in std::iter::once(first).chain(others) {
-        let identity = typed::meant(identity);
+        let identity = user_input::trim_input(identity);
         let context = format!(
             "failed to assign policy {} to {}: ",
             quote(policy),
@@ -89,7 +92,7 @@ pub(super) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `kes policy rm`. With `only_unused` nobody loses rights: a policy that identities are under stays.
+/// Runs `kes policy rm`. With `only_unused`, a policy that is still assigned to identities is kept.
 pub(super) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Failure> {
     Arguments::new("kes policy rm", &args.rest).required("policy name")?;
     let client = connect::connect(args.insecure)?.client;
@@ -113,12 +116,12 @@ pub(super) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Fa
     Ok(())
 }
 
-/// `kes identity rm`.
+/// Runs `kes identity rm`.
 pub(super) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
     Arguments::new("kes identity rm", &args.rest).required("identity")?;
     let client = connect::connect(args.insecure)?.client;
     for identity in &args.rest {
-        let identity = typed::meant(identity);
+        let identity = user_input::trim_input(identity);
         let context = format!("failed to remove identity {}: ", quote(identity));
         client
             .delete_identity(identity)
@@ -128,16 +131,20 @@ pub(super) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads a policy strictly: the server would take a part of a file for the whole.
-fn parse(content: &SecretBytes) -> Result<PolicyRequest, PolicyFileError> {
+/// Parses a policy file strictly, because the server would silently ignore the parts that it doesn't recognize.
+fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
     let content = text::utf8(content.expose());
     let members: Map<String, Value> = serde_json::from_slice(&content)?;
-    let is_known = |name: &str| MEMBERS.iter().any(|known| known.eq_ignore_ascii_case(name));
+    let is_known = |name: &str| {
+        POLICY_FILE_FIELDS
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(name))
+    };
     if let Some(unknown) = members.keys().find(|name| !is_known(name)) {
         return Err(PolicyFileError::UnknownMember(unknown.clone()));
     }
     let mut policy = parse_policy_request(&content).map_err(|_| PolicyFileError::Shape)?;
-    // No path has white space around it, and a rule with some would have no effect.
+    // Trim the rules. API paths never start or end with whitespace, so an untrimmed rule would never match.
     for Patterns(patterns) in [&mut policy.allow, &mut policy.deny] {
         *patterns = patterns.iter().map(|rule| rule.trim().to_owned()).collect();
     }
@@ -149,7 +156,7 @@ mod tests {
     use super::*;
     use crate::cli::args::{Command, IdentityCommand, PolicyCommand};
 
-    async fn complaint(line: &str) -> String {
+    async fn usage_error_text(line: &str) -> String {
         let arguments: Vec<_> = line.split(' ').map(Into::into).collect();
         let command = crate::cli::usage::parse(&arguments).map(|cli| cli.command);
         let result = match command {
@@ -182,10 +189,10 @@ mod tests {
             let path: Vec<&str> = command.split(' ').take(2).collect();
             let expected = format!("{message}. See 'kes {} --help'", path.join(" "));
             let line = format!("kes {command}");
-            assert_eq!(complaint(&line).await, expected, "{line}");
+            assert_eq!(usage_error_text(&line).await, expected, "{line}");
         }
         assert_eq!(
-            complaint("kes policy create p nofile").await,
+            usage_error_text("kes policy create p nofile").await,
             "failed to read policy from \"nofile\": open nofile: no such file or directory"
         );
     }

@@ -1,10 +1,11 @@
-//! `kes server`: starts a node, shows what it is, and obeys signals until it ends.
+//! `kes server`: starts a node, prints its startup banner, and handles signals until the node stops.
 
 use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::mpsc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -12,37 +13,45 @@ use tokio::time::{Instant, interval_at};
 
 use super::args::ServerArgs;
 use super::dev_trust;
-use super::output::{Output, Palette, Style, complain};
+use super::output::{ColorSupport, Output, Style, print_labeled_error};
 use super::{server_check, version};
 use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
-use crate::base::limits::{OPEN_FILES_MIN, SHUTDOWN_GRACE, TLS_RELOAD_INTERVAL};
-use crate::base::redaction::without_keys;
+use crate::base::limits::SHUTDOWN_GRACE;
+use crate::base::redaction::redact_keys;
+use crate::base::task;
 use crate::crypto::api_key::ApiKey;
 use crate::node::{
-    DEFAULT_ADDRESS, Death, Development, Hardening, Node, NodeError, Prepared, PreparedTls,
-    Telemetry, harden, listen_address, local_addresses, run_system,
+    DEFAULT_ADDRESS, DevCredentials, EnabledProtections, FatalFailure, Node, NodeError,
+    PreparedConfig, PreparedTls, Telemetry, harden, listen_address, local_addresses, run_system,
 };
 use crate::telemetry::console::Console;
 use crate::telemetry::error_log::ErrorLog;
 use crate::telemetry::process::Uptime;
 use crate::telemetry::slog::Severity;
-use crate::telemetry::traces::Traces;
+use crate::telemetry::traces::TracingState;
 
-/// Exit code when an actor died: for orchestrators, and not one of the original's.
+/// Lowest acceptable open file limit. Enough for the server's and the cluster's files, plus a few connections.
+const OPEN_FILES_MIN: u64 = 64;
+
+/// Interval at which the TLS files are reloaded automatically.
+const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(15 * 60);
+
+/// Exit code used when an actor (a long-running server task) dies. MinIO KES doesn't use this code, so orchestrators
+/// can recognize the cause.
 const EXIT_ACTOR_DIED: u8 = 70;
 
-/// Exit code when the disk failed under a node of a cluster: `EX_TEMPFAIL`, for the operator may mend
-/// that, and nothing that was acknowledged is lost.
+/// Exit code used when a cluster node's disk fails. This is `EX_TEMPFAIL`, because the operator can repair the disk and
+/// no acknowledged write is lost.
 const EXIT_STORAGE_FAILED: u8 = 75;
 
-/// What a process gets that writes beyond the limit for files.
-const FILE_TOO_LARGE: rustix::process::Signal = rustix::process::Signal::XFSZ;
+/// Signal that a process receives when it writes beyond its file size limit.
+const FILE_SIZE_LIMIT_SIGNAL: rustix::process::Signal = rustix::process::Signal::XFSZ;
 
-/// Runs the server until a signal, or the death of an actor, ends it.
+/// Runs the server until a signal stops it, an actor dies or its storage fails.
 pub(super) fn run(args: &ServerArgs) -> ExitCode {
     #[cfg(debug_assertions)]
-    pretend_level();
+    apply_test_overrides();
     if args.check {
         return server_check::run(args);
     }
@@ -50,7 +59,7 @@ pub(super) fn run(args: &ServerArgs) -> ExitCode {
     if let Some(files) = hardening.open_files
         && files < OPEN_FILES_MIN
     {
-        complain_in_time(&format!(
+        print_exit_reason(&format!(
             "the limit for open files is {files}, and a server needs at least {OPEN_FILES_MIN}; \
              raise the limit ('ulimit -n', 'LimitNOFILE=')"
         ));
@@ -58,97 +67,99 @@ pub(super) fn run(args: &ServerArgs) -> ExitCode {
     }
     let outcome = run_system(serve(args, hardening)).and_then(|outcome| outcome);
     match outcome {
-        Ok(End::Signal) => ExitCode::SUCCESS,
-        Ok(End::Died(death)) => {
+        Ok(StopReason::Signal) => ExitCode::SUCCESS,
+        Ok(StopReason::Died(death)) => {
             let (what, code) = match death {
-                Death::Actor(actor) => (
+                FatalFailure::Actor(actor) => (
                     format!("the {actor} actor stopped unexpectedly"),
                     EXIT_ACTOR_DIED,
                 ),
-                Death::Storage(reason) => (
+                FatalFailure::Storage(reason) => (
                     format!("the storage of this node failed ({reason})"),
                     EXIT_STORAGE_FAILED,
                 ),
             };
-            complain_in_time(&format!("{what}; exiting for a restart"));
+            print_exit_reason(&format!("{what}; exiting for a restart"));
             ExitCode::from(code)
         }
         Err(error) => {
-            complain_in_time(&error.to_string());
+            print_exit_reason(&error.to_string());
             ExitCode::FAILURE
         }
     }
 }
 
-/// Says on standard error why the server ends. If nobody reads that, the process ends all the same, and with it the
-/// thread that still tries.
-fn complain_in_time(reason: &str) {
+/// Prints the reason for exiting to standard error, and waits at most `SHUTDOWN_GRACE` for the write.
+///
+/// The write runs on its own thread, so that the process exits even if standard error is blocked.
+fn print_exit_reason(reason: &str) {
     let (done, told) = mpsc::channel::<()>();
     let text = reason.to_owned();
     let thread = std::thread::Builder::new().spawn(move || {
-        complain("Error:", &text);
+        print_labeled_error("Error:", &text);
         drop(done);
     });
     match thread {
         Ok(_) => {
             let _ = told.recv_timeout(SHUTDOWN_GRACE);
         }
-        Err(_) => complain("Error:", reason),
+        Err(_) => print_labeled_error("Error:", reason),
     }
 }
 
-/// What a running server itself says, by the threads that write its logs: a console that nobody reads must not hold
-/// up signals and reloads.
-struct Consoles {
+/// Standard output and standard error of a running server. Writes go through the logging threads, so that a blocked
+/// console doesn't delay signals and reloads.
+struct OutputStreams {
     stdout: Console,
     stderr: Console,
 }
 
-impl Consoles {
+impl OutputStreams {
     fn print(&self, text: &str) {
         self.stdout.write(text.to_owned());
     }
 
-    /// API keys that were taken for names stay out of it.
-    fn note(&self, text: &str) {
-        self.stderr.write(without_keys(text).into_owned());
+    /// Writes `text` to standard error, redacting API keys that were passed as names.
+    fn print_stderr(&self, text: &str) {
+        self.stderr.write(redact_keys(text).into_owned());
     }
 }
 
-/// Tests of clusters with several releases have a server be of another level than it is, and others shorten its hours.
+/// Applies test overrides from environment variables. Tests can change the feature level to simulate a mixed-version
+/// cluster, and speed up the cluster clock.
 #[cfg(debug_assertions)]
-fn pretend_level() {
+fn apply_test_overrides() {
     let level = std::env::var("KES_TEST_LEVEL").ok();
     if let Some(level) = level.and_then(|level| level.parse().ok()) {
-        crate::machine::level::pretend(level);
+        crate::machine::level::override_supported(level);
     }
     let millis = std::env::var("KES_TEST_HOUR_MS").ok();
     if let Some(millis) = millis.and_then(|millis| millis.parse().ok()) {
-        crate::cluster::Hour::pretend(std::time::Duration::from_millis(millis));
+        crate::cluster::ClusterHourDuration::override_for_tests(Duration::from_millis(millis));
     }
 }
 
-/// Why a server ended.
-enum End {
+/// Reason why a server stopped.
+enum StopReason {
     Signal,
-    Died(Death),
+    Died(FatalFailure),
 }
 
 /// Files of a development server, removed when it stops.
-struct DevelopmentFiles {
+struct DevServerTempFiles {
     api_key: PathBuf,
     port: u16,
 }
 
-impl Drop for DevelopmentFiles {
+impl Drop for DevServerTempFiles {
     fn drop(&mut self) {
-        // Left-over files do no harm: a next server overwrites them.
+        // Ignore the error: the next development server overwrites leftover files.
         let _ = std::fs::remove_file(&self.api_key);
         dev_trust::remove(self.port);
     }
 }
 
-async fn serve(args: &ServerArgs, hardening: Hardening) -> Result<End, NodeError> {
+async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopReason, NodeError> {
     let (telemetry, consoles) = start_telemetry()?;
     let mut signals = Signals::listen(args.dev)?;
     let mut banner = Banner {
@@ -159,32 +170,33 @@ async fn serve(args: &ServerArgs, hardening: Hardening) -> Result<End, NodeError
         _ if args.dev => start_development(args, telemetry, &mut banner).await?,
         config => {
             let path = config.clone().unwrap_or_default();
-            // A keystore may be waited for, and a signal does not end the process by itself any more.
+            // Loading may block on the keystore, so listen for stop signals too. With our handlers installed, they no
+            // longer terminate the process by default.
             let mut prepared = tokio::select! {
-                prepared = Prepared::load_to_start(&path, &telemetry) => prepared?,
-                () = signals.stop() => return Ok(End::Signal),
+                prepared = PreparedConfig::load_to_start(&path, &telemetry) => prepared?,
+                () = signals.stop() => return Ok(StopReason::Signal),
             };
             prepared.warnings.extend(hardening.warning());
             let configured = prepared.address.clone();
             let address = args.addr.clone().or(configured);
             let text = address.unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
             let address = listen_address(&text)?;
-            banner.addresses = displayed(&text, address)?;
+            banner.addresses = banner_addresses(&text, address)?;
             banner.fill(&prepared);
-            // Others may have to unwrap its root key first.
+            // Startup may block until an unseal service or the key share holders provide the root key.
             let node = tokio::select! {
                 node = Node::start(prepared, address, telemetry) => node?,
-                () = signals.stop() => return Ok(End::Signal),
+                () = signals.stop() => return Ok(StopReason::Signal),
             };
             (node, None)
         }
     };
     banner.print(&consoles);
     let config = args.config.as_deref();
-    obey_signals(node, config, &mut signals, &mut banner, &consoles).await
+    handle_signals(node, config, &mut signals, &mut banner, &consoles).await
 }
 
-fn start_telemetry() -> Result<(Telemetry, Consoles), NodeError> {
+fn start_telemetry() -> Result<(Telemetry, OutputStreams), NodeError> {
     let console_error = |source| NodeError::System {
         what: "the console",
         source,
@@ -192,7 +204,7 @@ fn start_telemetry() -> Result<(Telemetry, Consoles), NodeError> {
     let stderr = Console::start("stderr", std::io::stderr()).map_err(console_error)?;
     let stdout = Console::start("stdout", std::io::stdout()).map_err(console_error)?;
     let error_log = ErrorLog::new(stderr.clone());
-    let traces = Traces::default();
+    let traces = TracingState::default();
     error_log.install(&traces);
     let telemetry = Telemetry {
         error_log,
@@ -201,24 +213,24 @@ fn start_telemetry() -> Result<(Telemetry, Consoles), NodeError> {
         started_at: Timestamp::now(),
         uptime: Uptime::start(),
     };
-    Ok((telemetry, Consoles { stdout, stderr }))
+    Ok((telemetry, OutputStreams { stdout, stderr }))
 }
 
 async fn start_development(
     args: &ServerArgs,
     telemetry: Telemetry,
     banner: &mut Banner,
-) -> Result<(Node, Option<DevelopmentFiles>), NodeError> {
+) -> Result<(Node, Option<DevServerTempFiles>), NodeError> {
     let text = args
         .addr
         .clone()
         .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
     let address = listen_address(&text)?;
-    banner.addresses = displayed(&text, address)?;
-    let development = Development::new(&local_addresses(address)?)?;
+    banner.addresses = banner_addresses(&text, address)?;
+    let development = DevCredentials::new(&local_addresses(address)?)?;
     let api_key = development.api_key.clone();
     let certificate = development.certificate.clone();
-    let prepared = Prepared::development(development, telemetry.started_at)?;
+    let prepared = PreparedConfig::development(development, telemetry.started_at)?;
     banner.fill(&prepared);
     banner.api_key = Some(api_key.clone());
     banner.hardening = None;
@@ -229,7 +241,7 @@ async fn start_development(
         source,
     };
     dev_trust::store(port, &certificate).map_err(files_error)?;
-    let files = DevelopmentFiles {
+    let files = DevServerTempFiles {
         api_key: dev_trust::api_key_path(),
         port,
     };
@@ -237,10 +249,10 @@ async fn start_development(
     Ok((node, Some(files)))
 }
 
-/// Writes the API key for the same user's scripts, readable by nobody else.
+/// Writes the API key to a file that only this user can read, for use in scripts.
 fn write_private(path: &Path, api_key: &ApiKey) -> std::io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt as _;
-    // An old file may belong to somebody else, or be a link: never write into one.
+    // Never write into an existing file: it may be a symlink or belong to another user.
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -253,11 +265,11 @@ fn write_private(path: &Path, api_key: &ApiKey) -> std::io::Result<()> {
     file.write_all(api_key.to_text().expose().as_bytes())
 }
 
-/// The signals that a server obeys.
+/// The signals that a server handles.
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
-    /// `None` for a development server, which a hang-up ends.
+    /// SIGHUP listener. `None` for a development server, which exits on SIGHUP.
     hangup: Option<Signal>,
 }
 
@@ -269,8 +281,11 @@ impl Signals {
                 source,
             })
         };
-        // From now on a write beyond the limit for files ('ulimit -f') fails, and does not end the process.
-        drop(listen(SignalKind::from_raw(FILE_TOO_LARGE.as_raw()))?);
+        // Install a handler for SIGXFSZ, so that a write beyond the file size limit (`ulimit -f`) fails instead of
+        // ending the process.
+        drop(listen(SignalKind::from_raw(
+            FILE_SIZE_LIMIT_SIGNAL.as_raw(),
+        ))?);
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
@@ -283,7 +298,7 @@ impl Signals {
     }
 
     async fn stop(&mut self) {
-        stopped(&mut self.interrupt, &mut self.terminate).await;
+        wait_for_stop_signal(&mut self.interrupt, &mut self.terminate).await;
     }
 
     async fn reload(hangup: &mut Option<Signal>) {
@@ -296,13 +311,13 @@ impl Signals {
     }
 }
 
-async fn obey_signals(
+async fn handle_signals(
     node: Node,
     config: Option<&Path>,
     signals: &mut Signals,
     banner: &mut Banner,
-    consoles: &Consoles,
-) -> Result<End, NodeError> {
+    consoles: &OutputStreams,
+) -> Result<StopReason, NodeError> {
     let mut tls_timer = interval_at(Instant::now() + TLS_RELOAD_INTERVAL, TLS_RELOAD_INTERVAL);
     let Signals {
         interrupt,
@@ -311,58 +326,61 @@ async fn obey_signals(
     } = signals;
     loop {
         tokio::select! {
-            () = stopped(interrupt, terminate) => break,
+            () = wait_for_stop_signal(interrupt, terminate) => break,
             () = Signals::reload(hangup) => {
                 let Some(path) = config else { continue };
-                // A file system that hangs must not keep the node from stopping.
+                // A hanging file system must not keep the node from stopping.
                 tokio::select! {
                     () = reload(&node, path, banner, consoles) => {}
-                    () = stopped(interrupt, terminate) => break,
-                    death = node.died() => return end_of_dead(node, death).await,
+                    () = wait_for_stop_signal(interrupt, terminate) => break,
+                    death = node.until_fatal_failure() => return shut_down_after_actor_death(node, death).await,
                 }
             }
             _ = tls_timer.tick() => {
                 let Some(path) = config else { continue };
                 tokio::select! {
                     () = reload_tls(&node, path, consoles) => {}
-                    () = stopped(interrupt, terminate) => break,
-                    death = node.died() => return end_of_dead(node, death).await,
+                    () = wait_for_stop_signal(interrupt, terminate) => break,
+                    death = node.until_fatal_failure() => return shut_down_after_actor_death(node, death).await,
                 }
             }
-            death = node.died() => return end_of_dead(node, death).await,
+            death = node.until_fatal_failure() => return shut_down_after_actor_death(node, death).await,
         }
     }
     consoles.print("\n=> Stopping server... ");
     let mut again = Signals::listen(true)?;
     tokio::select! {
         () = node.shut_down() => {}
-        // A second signal while stopping: at once.
+        // A second signal during shutdown stops the server immediately.
         () = again.stop() => {}
     }
     consoles.print("Goodbye.\n");
     consoles.stdout.flush(SHUTDOWN_GRACE);
-    Ok(End::Signal)
+    Ok(StopReason::Signal)
 }
 
 /// Waits for a signal that stops the server.
-async fn stopped(interrupt: &mut Signal, terminate: &mut Signal) {
+async fn wait_for_stop_signal(interrupt: &mut Signal, terminate: &mut Signal) {
     tokio::select! {
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}
     }
 }
 
-async fn end_of_dead(node: Node, death: Death) -> Result<End, NodeError> {
+async fn shut_down_after_actor_death(
+    node: Node,
+    death: FatalFailure,
+) -> Result<StopReason, NodeError> {
     node.shut_down().await;
-    Ok(End::Died(death))
+    Ok(StopReason::Died(death))
 }
 
-async fn reload(node: &Node, path: &Path, banner: &mut Banner, consoles: &Consoles) {
-    consoles.note("SIGHUP signal received. Reloading configuration...\n");
+async fn reload(node: &Node, path: &Path, banner: &mut Banner, consoles: &OutputStreams) {
+    consoles.print_stderr("SIGHUP signal received. Reloading configuration...\n");
     let prepared = match prepare_off_thread(path, node.started_at()).await {
         Ok(prepared) => prepared,
         Err(error) => {
-            return consoles.note(&format!("Failed to reload server config: {error}\n"));
+            return consoles.print_stderr(&format!("Failed to reload server config: {error}\n"));
         }
     };
     let mut reloaded = banner.clone();
@@ -374,37 +392,42 @@ async fn reload(node: &Node, path: &Path, banner: &mut Banner, consoles: &Consol
             consoles.print("=> Reloading configuration after SIGHUP signal completed.\n");
         }
         Err(error) => {
-            consoles.note(&format!("Failed to update server configuration: {error}\n"));
+            consoles.print_stderr(&format!("Failed to update server configuration: {error}\n"));
         }
     }
 }
 
-/// Reads files away from the thread on which the actors run.
-async fn prepare_off_thread(path: &Path, started_at: Timestamp) -> Result<Prepared, NodeError> {
+/// Loads the configuration on a blocking thread, so that file reads don't stall the actors.
+async fn prepare_off_thread(
+    path: &Path,
+    started_at: Timestamp,
+) -> Result<PreparedConfig, NodeError> {
     let path = path.to_owned();
     let runtime = Handle::current();
-    tokio::task::spawn_blocking(move || runtime.block_on(Prepared::load(&path, started_at)))
+    task::spawn_blocking(move || runtime.block_on(PreparedConfig::load(&path, started_at)))
         .await
         .unwrap_or(Err(NodeError::ActorUnresponsive("configuration")))
 }
 
-async fn reload_tls(node: &Node, path: &Path, consoles: &Consoles) {
+async fn reload_tls(node: &Node, path: &Path, consoles: &OutputStreams) {
     let path = path.to_owned();
-    let loaded = tokio::task::spawn_blocking(move || PreparedTls::load(&path))
+    let loaded = task::spawn_blocking(move || PreparedTls::load(&path))
         .await
         .unwrap_or(Err(NodeError::ActorUnresponsive("configuration")));
     match loaded {
         Ok(tls) => {
             if let Err(error) = node.reload_tls(tls).await {
-                consoles.note(&format!("Failed to update TLS configuration: {error}\n"));
+                consoles.print_stderr(&format!("Failed to update TLS configuration: {error}\n"));
             }
         }
-        Err(error) => consoles.note(&format!("Failed to reload TLS configuration: {error}\n")),
+        Err(error) => {
+            consoles.print_stderr(&format!("Failed to reload TLS configuration: {error}\n"));
+        }
     }
 }
 
-/// The addresses as the banner shows them.
-fn displayed(text: &str, address: SocketAddr) -> Result<Vec<String>, NodeError> {
+/// Formats the listen addresses for the banner.
+fn banner_addresses(text: &str, address: SocketAddr) -> Result<Vec<String>, NodeError> {
     let port = text.rsplit_once(':').map_or("", |(_, port)| port);
     let show = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => format!("{ip}:{port}"),
@@ -413,7 +436,7 @@ fn displayed(text: &str, address: SocketAddr) -> Result<Vec<String>, NodeError> 
     Ok(local_addresses(address)?.into_iter().map(show).collect())
 }
 
-/// What a server shows when it is ready.
+/// Startup banner, which a server prints when it is ready.
 #[derive(Clone, Default)]
 struct Banner {
     store: String,
@@ -422,18 +445,18 @@ struct Banner {
     api_key: Option<ApiKey>,
     error_severity: Option<Severity>,
     audit_severity: Option<Severity>,
-    hardening: Option<Hardening>,
+    hardening: Option<EnabledProtections>,
 }
 
 impl Banner {
-    fn fill(&mut self, prepared: &Prepared) {
+    fn fill(&mut self, prepared: &PreparedConfig) {
         self.store = prepared.store_description().to_string();
         self.admin.clone_from(&prepared.admin);
         self.error_severity = Some(prepared.error_levels.default);
         self.audit_severity = Some(prepared.audit_severity);
     }
 
-    fn print(&self, consoles: &Consoles) {
+    fn print(&self, consoles: &OutputStreams) {
         consoles.print(&self.to_text(&Output::detect()));
     }
 
@@ -492,12 +515,13 @@ impl Banner {
         text
     }
 
-    /// Labels are padded to 33 in plain text, as scripts have seen them; on a terminal to 11.
+    /// Pads a label to 11 columns on a color terminal. Plain text uses 33 columns, because scripts may rely on that
+    /// width.
     fn label(&self, output: &Output, label: &str) -> String {
         const BLUE: Style = Style::rgb(0x0026_8bd2);
         match (label, output.palette) {
             ("", _) => " ".repeat(12),
-            (label, Palette::None) => format!("{label:<33} "),
+            (label, ColorSupport::None) => format!("{label:<33} "),
             (label, _) => {
                 let padding = " ".repeat(11_usize.saturating_sub(label.len()));
                 format!("{}{padding} ", output.paint(BLUE, label))
@@ -505,9 +529,9 @@ impl Banner {
         }
     }
 
-    /// The admin's identity; a value that no key can have switches the admin off.
+    /// Returns the admin identity, or `<disabled>` if no client key can match the configured value.
     fn admin_text(&self) -> String {
-        match Identity::from(self.admin.as_str()).is_of_key() {
+        match Identity::from(self.admin.as_str()).is_key_hash() {
             true => self.admin.clone(),
             false => "<disabled>".to_owned(),
         }

@@ -1,16 +1,17 @@
-//! `kes server --check`: tells what is wrong with a configuration, and starts nothing.
+//! `kes server --check`: validates a configuration without starting a server.
 
 use std::process::ExitCode;
 
 use super::args::ServerArgs;
-use super::output::{Output, complain};
+use super::output::{Output, print_labeled_error};
 use crate::node::{NodeError, check, harden, run_system};
 
-/// Checks the configuration that `args` name. Fails if a server would not start with it; what is only suspicious is told.
+/// Checks the configuration file given in `args`. Fails if a server would not start with it, and prints warnings for
+/// suspicious settings.
 pub(super) fn run(args: &ServerArgs) -> ExitCode {
     harden(false);
     let Some(path) = args.config.as_deref().filter(|_| !args.dev) else {
-        complain(
+        print_labeled_error(
             "Error:",
             "'--check' requires a configuration; add '--config FILE'",
         );
@@ -20,12 +21,12 @@ pub(super) fn run(args: &ServerArgs) -> ExitCode {
     let findings = match checked.and_then(|checked: Result<_, NodeError>| checked) {
         Ok(findings) => findings,
         Err(error) => {
-            complain("Error:", &error.to_string());
+            print_labeled_error("Error:", &error.to_string());
             return ExitCode::FAILURE;
         }
     };
     for warning in &findings.warnings {
-        complain("Warning:", warning);
+        print_labeled_error("Warning:", warning);
     }
     let mut text = format!("A server can start with '{}'\n", path.display());
     for item in &findings.unchecked {

@@ -1,9 +1,9 @@
-//! `kes status`: whether a server is up, and how it is doing.
+//! `kes status`: shows whether a server is up and healthy.
 
 use serde::Serialize;
 
 use super::args::{Check, InsecureFlag, StatusArgs};
-use super::connect::{self, Overrides};
+use super::connect::{self, ConnectionFlagOverrides};
 use super::duration;
 use super::failure::{Failure, OrFailure};
 use super::output::{Output, Style};
@@ -18,12 +18,12 @@ use crate::wire::status::{
 const DOT: Style = Style::rgb(0x0000_f700).bold();
 const ENDPOINT: Style = Style::rgb(0x0000_afaf).bold();
 
-/// Runs `kes status`. A server whose keystore is gone is up, and says so.
+/// Runs `kes status`. A server with an unreachable keystore counts as up, and the output shows the keystore's state.
 pub(super) async fn run(args: &StatusArgs) -> Result<(), Failure> {
     if !args.rest.is_empty() {
         return Err(Failure::usage("kes status", "too many arguments"));
     }
-    let overrides = Overrides {
+    let overrides = ConnectionFlagOverrides {
         server: args.server.as_deref(),
         api_key: None,
     };
@@ -72,7 +72,7 @@ pub(super) async fn run(args: &StatusArgs) -> Result<(), Failure> {
     output.print(&text)
 }
 
-/// One line for each server, once or again and again.
+/// Prints one line per server, either once or repeatedly in watch mode.
 async fn show_all(args: &StatusArgs, client: &Client) -> Result<(), Failure> {
     let output = Output::detect().with_color(args.color.color);
     if let Some(interval) = args.watch.interval() {
@@ -92,20 +92,20 @@ async fn show_all(args: &StatusArgs, client: &Client) -> Result<(), Failure> {
     }
     match table.is_ok() {
         true => Ok(()),
-        false => Err(Failure::NotWell),
+        false => Err(Failure::NotReady),
     }
 }
 
-/// Fails unless the server is what is asked for.
+/// Runs the selected health check: liveness or readiness.
 async fn check(
     what: Check,
     insecure: InsecureFlag,
-    overrides: &Overrides<'_>,
+    overrides: &ConnectionFlagOverrides<'_>,
 ) -> Result<(), Failure> {
-    let client = connect::connect_as_anybody(insecure, overrides)?.client;
+    let client = connect::connect_with_optional_credentials(insecure, overrides)?.client;
     match what {
         Check::Live => match client.live().await {
-            // A server of before this route, or the original, which has neither.
+            // Older releases and MinIO KES have no liveness route, so request the version instead.
             Err(ClientError::Api { status: 404, .. }) => {
                 client.version().await.map(drop).or_failure("")
             }
@@ -115,7 +115,7 @@ async fn check(
     }
 }
 
-/// The status as programs read it: members that are zero are left out.
+/// JSON output for a server's status. Zero-valued fields are omitted.
 #[derive(Serialize)]
 struct StatusJson<'a> {
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -172,7 +172,7 @@ impl<'a> StatusJson<'a> {
     }
 }
 
-/// A route as programs read it: as [`StatusJson`].
+/// JSON output for an API route. Zero-valued fields are omitted.
 #[derive(Serialize)]
 struct RouteJson<'a> {
     method: &'a str,
@@ -198,7 +198,7 @@ fn non_zero(number: u64) -> Option<u64> {
     Some(number).filter(|&number| number != 0)
 }
 
-/// The rows below the endpoint.
+/// Formats the detail rows that follow the endpoint line.
 fn details(output: &Output, status: &StatusResponse, latency_ms: u64) -> String {
     let row = |label: &str, value: &str| {
         format!(
@@ -227,8 +227,8 @@ fn details(output: &Output, status: &StatusResponse, latency_ms: u64) -> String 
     if let Some(cluster) = cluster.filter(|cluster| !cluster.problem.is_empty()) {
         text.push_str(&row("Problem", &cluster.problem));
     }
-    // A server that tells no phase has no other word for a keystore that does not do well. With one, the
-    // keystore need not be the reason.
+    // Blame the keystore only if the server reports no phase (its readiness state). With a phase,
+    // `keystore_unavailable` may be set for other reasons.
     let is_blamed = status.keystore_unavailable && status.phase.is_empty();
     if status.keystore_unreachable || is_blamed {
         text.push_str(&row("Keystore", "unreachable"));
@@ -246,7 +246,7 @@ fn details(output: &Output, status: &StatusResponse, latency_ms: u64) -> String 
     text
 }
 
-/// What is known of the keystore, below its row.
+/// Returns the detail rows that follow the `Keystore` row.
 fn keystore_rows(keystore: &KeystoreStatus) -> Vec<(&'static str, String)> {
     let store = match keystore.location.as_str() {
         "" => keystore.kind.clone(),
@@ -271,7 +271,7 @@ fn keystore_rows(keystore: &KeystoreStatus) -> Vec<(&'static str, String)> {
     rows
 }
 
-/// How far keys are on their way.
+/// Returns the rows that show the progress of a keystore migration.
 fn migration_rows(migration: &KeystoreMigration) -> Vec<(&'static str, String)> {
     let KeystoreMigration {
         to,
@@ -297,7 +297,7 @@ fn cache_text(cache: &CacheStatus) -> String {
     }
 }
 
-/// The API, below an empty line.
+/// Formats the table of API routes, preceded by an empty line.
 fn api_table(output: &Output, apis: &[ApiRoute]) -> String {
     let header = format!("  {:<7} {:<28} {}", "Method", "API", "Timeout");
     let mut text = format!("\n{}\n", output.paint(Style::FAINT, &header));
@@ -314,7 +314,7 @@ fn api_table(output: &Output, apis: &[ApiRoute]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::output::{Palette, json};
+    use crate::cli::output::{ColorSupport, json};
 
     #[test]
     fn an_unreachable_keystore_is_shown_and_not_fatal() {
@@ -327,13 +327,13 @@ mod tests {
         assert_eq!(text, "{\"version\":\"v\",\"keystore_unreachable\":true}");
         let output = Output {
             terminal: false,
-            palette: Palette::None,
+            palette: ColorSupport::None,
         };
         assert!(details(&output, &status, 3).ends_with("  Keystore unreachable\n"));
     }
 
     #[test]
-    fn a_server_that_is_not_ready_is_not_blamed_on_its_keystore() {
+    fn an_unready_phase_is_not_shown_as_a_keystore_failure() {
         let status = StatusResponse {
             keystore_unavailable: true,
             keystore: Some(KeystoreStatus {
@@ -351,7 +351,7 @@ mod tests {
         };
         let output = Output {
             terminal: false,
-            palette: Palette::None,
+            palette: ColorSupport::None,
         };
         let text = details(&output, &status, 3);
         let expected = "  Phase    sealed\n  Keystore ok\n  · Store  Cluster\n";
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_the_keystore_is_told() {
+    fn keystore_problems_are_shown() {
         let status = StatusResponse {
             keystore_unavailable: true,
             keystore_unreachable: true,
@@ -391,7 +391,7 @@ mod tests {
         };
         let output = Output {
             terminal: false,
-            palette: Palette::None,
+            palette: ColorSupport::None,
         };
         let text = details(&output, &status, 3);
         let expected = "  Keystore unreachable\n  \
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rows_are_those_of_the_original() {
+    fn the_rows_match_minio_kes() {
         let status = StatusResponse {
             version: "2025-05-27T18-49-52Z".to_owned(),
             os: "linux".to_owned(),
@@ -423,7 +423,7 @@ mod tests {
         };
         let output = Output {
             terminal: false,
-            palette: Palette::None,
+            palette: ColorSupport::None,
         };
         assert_eq!(
             details(&output, &status, 3),
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn routes_without_timeout_are_endless() {
+    fn routes_without_a_timeout_are_shown_as_unlimited() {
         let route = ApiRoute {
             method: "GET".to_owned(),
             path: "/v1/log/audit".to_owned(),
@@ -441,7 +441,7 @@ mod tests {
         };
         let output = Output {
             terminal: false,
-            palette: Palette::None,
+            palette: ColorSupport::None,
         };
         assert_eq!(
             api_table(&output, std::slice::from_ref(&route)),

@@ -1,4 +1,4 @@
-//! `kes status` of several servers: one line for each, whatever the others do.
+//! `kes status` for several servers: one line per server. A failing server doesn't affect the other lines.
 
 use std::time::Duration;
 
@@ -9,35 +9,35 @@ use super::output::{Output, Style, json};
 use crate::client::{Client, ClientError};
 use crate::wire::status::StatusResponse;
 
-/// Time for a server to answer: longer than the server waits for its cluster.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
+/// Timeout for a status request. It exceeds the server's own timeout for reaching its cluster.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
 
 const GOOD: Style = Style::rgb(0x0000_f700).bold();
 const BAD: Style = Style::rgb(0x00fe_0000).bold();
 
-/// What is not known, or does not apply.
+/// Placeholder for a value that is unknown or doesn't apply.
 const NONE: &str = "-";
 
-/// One server, as far as it could be asked.
+/// One table row: a server's status, or the error if the request failed.
 #[derive(Serialize)]
 pub(super) struct Row {
     endpoint: String,
-    /// Whether it serves keys.
+    /// Whether the server is ready to serve keys.
     ok: bool,
-    /// `up`, or `down` if there was no status.
+    /// `up`, or `down` if the status request failed.
     state: &'static str,
     #[serde(skip_serializing_if = "String::is_empty")]
     error: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     latency_ms: Option<u64>,
-    /// By how many entries it is behind the one that is farthest.
+    /// How many log entries this server lags behind the most up-to-date server in the table.
     #[serde(skip_serializing_if = "Option::is_none")]
     lag: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     status: Option<StatusResponse>,
 }
 
-/// All of them.
+/// Status of all servers.
 #[derive(Serialize)]
 pub(super) struct Table {
     ok: bool,
@@ -45,9 +45,9 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Asks all servers of `client` at once.
+    /// Queries all servers of `client` concurrently.
     pub(super) async fn fetch(client: &Client) -> Self {
-        let answers = client.status_of_all(ANSWER_TIMEOUT).await;
+        let answers = client.status_of_all(STATUS_TIMEOUT).await;
         let endpoints = client.endpoints().iter().map(String::as_str);
         Self::of(endpoints.zip(answers))
     }
@@ -68,17 +68,17 @@ impl Table {
         }
     }
 
-    /// Whether every server serves keys.
+    /// Returns whether every server is ready to serve keys.
     pub(super) fn is_ok(&self) -> bool {
         self.ok
     }
 
-    /// As JSON on a line of its own; `pretty` for people.
+    /// Formats the table as JSON with a trailing newline, indented if `pretty` is set.
     pub(super) fn to_json(&self, pretty: bool) -> Result<String, Failure> {
         Ok(json(self, pretty)? + "\n")
     }
 
-    /// For people.
+    /// Formats the table as aligned text.
     pub(super) fn to_text(&self, output: &Output) -> String {
         const HEADER: [&str; 9] = [
             "Server", "State", "Phase", "Version", "Latency", "Role", "Term", "Lag", "Keystore",
@@ -161,7 +161,7 @@ impl Row {
     }
 }
 
-/// What the server can do; servers that do not say so say at least how their keystore is.
+/// Returns a server's phase (its readiness state). Falls back to the keystore status if the server reports no phase.
 fn phase(status: &StatusResponse) -> &str {
     match status.phase.as_str() {
         "" if status.keystore_unreachable => "keystore unreachable",
@@ -174,7 +174,7 @@ fn phase(status: &StatusResponse) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::output::Palette;
+    use crate::cli::output::ColorSupport;
     use crate::wire::status::NodeStatus;
 
     fn status(role: &str, phase: &str, applied: u64) -> StatusResponse {
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_down_spoils_no_other() {
+    fn a_server_that_is_down_does_not_affect_other_rows() {
         let gone = ClientError::Api {
             status: 403,
             message: "not authorized".to_owned(),
@@ -213,7 +213,7 @@ mod tests {
         assert!(!table.is_ok());
         let output = Output {
             terminal: false,
-            palette: Palette::None,
+            palette: ColorSupport::None,
         };
         let expected = "  \
             Server  State  Phase      Version  Latency  Role      Term  Lag  Keystore\n\
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_of_before_says_is_enough() {
+    fn the_status_of_an_older_server_fills_a_row() {
         let old = StatusResponse::default();
         let away = StatusResponse {
             keystore_unavailable: true,

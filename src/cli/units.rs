@@ -1,28 +1,35 @@
-//! Numbers of bytes and seconds as people read them.
+//! Formats sizes and uptimes for display.
 
-/// How long a server is up, in one or two units. Whole and half days round up, which is odd, but
-/// what scripts have always read; there is no singular.
+/// Formats an uptime in one or two units, always in the plural.
+///
+/// The days are rounded instead of truncated, so 36 hours become `2 days 12 hours`. This is kept because scripts read
+/// the output.
 pub(super) fn uptime(seconds: u64) -> String {
     const MINUTE: u64 = 60;
     const HOUR: u64 = 60 * MINUTE;
     const DAY: u64 = 24 * HOUR;
     match seconds {
-        s if s > DAY => format!("{} days {} hours", rounded(s, DAY), rounded(s % DAY, HOUR)),
-        s if s > HOUR => format!("{} hours", rounded(s, HOUR)),
-        s if s > MINUTE => format!("{} minutes", rounded(s, MINUTE)),
+        s if s > DAY => format!(
+            "{} days {} hours",
+            div_round_ties_even(s, DAY),
+            div_round_ties_even(s % DAY, HOUR)
+        ),
+        s if s > HOUR => format!("{} hours", div_round_ties_even(s, HOUR)),
+        s if s > MINUTE => format!("{} minutes", div_round_ties_even(s, MINUTE)),
         s => format!("{s} seconds"),
     }
 }
 
-/// `value / unit` to the nearest whole number, halves to the even one.
-fn rounded(value: u64, unit: u64) -> u64 {
+/// Returns `value / unit` rounded to the nearest integer, with ties to even.
+fn div_round_ties_even(value: u64, unit: u64) -> u64 {
     let (whole, rest) = (value / unit, value % unit);
     let up = rest * 2 > unit || (rest * 2 == unit && whole % 2 == 1);
     whole + u64::from(up)
 }
 
-/// A number of bytes in decimal units with one decimal. The fraction is rounded on its own, without
-/// carry: just below `2.0MB` comes `1.0MB`, as the original has it.
+/// Formats a size in decimal units with one fractional digit.
+///
+/// As in MinIO KES, the fraction is rounded without carry, so a size just below `2.0MB` is shown as `1.0MB`.
 pub(super) fn size(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KB", "MB", "GB", "TB", "PB"];
     if bytes == 0 {
@@ -33,7 +40,7 @@ pub(super) fn size(bytes: u64) -> String {
         unit *= 1000;
         index += 1;
     }
-    let tenths = rounded((bytes % unit) * 10, unit) % 10;
+    let tenths = div_round_ties_even((bytes % unit) * 10, unit) % 10;
     format!("{}.{tenths}{}", bytes / unit, UNITS[index])
 }
 
@@ -42,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uptimes_are_rounded_as_recorded() {
+    fn uptimes_are_rounded_like_minio_kes() {
         const HOUR: u64 = 3600;
         for (seconds, text) in [
             (0, "0 seconds"),

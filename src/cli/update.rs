@@ -1,8 +1,8 @@
-//! `kes update`: only says why there is none.
+//! `kes update`: only explains that self-update is not supported.
 
 use super::failure::Failure;
 
-/// Fails, with a hint to what works.
+/// Always fails, with a hint on how to install a new release.
 pub(super) fn run() -> Result<(), Failure> {
     let message =
         "kes does not update itself; install the new release the way this one was installed";

@@ -1,7 +1,7 @@
-//! Reads the command line by the rules of spf13/pflag, and reports what is wrong with it in its words.
+//! Parses the command line like Go's spf13/pflag, and reports errors with pflag's wording.
 //!
-//! clap knows the flags; this is the only place that knows about its errors. Help is an outcome of
-//! reading, not an error: it goes to standard error, and the exit code is 2.
+//! clap does the parsing, and only this module handles clap's errors. If the user asks for help, the help text goes to
+//! standard error and the exit code is 2.
 
 use std::error::Error as _;
 use std::ffi::OsString;
@@ -13,28 +13,28 @@ use super::args::{self, Cli};
 use super::failure::Failure;
 use super::output::quote;
 
-/// The commands whose messages carry no hint to their help.
+/// Commands whose error messages have no `--help` hint.
 const WITHOUT_HINT: [&str; 2] = ["kes ls", "kes identity"];
 
-/// Hints that name the help of another command. Scripts compare messages, so they stay.
+/// Commands whose `--help` hint names the wrong command. The mistakes are kept because scripts match the messages.
 const MISPLACED_HINTS: [(&str, &str); 2] = [
     ("kes identity info", "kes policy ls"),
     ("kes policy info", "kes policy show"),
 ];
 
-/// Reads `arguments`, the program name first.
+/// Parses `arguments`, which start with the program name.
 ///
 /// # Errors
 ///
-/// [`Failure::Help`] if help is asked for, else [`Failure::Usage`].
+/// [`Failure::Help`] if help is requested, or [`Failure::Usage`] if the arguments are invalid.
 pub(super) fn parse(arguments: &[OsString]) -> Result<Cli, Failure> {
-    let matches = pflag_rules(Cli::command())
+    let matches = apply_pflag_rules(Cli::command())
         .try_get_matches_from(arguments)
         .and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches));
-    matches.map_err(|error| explain(&error, arguments))
+    matches.map_err(|error| clap_error_to_failure(&error, arguments))
 }
 
-/// The help of `command`, which is for instance `kes key create`.
+/// Returns the help text of `command`, for example `kes key create`.
 pub(super) fn help(command: &str) -> String {
     let mut selected = Cli::command();
     selected.build();
@@ -52,9 +52,11 @@ pub(super) fn help(command: &str) -> String {
     format!("{}\n", help.to_string().trim_end())
 }
 
-/// Makes `command` and all below it read arguments as pflag does: booleans take a value only after
-/// `=`, the last of several wins, and whatever follows a flag that needs a value is its value.
-fn pflag_rules(command: Command) -> Command {
+/// Makes `command` and its subcommands parse flags as pflag does.
+///
+/// Boolean flags take a value only after `=`, and the last occurrence of a flag wins. The argument after a flag that
+/// needs a value is always taken as that value.
+fn apply_pflag_rules(command: Command) -> Command {
     let command = command
         .args_override_self(true)
         .mut_args(|arg| match arg.get_action() {
@@ -70,11 +72,11 @@ fn pflag_rules(command: Command) -> Command {
             }
             _ => arg,
         });
-    command.mut_subcommands(pflag_rules)
+    command.mut_subcommands(apply_pflag_rules)
 }
 
-/// Says what is wrong.
-fn explain(error: &clap::Error, arguments: &[OsString]) -> Failure {
+/// Converts a clap error to a `Failure` with pflag's wording.
+fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure {
     let (path, command) = selected_command(arguments);
     let message = match error.kind() {
         ErrorKind::DisplayHelp
@@ -104,7 +106,8 @@ fn explain(error: &clap::Error, arguments: &[OsString]) -> Failure {
     }
 }
 
-/// The command whose help the messages about `path` point to, if any.
+/// Returns the command that an error's `--help` hint should name. Returns `None` if the failed command, `path`, shows
+/// no hint.
 pub(super) fn hint(path: &str) -> Option<String> {
     if WITHOUT_HINT.contains(&path) {
         return None;
@@ -113,7 +116,7 @@ pub(super) fn hint(path: &str) -> Option<String> {
     Some(misplaced.map_or(path, |(_, other)| other).to_owned())
 }
 
-/// The path of the command that `arguments` select, and its definition. Commands come first.
+/// Returns the path and definition of the subcommand that `arguments` select. Subcommand names must precede any flags.
 fn selected_command(arguments: &[OsString]) -> (String, Command) {
     let mut path = "kes".to_owned();
     let mut command = Cli::command();
@@ -138,7 +141,7 @@ fn context(error: &clap::Error, kind: ContextKind) -> String {
     }
 }
 
-/// pflag shows a group of short flags from the unknown one on.
+/// Formats the error for an unknown flag. Like pflag, shows a group of short flags starting at the unknown one.
 fn unknown_flag(flag: &str, arguments: &[OsString]) -> String {
     let name = flag.split('=').next().unwrap_or(flag);
     let Some(short) = name.strip_prefix('-').filter(|rest| !rest.starts_with('-')) else {
@@ -155,7 +158,7 @@ fn unknown_flag(flag: &str, arguments: &[OsString]) -> String {
     format!("unknown shorthand flag: '{short}' in -{group}")
 }
 
-/// A flag without its value, or with one that cannot be.
+/// Formats the error for a flag whose value is missing or invalid.
 fn invalid_value(error: &clap::Error, command: &Command, arguments: &[OsString]) -> String {
     let shown = context(error, ContextKind::InvalidArg);
     let value = context(error, ContextKind::InvalidValue);
@@ -193,7 +196,7 @@ fn invalid_value(error: &clap::Error, command: &Command, arguments: &[OsString])
     }
 }
 
-/// `-k, --insecure`, or `--json` if there is no short form.
+/// Formats the names of a flag: `-k, --insecure`, or `--json` if there is no short form.
 fn flag_names(arg: &Arg) -> String {
     let long = arg.get_long().unwrap_or_default();
     match arg.get_short() {

@@ -1,4 +1,4 @@
-//! The rows of the table of error texts, and the flag syntax.
+//! Tests of the usage error messages and the flag syntax.
 
 use super::*;
 use crate::cli::args::{Command, IdentityCommand, KeyCommand, When};
@@ -16,7 +16,7 @@ fn message(line: &str) -> String {
 }
 
 #[test]
-fn errors_have_the_words_of_pflag() {
+fn error_messages_match_pflag() {
     for (line, expected) in [
         (
             "kes bogus",
@@ -179,7 +179,7 @@ fn booleans_are_grouped_and_take_values_only_after_an_equals_sign() {
 }
 
 #[test]
-fn values_come_attached_or_not_and_may_look_like_flags() {
+fn flag_values_may_be_attached_or_separate_and_may_look_like_flags() {
     for line in [
         "kes ls -s -x",
         "kes ls -s=-x",

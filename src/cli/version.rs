@@ -1,11 +1,11 @@
-//! `kes --version`, and the words for this program that the server's banner shows too.
+//! `kes --version`, and the version information that the server's banner also shows.
 
 use super::failure::Failure;
 use super::output::{Output, Style};
 use crate::base::clock::Timestamp;
 use crate::base::version::{COMMIT, VERSION};
 
-/// Operating system and architecture, in the words of Go.
+/// Returns the operating system and architecture with Go's names, such as `linux/amd64`.
 pub(super) fn platform() -> String {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -15,7 +15,7 @@ pub(super) fn platform() -> String {
     format!("{}/{arch}", std::env::consts::OS)
 }
 
-/// The rows of the version block: label, value, remark.
+/// Returns the rows of the version output. Each row has a label, a value and a remark.
 pub(super) fn rows() -> [[String; 3]; 4] {
     let year = Timestamp::now()
         .to_rfc3339()

@@ -1,6 +1,6 @@
-//! `--watch`: shows a text again and again, on a terminal in the same place.
+//! `--watch`: refreshes a command's output periodically, redrawing it in place on a terminal.
 //!
-//! Control sequences: ECMA-48 and those of xterm, <https://invisible-island.net/xterm/ctlseqs/>.
+//! Uses ECMA-48 and xterm control sequences: <https://invisible-island.net/xterm/ctlseqs/>.
 
 use std::future::Future;
 use std::io::{self, IsTerminal as _};
@@ -11,19 +11,19 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::failure::Failure;
 use super::output::Output;
 
-/// Other screen, no cursor, no wrapping of long lines.
-const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l\x1b[H\x1b[2J";
-/// All of that back.
-const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
+/// Switches to the alternate screen, hides the cursor and disables line wrapping.
+const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l\x1b[H\x1b[2J";
+/// Undoes `ENTER_ALTERNATE_SCREEN`.
+const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 const HOME: &str = "\x1b[H";
 const CLEAR_LINE: &str = "\x1b[K";
 const CLEAR_BELOW: &str = "\x1b[J";
 
-/// Shows what `frame` gives every `interval`, until a signal ends it.
+/// Shows the text from `frame` every `interval`, until SIGINT or SIGTERM arrives.
 ///
 /// # Errors
 ///
-/// [`Failure::Output`] if nobody reads anymore.
+/// [`Failure::Output`] if standard output is closed.
 pub(super) async fn watch<F: Future<Output = String>>(
     interval: Duration,
     output: &Output,
@@ -48,7 +48,7 @@ pub(super) async fn watch<F: Future<Output = String>>(
     }
 }
 
-/// Standard output, which is left as it was found.
+/// Standard output in watch mode. Restores the terminal when dropped.
 struct Screen<'a> {
     output: &'a Output,
     is_terminal: bool,
@@ -63,14 +63,14 @@ impl<'a> Screen<'a> {
             last: String::new(),
         };
         if screen.is_terminal {
-            output.print(ENTER)?;
+            output.print(ENTER_ALTERNATE_SCREEN)?;
         }
         Ok(screen)
     }
 
     fn show(&mut self, text: String) -> Result<(), Failure> {
         match self.is_terminal {
-            true => self.output.print(&in_place(&text))?,
+            true => self.output.print(&redraw_sequence(&text))?,
             false => self.output.print(&text)?,
         }
         self.last = text;
@@ -81,14 +81,17 @@ impl<'a> Screen<'a> {
 impl Drop for Screen<'_> {
     fn drop(&mut self) {
         if self.is_terminal {
-            // What was seen last stays. A terminal that is gone needs nothing back.
-            let _ = self.output.print(&format!("{LEAVE}{}", self.last));
+            // Print the last frame again on the normal screen. Ignore the error: a closed terminal needs no restoring.
+            let _ = self
+                .output
+                .print(&format!("{LEAVE_ALTERNATE_SCREEN}{}", self.last));
         }
     }
 }
 
-/// `text` over what is there, written at once and without clearing first: nothing flickers.
-fn in_place(text: &str) -> String {
+/// Returns the control sequences that draw `text` over the previous frame. The screen is not cleared first, to avoid
+/// flicker.
+fn redraw_sequence(text: &str) -> String {
     let lines = text.lines().map(|line| format!("{line}{CLEAR_LINE}\r\n"));
     format!("{HOME}{}{CLEAR_BELOW}", lines.collect::<String>())
 }
@@ -98,8 +101,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_covers_the_one_before() {
-        let frame = in_place("a\nlonger\n");
+    fn a_frame_overwrites_the_previous_frame() {
+        let frame = redraw_sequence("a\nlonger\n");
         assert_eq!(frame, "\x1b[Ha\x1b[K\r\nlonger\x1b[K\r\n\x1b[J");
     }
 }

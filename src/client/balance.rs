@@ -1,7 +1,7 @@
-//! Which server is asked next.
+//! Selects the server for the next request.
 //!
-//! A server on this host is preferred; otherwise a round begins at a random one. A server that failed is
-//! left out for half a minute, and then gets one request at a time until one succeeds.
+//! A server on this host is preferred. Otherwise each request starts at a random server. A server that failed is
+//! skipped for 30 seconds, and then gets one probe request at a time until one succeeds.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -9,12 +9,12 @@ use std::time::Duration;
 use super::endpoint::Locality;
 use crate::base::clock::Clock;
 
-/// How long a server that failed is left out.
-const BENCH_TIME: Duration = Duration::from_secs(30);
+/// How long a server is skipped after a failure.
+const FAILURE_COOLDOWN: Duration = Duration::from_secs(30);
 
-/// Knows which servers failed of late.
+/// Orders the servers and tracks which ones failed recently.
 pub(super) struct Balancer {
-    /// Indices of the servers, the nearest first.
+    /// Server indices, nearest server first.
     by_nearness: Vec<usize>,
     prefers_first: bool,
     states: Mutex<Vec<State>>,
@@ -28,15 +28,15 @@ enum State {
     Probed,
 }
 
-/// The right to ask a server once. Dropped without a result, it counts for nothing.
-pub(super) struct Turn<'a> {
+/// Permit to send one request to a server. Dropping it without `finish` records neither success nor failure.
+pub(super) struct ServerPermit<'a> {
     balancer: &'a Balancer,
     pub(super) index: usize,
     is_probe: bool,
 }
 
 impl Balancer {
-    /// For servers that are this near, in the order of their indices.
+    /// Creates a balancer. `localities` has one entry per server, in index order.
     pub(super) fn new(localities: &[Locality], clock: Arc<dyn Clock>) -> Self {
         let mut by_nearness: Vec<usize> = (0..localities.len()).collect();
         by_nearness.sort_by_key(|&index| localities[index]);
@@ -48,9 +48,10 @@ impl Balancer {
         }
     }
 
-    /// The servers to ask, one after the other; `start` says where the round begins. May name the first
-    /// one twice.
-    pub(super) fn round(&self, start: usize) -> Vec<usize> {
+    /// Returns the server indices in the order to try them, starting at offset `start`.
+    ///
+    /// A server on this host is also tried first, so it appears twice.
+    pub(super) fn server_order(&self, start: usize) -> Vec<usize> {
         let count = self.by_nearness.len().max(1);
         let around = (0..self.by_nearness.len()).map(|step| (start % count + step) % count);
         let preferred = self.prefers_first.then_some(0);
@@ -61,8 +62,8 @@ impl Balancer {
             .collect()
     }
 
-    /// A turn for the server `index`, unless it is left out at present.
-    pub(super) fn admit(&self, index: usize) -> Option<Turn<'_>> {
+    /// Returns a permit for server `index`, or `None` if the server failed recently or is being probed.
+    pub(super) fn try_acquire(&self, index: usize) -> Option<ServerPermit<'_>> {
         let now = self.clock.elapsed();
         let mut states = self.lock();
         let is_probe = match states[index] {
@@ -73,16 +74,16 @@ impl Balancer {
         if is_probe {
             states[index] = State::Probed;
         }
-        Some(Turn {
+        Some(ServerPermit {
             balancer: self,
             index,
             is_probe,
         })
     }
 
-    /// A turn for the server `index`, left out or not.
-    pub(super) fn force(&self, index: usize) -> Turn<'_> {
-        Turn {
+    /// Returns a permit for server `index`, even if the server failed recently.
+    pub(super) fn force_acquire(&self, index: usize) -> ServerPermit<'_> {
+        ServerPermit {
             balancer: self,
             index,
             is_probe: false,
@@ -94,19 +95,19 @@ impl Balancer {
     }
 }
 
-impl Turn<'_> {
-    /// Tells how it went.
+impl ServerPermit<'_> {
+    /// Records the outcome of the request.
     pub(super) fn finish(mut self, succeeded: bool) {
         let state = match succeeded {
             true => State::Healthy,
-            false => State::BenchedUntil(self.balancer.clock.elapsed() + BENCH_TIME),
+            false => State::BenchedUntil(self.balancer.clock.elapsed() + FAILURE_COOLDOWN),
         };
         self.balancer.lock()[self.index] = state;
         self.is_probe = false;
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for ServerPermit<'_> {
     fn drop(&mut self) {
         if self.is_probe {
             let now = self.balancer.clock.elapsed();
@@ -127,51 +128,51 @@ mod tests {
     }
 
     #[test]
-    fn a_round_begins_on_this_host_or_anywhere() {
+    fn the_order_starts_with_a_local_server_or_at_any_position() {
         let (remote, _) = balancer(&[Locality::Remote; 3]);
-        assert_eq!(remote.round(0), [0, 1, 2]);
-        assert_eq!(remote.round(2), [2, 0, 1]);
-        assert_eq!(remote.round(usize::MAX).len(), 3);
+        assert_eq!(remote.server_order(0), [0, 1, 2]);
+        assert_eq!(remote.server_order(2), [2, 0, 1]);
+        assert_eq!(remote.server_order(usize::MAX).len(), 3);
         let (mixed, _) = balancer(&[Locality::Remote, Locality::Local, Locality::Localhost]);
-        assert_eq!(mixed.round(0), [2, 2, 1, 0]);
-        assert_eq!(mixed.round(1), [2, 1, 0, 2]);
+        assert_eq!(mixed.server_order(0), [2, 2, 1, 0]);
+        assert_eq!(mixed.server_order(1), [2, 1, 0, 2]);
     }
 
     #[test]
-    fn a_failed_server_is_left_out_and_then_probed_once() {
+    fn a_failed_server_is_skipped_and_then_probed_once() {
         let (balancer, clock) = balancer(&[Locality::Remote; 2]);
-        balancer.admit(0).expect("healthy").finish(false);
-        assert!(balancer.admit(0).is_none());
-        assert!(balancer.admit(1).is_some());
-        clock.advance(BENCH_TIME - Duration::from_nanos(1));
-        assert!(balancer.admit(0).is_none());
+        balancer.try_acquire(0).expect("healthy").finish(false);
+        assert!(balancer.try_acquire(0).is_none());
+        assert!(balancer.try_acquire(1).is_some());
+        clock.advance(FAILURE_COOLDOWN - Duration::from_nanos(1));
+        assert!(balancer.try_acquire(0).is_none());
         clock.advance(Duration::from_nanos(1));
-        let probe = balancer.admit(0).expect("a probe");
-        assert!(balancer.admit(0).is_none(), "one probe at a time");
+        let probe = balancer.try_acquire(0).expect("a probe");
+        assert!(balancer.try_acquire(0).is_none(), "one probe at a time");
         probe.finish(false);
-        assert!(balancer.admit(0).is_none());
-        clock.advance(BENCH_TIME);
-        balancer.admit(0).expect("a probe").finish(true);
-        let turns = (balancer.admit(0), balancer.admit(0));
+        assert!(balancer.try_acquire(0).is_none());
+        clock.advance(FAILURE_COOLDOWN);
+        balancer.try_acquire(0).expect("a probe").finish(true);
+        let turns = (balancer.try_acquire(0), balancer.try_acquire(0));
         assert!(turns.0.is_some() && turns.1.is_some());
     }
 
     #[test]
     fn a_cancelled_probe_lets_the_next_one_through() {
         let (balancer, clock) = balancer(&[Locality::Remote; 2]);
-        balancer.admit(0).expect("healthy").finish(false);
-        clock.advance(BENCH_TIME);
-        drop(balancer.admit(0).expect("a probe"));
-        assert!(balancer.admit(0).is_some());
+        balancer.try_acquire(0).expect("healthy").finish(false);
+        clock.advance(FAILURE_COOLDOWN);
+        drop(balancer.try_acquire(0).expect("a probe"));
+        assert!(balancer.try_acquire(0).is_some());
     }
 
     #[test]
-    fn a_forced_turn_needs_no_admission_and_can_heal() {
+    fn a_forced_permit_ignores_the_cooldown_and_ends_it_on_success() {
         let (balancer, _) = balancer(&[Locality::Remote; 2]);
-        balancer.admit(0).expect("healthy").finish(false);
-        drop(balancer.force(0));
-        assert!(balancer.admit(0).is_none());
-        balancer.force(0).finish(true);
-        assert!(balancer.admit(0).is_some());
+        balancer.try_acquire(0).expect("healthy").finish(false);
+        drop(balancer.force_acquire(0));
+        assert!(balancer.try_acquire(0).is_none());
+        balancer.force_acquire(0).finish(true);
+        assert!(balancer.try_acquire(0).is_some());
     }
 }

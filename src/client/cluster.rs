@@ -1,4 +1,4 @@
-//! The members of a cluster, and its root key. Only the admin may ask.
+//! Client calls that manage cluster membership and the root key. All except `unseal` require the admin identity.
 
 use std::time::Duration;
 
@@ -7,68 +7,73 @@ use reqwest::Method;
 use super::endpoint::Endpoint;
 use super::error::ClientError;
 use super::transport::Call;
-use super::{Client, Kind, RESPONSE_BYTES_MAX, path, read};
+use super::{Client, NameKind, RESPONSE_BYTES_MAX, path, read};
 use crate::base::secret::SecretString;
 use crate::wire::cluster::{
-    self, ClusterStatus, JoinRequest, KeyShareStatus, MemberChange, RotationSummary, UpgradeSummary,
+    self, ClusterStatus, JoinRequest, KeyShareStatus, MemberChangeRequest, RotationSummary,
+    UpgradeSummary,
 };
 
 const STATUS: &str = "/v1/cluster/status";
 
-/// Time for a change of the members. A new one first has to get all that the others know.
+/// Timeout for a membership change. A new member first has to catch up with the cluster's data.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(2 * 60);
-/// Time for a server to take a key share.
+/// Timeout for submitting a key share.
 const UNSEAL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Time for a change of everything that is stored.
+/// Timeout for an operation that rewrites all stored data.
 pub(super) const REWRITE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 impl Client {
-    /// `GET /v1/cluster/status`: the cluster as the node that answers sees it.
+    /// `GET /v1/cluster/status`: returns the cluster status as seen by the responding node.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
         self.get(STATUS, RESPONSE_BYTES_MAX, cluster::parse_cluster_status)
             .await
     }
 
-    /// `POST /v1/cluster/join`: admits a node that belongs to no cluster yet.
+    /// `POST /v1/cluster/join`: adds a node that doesn't belong to a cluster yet.
     pub async fn join_member(&self, request: &JoinRequest) -> Result<(), ClientError> {
         let mut call = membership_call("/v1/cluster/join").with_body(cluster::join(request));
         call.announces_json = true;
-        self.succeed(call).await
+        self.send_expecting_success(call).await
     }
 
-    /// `POST /v1/cluster/promote/`: gives a learner a vote; with `force` also one that does not answer.
+    /// `POST /v1/cluster/promote/`: promotes a learner to voter. With `force`, the learner may be unreachable.
     pub async fn promote_member(&self, name: &str, force: bool) -> Result<(), ClientError> {
-        let path = path("/v1/cluster/promote/", Kind::Member, name)?;
-        self.succeed(member_call(&path, force)).await
+        let path = path("/v1/cluster/promote/", NameKind::Member, name)?;
+        self.send_expecting_success(membership_call_with_force(&path, force))
+            .await
     }
 
-    /// `POST /v1/cluster/remove/`: takes out a member, dead or alive; with `force` also if nothing can be
-    /// changed afterwards.
+    /// `POST /v1/cluster/remove/`: removes a member, whether or not it is running. `force` allows the removal even if
+    /// it leaves the cluster unable to commit changes.
     pub async fn remove_member(&self, name: &str, force: bool) -> Result<(), ClientError> {
-        let path = path("/v1/cluster/remove/", Kind::Member, name)?;
-        self.succeed(member_call(&path, force)).await
+        let path = path("/v1/cluster/remove/", NameKind::Member, name)?;
+        self.send_expecting_success(membership_call_with_force(&path, force))
+            .await
     }
 
-    /// `POST /v1/cluster/leave`: takes the node that is asked out of the cluster. The request is sent
-    /// once: another try would ask a node that is no longer a member. `force` as for
-    /// [`Self::remove_member`].
+    /// `POST /v1/cluster/leave`: removes the configured server from its cluster. `force` allows this even if it leaves
+    /// the cluster unable to commit changes.
+    ///
+    /// The request is not retried, because a retry could reach a node that is no longer a member.
     ///
     /// # Errors
     ///
-    /// Also [`ClientError::SeveralServers`], since any of them might be the one that leaves.
+    /// [`ClientError::SeveralServers`] if several servers are configured, because it is unclear which one should leave.
     pub async fn leave_cluster(&self, force: bool) -> Result<(), ClientError> {
         let [endpoint] = self.endpoints.as_slice() else {
             let count = self.endpoints.len();
             return Err(ClientError::SeveralServers { count });
         };
-        let call = member_call("/v1/cluster/leave", force);
+        let call = membership_call_with_force("/v1/cluster/leave", force);
         let answer = self.transport.send(endpoint, &call).await?;
         answer.into_success().await.map(drop)
     }
 
-    /// `POST /v1/cluster/root-key/rotate`: seals everything with the next root key. The request is sent
-    /// once: another try would be another rotation. With `allow_former`, the cluster may return to a root key that it has
-    /// replaced.
+    /// `POST /v1/cluster/root-key/rotate`: re-encrypts all stored data with the new root key.
+    ///
+    /// The request is not retried, because a retry would start another rotation. `allow_former` permits rotating back
+    /// to a previously used root key.
     pub async fn rotate_root_key(
         &self,
         allow_former: bool,
@@ -90,8 +95,10 @@ impl Client {
         read(answer, RESPONSE_BYTES_MAX, cluster::parse_upgrade_summary).await
     }
 
-    /// `POST /v1/cluster/unseal` to each server, in their order, at once and once: gives them a share of their root key. Needs
+    /// `POST /v1/cluster/unseal`: submits a share of the root key to all servers concurrently, without retries. Needs
     /// no permission.
+    ///
+    /// Returns one result per server, in the configured order.
     pub async fn unseal(&self, share: &SecretString) -> Vec<Result<KeyShareStatus, ClientError>> {
         let asked = self.endpoints.iter().map(|endpoint| async move {
             let call = Call::new(Method::POST, "/v1/cluster/unseal");
@@ -104,8 +111,9 @@ impl Client {
         futures_util::future::join_all(asked).await
     }
 
-    /// `POST /v1/cluster/migrate/`: begins or ends a migration of the keys. The request is sent once:
-    /// another try would be told that it happened already.
+    /// `POST /v1/cluster/migrate/`: starts or ends a keystore migration.
+    ///
+    /// The request is not retried, because a retry would be rejected as already done.
     pub async fn migrate(&self, step: &str) -> Result<(), ClientError> {
         let endpoint = self.responsive_endpoint().await?;
         let answer = self
@@ -118,7 +126,8 @@ impl Client {
         answer.into_success().await.map(drop)
     }
 
-    /// A server that answers questions about the cluster, for requests that must not be sent twice.
+    /// Picks a responsive server for a request that must not be retried. Servers are tested with a cluster status
+    /// request.
     async fn responsive_endpoint(&self) -> Result<Endpoint, ClientError> {
         if let [endpoint] = self.endpoints.as_slice() {
             return Ok(endpoint.clone());
@@ -128,11 +137,12 @@ impl Client {
     }
 }
 
-/// A change of one member, with a body only if it is forced: older servers take none.
-fn member_call(path: &str, force: bool) -> Call {
+/// Builds a membership change request. The body is sent only if `force` is set, because older servers reject requests
+/// with a body.
+fn membership_call_with_force(path: &str, force: bool) -> Call {
     let call = membership_call(path);
     match force {
-        true => call.with_body(cluster::member_change(&MemberChange { force })),
+        true => call.with_body(cluster::member_change(&MemberChangeRequest { force })),
         false => call,
     }
 }

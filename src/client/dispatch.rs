@@ -1,4 +1,4 @@
-//! Gets a request answered: by one server or another, at the first try or a later one.
+//! Sends requests, with retries and failover between servers.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -8,17 +8,17 @@ use tokio::time::timeout;
 use super::balance::Balancer;
 use super::endpoint::Endpoint;
 use super::error::ClientError;
-use super::transport::{Call, ServerAnswer};
+use super::transport::{Call, ServerResponse};
 use super::{Client, endpoint, retry};
-use crate::base::limits::ANSWER_PATIENCE;
+use crate::base::limits::SLOW_RESPONSE_NOTICE_DELAY;
 
-/// What came of the servers that were asked so far, which all failed.
+/// Most informative failure among the servers tried so far.
 #[derive(Default)]
-struct Failure(Option<Result<ServerAnswer, ClientError>>);
+struct MostInformativeFailure(Option<Result<ServerResponse, ClientError>>);
 
-impl Failure {
-    /// What a server answered says more than that another one is down.
-    fn note(&mut self, result: Result<ServerAnswer, ClientError>) {
+impl MostInformativeFailure {
+    /// Records a failure. A later connection error doesn't replace an error response, which is more informative.
+    fn record(&mut self, result: Result<ServerResponse, ClientError>) {
         if result.is_ok() || !matches!(self.0, Some(Ok(_))) {
             self.0 = Some(result);
         }
@@ -26,51 +26,53 @@ impl Failure {
 }
 
 impl Client {
-    /// Sends `call` to a server, and to others if it fails. If all do, the last answer is the result, or without any the last error.
-    pub(super) async fn send(&self, call: &Call) -> Result<ServerAnswer, ClientError> {
+    /// Sends `call` to a server, and to the other servers if that one fails.
+    ///
+    /// If all servers fail, returns the last response, or the last error if no server responded.
+    pub(super) async fn send(&self, call: &Call) -> Result<ServerResponse, ClientError> {
         if let [endpoint] = self.endpoints.as_slice() {
             return self.send_to(endpoint, call).await;
         }
         let balancer = self.balancer().await;
         let start = usize::try_from(retry::random_number()).unwrap_or(0) % self.endpoints.len();
-        let round = balancer.round(start);
-        let mut last = Failure::default();
+        let round = balancer.server_order(start);
+        let mut last = MostInformativeFailure::default();
         for &index in &round {
-            if let Some(turn) = balancer.admit(index) {
+            if let Some(turn) = balancer.try_acquire(index) {
                 let result = self.send_to(&self.endpoints[index], call).await;
-                let failed = retry::is_failure(&result);
+                let failed = retry::needs_failover(&result);
                 turn.finish(!failed);
                 if !failed {
                     return result;
                 }
-                last.note(result);
+                last.record(result);
             }
         }
         match last.0 {
             Some(result) => result,
-            None => self.sweep(balancer, &round, call).await,
+            None => self.try_all_servers(balancer, &round, call).await,
         }
     }
 
-    /// Asks every server once, although all of them failed of late.
-    async fn sweep(
+    /// Tries each server in turn. Used when all servers are being skipped because of recent failures.
+    async fn try_all_servers(
         &self,
         balancer: &Balancer,
         round: &[usize],
         call: &Call,
-    ) -> Result<ServerAnswer, ClientError> {
-        // A round names a preferred server twice; the rest of it has every server once.
+    ) -> Result<ServerResponse, ClientError> {
+        // Skip the extra entry for the preferred server. The remaining entries list every server exactly once.
         let each = &round[round.len() - self.endpoints.len()..];
-        let mut last = Failure::default();
+        let mut last = MostInformativeFailure::default();
         for &index in each {
-            let turn = balancer.force(index);
+            let turn = balancer.force_acquire(index);
             let result = self.send_to(&self.endpoints[index], call).await;
-            let failed = retry::is_failure(&result);
+            let failed = retry::needs_failover(&result);
             turn.finish(!failed);
             if !failed {
                 return result;
             }
-            last.note(result);
+            last.record(result);
         }
         let nobody = || Err(ClientError::Setup("no server to ask".to_owned()));
         last.0.unwrap_or_else(nobody)
@@ -84,15 +86,15 @@ impl Client {
         self.balancer.get_or_init(new).await
     }
 
-    /// Sends `call` to `endpoint`, several times if need be, and tells if that takes long.
+    /// Sends `call` to `endpoint` with retries, and invokes the `waiting` callback if the response is slow.
     pub(super) async fn send_to(
         &self,
         endpoint: &Endpoint,
         call: &Call,
-    ) -> Result<ServerAnswer, ClientError> {
-        let mut answer = pin!(self.try_to_send(endpoint, call));
+    ) -> Result<ServerResponse, ClientError> {
+        let mut answer = pin!(self.send_with_retries(endpoint, call));
         if let Some(tell) = &self.waiting {
-            match timeout(ANSWER_PATIENCE, &mut answer).await {
+            match timeout(SLOW_RESPONSE_NOTICE_DELAY, &mut answer).await {
                 Ok(answer) => return answer,
                 Err(_elapsed) => tell(&endpoint.text),
             }
@@ -100,15 +102,15 @@ impl Client {
         answer.await
     }
 
-    async fn try_to_send(
+    async fn send_with_retries(
         &self,
         endpoint: &Endpoint,
         call: &Call,
-    ) -> Result<ServerAnswer, ClientError> {
+    ) -> Result<ServerResponse, ClientError> {
         let mut tries = 1;
         loop {
             let result = self.transport.send(endpoint, call).await;
-            if tries == retry::TRIES_MAX || !retry::is_worth_another_try(&result) {
+            if tries == retry::ATTEMPTS_MAX || !retry::is_retryable(&result) {
                 return result;
             }
             drop(result);

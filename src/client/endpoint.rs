@@ -1,4 +1,4 @@
-//! Where servers are: how an address is written, and how near it is.
+//! Parses server addresses and classifies them by network distance.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -8,42 +8,43 @@ use if_addrs::IfAddr;
 use reqwest::Url;
 
 use super::error::ClientError;
-use crate::base::typed;
+use crate::base::user_input;
 
-/// Time to find out where a host is.
+/// Timeout for resolving a host name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The address of a server.
 #[derive(Clone, Debug)]
 pub(super) struct Endpoint {
-    /// `https://host:port`, without a trailing slash, otherwise as configured.
+    /// The configured address, normalized to `https://host:port` without a trailing slash.
     pub(super) text: String,
     /// The host, without brackets.
     pub(super) host: String,
     /// The port, 443 if none is configured.
     pub(super) port: u16,
-    /// Whether packets to it cannot leave this host.
+    /// Whether the host is `localhost` or a loopback address.
     pub(super) is_loopback: bool,
 }
 
-/// How near a server is; the nearest first.
+/// Network distance of a server. Nearer servers sort first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Locality {
     /// On this host.
     Localhost,
-    /// In a network that this host is part of.
+    /// In a subnet of one of this host's interfaces.
     Local,
-    /// Anywhere else.
+    /// Neither on this host nor in a local subnet.
     Remote,
 }
 
 impl Endpoint {
-    /// Parses addresses as users write them: each may itself be a list separated by commas. `https://` is
-    /// added where it is missing, `http://` is replaced by it, and a trailing slash is dropped.
+    /// Parses user-supplied addresses. Each entry may be a comma-separated list.
+    ///
+    /// Adds `https://` if the scheme is missing, replaces `http://` with it, and drops a trailing slash.
     pub(super) fn parse_all(configured: &[String]) -> Result<Vec<Self>, ClientError> {
         let endpoints: Vec<Self> = configured
             .iter()
-            .flat_map(|list| typed::parts(list))
+            .flat_map(|list| user_input::split_list(list))
             .map(Self::parse)
             .collect::<Result<_, _>>()?;
         match endpoints.is_empty() {
@@ -82,8 +83,8 @@ impl Endpoint {
         })
     }
 
-    /// The address a connection goes to, as Go prints it: resolved if that is possible.
-    pub(super) async fn dialed(&self) -> String {
+    /// Returns the address to show in connection errors. As in Go, the host is resolved to an IP address if possible.
+    pub(super) async fn resolved_address_text(&self) -> String {
         match self.first_address().await {
             Some(address) => address.to_string(),
             None => format!("{}:{}", self.host, self.port),
@@ -103,7 +104,7 @@ impl Endpoint {
     }
 }
 
-/// An address as users write it, without `https://` or `http://` and without slashes at its end.
+/// Strips `https://` or `http://` and trailing slashes from a user-supplied address.
 pub fn without_scheme(address: &str) -> &str {
     let rest = ["https://", "http://"].into_iter().find_map(|scheme| {
         let (start, rest) = address.split_at_checked(scheme.len())?;
@@ -119,7 +120,8 @@ fn invalid(endpoint: &str, reason: &str) -> ClientError {
     }
 }
 
-/// Finds out how near each of `endpoints` is. Takes no longer than one name look-up may.
+/// Determines each endpoint's network distance. The DNS lookups run concurrently, so this takes at most
+/// `LOOKUP_TIMEOUT`.
 pub(super) async fn localities(endpoints: &[Endpoint]) -> Vec<Locality> {
     let interfaces: Vec<IfAddr> = if_addrs::get_if_addrs()
         .unwrap_or_default()
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_completed() {
+    fn addresses_are_normalized() {
         for (configured, expected) in [
             ("127.0.0.1:7373", "https://127.0.0.1:7373"),
             (" https://kes.example/ ", "https://kes.example"),
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused() {
+    fn invalid_addresses_are_rejected() {
         for configured in [
             "",
             "https://",
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn nearness_is_told_from_the_interfaces() {
+    fn locality_is_derived_from_the_network_interfaces() {
         let interface = IfAddr::V4(Ifv4Addr {
             ip: Ipv4Addr::new(192, 0, 2, 7),
             netmask: Ipv4Addr::new(255, 255, 255, 0),

@@ -1,22 +1,22 @@
-//! Why a call failed, in the words of the original's client where users or scripts know them.
+//! Client errors. Messages shared with the MinIO KES client keep its wording, because users and scripts rely on it.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::base::os_error;
 
-/// Why a call failed.
+/// An error returned by a client call.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The server refused. The text is the server's.
+    /// The server responded with an error status.
     #[error("{message}")]
     Api {
         /// HTTP status.
         status: u16,
-        /// What the server says; see the constants of [`crate::wire::error`].
+        /// Error message of the server. See the constants in [`crate::wire::error`].
         message: String,
     },
-    /// The server does not have a route that only servers of a cluster have, and older ones may lack.
+    /// The server doesn't support this cluster API, because it is standalone or too old.
     #[error(
         "this command requires a server that is part of a cluster; the server is not, or its version is too old"
     )]
@@ -24,88 +24,88 @@ pub enum ClientError {
     /// The server cannot be reached, or the connection broke.
     #[error("kes: connection error: {method} \"{url}\": {cause}")]
     Connection {
-        /// The method as Go spells it in errors: `Get`, `Post`.
+        /// HTTP method, capitalized as in Go's error messages: `Get`, `Post`.
         method: String,
-        /// What was asked for.
+        /// Request URL.
         url: String,
-        /// What happened.
+        /// Description of the network failure.
         cause: String,
-        /// Whether nothing happened for too long.
+        /// Whether the failure was a timeout.
         is_timeout: bool,
     },
-    /// There is a server, but not one that is trusted, or not one that speaks TLS as it should.
+    /// The server's certificate is not trusted, or the server doesn't speak TLS correctly.
     #[error("{method} \"{url}\": tls: {cause}")]
     Tls {
-        /// The method as Go spells it in errors.
+        /// HTTP method, capitalized as in Go's error messages.
         method: String,
-        /// What was asked for.
+        /// Request URL.
         url: String,
-        /// What is wrong.
+        /// Description of the TLS failure.
         cause: String,
     },
-    /// The server redirects to where the client does not follow.
+    /// The server sent a redirect that the client doesn't follow.
     #[error("{method} \"{url}\": refused to follow a redirect to \"{location}\"")]
     Redirect {
-        /// The method as Go spells it in errors.
+        /// HTTP method, capitalized as in Go's error messages.
         method: String,
-        /// What was asked for.
+        /// Request URL.
         url: String,
-        /// Where to.
+        /// Target of the redirect.
         location: String,
     },
-    /// The answer is not what the API promises. An empty answer is an `EOF`.
+    /// The response doesn't conform to the API. An empty body is reported as `EOF`.
     #[error("{0}")]
     InvalidResponse(String),
-    /// The answer is larger than any honest one.
+    /// The response exceeds the size limit of the call.
     #[error("kes: server response exceeds {limit} bytes")]
     ResponseTooLarge {
-        /// Bytes that would have been read.
+        /// Size limit in bytes.
         limit: usize,
     },
-    /// A listing does not end, or would not fit into memory.
+    /// A listing repeats a continuation token or returns too many names.
     #[error("kes: listing does not end: continued at '{0}' twice or after too many names")]
     EndlessListing(String),
-    /// The address of a server is none.
+    /// A server address is invalid.
     #[error("kes: invalid server endpoint '{endpoint}': {reason}")]
     InvalidEndpoint {
-        /// As configured.
+        /// The address as configured.
         endpoint: String,
-        /// What is wrong with it.
+        /// Why the address is invalid.
         reason: String,
     },
-    /// Certificate and private key are of different pairs.
+    /// The private key doesn't match the certificate.
     #[error("tls: private key does not match public key")]
     KeyMismatch,
     /// The credentials cannot be used.
     #[error("tls: {0}")]
     InvalidCredentials(String),
-    /// A call that is meant for one server has several to choose from.
+    /// The call needs exactly one server, but several are configured.
     #[error("kes: the operation requires a single server, but {count} are configured")]
     SeveralServers {
-        /// How many.
+        /// Number of configured servers.
         count: usize,
     },
-    /// A file on this host cannot be read or written.
+    /// A local file cannot be read or written.
     #[error("{operation} {}: {}", path.display(), os_error::reason(source))]
     File {
-        /// What was tried.
+        /// Name of the failed operation, such as `open`.
         operation: &'static str,
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// Why not.
+        /// Underlying I/O error.
         source: io::Error,
     },
-    /// A backup would replace one that holds more.
+    /// An existing snapshot file was kept, because it may hold data that the new snapshot lacks.
     #[error(
         "{} was not replaced: {reason}; the new snapshot was saved as {}; to replace the old one, use '--force'",
         path.display(), instead.display()
     )]
     NotReplaced {
-        /// The older backup.
+        /// Path of the existing snapshot file.
         path: PathBuf,
-        /// What speaks against it.
+        /// Why the existing file was kept.
         reason: String,
-        /// Where the new one is.
+        /// Path where the new snapshot was saved instead.
         instead: PathBuf,
     },
     /// The client cannot be set up.
@@ -114,7 +114,8 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Whether the server refuses the request itself: another try, or another server, would not help.
+    /// Returns whether the server rejected the request with a 4xx status. Neither a retry nor another server would
+    /// help.
     pub fn is_refusal(&self) -> bool {
         matches!(
             self,
@@ -125,7 +126,7 @@ impl ClientError {
         )
     }
 
-    /// HTTP status of a refusal; `None` if the server did not get to answer.
+    /// Returns the HTTP status of an error response, or `None` for any other error.
     pub fn status(&self) -> Option<u16> {
         match self {
             Self::Api { status, .. } => Some(*status),
@@ -134,17 +135,17 @@ impl ClientError {
         }
     }
 
-    /// Whether another try may help: the network failed, not the server.
+    /// Returns whether the connection failed, in which case a retry may help.
     pub fn is_connection(&self) -> bool {
         matches!(self, Self::Connection { .. })
     }
 
-    /// Whether the server refused with exactly this status and text.
+    /// Returns whether this is an error response with exactly this status and message.
     pub fn is_api(&self, status: u16, text: &str) -> bool {
         matches!(self, Self::Api { status: s, message } if *s == status && message == text)
     }
 
-    /// A failure of `operation` on the file `path`.
+    /// Creates the error for a failed `operation` on the file at `path`.
     pub(super) fn file(operation: &'static str, path: &Path, source: io::Error) -> Self {
         Self::File {
             operation,

@@ -1,4 +1,4 @@
-//! Says what went wrong on the network in the words of Go, which operators and scripts know.
+//! Formats network errors with Go's wording, which operators and scripts expect.
 
 use std::error::Error as StdError;
 use std::io;
@@ -11,8 +11,8 @@ use super::error::ClientError;
 use crate::base::clock::Timestamp;
 use crate::crypto::system_roots;
 
-/// The error of a request for `path` of `endpoint`.
-pub(super) async fn explain(
+/// Converts a failed HTTP request's error to a `ClientError`.
+pub(super) async fn to_client_error(
     method: &Method,
     endpoint: &Endpoint,
     path: &str,
@@ -45,12 +45,12 @@ pub(super) async fn explain(
         return connection(format!("dial tcp: lookup {}: no such host", endpoint.host));
     }
     if error.is_connect() {
-        let address = endpoint.dialed().await;
+        let address = endpoint.resolved_address_text().await;
         return connection(match (error.is_timeout(), io_error(error)) {
             (true, _) => format!("dial tcp {address}: i/o timeout"),
             (false, Some(io)) if is_eof(io) => "EOF".to_owned(),
             (false, Some(io)) => format!("dial tcp {address}: connect: {}", io_text(io)),
-            (false, None) => format!("dial tcp {address}: {}", root_text(error)),
+            (false, None) => format!("dial tcp {address}: {}", root_cause_text(error)),
         });
     }
     if error.is_timeout() {
@@ -61,23 +61,23 @@ pub(super) async fn explain(
         Some(io) if is_eof(io) => "EOF".to_owned(),
         Some(io) => format!(
             "read tcp {}: read: {}",
-            endpoint.dialed().await,
+            endpoint.resolved_address_text().await,
             io_text(io)
         ),
         None if has_message(error, "connection closed before message completed") => {
             "EOF".to_owned()
         }
-        None => root_text(error),
+        None => root_cause_text(error),
     })
 }
 
-/// A method as Go's errors spell it: `Get`.
+/// Capitalizes an HTTP method as in Go's error messages, such as `Get`.
 pub(super) fn go_method(method: &Method) -> String {
     let (first, rest) = method.as_str().split_at(1);
     format!("{first}{}", rest.to_ascii_lowercase())
 }
 
-/// `error` and what caused it, the outermost first; what I/O errors wrap is part of it.
+/// Iterates over `error` and its causes, outermost first, including errors wrapped in an `io::Error`.
 fn chain(error: &reqwest::Error) -> impl Iterator<Item = &(dyn StdError + 'static)> {
     let outermost: &(dyn StdError + 'static) = error;
     std::iter::successors(Some(outermost), |error| cause_of(*error))
@@ -105,7 +105,7 @@ fn has_message(error: &reqwest::Error, message: &str) -> bool {
     chain(error).any(|error| error.to_string().starts_with(message))
 }
 
-fn root_text(error: &reqwest::Error) -> String {
+fn root_cause_text(error: &reqwest::Error) -> String {
     chain(error)
         .last()
         .map(ToString::to_string)
@@ -129,7 +129,7 @@ fn io_text(error: &io::Error) -> String {
     }
 }
 
-/// The alert in the text of an error of TLS: HTTP/2 passes nothing else on.
+/// Extracts the TLS alert from an error message. With HTTP/2, only the message of a TLS error is available.
 fn alert_of(text: &str) -> Option<AlertDescription> {
     let name = text.strip_prefix("received fatal alert: ")?;
     let mut alerts = (0..=u8::MAX).map(AlertDescription::from);
@@ -169,9 +169,9 @@ fn tls_text(error: &rustls::Error, host: &str) -> String {
     }
 }
 
-/// What is wrong with the certificate of a server.
+/// Describes why the certificate of a server was rejected.
 fn certificate_text(error: &CertificateError, host: &str) -> String {
-    const NOT_NOW: &str = "certificate has expired or is not yet valid: current time";
+    const VALIDITY_ERROR_PREFIX: &str = "certificate has expired or is not yet valid: current time";
     let time = |time: &rustls::pki_types::UnixTime| {
         let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
         Timestamp { seconds, nanos: 0 }.to_rfc3339()
@@ -191,13 +191,21 @@ fn certificate_text(error: &CertificateError, host: &str) -> String {
             time: now,
             not_after,
         } => {
-            format!("{NOT_NOW} {} is after {}", time(now), time(not_after))
+            format!(
+                "{VALIDITY_ERROR_PREFIX} {} is after {}",
+                time(now),
+                time(not_after)
+            )
         }
         CertificateError::NotValidYetContext {
             time: now,
             not_before,
         } => {
-            format!("{NOT_NOW} {} is before {}", time(now), time(not_before))
+            format!(
+                "{VALIDITY_ERROR_PREFIX} {} is before {}",
+                time(now),
+                time(not_before)
+            )
         }
         CertificateError::NotValidForName => format!("certificate is not valid for {host}"),
         CertificateError::NotValidForNameContext { presented, .. } => {
@@ -210,7 +218,8 @@ fn certificate_text(error: &CertificateError, host: &str) -> String {
     }
 }
 
-/// `presented` are names as rustls prints them: `DnsName("a")`, `IpAddress(192.0.2.1)`.
+/// Describes a host name mismatch. `presented` lists the certificate's names as rustls prints them: `DnsName("a")`,
+/// `IpAddress(192.0.2.1)`.
 fn name_mismatch_text(presented: &[String], host: &str) -> String {
     let names = |kind: &str| -> Vec<&str> {
         presented
@@ -247,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certificates_are_refused_in_the_words_of_go() {
+    fn certificate_errors_match_go() {
         let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         let expired = CertificateError::ExpiredContext {
             time: at(1_700_000_001),
@@ -266,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_names_are_listed() {
+    fn a_name_mismatch_lists_the_names_of_the_certificate() {
         let presented = ["DnsName(\"a\")".to_owned(), "DnsName(\"b\")".to_owned()];
         assert_eq!(
             name_mismatch_text(&presented, "c"),

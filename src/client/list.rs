@@ -1,4 +1,4 @@
-//! Listings: page after page, in today's form or as the lines of older servers.
+//! Listing calls. They follow pagination, and also accept the NDJSON format of older servers.
 
 use std::collections::HashSet;
 
@@ -7,37 +7,33 @@ use serde::Deserialize;
 
 use super::error::ClientError;
 use super::transport::Call;
-use super::{Client, Kind, RESPONSE_BYTES_MAX, path};
+use super::{Client, NameKind, RESPONSE_BYTES_MAX, path};
 use crate::wire::key::{DeletedKeyDescription, DeletedKeyList, KeyList};
 use crate::wire::{identity, key, policy};
 
-/// Names that a listing may have in all.
+/// Maximum total number of names in a listing.
 const NAMES_MAX: usize = 2_000_000;
-/// Bytes of a listing in the form of older servers, which do not page.
-const LINES_BYTES_MAX: usize = 64 << 20;
+/// Maximum size in bytes of an NDJSON listing from an older server, which doesn't paginate.
+const NDJSON_BYTES_MAX: usize = 64 << 20;
 
 type ParsePage = fn(&[u8]) -> Result<KeyList, serde_json::Error>;
 
 impl Client {
-    /// The names of all keys that start with `prefix`, or that match it if it ends in `*`.
+    /// Lists the names of all keys that start with `prefix`. A trailing `*` in `prefix` is a wildcard.
     pub async fn list_keys(&self, prefix: &str) -> Result<Vec<String>, ClientError> {
         self.list("/v1/key/list", prefix, key::parse_key_list).await
     }
 
-    /// One page of [`Self::list_keys`]; its `continue_at` is the pattern of the next one.
-    pub async fn list_keys_page(&self, pattern: &str) -> Result<KeyList, ClientError> {
-        self.page("/v1/key/list", pattern, key::parse_key_list)
-            .await
-    }
-
-    /// One page of the deleted keys that can be restored; its `continue_at` is the pattern of the next one.
+    /// Returns one page of deleted keys that can still be restored. To get the next page, pass this page's
+    /// `continue_at` token as `pattern`.
     pub async fn deleted_keys_page(&self, pattern: &str) -> Result<DeletedKeyList, ClientError> {
-        let path = path("/v1/key/deleted/", Kind::Pattern, pattern)?;
+        let path = path("/v1/key/deleted/", NameKind::Pattern, pattern)?;
         self.get(&path, RESPONSE_BYTES_MAX, key::parse_deleted_keys)
             .await
     }
 
-    /// The deleted keys that can be restored, as [`Self::list_keys`].
+    /// Lists deleted keys that can still be restored and whose names start with `prefix`. A trailing `*` in `prefix` is
+    /// a wildcard.
     pub async fn deleted_keys(
         &self,
         prefix: &str,
@@ -58,7 +54,7 @@ impl Client {
         }
     }
 
-    /// The names of all policies, as [`Self::list_keys`].
+    /// Lists the names of all policies that start with `prefix`. A trailing `*` in `prefix` is a wildcard.
     pub async fn list_policies(&self, prefix: &str) -> Result<Vec<String>, ClientError> {
         let parse: ParsePage = |body| {
             let page = policy::parse_policy_list(body)?;
@@ -70,7 +66,7 @@ impl Client {
         self.list("/v1/policy/list", prefix, parse).await
     }
 
-    /// All identities, as [`Self::list_keys`].
+    /// Lists all identities that start with `prefix`. A trailing `*` in `prefix` is a wildcard.
     pub async fn list_identities(&self, prefix: &str) -> Result<Vec<String>, ClientError> {
         let parse: ParsePage = |body| {
             let page = identity::parse_identity_list(body)?;
@@ -111,24 +107,24 @@ impl Client {
         pattern: &str,
         parse: ParsePage,
     ) -> Result<KeyList, ClientError> {
-        // Without a pattern the official client asks without the slash, and is redirected.
+        // Without a pattern, the official client omits the trailing slash and follows the redirect.
         let path = match pattern {
             "" => route.to_owned(),
-            _ => path(&format!("{route}/"), Kind::Pattern, pattern)?,
+            _ => path(&format!("{route}/"), NameKind::Pattern, pattern)?,
         };
         let call = Call::new(Method::GET, path);
         let mut answer = self.send(&call).await?.into_success().await?;
         if answer.content_type() == "application/x-ndjson" {
-            return parse_lines(&answer.read(LINES_BYTES_MAX).await?);
+            return parse_ndjson_listing(&answer.read(NDJSON_BYTES_MAX).await?);
         }
         let body = answer.read(RESPONSE_BYTES_MAX).await?;
         parse(&body).map_err(|error| ClientError::from_json(&error, &body))
     }
 }
 
-/// Parses a listing of a server before 2023-10-24: one object a line, unsorted, the last of which may be
+/// Parses an NDJSON listing, as sent by servers older than 2023-10-24. The lines are unsorted, and the last one may be
 /// an error.
-fn parse_lines(body: &[u8]) -> Result<KeyList, ClientError> {
+fn parse_ndjson_listing(body: &[u8]) -> Result<KeyList, ClientError> {
     #[derive(Deserialize)]
     struct Line {
         #[serde(default, alias = "Name", alias = "identity")]
@@ -156,12 +152,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lines_of_older_servers_are_read() {
+    fn the_ndjson_listing_of_older_servers_is_parsed() {
         let body = b"{\"name\":\"b\"}\n{\"Name\":\"a\"}\n{\"identity\":\"c\",\"admin\":true}\n";
-        assert_eq!(parse_lines(body).expect("lines").names, ["a", "b", "c"]);
-        assert_eq!(parse_lines(b"").expect("no lines"), KeyList::default());
-        let failed = parse_lines(b"{\"name\":\"b\"}\n{\"error\":\"broken\"}\n");
+        assert_eq!(
+            parse_ndjson_listing(body).expect("lines").names,
+            ["a", "b", "c"]
+        );
+        assert_eq!(
+            parse_ndjson_listing(b"").expect("no lines"),
+            KeyList::default()
+        );
+        let failed = parse_ndjson_listing(b"{\"name\":\"b\"}\n{\"error\":\"broken\"}\n");
         assert_eq!(failed.expect_err("an error").to_string(), "broken");
-        assert!(parse_lines(b"{\"name\":").is_err());
+        assert!(parse_ndjson_listing(b"{\"name\":").is_err());
     }
 }

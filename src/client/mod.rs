@@ -1,7 +1,7 @@
-//! A client of the KES API, for the command line and for a keystore on another server.
+//! KES API client. Used by the command line, and by edge servers, whose keystore is another KES server.
 //!
-//! It sends what the official client sends, with its retries and its choice among several servers, but
-//! never without the body that belongs to the request, and never to a path that a name has made up.
+//! Requests, retries and server selection follow the official client, with two differences: a request is never resent
+//! without its body, and a name can't change the route of a request.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,23 +13,25 @@ use tokio::sync::OnceCell;
 use zeroize::Zeroizing;
 
 use crate::base::clock::{Clock, SystemClock};
-use crate::base::redaction::is_key;
+use crate::base::redaction::has_key_prefix;
 use crate::base::secret::SecretBytes;
 use crate::crypto::api_key::ApiKey;
 use crate::wire::go_json::to_go_json;
 use crate::wire::identity::{self, IdentityDescription, SelfDescription};
-use crate::wire::key::{self, KeyDescription, RestoreRequest, ScheduleRequest, VersionRequest};
+use crate::wire::key::{
+    self, KeyDescription, KeyVersionChangeRequest, RestoreOrPurgeRequest, RotationScheduleRequest,
+};
 use crate::wire::log::{AuditEvent, ErrorEvent};
-use crate::wire::log_level::{self, LevelChange, LogLevels};
+use crate::wire::log_level::{self, LogLevels, ModuleLevelOverride};
 use crate::wire::policy::{self, PolicyDescription, PolicyResponse};
 use crate::wire::request;
 use crate::wire::response::{self, DataKey};
 use crate::wire::status::{self, ApiRoute, StatusResponse, VersionResponse};
 
+mod atomic_file;
 mod balance;
 mod cluster;
 mod dispatch;
-mod draft;
 mod endpoint;
 mod error;
 mod explain;
@@ -44,86 +46,86 @@ mod transport;
 
 pub use endpoint::without_scheme;
 pub use error::ClientError;
-pub use snapshot::{OldData, SavedSnapshot};
+pub use snapshot::{SavedSnapshot, StaleSnapshot};
 pub use stream::LogStream;
 
 use balance::Balancer;
 use endpoint::Endpoint;
-use retry::Pause;
+use retry::RetrySleep;
 use tls::TlsConfigs;
-use transport::{Call, ServerAnswer, Transport};
+use transport::{Call, ServerResponse, Transport};
 
-/// What may stand in a path as it is. A `/` in a name must not.
+/// Characters that are percent-encoded in a path segment. This includes `/`.
 const PATH_SEGMENT: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
     .remove(b'~');
 
-/// Bytes of most answers.
+/// Default size limit of a response body, in bytes.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// Bytes of the answer of `/version`.
+/// Size limit for the `/version` response body, in bytes.
 const VERSION_BYTES_MAX: usize = 1 << 10;
-/// Bytes of the answer of an HMAC.
+/// Size limit of an HMAC response body, in bytes.
 const HMAC_BYTES_MAX: usize = 1000;
 
-/// How to reach servers, and as whom.
+/// Servers, credentials and trust settings of a client.
 pub struct ClientConfig {
-    /// Addresses as users write them, each a list separated by commas; `https://` may be missing.
+    /// Server addresses. Each entry may be a comma-separated list, and `https://` is optional.
     pub endpoints: Vec<String>,
-    /// As whom.
+    /// Credentials that the client presents to the servers.
     pub credentials: Credentials,
     /// Which servers are trusted.
-    pub trust: Trust,
+    pub trust: TrustedServerCertificates,
 }
 
-/// As whom the client presents itself.
+/// Credentials that the client presents in the TLS handshake.
 pub enum Credentials {
-    /// With a certificate made for the key, of which the server takes the identity.
+    /// An API key. The client generates a certificate for it, from which the server derives the identity.
     ApiKey(ApiKey),
-    /// With this certificate.
+    /// An existing certificate with its private key.
     Certificate {
-        /// The certificate, and those between it and its root.
+        /// The client certificate, followed by any intermediate certificates.
         chain: Vec<CertificateDer<'static>>,
-        /// The private key of the first.
+        /// Private key of the client certificate.
         key: PrivateKeyDer<'static>,
     },
-    /// As nobody. Most servers refuse the connection.
+    /// No client certificate. Most servers reject the connection.
     None,
 }
 
-/// Which servers are trusted.
-pub enum Trust {
-    /// Those that the system trusts, or `SSL_CERT_FILE` and `SSL_CERT_DIR` if they are set.
+/// Which server certificates the client trusts.
+pub enum TrustedServerCertificates {
+    /// Trust the system's root certificates, or `SSL_CERT_FILE` and `SSL_CERT_DIR` if they are set.
     System,
-    /// All.
+    /// Trust any certificate, without verification.
     Insecure,
-    /// As [`Self::System`], and on this host those with exactly one of these certificates: a development
-    /// server of the same user.
+    /// Trust the system's root certificates like [`Self::System`]. For loopback addresses, also trust the given
+    /// development server certificates.
     Pinned(Vec<CertificateDer<'static>>),
 }
 
-/// A client of one server, or of several that are interchangeable. Must be used within a tokio runtime.
+/// Client of one server, or of several interchangeable servers. Must be used within a tokio runtime.
 ///
-/// Every call can fail with each [`ClientError`] that is not about configuration, and can be dropped at
-/// any time. A request is tried up to three times at one server if the network fails or the server
-/// answers 503, and then at the others.
+/// Every call can be cancelled at any time, and can fail with any [`ClientError`] that is not a configuration error.
+/// After a network failure or a 503, a request is tried up to three times on the same server, and then on the other
+/// servers.
 pub struct Client {
     endpoints: Vec<Endpoint>,
     texts: Vec<String>,
     transport: Transport,
     balancer: OnceCell<Balancer>,
     clock: Arc<dyn Clock>,
-    pause: Pause,
-    waiting: Option<Waiting>,
+    pause: RetrySleep,
+    waiting: Option<SlowResponseCallback>,
 }
 
-/// Hears which server is waited for.
-type Waiting = Box<dyn Fn(&str) + Send + Sync>;
+/// Callback that receives the address of a server that is slow to respond.
+type SlowResponseCallback = Box<dyn Fn(&str) + Send + Sync>;
 
-/// What a name in a path names, for the text of a refusal.
+/// Kind of name in a request path. Selects the error message for an invalid name.
 #[derive(Clone, Copy)]
-enum Kind {
+enum NameKind {
     Key,
     Policy,
     Identity,
@@ -132,16 +134,16 @@ enum Kind {
 }
 
 impl Client {
-    /// A client that has not connected yet. Reads the system's certificates, and with them files.
+    /// Creates a client without connecting. Reads the system's root certificates from disk.
     ///
     /// # Errors
     ///
-    /// [`ClientError`] if an address or the credentials cannot be used.
+    /// [`ClientError`] if an address or the credentials are invalid.
     pub fn new(config: ClientConfig) -> Result<Self, ClientError> {
         Self::with_pause(config, retry::sleep())
     }
 
-    fn with_pause(config: ClientConfig, pause: Pause) -> Result<Self, ClientError> {
+    fn with_pause(config: ClientConfig, pause: RetrySleep) -> Result<Self, ClientError> {
         let endpoints = Endpoint::parse_all(&config.endpoints)?;
         let tls = TlsConfigs::new(config.credentials, config.trust)?;
         Ok(Self {
@@ -158,7 +160,7 @@ impl Client {
         })
     }
 
-    /// A client for each of the servers, in their order.
+    /// Splits the client into one client per server, in the configured order.
     pub fn into_servers(self) -> Vec<Self> {
         let servers = self.endpoints.into_iter().map(|endpoint| Self {
             texts: vec![endpoint.text.clone()],
@@ -172,35 +174,37 @@ impl Client {
         servers.collect()
     }
 
-    /// Has `tell` hear which server does not answer within [`ANSWER_PATIENCE`](crate::base::limits::ANSWER_PATIENCE).
-    pub fn tell_waiting(mut self, tell: impl Fn(&str) + Send + Sync + 'static) -> Self {
+    /// Registers a callback for slow servers. It receives the address of any server that doesn't respond within
+    /// [`SLOW_RESPONSE_NOTICE_DELAY`](crate::base::limits::SLOW_RESPONSE_NOTICE_DELAY).
+    pub fn on_slow_response(mut self, tell: impl Fn(&str) + Send + Sync + 'static) -> Self {
         self.waiting = Some(Box::new(tell));
         self
     }
 
-    /// The servers, as `https://host:port`, in the order in which they were configured.
+    /// Returns the servers as `https://host:port`, in the configured order.
     pub fn endpoints(&self) -> &[String] {
         &self.texts
     }
 
-    /// `GET /version`: the version of the server. Needs no permission.
+    /// `GET /version`: returns the version of the server. Needs no permission.
     pub async fn version(&self) -> Result<VersionResponse, ClientError> {
         self.get("/version", VERSION_BYTES_MAX, status::parse_version)
             .await
     }
 
-    /// `GET /v1/live`: succeeds if the threads of the server work. Needs no permission.
+    /// `GET /v1/live`: succeeds if the server's threads are responsive. Needs no permission.
     pub async fn live(&self) -> Result<(), ClientError> {
-        self.succeed(Call::new(Method::GET, "/v1/live")).await
+        self.send_expecting_success(Call::new(Method::GET, "/v1/live"))
+            .await
     }
 
-    /// `GET /v1/ready`: succeeds if the server can serve, its keystore included.
+    /// `GET /v1/ready`: succeeds if the server and its keystore are ready to serve requests.
     pub async fn ready(&self) -> Result<(), ClientError> {
-        self.succeed(Call::new(Method::GET, "/v1/ready")).await
+        self.send_expecting_success(Call::new(Method::GET, "/v1/ready"))
+            .await
     }
 
-    /// `GET /v1/status`: the state of the server, and the time from the request to the last byte of the
-    /// answer.
+    /// `GET /v1/status`: returns the server's status, and the time from the request to the last byte of the response.
     pub async fn status(&self) -> Result<(StatusResponse, Duration), ClientError> {
         let start = Instant::now();
         let status = self
@@ -209,7 +213,9 @@ impl Client {
         Ok((status, start.elapsed()))
     }
 
-    /// `GET /v1/status` of each server, in their order, asked at once and once. Each has `limit` to answer.
+    /// Sends `GET /v1/status` to all servers concurrently, without retries and with the timeout `limit`.
+    ///
+    /// Returns one result per server, in the configured order.
     pub async fn status_of_all(
         &self,
         limit: Duration,
@@ -224,13 +230,13 @@ impl Client {
         futures_util::future::join_all(asked).await
     }
 
-    /// `GET /v1/api`: the routes of the server, in no particular order.
+    /// `GET /v1/api`: returns the routes of the server, in no particular order.
     pub async fn apis(&self) -> Result<Vec<ApiRoute>, ClientError> {
         self.get("/v1/api", RESPONSE_BYTES_MAX, status::parse_api_routes)
             .await
     }
 
-    /// `GET /v1/metrics`: the metrics in the text format of Prometheus.
+    /// `GET /v1/metrics`: returns the metrics in the Prometheus text format.
     pub async fn metrics(&self) -> Result<String, ClientError> {
         self.get("/v1/metrics", RESPONSE_BYTES_MAX, |body| {
             Ok(String::from_utf8_lossy(body).into_owned())
@@ -238,16 +244,16 @@ impl Client {
         .await
     }
 
-    /// Creates a key, from random bytes of the server.
+    /// Creates a key from random bytes that the server generates.
     pub async fn create_key(&self, name: &str) -> Result<(), ClientError> {
-        self.succeed(Call::new(
+        self.send_expecting_success(Call::new(
             Method::POST,
-            path("/v1/key/create/", Kind::Key, name)?,
+            path("/v1/key/create/", NameKind::Key, name)?,
         ))
         .await
     }
 
-    /// Creates a key from `key`, for `cipher`: `AES256` or `ChaCha20`.
+    /// Imports `key` under `name`. `cipher` is `AES256` or `ChaCha20`.
     pub async fn import_key(
         &self,
         name: &str,
@@ -255,97 +261,102 @@ impl Client {
         cipher: &str,
     ) -> Result<(), ClientError> {
         let call = post("/v1/key/import/", name, request::import(key, cipher))?;
-        self.succeed(call).await
+        self.send_expecting_success(call).await
     }
 
-    /// What is known about a key.
+    /// Returns the metadata of a key.
     pub async fn describe_key(&self, name: &str) -> Result<KeyDescription, ClientError> {
-        let path = path("/v1/key/describe/", Kind::Key, name)?;
+        let path = path("/v1/key/describe/", NameKind::Key, name)?;
         self.get(&path, RESPONSE_BYTES_MAX, key::parse_key_description)
             .await
     }
 
-    /// The same, with the versions of a key that was rotated. Servers that do not know them leave them out.
+    /// Returns the metadata of a key, with its versions if it was rotated. Servers without key versions omit them.
     pub async fn describe_key_with_versions(
         &self,
         name: &str,
     ) -> Result<KeyDescription, ClientError> {
-        let path = path("/v1/key/describe/", Kind::Key, name)? + key::WITH_VERSIONS;
+        let path = path("/v1/key/describe/", NameKind::Key, name)? + key::WITH_VERSIONS;
         self.get(&path, RESPONSE_BYTES_MAX, key::parse_key_description)
             .await
     }
 
-    /// Has new data encrypted with a new version of a key; gives its number.
+    /// Rotates a key and returns the new version number. New data is then encrypted with that version.
     pub async fn rotate_key(&self, name: &str) -> Result<u32, ClientError> {
-        let call = Call::new(Method::PUT, path("/v1/key/rotate/", Kind::Key, name)?);
-        let rotated = self.ask(&call, RESPONSE_BYTES_MAX, key::parse_key_rotation);
+        let call = Call::new(Method::PUT, path("/v1/key/rotate/", NameKind::Key, name)?);
+        let rotated = self.send_and_parse(&call, RESPONSE_BYTES_MAX, key::parse_key_rotation);
         Ok(rotated.await?.version)
     }
 
-    /// Has a key rotated every so many hours; with 0 no more.
+    /// Schedules the rotation of a key every `every_hours` hours. 0 cancels the schedule.
     pub async fn schedule_rotation(&self, name: &str, every_hours: u32) -> Result<(), ClientError> {
-        let body = to_go_json(&ScheduleRequest { every_hours });
-        self.succeed(put("/v1/key/schedule/", name, body)?).await
-    }
-
-    /// Has nobody use a key, or one version of it.
-    pub async fn disable_key(&self, name: &str, version: Option<u32>) -> Result<(), ClientError> {
-        let body = to_go_json(&VersionRequest { version });
-        self.succeed(put("/v1/key/disable/", name, body)?).await
-    }
-
-    /// Undoes [`Self::disable_key`].
-    pub async fn enable_key(&self, name: &str, version: Option<u32>) -> Result<(), ClientError> {
-        let body = to_go_json(&VersionRequest { version });
-        self.succeed(put("/v1/key/enable/", name, body)?).await
-    }
-
-    /// Removes a disabled version of a key. It can be restored for some time.
-    pub async fn remove_version(&self, name: &str, version: u32) -> Result<(), ClientError> {
-        let version = Some(version);
-        let body = to_go_json(&VersionRequest { version });
-        self.succeed(put("/v1/key/remove/", name, body)?).await
-    }
-
-    /// Brings back a deleted key or a removed version.
-    pub async fn restore_key(
-        &self,
-        name: &str,
-        restore: &RestoreRequest,
-    ) -> Result<(), ClientError> {
-        self.succeed(put("/v1/key/restore/", name, to_go_json(restore))?)
+        let body = to_go_json(&RotationScheduleRequest { every_hours });
+        self.send_expecting_success(put("/v1/key/schedule/", name, body)?)
             .await
     }
 
-    /// Forgets a deleted key or a removed version for good. Gives the names of nodes whose disks may still have it.
+    /// Disables a key, or only the given version of it.
+    pub async fn disable_key(&self, name: &str, version: Option<u32>) -> Result<(), ClientError> {
+        let body = to_go_json(&KeyVersionChangeRequest { version });
+        self.send_expecting_success(put("/v1/key/disable/", name, body)?)
+            .await
+    }
+
+    /// Enables a key or version that [`Self::disable_key`] has disabled.
+    pub async fn enable_key(&self, name: &str, version: Option<u32>) -> Result<(), ClientError> {
+        let body = to_go_json(&KeyVersionChangeRequest { version });
+        self.send_expecting_success(put("/v1/key/enable/", name, body)?)
+            .await
+    }
+
+    /// Removes a disabled key version. The version can still be restored for a limited time.
+    pub async fn remove_version(&self, name: &str, version: u32) -> Result<(), ClientError> {
+        let version = Some(version);
+        let body = to_go_json(&KeyVersionChangeRequest { version });
+        self.send_expecting_success(put("/v1/key/remove/", name, body)?)
+            .await
+    }
+
+    /// Restores a removed key or a removed version.
+    pub async fn restore_key(
+        &self,
+        name: &str,
+        restore: &RestoreOrPurgeRequest,
+    ) -> Result<(), ClientError> {
+        self.send_expecting_success(put("/v1/key/restore/", name, to_go_json(restore))?)
+            .await
+    }
+
+    /// Permanently deletes a removed key or key version. Returns the names of the nodes that may still have it on disk.
     pub async fn purge_key(
         &self,
         name: &str,
-        purge: &RestoreRequest,
+        purge: &RestoreOrPurgeRequest,
     ) -> Result<Vec<String>, ClientError> {
         let call = put("/v1/key/purge/", name, to_go_json(purge))?;
-        let purged = self.ask(&call, RESPONSE_BYTES_MAX, key::parse_key_purge);
+        let purged = self.send_and_parse(&call, RESPONSE_BYTES_MAX, key::parse_key_purge);
         Ok(purged.await?.pending)
     }
 
-    /// Deletes a key, and with it access to everything that was encrypted with it.
+    /// Deletes a key. Data that was encrypted with it can no longer be decrypted.
     pub async fn delete_key(&self, name: &str) -> Result<(), ClientError> {
-        self.succeed(Call::new(
+        self.send_expecting_success(Call::new(
             Method::DELETE,
-            path("/v1/key/delete/", Kind::Key, name)?,
+            path("/v1/key/delete/", NameKind::Key, name)?,
         ))
         .await
     }
 
-    /// A new data key, in the clear and encrypted with the key `name`; `context` may be empty, and is
-    /// needed again to decrypt.
+    /// Generates a data key and returns it both in plaintext and encrypted with the key `name`.
+    ///
+    /// `context` may be empty. Decryption requires the same context.
     pub async fn generate_key(&self, name: &str, context: &[u8]) -> Result<DataKey, ClientError> {
         let call = post("/v1/key/generate/", name, request::generate(context))?;
-        self.ask(&call, RESPONSE_BYTES_MAX, response::parse_data_key)
+        self.send_and_parse(&call, RESPONSE_BYTES_MAX, response::parse_data_key)
             .await
     }
 
-    /// Encrypts `plaintext`, which should be small; `context` as with [`Self::generate_key`].
+    /// Encrypts a small `plaintext`. As with [`Self::generate_key`], decryption requires the same `context`.
     pub async fn encrypt(
         &self,
         name: &str,
@@ -357,11 +368,11 @@ impl Client {
             name,
             request::encrypt(plaintext, context),
         )?;
-        self.ask(&call, RESPONSE_BYTES_MAX, response::parse_ciphertext)
+        self.send_and_parse(&call, RESPONSE_BYTES_MAX, response::parse_ciphertext)
             .await
     }
 
-    /// Decrypts what [`Self::generate_key`] or [`Self::encrypt`] returned for the same `context`.
+    /// Decrypts a ciphertext that [`Self::generate_key`] or [`Self::encrypt`] returned for the same `context`.
     pub async fn decrypt(
         &self,
         name: &str,
@@ -373,34 +384,35 @@ impl Client {
             name,
             request::decrypt(ciphertext, context),
         )?;
-        self.ask(&call, RESPONSE_BYTES_MAX, response::parse_plaintext)
+        self.send_and_parse(&call, RESPONSE_BYTES_MAX, response::parse_plaintext)
             .await
     }
 
-    /// The HMAC-SHA-256 of `message`.
+    /// Computes the HMAC-SHA-256 of `message` with the key `name`.
     pub async fn hmac(&self, name: &str, message: &[u8]) -> Result<Vec<u8>, ClientError> {
-        let call = Call::new(Method::PUT, path("/v1/key/hmac/", Kind::Key, name)?)
+        let call = Call::new(Method::PUT, path("/v1/key/hmac/", NameKind::Key, name)?)
             .with_body(request::hmac(message));
-        self.ask(&call, HMAC_BYTES_MAX, response::parse_hmac).await
+        self.send_and_parse(&call, HMAC_BYTES_MAX, response::parse_hmac)
+            .await
     }
 
-    /// What is known about a policy, without its rules.
+    /// Returns the metadata of a policy, without its rules.
     pub async fn describe_policy(&self, name: &str) -> Result<PolicyDescription, ClientError> {
-        let path = path("/v1/policy/describe/", Kind::Policy, name)?;
+        let path = path("/v1/policy/describe/", NameKind::Policy, name)?;
         self.get(&path, RESPONSE_BYTES_MAX, policy::parse_policy_description)
             .await
     }
 
-    /// A policy with its rules.
+    /// Returns a policy with its rules.
     pub async fn get_policy(&self, name: &str) -> Result<PolicyResponse, ClientError> {
-        let path = path("/v1/policy/read/", Kind::Policy, name)?;
+        let path = path("/v1/policy/read/", NameKind::Policy, name)?;
         self.get(&path, RESPONSE_BYTES_MAX, policy::parse_policy)
             .await
     }
 
-    /// What is known about an identity.
+    /// Returns the metadata of an identity.
     pub async fn describe_identity(&self, id: &str) -> Result<IdentityDescription, ClientError> {
-        let path = path("/v1/identity/describe/", Kind::Identity, id)?;
+        let path = path("/v1/identity/describe/", NameKind::Identity, id)?;
         self.get(
             &path,
             RESPONSE_BYTES_MAX,
@@ -409,38 +421,40 @@ impl Client {
         .await
     }
 
-    /// What is known about the identity that this client has. Needs no permission.
+    /// Returns the metadata of this client's own identity. Needs no permission.
     pub async fn describe_self(&self) -> Result<SelfDescription, ClientError> {
         let path = "/v1/identity/self/describe";
         self.get(path, RESPONSE_BYTES_MAX, identity::parse_self_description)
             .await
     }
 
-    /// The audit log, from now on. Waits for the head of the answer, which original servers do not send
-    /// before the first event.
+    /// Subscribes to new audit events. Waits for the response headers, which MinIO KES only sends with the first event.
     pub async fn audit_log(&self) -> Result<LogStream<AuditEvent>, ClientError> {
         self.stream("/v1/log/audit").await.map(LogStream::new)
     }
 
-    /// The error log, from now on; as [`Self::audit_log`].
+    /// Subscribes to new error log events. Waits for the response headers, which MinIO KES only sends with the first
+    /// event.
     pub async fn error_log(&self) -> Result<LogStream<ErrorEvent>, ClientError> {
         self.stream("/v1/log/error").await.map(LogStream::new)
     }
 
-    /// `PUT /v1/log/level`: changes what the error log keeps, if `change` says so, and tells what holds.
-    pub async fn log_level(&self, change: &LevelChange) -> Result<LogLevels, ClientError> {
-        let call = Call::new(Method::PUT, "/v1/log/level").with_body(log_level::change(change));
-        self.ask(&call, RESPONSE_BYTES_MAX, log_level::parse_log_levels)
+    /// `PUT /v1/log/level`: changes the error log levels and returns the resulting levels. An empty `change` only reads
+    /// them.
+    pub async fn log_level(&self, change: &ModuleLevelOverride) -> Result<LogLevels, ClientError> {
+        let call =
+            Call::new(Method::PUT, "/v1/log/level").with_body(log_level::encode_change(change));
+        self.send_and_parse(&call, RESPONSE_BYTES_MAX, log_level::parse_log_levels)
             .await
     }
 
-    async fn stream(&self, path: &str) -> Result<ServerAnswer, ClientError> {
+    async fn stream(&self, path: &str) -> Result<ServerResponse, ClientError> {
         let mut call = Call::new(Method::GET, path);
         call.timeout = None;
         self.send(&call).await?.into_success().await
     }
 
-    async fn succeed(&self, call: Call) -> Result<(), ClientError> {
+    async fn send_expecting_success(&self, call: Call) -> Result<(), ClientError> {
         self.send(&call).await?.into_success().await.map(drop)
     }
 
@@ -450,10 +464,11 @@ impl Client {
         limit: usize,
         parse: impl Fn(&[u8]) -> Result<T, serde_json::Error>,
     ) -> Result<T, ClientError> {
-        self.ask(&Call::new(Method::GET, path), limit, parse).await
+        self.send_and_parse(&Call::new(Method::GET, path), limit, parse)
+            .await
     }
 
-    async fn ask<T>(
+    async fn send_and_parse<T>(
         &self,
         call: &Call,
         limit: usize,
@@ -463,9 +478,9 @@ impl Client {
     }
 }
 
-/// What a successful answer says.
+/// Reads and parses the body of a successful response. Any other status becomes an error.
 async fn read<T>(
-    answer: ServerAnswer,
+    answer: ServerResponse,
     limit: usize,
     parse: impl Fn(&[u8]) -> Result<T, serde_json::Error>,
 ) -> Result<T, ClientError> {
@@ -475,22 +490,23 @@ async fn read<T>(
 }
 
 fn post(route: &str, name: &str, body: Vec<u8>) -> Result<Call, ClientError> {
-    let mut call = Call::new(Method::POST, path(route, Kind::Key, name)?).with_body(body);
+    let mut call = Call::new(Method::POST, path(route, NameKind::Key, name)?).with_body(body);
     call.announces_json = true;
     Ok(call)
 }
 
 fn put(route: &str, name: &str, body: Vec<u8>) -> Result<Call, ClientError> {
-    let mut call = Call::new(Method::PUT, path(route, Kind::Key, name)?).with_body(body);
+    let mut call = Call::new(Method::PUT, path(route, NameKind::Key, name)?).with_body(body);
     call.announces_json = true;
     Ok(call)
 }
 
-/// `route` with `name` as its last segment, whatever `name` contains: the server says what is wrong with
-/// it. Only `.` and `..` never get there, since every URL library takes them for directions, percent-encoded
-/// or not; they are refused here, in the server's words.
-fn path(route: &str, kind: Kind, name: &str) -> Result<String, ClientError> {
-    ensure_no_key(name)?;
+/// Appends `name` to `route` as one percent-encoded segment. Validating the name is left to the server.
+///
+/// `.` and `..` are rejected here, with the server's error message, because URL libraries resolve them even if they are
+/// percent-encoded.
+fn path(route: &str, kind: NameKind, name: &str) -> Result<String, ClientError> {
+    reject_secret_as_name(name)?;
     if name != "." && name != ".." {
         return Ok(format!(
             "{route}{}",
@@ -498,17 +514,19 @@ fn path(route: &str, kind: Kind, name: &str) -> Result<String, ClientError> {
         ));
     }
     let message = match kind {
-        Kind::Key => format!("key name '{name}' is empty, too long or contains invalid characters"),
-        Kind::Policy => {
+        NameKind::Key => {
+            format!("key name '{name}' is empty, too long or contains invalid characters")
+        }
+        NameKind::Policy => {
             format!("policy name '{name}' is empty, too long or contains invalid characters")
         }
-        Kind::Identity => {
+        NameKind::Identity => {
             format!("identity '{name}' is empty, too long or contains invalid characters")
         }
-        Kind::Member => {
+        NameKind::Member => {
             format!("member name '{name}' is empty, too long or contains invalid characters")
         }
-        Kind::Pattern => format!("listing pattern '{name}' is empty, too long or is invalid"),
+        NameKind::Pattern => format!("listing pattern '{name}' is empty, too long or is invalid"),
     };
     Err(ClientError::Api {
         status: 400,
@@ -516,9 +534,9 @@ fn path(route: &str, kind: Kind, name: &str) -> Result<String, ClientError> {
     })
 }
 
-/// Refuses a secret in the place of a name, before anybody else sees it.
-fn ensure_no_key(name: &str) -> Result<(), ClientError> {
-    match is_key(name) {
+/// Rejects a secret key that was passed as a name, so that the key is never sent.
+fn reject_secret_as_name(name: &str) -> Result<(), ClientError> {
+    match has_key_prefix(name) {
         false => Ok(()),
         true => Err(ClientError::Api {
             status: 400,

@@ -1,55 +1,58 @@
-//! Changes of policies and of who is under them. Only servers of a cluster have these calls, and
-//! those of before 2023-10.
+//! Client calls that change policies and their assignments. Only cluster nodes and servers older than 2023-10 have
+//! these routes.
 
 use reqwest::Method;
 
 use super::error::ClientError;
 use super::transport::Call;
-use super::{Client, Kind, ensure_no_key, path};
-use crate::wire::policy_request::{self, PolicyRequest};
+use super::{Client, NameKind, path, reject_secret_as_name};
+use crate::wire::policy_request::{self, WritePolicyRequest};
 
 impl Client {
-    /// `POST /v1/policy/write/`: writes a policy, over the one of that name.
+    /// `POST /v1/policy/write/`: creates a policy, or replaces the policy with the same name.
     pub async fn write_policy(
         &self,
         name: &str,
-        policy: &PolicyRequest,
+        policy: &WritePolicyRequest,
     ) -> Result<(), ClientError> {
-        let path = path("/v1/policy/write/", Kind::Policy, name)?;
+        let path = path("/v1/policy/write/", NameKind::Policy, name)?;
         self.post_json(&path, policy_request::policy_request(policy))
             .await
     }
 
-    /// `POST /v1/policy/assign/`: puts an identity under a policy, whatever it was under.
+    /// `POST /v1/policy/assign/`: assigns a policy to an identity, replacing any previous assignment.
     pub async fn assign_policy(&self, name: &str, identity: &str) -> Result<(), ClientError> {
-        ensure_no_key(identity)?;
-        let path = path("/v1/policy/assign/", Kind::Policy, name)?;
+        reject_secret_as_name(identity)?;
+        let path = path("/v1/policy/assign/", NameKind::Policy, name)?;
         self.post_json(&path, policy_request::assign_request(identity))
             .await
     }
 
-    /// `DELETE /v1/policy/delete/`: deletes a policy, and takes it from everybody.
+    /// `DELETE /v1/policy/delete/`: deletes a policy and all its assignments.
     pub async fn delete_policy(&self, name: &str) -> Result<(), ClientError> {
-        let path = path("/v1/policy/delete/", Kind::Policy, name)?;
-        self.succeed(Call::new(Method::DELETE, path)).await
+        let path = path("/v1/policy/delete/", NameKind::Policy, name)?;
+        self.send_expecting_success(Call::new(Method::DELETE, path))
+            .await
     }
 
-    /// The same, unless somebody is under the policy: that is refused with 409.
+    /// Deletes a policy unless it is assigned to an identity, in which case the server responds with 409.
     pub async fn delete_unused_policy(&self, name: &str) -> Result<(), ClientError> {
-        let path = path("/v1/policy/delete/", Kind::Policy, name)?;
+        let path = path("/v1/policy/delete/", NameKind::Policy, name)?;
         let path = format!("{path}?{}", policy_request::ONLY_UNUSED);
-        self.succeed(Call::new(Method::DELETE, path)).await
+        self.send_expecting_success(Call::new(Method::DELETE, path))
+            .await
     }
 
-    /// `DELETE /v1/identity/delete/`: takes an identity from under its policy.
+    /// `DELETE /v1/identity/delete/`: removes the policy assignment of an identity.
     pub async fn delete_identity(&self, identity: &str) -> Result<(), ClientError> {
-        let path = path("/v1/identity/delete/", Kind::Identity, identity)?;
-        self.succeed(Call::new(Method::DELETE, path)).await
+        let path = path("/v1/identity/delete/", NameKind::Identity, identity)?;
+        self.send_expecting_success(Call::new(Method::DELETE, path))
+            .await
     }
 
     async fn post_json(&self, path: &str, body: Vec<u8>) -> Result<(), ClientError> {
         let mut call = Call::new(Method::POST, path).with_body(body);
         call.announces_json = true;
-        self.succeed(call).await
+        self.send_expecting_success(call).await
     }
 }

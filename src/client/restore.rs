@@ -1,5 +1,6 @@
-//! Uploads a backup into a cluster, piece by piece, to restore it or to add what is missing. All pieces go to the
-//! server that began: it collects them, and no other server knows of them.
+//! Uploads a snapshot file to a cluster in chunks, to restore it or to merge missing keys from it.
+//!
+//! All chunks go to the server that started the upload, because no other server knows about the upload.
 
 use std::io;
 use std::path::Path;
@@ -13,35 +14,37 @@ use super::cluster::REWRITE_TIMEOUT;
 use super::endpoint::Endpoint;
 use super::error::ClientError;
 use super::snapshot::SNAPSHOT_BYTES_MAX;
-use super::transport::{Call, ServerAnswer};
+use super::transport::{Call, ServerResponse};
 use super::{Client, PATH_SEGMENT, RESPONSE_BYTES_MAX, read};
 use crate::wire::cluster::{self, MergeSummary, RESTORE_CHUNK_BYTES_MAX, RestoreSummary};
 
-/// Of an answer with three times [`cluster::MERGED_NAMES_MAX`] names of keys.
+/// Size limit for a merge response. Large enough for three lists of [`cluster::MERGED_NAMES_MAX`] key names.
 const MERGE_BYTES_MAX: usize = 4 << 20;
 
 impl Client {
-    /// Restores the backup in the file `path`, and tells what is there now.
+    /// Restores the snapshot file at `path` and returns a summary of the restored data.
     ///
-    /// Nothing changes before the whole file has arrived. After an error it can be started over; a new
-    /// restore replaces an unfinished one. The last request is sent once: if its
-    /// answer is lost, only the status of the cluster tells what became of it.
+    /// Nothing changes until the whole file has arrived. After an error the restore can be started again, which
+    /// replaces an unfinished upload. The final request is not retried: if its response is lost, only the cluster
+    /// status shows the outcome.
     ///
     /// # Errors
     ///
-    /// Also [`ClientError::File`].
+    /// [`ClientError::File`] if the file cannot be read, in addition to the errors of any call.
     pub async fn restore_snapshot(&self, path: &Path) -> Result<RestoreSummary, ClientError> {
         let (begin, commit) = ("/v1/cluster/restore/begin", "/v1/cluster/restore/commit/");
         let answer = self.upload(path, begin, commit).await?;
         read(answer, RESPONSE_BYTES_MAX, cluster::parse_restore_summary).await
     }
 
-    /// Adds the keys to the cluster that only the backup in the file `path` has, or with `is_trial` tells only which
-    /// they are. After an error it can be started over.
+    /// Adds missing keys to the cluster from the snapshot file at `path`. With `is_trial`, only reports the keys that
+    /// would be added.
+    ///
+    /// A failed merge can be retried.
     ///
     /// # Errors
     ///
-    /// Also [`ClientError::File`].
+    /// [`ClientError::File`] if the file cannot be read, in addition to the usual request errors.
     pub async fn merge_snapshot(
         &self,
         path: &Path,
@@ -55,25 +58,25 @@ impl Client {
         read(answer, MERGE_BYTES_MAX, cluster::parse_merge_summary).await
     }
 
-    /// Asks `begin` for an upload, sends the file, and tells `end` to go on with it.
+    /// Uploads a snapshot file. `begin` and `end` are the API routes that start and complete the upload.
     async fn upload(
         &self,
         path: &Path,
         begin: &str,
         end: &str,
-    ) -> Result<ServerAnswer, ClientError> {
+    ) -> Result<ServerResponse, ClientError> {
         let mut file = open(path).await?;
         let answer = self.send(&Call::new(Method::POST, begin)).await?;
         let endpoint = answer.endpoint.clone();
         let begun = read(answer, RESPONSE_BYTES_MAX, cluster::parse_restore_begun).await?;
         let id = utf8_percent_encode(&begun.id, PATH_SEGMENT).to_string();
-        self.send_pieces(&endpoint, &id, path, &mut file).await?;
+        self.send_chunks(&endpoint, &id, path, &mut file).await?;
         let call = Call::new(Method::POST, format!("{end}{id}")).with_timeout(REWRITE_TIMEOUT);
         self.transport.send(&endpoint, &call).await
     }
 
-    /// Sends the pieces in order. One whose answer is lost is sent again to the same place.
-    async fn send_pieces(
+    /// Sends the chunks in order. A chunk whose response is lost is resent with the same offset.
+    async fn send_chunks(
         &self,
         endpoint: &Endpoint,
         id: &str,
@@ -97,7 +100,7 @@ impl Client {
     }
 }
 
-/// Opens a backup, if it can be one.
+/// Opens a snapshot file. Fails if it is not a regular file, is empty or is too large.
 async fn open(path: &Path) -> Result<File, ClientError> {
     let failed = |operation: &'static str| move |source| ClientError::file(operation, path, source);
     let file = File::open(path).await.map_err(failed("open"))?;
@@ -111,7 +114,7 @@ async fn open(path: &Path) -> Result<File, ClientError> {
     Err(failed("read")(io::Error::other(problem)))
 }
 
-/// The next piece, as large as may be; empty at the end of the file.
+/// Reads the next chunk of up to `RESTORE_CHUNK_BYTES_MAX` bytes. The chunk is empty at the end of the file.
 async fn next_chunk(file: &mut File) -> io::Result<Vec<u8>> {
     let mut chunk = Vec::with_capacity(RESTORE_CHUNK_BYTES_MAX);
     let limit = RESTORE_CHUNK_BYTES_MAX as u64;

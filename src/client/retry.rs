@@ -1,49 +1,50 @@
-//! When a request is tried again, and how long to wait before.
+//! Retry policy: which failures are retried, and the delay between attempts.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::ClientError;
-use super::transport::ServerAnswer;
+use super::transport::ServerResponse;
+use crate::base::backoff::random_up_to;
 use crate::crypto::random;
 
-/// Tries of one request at one server, the first included.
-pub(super) const TRIES_MAX: usize = 3;
+/// Maximum number of attempts per request and server, including the first.
+pub(super) const ATTEMPTS_MAX: usize = 3;
 
-/// Waits for a time. Replaced in tests.
-pub(super) type Pause =
+/// Function that sleeps between attempts. Tests replace it.
+pub(super) type RetrySleep =
     Arc<dyn Fn(Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
-/// Really waits.
-pub(super) fn sleep() -> Pause {
+/// Returns a `RetrySleep` that sleeps on the tokio timer.
+pub(super) fn sleep() -> RetrySleep {
     Arc::new(|time| Box::pin(tokio::time::sleep(time)))
 }
 
-/// Whether the same server may do better if it is asked again: the network failed, or the server said
-/// that it is not ready.
-pub(super) fn is_worth_another_try(result: &Result<ServerAnswer, ClientError>) -> bool {
+/// Returns whether to retry on the same server: the network failed, or the server responded with 503.
+pub(super) fn is_retryable(result: &Result<ServerResponse, ClientError>) -> bool {
     match result {
         Ok(answer) => answer.status() == 503,
         Err(error) => error.is_connection(),
     }
 }
 
-/// Whether another server may do better: this one could not be asked, or failed. Of the failures, 501
-/// says that the server does not know the call, which another one will not, either.
-pub(super) fn is_failure(result: &Result<ServerAnswer, ClientError>) -> bool {
+/// Returns whether to try another server: this one was unreachable or responded with a 5xx status.
+///
+/// 501 is excluded, because the other servers won't implement the call either.
+pub(super) fn needs_failover(result: &Result<ServerResponse, ClientError>) -> bool {
     match result {
         Ok(answer) => answer.status() >= 500 && answer.status() != 501,
         Err(_) => true,
     }
 }
 
-/// 200 ms and a random part, so that clients do not come back all at once.
+/// Returns the retry delay: 200 ms plus jitter, so that clients don't all retry at once.
 pub(super) fn delay() -> Duration {
-    Duration::from_millis(200 + u64::from(random_number() % 800))
+    Duration::from_millis(200) + random_up_to(Duration::from_millis(800))
 }
 
-/// A random number that need not be secret.
+/// Returns a random number for non-cryptographic use.
 pub(super) fn random_number() -> u32 {
     random::array().map(u32::from_le_bytes).unwrap_or(0)
 }

@@ -1,4 +1,4 @@
-//! Downloads a backup of a cluster into a file. It is encrypted: nothing of it can be read here.
+//! Downloads a cluster snapshot file. The snapshot is encrypted, and the client can't decrypt it.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -8,46 +8,46 @@ use reqwest::Method;
 use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
 
-use super::draft::Draft;
+use super::atomic_file::AtomicFile;
 use super::error::ClientError;
-use super::transport::{Call, ServerAnswer};
+use super::transport::{Call, ServerResponse};
 use super::{Client, RESPONSE_BYTES_MAX, read};
 use crate::base::clock::Timestamp;
 use crate::crypto::at_rest::{BACKUP_HEAD_BYTES, BackupHeader};
 use crate::wire::cluster::{self, SNAPSHOT_CONTENT_TYPE, SnapshotSummary};
 
 const SNAPSHOT: &str = "/v1/cluster/snapshot";
-const SNAPSHOT_ALONE: &str = "/v1/cluster/snapshot/alone";
+const LOCAL_SNAPSHOT: &str = "/v1/cluster/snapshot/alone";
 const INSPECT: &str = "/v1/cluster/snapshot/inspect";
 
-/// Largest backup: several times what the largest number of keys takes.
+/// Maximum snapshot file size. Several times what a cluster at its key limit needs.
 pub(super) const SNAPSHOT_BYTES_MAX: u64 = 16 << 30;
-/// Time until the server begins to send, retries included.
+/// Timeout for the server to start sending the snapshot, including retries.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(2 * 60);
-/// Time without any data while it sends.
+/// Maximum time without data during the download.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A backup that was saved.
+/// Result of saving a snapshot file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SavedSnapshot {
-    /// Its size.
+    /// Size of the file in bytes.
     pub bytes: u64,
-    /// What is in it, if the server can tell.
+    /// Summary of the contents, or `None` if the server could not provide one.
     pub summary: Option<SnapshotSummary>,
-    /// Why it may be old, if it may.
-    pub old: Option<OldData>,
+    /// Set if the snapshot came from a single server's local data, and may therefore lack recent changes.
+    pub old: Option<StaleSnapshot>,
 }
 
-/// What makes a backup that one server has made without the others.
+/// Details of a possibly stale snapshot, taken from a single server's local data.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OldData {
-    /// What kept the cluster from making one.
+pub struct StaleSnapshot {
+    /// Why the cluster could not make the snapshot.
     pub reason: String,
-    /// Until when it has every change, if that is known.
+    /// The snapshot includes all changes made before this time. `None` if unknown.
     pub complete_until: Option<Timestamp>,
 }
 
-impl fmt::Display for OldData {
+impl fmt::Display for StaleSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("saved by a single server without the others, and ")?;
         match self.complete_until {
@@ -58,33 +58,35 @@ impl fmt::Display for OldData {
     }
 }
 
-/// The beginning of a backup, and what is known of it.
-struct Known {
+/// Header and summary of a snapshot file.
+struct SnapshotInfo {
     header: BackupHeader,
-    /// `None` if the server cannot open it, or is too old to tell.
+    /// `None` if the server cannot decrypt the snapshot, or is too old to inspect it.
     summary: Option<SnapshotSummary>,
 }
 
 impl Client {
-    /// `GET /v1/cluster/snapshot`: writes a backup to `path`.
+    /// `GET /v1/cluster/snapshot`: writes a snapshot file to `path`.
     ///
-    /// The file is complete when it appears, and can be read by its owner only. It replaces an older one; but one
-    /// of another cluster, or with far more keys, only with `force`. If the cluster cannot make one, a server makes it of
-    /// what it has; that replaces none, either.
+    /// The file appears only when it is complete, and only its owner can read it. If the cluster cannot make a
+    /// snapshot, a single server makes one from its local data.
+    ///
+    /// An existing file is replaced. This requires `force` if the existing snapshot is from another cluster or has far
+    /// more keys, or if a single server made the new one.
     ///
     /// # Errors
     ///
-    /// Also [`ClientError::File`] and [`ClientError::NotReplaced`]; then, as after any error, the older file is
-    /// what it was.
+    /// [`ClientError::File`] or [`ClientError::NotReplaced`], in addition to the errors of any call. After any error,
+    /// the existing file is unchanged.
     pub async fn save_snapshot(
         &self,
         path: &Path,
         force: bool,
     ) -> Result<SavedSnapshot, ClientError> {
-        let (mut answer, old_data) = self.request_snapshot_of_any().await?;
-        let mut draft = Draft::create(path).await?;
+        let (mut answer, old_data) = self.request_snapshot_with_fallback().await?;
+        let mut draft = AtomicFile::create(path).await?;
         let (mut bytes, mut head) = (0, Vec::new());
-        while let Some(chunk) = answer.chunk_within(STALL_TIMEOUT).await? {
+        while let Some(chunk) = answer.chunk_with_timeout(STALL_TIMEOUT).await? {
             bytes += chunk.len() as u64;
             if bytes > SNAPSHOT_BYTES_MAX {
                 let limit = usize::try_from(SNAPSHOT_BYTES_MAX).unwrap_or(usize::MAX);
@@ -99,13 +101,13 @@ impl Client {
         }
         let new = self.inspect(head).await;
         if let Some(new) = new.as_ref().filter(|_| !force)
-            && let Some(old) = self.inspect(head_of(path).await).await
-            && let Some(reason) = objection(&old, new, old_data.as_ref())
+            && let Some(old) = self.inspect(read_file_head(path).await).await
+            && let Some(reason) = reason_not_to_replace(&old, new, old_data.as_ref())
         {
             let mut instead = path.as_os_str().to_owned();
             instead.push(".new");
             let instead = PathBuf::from(instead);
-            draft.rename(instead.clone());
+            draft.set_final_path(instead.clone());
             draft.finish().await?;
             let path = path.to_owned();
             return Err(ClientError::NotReplaced {
@@ -123,10 +125,10 @@ impl Client {
         })
     }
 
-    /// The backup of the cluster, or if that cannot make one, of a single server.
-    async fn request_snapshot_of_any(
+    /// Requests a snapshot from the cluster, and falls back to a single server's local data on 503.
+    async fn request_snapshot_with_fallback(
         &self,
-    ) -> Result<(ServerAnswer, Option<OldData>), ClientError> {
+    ) -> Result<(ServerResponse, Option<StaleSnapshot>), ClientError> {
         let reason = match self.request_snapshot(SNAPSHOT).await {
             Err(ClientError::Api {
                 status: 503,
@@ -134,16 +136,16 @@ impl Client {
             }) => message,
             other => return other.map(|answer| (answer, None)),
         };
-        match self.request_snapshot(SNAPSHOT_ALONE).await {
+        match self.request_snapshot(LOCAL_SNAPSHOT).await {
             Ok(answer) => {
                 let complete_until = answer.last_modified();
-                let old = OldData {
+                let old = StaleSnapshot {
                     reason,
                     complete_until,
                 };
                 Ok((answer, Some(old)))
             }
-            // The first reason says more, also if the server is too old for this.
+            // Report the first error, which is more informative. An old server may not even support the fallback.
             Err(_) => Err(ClientError::Api {
                 status: 503,
                 message: reason,
@@ -151,21 +153,22 @@ impl Client {
         }
     }
 
-    /// What is in the backup that begins with `head`; `None` if it is none.
-    async fn inspect(&self, head: Vec<u8>) -> Option<Known> {
+    /// Parses the snapshot file header in `head`, and asks the server to summarize the snapshot. Returns `None` if the
+    /// header is invalid.
+    async fn inspect(&self, head: Vec<u8>) -> Option<SnapshotInfo> {
         let header = BackupHeader::read(&mut head.as_slice()).ok()?;
         let call = Call::new(Method::POST, INSPECT).with_body(head);
         let summary = async {
             let answer = self.send(&call).await?;
             read(answer, RESPONSE_BYTES_MAX, cluster::parse_snapshot_summary).await
         };
-        // A backup is not lost because nobody can say what is in it.
+        // Ignore the error: a missing summary must not prevent saving the snapshot.
         let summary = summary.await.ok();
-        Some(Known { header, summary })
+        Some(SnapshotInfo { header, summary })
     }
 
-    /// The answer, of which only the head has been read.
-    async fn request_snapshot(&self, path: &str) -> Result<ServerAnswer, ClientError> {
+    /// Requests a snapshot and returns the response with its body still unread.
+    async fn request_snapshot(&self, path: &str) -> Result<ServerResponse, ClientError> {
         let mut call = Call::new(Method::GET, path);
         call.timeout = None;
         let answer = tokio::time::timeout(PREPARE_TIMEOUT, self.send(&call)).await;
@@ -180,7 +183,8 @@ impl Client {
         };
         let answer = answer?.into_success().await?;
         match answer.content_type() {
-            // The page of a proxy must not pass for a backup until the day it is needed.
+            // Check the content type, so that a proxy's HTML page isn't saved as a snapshot and noticed only during a
+            // restore.
             SNAPSHOT_CONTENT_TYPE => Ok(answer),
             other => Err(ClientError::InvalidResponse(format!(
                 "kes: invalid server response: expected a snapshot, not '{other}'"
@@ -189,21 +193,26 @@ impl Client {
     }
 }
 
-/// The beginning of the file at `path`; nothing if there is none.
-async fn head_of(path: &Path) -> Vec<u8> {
+/// Returns the first bytes of the file at `path`, or an empty vector if it can't be opened.
+async fn read_file_head(path: &Path) -> Vec<u8> {
     let mut head = Vec::new();
     if let Ok(file) = File::open(path).await {
         let mut beginning = file.take(BACKUP_HEAD_BYTES as u64);
-        // What cannot be read cannot be compared, either.
+        // Ignore the error: an unreadable file is not compared with the new snapshot.
         let _ = beginning.read_to_end(&mut head).await;
     }
     head
 }
 
-/// What speaks against replacing the backup `old` with `new`. A job that saves to the same file again and again
-/// never hears of it, unless keys are gone or the new one has `old_data`.
-fn objection(old: &Known, new: &Known, old_data: Option<&OldData>) -> Option<String> {
-    let keys = |known: &Known| known.summary.as_ref().map(|summary| summary.keys);
+/// Returns why the existing snapshot file should not be overwritten, or `None` if overwriting is safe.
+///
+/// A regular backup job is blocked only if many keys were lost, or if the new snapshot may be stale (`old_data`).
+fn reason_not_to_replace(
+    old: &SnapshotInfo,
+    new: &SnapshotInfo,
+    old_data: Option<&StaleSnapshot>,
+) -> Option<String> {
+    let keys = |known: &SnapshotInfo| known.summary.as_ref().map(|summary| summary.keys);
     let (old_keys, new_keys) = (keys(old), keys(new));
     if old_keys == Some(0) {
         return None;
@@ -220,7 +229,7 @@ fn objection(old: &Known, new: &Known, old_data: Option<&OldData>) -> Option<Str
             "the old snapshot has {old} keys, and the new one {new}"
         )),
         (Some(_), _) => None,
-        // It is sealed under a root key that the server does not have any more.
+        // The old snapshot is encrypted with a root key that the server no longer has.
         (None, 0) if !new.summary.as_ref()?.keys_elsewhere => {
             Some("the new snapshot has no keys".to_owned())
         }
@@ -233,8 +242,9 @@ mod tests {
     use super::*;
     use crate::crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, RootKey, Sealer};
 
-    /// A backup of the cluster `cluster` with so many keys, if that is known.
-    fn backup(cluster: u8, keys: Option<u64>) -> Known {
+    /// Builds test snapshot metadata with the given cluster ID and key count. If `keys` is `None`, the summary is
+    /// omitted.
+    fn backup(cluster: u8, keys: Option<u64>) -> SnapshotInfo {
         let key = RootKey::generate().expect("a root key");
         let sealer = Sealer::new(&key, ClusterId([cluster; 16]), 1);
         let writer = sealer.seal_backup(Vec::new(), &[1; BACKUP_RANDOM_BYTES]);
@@ -243,14 +253,14 @@ mod tests {
             keys,
             ..SnapshotSummary::default()
         };
-        Known {
+        SnapshotInfo {
             header: BackupHeader::read(&mut sealed.as_slice()).expect("a header"),
             summary: keys.map(summary),
         }
     }
 
     #[test]
-    fn only_a_backup_that_lost_keys_is_kept_from_replacing_another() {
+    fn replacing_a_backup_is_rejected_only_if_keys_would_be_lost() {
         for (old, new, expected) in [
             ((1, Some(9)), (1, Some(9)), None),
             ((1, Some(9)), (1, Some(5)), None),
@@ -280,27 +290,28 @@ mod tests {
                 Some("the old snapshot is of another cluster, 01010101010101010101010101010101"),
             ),
         ] {
-            let found = objection(&backup(old.0, old.1), &backup(new.0, new.1), None);
+            let found = reason_not_to_replace(&backup(old.0, old.1), &backup(new.0, new.1), None);
             assert_eq!(found.as_deref(), expected, "{old:?} {new:?}");
         }
     }
 
     #[test]
-    fn a_cluster_without_keys_of_its_own_goes_on_after_a_rotation() {
+    fn with_an_external_keystore_an_empty_backup_replaces_an_undecryptable_one() {
         let mut new = backup(1, Some(0));
         if let Some(summary) = &mut new.summary {
             summary.keys_elsewhere = true;
         }
-        assert_eq!(objection(&backup(1, None), &new, None), None);
+        assert_eq!(reason_not_to_replace(&backup(1, None), &new, None), None);
     }
 
     #[test]
-    fn what_may_be_old_replaces_nothing() {
-        let old_data = OldData {
+    fn a_stale_snapshot_does_not_replace_an_existing_file() {
+        let old_data = StaleSnapshot {
             reason: "no leader".to_owned(),
             complete_until: Timestamp::parse_rfc3339("2026-12-20T23:00:00Z"),
         };
-        let found = objection(&backup(1, Some(1)), &backup(1, Some(9)), Some(&old_data));
+        let found =
+            reason_not_to_replace(&backup(1, Some(1)), &backup(1, Some(9)), Some(&old_data));
         let expected = "the new snapshot may be older: saved by a single server without the others, and changes after \
             2026-12-20T23:00:00Z may be missing (no leader)";
         assert_eq!(found.as_deref(), Some(expected));

@@ -1,26 +1,25 @@
-//! The log of a server as it is written.
+//! Streams the log events of a server.
 
 use std::marker::PhantomData;
 
 use serde::de::DeserializeOwned;
 
 use super::error::ClientError;
-use super::transport::ServerAnswer;
+use super::transport::ServerResponse;
 
-/// Largest event that is read.
+/// Maximum size of an event, in bytes.
 const EVENT_BYTES_MAX: usize = 1 << 20;
 
-/// The events of a log, from the moment of the request on. Ends when the server closes it, or with the
-/// first error.
+/// A live stream of a server's log events. Ends when the server closes it, or after the first error.
 pub struct LogStream<T> {
-    /// `None` once the stream has ended.
-    answer: Option<ServerAnswer>,
+    /// The response being read, or `None` once the stream has ended.
+    answer: Option<ServerResponse>,
     buffer: Vec<u8>,
     events: PhantomData<fn() -> T>,
 }
 
 impl<T: DeserializeOwned> LogStream<T> {
-    pub(super) fn new(answer: ServerAnswer) -> Self {
+    pub(super) fn new(answer: ServerResponse) -> Self {
         Self {
             answer: Some(answer),
             buffer: Vec::new(),
@@ -28,9 +27,9 @@ impl<T: DeserializeOwned> LogStream<T> {
         }
     }
 
-    /// Waits for the next event. `None` when the server has closed the log.
+    /// Waits for the next event. Returns `None` when the stream has ended.
     ///
-    /// Can be dropped while it waits without losing an event.
+    /// Cancel-safe: dropping the future doesn't lose an event.
     pub async fn next(&mut self) -> Option<Result<T, ClientError>> {
         loop {
             match self.take_event() {
@@ -59,7 +58,7 @@ impl<T: DeserializeOwned> LogStream<T> {
         Some(Err(error))
     }
 
-    /// Takes the event at the front of the buffer; `None` if it is not there in full.
+    /// Takes the first event from the buffer. Returns `None` if the buffer holds no complete event.
     fn take_event(&mut self) -> Result<Option<T>, ClientError> {
         let mut values = serde_json::Deserializer::from_slice(&self.buffer).into_iter::<T>();
         let event = match values.next() {

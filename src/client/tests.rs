@@ -1,21 +1,22 @@
-//! The client against servers of canned answers, over real sockets.
+//! Tests of the client against servers with canned responses, over real sockets.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
+use crate::base::task;
 use crate::wire::error::{self, error_body};
-use server::{Server, answer, json, redirect};
+use server::{Server, http_response, json, redirect};
 
 mod cluster;
 mod policies;
 pub(crate) mod server;
 
-/// A pause that does not wait, and counts.
-fn counted() -> (Pause, Arc<AtomicUsize>) {
+/// Returns a `RetrySleep` that returns immediately, and the number of times it was called.
+fn counting_sleep() -> (RetrySleep, Arc<AtomicUsize>) {
     let count = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&count);
-    let pause: Pause = Arc::new(move |time| {
+    let pause: RetrySleep = Arc::new(move |time| {
         assert!((200..1000).contains(&time.as_millis()));
         counter.fetch_add(1, Ordering::Relaxed);
         Box::pin(async {})
@@ -26,8 +27,8 @@ fn counted() -> (Pause, Arc<AtomicUsize>) {
 fn client_with(
     endpoints: Vec<String>,
     credentials: Credentials,
-    trust: Trust,
-    pause: Pause,
+    trust: TrustedServerCertificates,
+    pause: RetrySleep,
 ) -> Client {
     let config = ClientConfig {
         endpoints,
@@ -37,9 +38,9 @@ fn client_with(
     Client::with_pause(config, pause).expect("a client")
 }
 
-/// A client of `servers` that trusts them.
+/// Returns a client that trusts `servers`, and the counter of its retry pauses.
 fn client(servers: &[&Server]) -> (Client, Arc<AtomicUsize>) {
-    let (pause, count) = counted();
+    let (pause, count) = counting_sleep();
     let endpoints = servers
         .iter()
         .map(|server| server.address.to_string())
@@ -49,7 +50,12 @@ fn client(servers: &[&Server]) -> (Client, Arc<AtomicUsize>) {
         .map(|server| server.certificate.clone())
         .collect();
     (
-        client_with(endpoints, Credentials::None, Trust::Pinned(pins), pause),
+        client_with(
+            endpoints,
+            Credentials::None,
+            TrustedServerCertificates::Pinned(pins),
+            pause,
+        ),
         count,
     )
 }
@@ -122,7 +128,7 @@ async fn calls_are_sent_as_the_official_client_sends_them() {
 }
 
 #[tokio::test]
-async fn answers_are_understood() {
+async fn responses_are_parsed() {
     let server = Server::start(|_, request| {
         json(
             200,
@@ -159,10 +165,10 @@ async fn answers_are_understood() {
 }
 
 #[tokio::test]
-async fn refusals_carry_the_text_of_the_server() {
+async fn error_responses_keep_the_message_of_the_server() {
     let server = Server::start(|count, _| match count {
         0 => refusal(404, error::KEY_NOT_FOUND),
-        1 => answer(404, "text/plain; charset=utf-8", "404 page not found\n"),
+        1 => http_response(404, "text/plain; charset=utf-8", "404 page not found\n"),
         2 => refusal(500, "failed to encrypt plaintext"),
         3 => json(200, ""),
         _ => json(200, "{\"version\":7}"),
@@ -200,7 +206,7 @@ async fn names_cannot_change_the_route() {
         client.create_key(name).await.expect_err(name);
     }
     assert_eq!(
-        server.lines(),
+        server.request_lines(),
         [
             "POST /v1/key/create/",
             "POST /v1/key/create/a%2Fb",
@@ -221,11 +227,11 @@ async fn names_cannot_change_the_route() {
         let text = format!("listing pattern '{name}' is empty, too long or is invalid");
         assert!(refused.is_api(400, &text));
     }
-    assert_eq!(server.lines().len(), 9, "no request for dots");
+    assert_eq!(server.request_lines().len(), 9, "no request for dots");
 }
 
 #[tokio::test]
-async fn a_server_that_is_not_ready_is_asked_three_times() {
+async fn a_request_is_tried_three_times_on_503() {
     let server = Server::start(|count, _| match count {
         0 | 1 => refusal(503, "change committed but not replicated"),
         _ => json(200, "{\"ciphertext\":\"eA==\"}\n"),
@@ -249,13 +255,13 @@ async fn a_server_that_is_not_ready_is_asked_three_times() {
     let refused = client.create_key("k").await.expect_err("503");
     assert!(refused.is_api(503, "not ready"));
     assert_eq!(
-        (never.lines().len(), pauses.load(Ordering::Relaxed)),
+        (never.request_lines().len(), pauses.load(Ordering::Relaxed)),
         (3, 2)
     );
 }
 
 #[tokio::test]
-async fn a_broken_connection_is_tried_again() {
+async fn a_request_is_retried_after_a_broken_connection() {
     let server = Server::start(|count, _| match count {
         0 => Vec::new(),
         _ => json(200, "{\"version\":\"v\"}"),
@@ -267,7 +273,7 @@ async fn a_broken_connection_is_tried_again() {
 }
 
 #[tokio::test]
-async fn a_failing_server_is_replaced_and_the_next_gets_the_whole_body() {
+async fn failover_resends_the_whole_body() {
     let bad = Server::start(|_, _| refusal(500, "broken")).await;
     let good = Server::start(|_, _| json(200, "{\"plaintext\":\"cA==\"}\n")).await;
     let (client, pauses) = client(&[&bad, &good]);
@@ -278,7 +284,7 @@ async fn a_failing_server_is_replaced_and_the_next_gets_the_whole_body() {
             .expect("from the good one");
         assert_eq!(key.plaintext.expose(), b"p");
     }
-    assert_eq!(bad.lines().len(), 1, "left out after its failure");
+    assert_eq!(bad.request_lines().len(), 1, "left out after its failure");
     let bodies: Vec<String> = good
         .requests()
         .into_iter()
@@ -289,29 +295,35 @@ async fn a_failing_server_is_replaced_and_the_next_gets_the_whole_body() {
 }
 
 #[tokio::test]
-async fn when_all_servers_fail_all_are_asked_again() {
+async fn all_servers_are_retried_when_all_have_failed() {
     let first = Server::start(|_, _| refusal(500, "first")).await;
     let second = Server::start(|_, _| refusal(502, "second")).await;
     let (client, _) = client(&[&first, &second]);
     client.ready().await.expect_err("both fail");
-    assert_eq!((first.lines().len(), second.lines().len()), (1, 1));
+    assert_eq!(
+        (first.request_lines().len(), second.request_lines().len()),
+        (1, 1)
+    );
     client.ready().await.expect_err("both fail again");
-    assert_eq!((first.lines().len(), second.lines().len()), (2, 2));
+    assert_eq!(
+        (first.request_lines().len(), second.request_lines().len()),
+        (2, 2)
+    );
 }
 
 #[tokio::test]
-async fn an_answer_says_more_than_a_server_that_is_down() {
+async fn an_error_response_is_preferred_to_a_connection_error() {
     let server = Server::start(|_, _| refusal(503, "no quorum")).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
         .await
         .expect("a port");
     let closed = listener.local_addr().expect("an address").to_string();
     drop(listener);
-    // Each client begins with a server of its own choice.
+    // Repeat the test, because each client starts at a random server.
     for _ in 0..16 {
         let endpoints = vec![server.address.to_string(), closed.clone()];
-        let trust = Trust::Pinned(vec![server.certificate.clone()]);
-        let client = client_with(endpoints, Credentials::None, trust, counted().0);
+        let trust = TrustedServerCertificates::Pinned(vec![server.certificate.clone()]);
+        let client = client_with(endpoints, Credentials::None, trust, counting_sleep().0);
         for _ in 0..2 {
             let refused = client.create_key("k").await.expect_err("nobody can");
             assert!(refused.is_api(503, "no quorum"), "{refused}");
@@ -320,12 +332,15 @@ async fn an_answer_says_more_than_a_server_that_is_down() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_final_for_all_servers() {
+async fn a_4xx_response_causes_no_failover() {
     let first = Server::start(|_, _| refusal(404, error::KEY_NOT_FOUND)).await;
     let second = Server::start(|_, _| refusal(501, "not implemented")).await;
     let (client, _) = client(&[&first, &second]);
     client.ready().await.expect_err("refused");
-    assert_eq!(first.lines().len() + second.lines().len(), 1);
+    assert_eq!(
+        first.request_lines().len() + second.request_lines().len(),
+        1
+    );
 }
 
 #[tokio::test]
@@ -336,7 +351,7 @@ async fn listings_follow_the_redirect_and_the_pages() {
         "GET /v1/key/list/%2Ac" => json(200, "{\"names\":[\"c\"]}\n"),
         "GET /v1/identity/list" => redirect(301, "/v1/identity/list/"),
         "GET /v1/identity/list/" => json(200, "{\"identities\":[\"i\"],\"continue_at\":\"\"}\n"),
-        "GET /v1/policy/list/p" => answer(200, "application/x-ndjson", "{\"name\":\"p\"}\n"),
+        "GET /v1/policy/list/p" => http_response(200, "application/x-ndjson", "{\"name\":\"p\"}\n"),
         other => panic!("unexpected {other}"),
     })
     .await;
@@ -344,22 +359,20 @@ async fn listings_follow_the_redirect_and_the_pages() {
     assert_eq!(client.list_keys("").await.expect("keys"), ["a", "b", "c"]);
     assert_eq!(client.list_identities("").await.expect("identities"), ["i"]);
     assert_eq!(client.list_policies("p").await.expect("policies"), ["p"]);
-    let page = client.list_keys_page("").await.expect("a page");
-    assert_eq!((page.names.len(), &*page.continue_at), (2, "*c"));
 }
 
 #[tokio::test]
-async fn an_endless_listing_is_given_up() {
+async fn an_endless_listing_is_aborted() {
     let server =
         Server::start(|_, _| json(200, "{\"names\":[\"a\"],\"continue_at\":\"a\"}\n")).await;
     let (client, _) = client(&[&server]);
     let endless = client.list_keys("").await.expect_err("endless");
     assert!(matches!(endless, ClientError::EndlessListing(at) if at == "a"));
-    assert_eq!(server.lines().len(), 2);
+    assert_eq!(server.request_lines().len(), 2);
 }
 
 #[tokio::test]
-async fn redirects_go_nowhere_else_and_change_nothing() {
+async fn redirects_cannot_change_the_origin_or_the_method() {
     let server = Server::start(|count, _| match count {
         0 => redirect(307, "https://attacker.example/v1/key/list/"),
         1 => redirect(307, "http://127.0.0.1/"),
@@ -381,13 +394,13 @@ async fn redirects_go_nowhere_else_and_change_nothing() {
         .await
         .expect_err("a POST must not become a GET");
     assert_eq!(refused.status(), Some(301));
-    assert_eq!(server.lines().len(), 3);
+    assert_eq!(server.request_lines().len(), 3);
     client.list_keys("").await.expect_err("a loop");
-    assert_eq!(server.lines().len(), 3 + 11);
+    assert_eq!(server.request_lines().len(), 3 + 11);
 }
 
 #[tokio::test]
-async fn answers_have_a_largest_size() {
+async fn responses_have_a_size_limit() {
     let server = Server::start(|_, request| match request.line.as_str() {
         "GET /version" => json(200, &format!("{{\"version\":\"{}\"}}", "v".repeat(1024))),
         _ => json(200, &format!("{{\"names\":[\"{}\"]}}", "n".repeat(1 << 20))),
@@ -472,7 +485,7 @@ async fn a_refused_log_is_an_error() {
 }
 
 #[tokio::test]
-async fn the_certificate_is_presented_whatever_the_server_asks_for() {
+async fn the_client_certificate_is_presented_regardless_of_the_requested_cas() {
     let server = Server::start(|_, _| json(200, "")).await;
     for _ in 0..2 {
         let key = ApiKey::generate().expect("a key");
@@ -480,8 +493,8 @@ async fn the_certificate_is_presented_whatever_the_server_asks_for() {
         let client = client_with(
             vec![server.address.to_string()],
             Credentials::ApiKey(key),
-            Trust::Pinned(vec![server.certificate.clone()]),
-            counted().0,
+            TrustedServerCertificates::Pinned(vec![server.certificate.clone()]),
+            counting_sleep().0,
         );
         client.ready().await.expect("ready");
         let last = server.requests().pop().expect("a request");
@@ -490,17 +503,17 @@ async fn the_certificate_is_presented_whatever_the_server_asks_for() {
 }
 
 #[tokio::test]
-async fn a_server_that_nobody_vouches_for_is_refused_unless_all_are_trusted() {
+async fn an_untrusted_server_is_rejected_unless_verification_is_disabled() {
     let server = Server::start(|_, _| json(200, "{\"version\":\"v\"}")).await;
     let with_trust = |trust| {
         let endpoints = vec![format!("localhost:{}", server.address.port())];
-        let (pause, pauses) = counted();
+        let (pause, pauses) = counting_sleep();
         (
             client_with(endpoints, Credentials::None, trust, pause),
             pauses,
         )
     };
-    let (client, pauses) = with_trust(Trust::System);
+    let (client, pauses) = with_trust(TrustedServerCertificates::System);
     let refused = client.create_key("my-key").await.expect_err("unknown");
     assert_eq!(
         refused.to_string(),
@@ -511,12 +524,14 @@ async fn a_server_that_nobody_vouches_for_is_refused_unless_all_are_trusted() {
         )
     );
     assert_eq!(
-        (server.lines().len(), pauses.load(Ordering::Relaxed)),
+        (server.request_lines().len(), pauses.load(Ordering::Relaxed)),
         (0, 0)
     );
-    let (client, _) = with_trust(Trust::Insecure);
+    let (client, _) = with_trust(TrustedServerCertificates::Insecure);
     assert_eq!(client.version().await.expect("any server").version, "v");
-    let (client, _) = with_trust(Trust::Pinned(vec![server.certificate.clone()]));
+    let (client, _) = with_trust(TrustedServerCertificates::Pinned(vec![
+        server.certificate.clone(),
+    ]));
     assert_eq!(
         client.version().await.expect("the pinned server").version,
         "v"
@@ -524,13 +539,13 @@ async fn a_server_that_nobody_vouches_for_is_refused_unless_all_are_trusted() {
 }
 
 #[tokio::test]
-async fn pins_count_on_this_host_only() {
+async fn pinned_certificates_apply_only_to_loopback_servers() {
     let server = Server::start(|_, _| json(200, "{\"version\":\"v\"}")).await;
     let (mut client, _) = client(&[&server]);
     client.version().await.expect("on this host");
-    let trust = Trust::Pinned(vec![server.certificate.clone()]);
+    let trust = TrustedServerCertificates::Pinned(vec![server.certificate.clone()]);
     let tls = TlsConfigs::new(Credentials::None, trust).expect("settings");
-    // From here on the server is treated as one that is elsewhere.
+    // Connect to the loopback server with the TLS settings for remote servers.
     let elsewhere = TlsConfigs {
         loopback: tls.remote.clone(),
         remote: tls.remote,
@@ -551,11 +566,11 @@ async fn a_closed_port_is_reported_as_go_reports_it() {
         .expect("a port");
     let address = listener.local_addr().expect("an address");
     drop(listener);
-    let (pause, pauses) = counted();
+    let (pause, pauses) = counting_sleep();
     let client = client_with(
         vec![address.to_string()],
         Credentials::None,
-        Trust::Insecure,
+        TrustedServerCertificates::Insecure,
         pause,
     );
     let refused = client.status().await.expect_err("closed");
@@ -572,24 +587,24 @@ async fn a_closed_port_is_reported_as_go_reports_it() {
 }
 
 #[tokio::test]
-async fn a_server_without_tls_is_told_from_one_that_is_down() {
+async fn a_server_without_tls_is_distinguished_from_an_unreachable_server() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
         .await
         .expect("a port");
     let address = listener.local_addr().expect("an address");
-    let clear = tokio::spawn(async move {
+    let clear = task::spawn(async move {
         let (mut tcp, _) = listener.accept().await.expect("a client");
         let reply = b"HTTP/1.1 400 Bad Request\r\n\r\n";
         tokio::io::AsyncWriteExt::write_all(&mut tcp, reply)
             .await
             .expect("written");
-        tcp // Open until the client has read.
+        tcp // Keep the connection open until the client has read the reply.
     });
     let client = client_with(
         vec![address.to_string()],
         Credentials::None,
-        Trust::Insecure,
-        counted().0,
+        TrustedServerCertificates::Insecure,
+        counting_sleep().0,
     );
     let refused = client.ready().await.expect_err("no TLS");
     assert_eq!(
@@ -602,15 +617,15 @@ async fn a_server_without_tls_is_told_from_one_that_is_down() {
 }
 
 #[tokio::test]
-async fn waits_between_tries_are_not_all_the_same() {
+async fn retry_delays_have_jitter() {
     let server = Server::start(|_, _| refusal(503, "not ready")).await;
     let times = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&times);
-    let pause: Pause = Arc::new(move |time| {
+    let pause: RetrySleep = Arc::new(move |time| {
         seen.lock().expect("no panic").push(time);
         Box::pin(async {})
     });
-    let trust = Trust::Pinned(vec![server.certificate.clone()]);
+    let trust = TrustedServerCertificates::Pinned(vec![server.certificate.clone()]);
     let client = client_with(
         vec![server.address.to_string()],
         Credentials::None,
@@ -625,9 +640,9 @@ async fn waits_between_tries_are_not_all_the_same() {
     assert!(times.iter().any(|time| *time != times[0]));
 }
 
-/// Whoever looks on hears of it; here that lets the client go on.
+/// A slow response invokes the callback once. In this test, the callback also ends the retry pause.
 #[tokio::test]
-async fn a_long_wait_is_told_once() {
+async fn a_slow_response_is_reported_once() {
     let server = Server::start(|number, _| match number {
         0 => refusal(503, "not ready"),
         _ => json(200, "{}"),
@@ -635,16 +650,16 @@ async fn a_long_wait_is_told_once() {
     .await;
     let told = Arc::new(tokio::sync::Semaphore::new(0));
     let until_told = Arc::clone(&told);
-    let pause: Pause = Arc::new(move |_| {
+    let pause: RetrySleep = Arc::new(move |_| {
         let told = Arc::clone(&until_told);
         Box::pin(async move { told.acquire().await.expect("open").forget() })
     });
-    let trust = Trust::Pinned(vec![server.certificate.clone()]);
+    let trust = TrustedServerCertificates::Pinned(vec![server.certificate.clone()]);
     let endpoints = vec![server.address.to_string()];
     let expected = format!("https://{}", server.address);
     let client = client_with(endpoints, Credentials::None, trust, pause);
     let telling = Arc::clone(&told);
-    let client = client.tell_waiting(move |address| {
+    let client = client.on_slow_response(move |address| {
         assert_eq!(address, expected);
         telling.add_permits(1);
     });

@@ -1,7 +1,6 @@
-//! Whom the client trusts, and as whom it presents itself.
+//! TLS configuration of the client: server verification and the client certificate.
 //!
-//! Which certificates are trusted beyond those of the system depends on the place of the server: a pinned
-//! certificate counts on this host only.
+//! Pinned certificates are trusted in addition to the system's roots, but only for servers at a loopback address.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,40 +13,43 @@ use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 use super::error::ClientError;
-use super::{Credentials, Trust};
+use super::{Credentials, TrustedServerCertificates};
 use crate::crypto::certificate::{self, CertificateRequest};
-use crate::crypto::known_server::KnownServer;
 use crate::crypto::pem::PemError;
+use crate::crypto::server_verifier::TrustedServerVerifier;
 use crate::crypto::system_roots::system_roots;
 
-/// Lifetime of the certificate made for an API key.
+/// Validity of the certificate that is generated for an API key.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 
-/// The TLS settings for servers on this host, and for all others.
+/// TLS configurations for loopback servers and for all other servers.
 pub(super) struct TlsConfigs {
     pub(super) loopback: rustls::ClientConfig,
     pub(super) remote: rustls::ClientConfig,
 }
 
 impl TlsConfigs {
-    /// Reads the system's certificates if `trust` needs them.
-    pub(super) fn new(credentials: Credentials, trust: Trust) -> Result<Self, ClientError> {
+    /// Builds both configurations. Reads the system's root certificates if `trust` needs them.
+    pub(super) fn new(
+        credentials: Credentials,
+        trust: TrustedServerCertificates,
+    ) -> Result<Self, ClientError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let certified_key = certified_key(credentials, &provider)?;
         let (loopback, remote): (Arc<dyn ServerCertVerifier>, Arc<dyn ServerCertVerifier>) =
             match trust {
-                Trust::Insecure => {
-                    let any = Arc::new(AnyServer(Arc::clone(&provider)));
+                TrustedServerCertificates::Insecure => {
+                    let any = Arc::new(AcceptAnyServer(Arc::clone(&provider)));
                     (any.clone(), any)
                 }
-                Trust::System => {
-                    let known = Arc::new(known_server(system_roots(), Vec::new(), &provider)?);
+                TrustedServerCertificates::System => {
+                    let known = Arc::new(server_verifier(system_roots(), Vec::new(), &provider)?);
                     (known.clone(), known)
                 }
-                Trust::Pinned(pinned) => {
+                TrustedServerCertificates::Pinned(pinned) => {
                     let roots = system_roots();
-                    let remote = known_server(roots.clone(), Vec::new(), &provider)?;
-                    let loopback = known_server(roots, pinned, &provider)?;
+                    let remote = server_verifier(roots.clone(), Vec::new(), &provider)?;
+                    let loopback = server_verifier(roots, pinned, &provider)?;
                     (Arc::new(loopback), Arc::new(remote))
                 }
             };
@@ -58,22 +60,22 @@ impl TlsConfigs {
     }
 }
 
-/// Who vouches for a service that is not one of ours.
-pub(crate) struct ServerRoots {
-    /// Whether the system's certificates count.
+/// Root certificates for verifying a third-party service.
+pub(crate) struct ServiceRootCertificates {
+    /// Whether to trust the system's root certificates.
     pub(crate) system: bool,
-    /// Certificates that count besides.
+    /// Additional root certificates.
     pub(crate) others: Vec<CertificateDer<'static>>,
 }
 
-/// The settings for a service that is not one of ours, to which the client presents itself with
-/// `credentials`. The protocols to offer are for the caller to choose.
+/// Builds the TLS configuration for a third-party service, with `credentials` as the client certificate. The caller
+/// chooses the ALPN protocols.
 ///
 /// # Errors
 ///
-/// [`ClientError`] if the credentials are not usable, or a certificate and its key do not belong together.
+/// [`ClientError`] if the credentials are invalid, or the private key doesn't match the certificate.
 pub(crate) fn config_for_service(
-    roots: ServerRoots,
+    roots: ServiceRootCertificates,
     credentials: Credentials,
 ) -> Result<rustls::ClientConfig, ClientError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
@@ -82,16 +84,16 @@ pub(crate) fn config_for_service(
     if roots.system {
         trusted.extend(system_roots());
     }
-    let verifier = known_server(trusted, Vec::new(), &provider)?;
+    let verifier = server_verifier(trusted, Vec::new(), &provider)?;
     config(Arc::new(verifier), certified_key, &provider)
 }
 
-fn known_server(
+fn server_verifier(
     roots: Vec<CertificateDer<'static>>,
     pinned: Vec<CertificateDer<'static>>,
     provider: &Arc<CryptoProvider>,
-) -> Result<KnownServer, ClientError> {
-    let server = KnownServer::new(roots, pinned, provider);
+) -> Result<TrustedServerVerifier, ClientError> {
+    let server = TrustedServerVerifier::new(roots, pinned, provider);
     server.map_err(|error| ClientError::Setup(error.to_string()))
 }
 
@@ -106,7 +108,7 @@ fn config(
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let mut config = match certified_key {
-        Some(key) => builder.with_client_cert_resolver(Arc::new(AlwaysPresent(key))),
+        Some(key) => builder.with_client_cert_resolver(Arc::new(FixedClientCertificate(key))),
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -140,11 +142,11 @@ fn certified_key(
         .key_provider
         .load_private_key(key)
         .map_err(|_| unusable(&PemError::UnsupportedPrivateKey))?;
-    // Not `CertifiedKey::keys_match`, which cannot read certificates of X.509 version 1.
+    // Compare the keys by hand, because `CertifiedKey::keys_match` can't parse X.509 version 1 certificates.
     let own = chain.first().ok_or(Error::NoCertificatesPresented);
     let own = own.map_err(|error| unusable(&error))?;
     let certified = certificate::spki_of(own).map_err(|error| unusable(&error))?;
-    // Some keys cannot tell; the server will.
+    // Some signing keys don't expose their public key. In that case the server detects a mismatch.
     let key = signing_key.public_key();
     if key.is_some_and(|key| key.as_ref() != certified) {
         return Err(ClientError::KeyMismatch);
@@ -152,11 +154,12 @@ fn certified_key(
     Ok(Some(Arc::new(CertifiedKey::new(chain, signing_key))))
 }
 
-/// Presents the certificate whatever CAs the server names: it knows clients by their keys.
+/// Always presents the client certificate, whichever CAs the server asks for. KES servers identify clients by public
+/// key.
 #[derive(Debug)]
-struct AlwaysPresent(Arc<CertifiedKey>);
+struct FixedClientCertificate(Arc<CertifiedKey>);
 
-impl ResolvesClientCert for AlwaysPresent {
+impl ResolvesClientCert for FixedClientCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0))
     }
@@ -166,11 +169,11 @@ impl ResolvesClientCert for AlwaysPresent {
     }
 }
 
-/// Accepts any server that has the private key of whatever certificate it shows.
+/// Verifier that accepts any server certificate. The server must still prove that it has the private key.
 #[derive(Debug)]
-struct AnyServer(Arc<CryptoProvider>);
+struct AcceptAnyServer(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for AnyServer {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! Sends one request to one server, follows redirects, and reads the answer within bounds.
+//! Sends one request to one server, follows redirects, and reads the response with a size limit.
 
 use std::time::Duration;
 
@@ -10,52 +10,52 @@ use zeroize::Zeroizing;
 
 use super::endpoint::Endpoint;
 use super::error::ClientError;
-use super::explain::{explain, go_method};
+use super::explain::{go_method, to_client_error};
 use super::tls::TlsConfigs;
 use crate::base::clock::Timestamp;
 use crate::base::secret;
-use crate::wire::cluster::is_clustered;
+use crate::wire::cluster::is_cluster_only_path;
 use crate::wire::error::{ROUTE_NOT_FOUND, error_message};
 
-/// Time for a connection, TLS included.
+/// Timeout for establishing a connection, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for one try of most requests.
-const TRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often an idle connection is checked.
+/// Default timeout for one attempt of a request.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Idle time before TCP keep-alive probes are sent.
 const TCP_KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// How long an idle connection is kept.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Redirects that are followed.
+/// Maximum number of redirects per request.
 const REDIRECTS_MAX: usize = 10;
-/// Bytes of an error that are read.
+/// Maximum number of bytes read from an error response.
 const ERROR_BYTES_MAX: usize = 1 << 20;
 
-/// A request, before it is known which server gets it.
+/// A request that is not yet bound to a server.
 pub(super) struct Call {
     pub(super) method: Method,
-    /// Percent-encoded.
+    /// Percent-encoded path.
     pub(super) path: String,
-    /// Sent in full with every try. Wiped when the last copy of the handle is dropped.
+    /// Request body, which is sent in full with every attempt. Zeroized when the last clone is dropped.
     pub(super) body: Option<Bytes>,
-    /// Whether the body is announced as JSON.
+    /// Whether to send `Content-Type: application/json`.
     pub(super) announces_json: bool,
-    /// Time for one try, from the connection to the last byte of the answer; `None` for any.
+    /// Timeout for one attempt, from connecting to the last byte of the response. `None` disables it.
     pub(super) timeout: Option<Duration>,
 }
 
 impl Call {
-    /// A request without a body.
+    /// Creates a request without a body.
     pub(super) fn new(method: Method, path: impl Into<String>) -> Self {
         Self {
             method,
             path: path.into(),
             body: None,
             announces_json: false,
-            timeout: Some(TRY_TIMEOUT),
+            timeout: Some(ATTEMPT_TIMEOUT),
         }
     }
 
-    /// The same with a body.
+    /// Sets the request body.
     pub(super) fn with_body(self, body: Vec<u8>) -> Self {
         Self {
             body: Some(Bytes::from_owner(Zeroizing::new(body))),
@@ -63,7 +63,7 @@ impl Call {
         }
     }
 
-    /// The same with another time for one try.
+    /// Sets the timeout for one attempt.
     pub(super) fn with_timeout(self, timeout: Duration) -> Self {
         Self {
             timeout: Some(timeout),
@@ -72,16 +72,16 @@ impl Call {
     }
 }
 
-/// An answer, with what is needed to explain why it cannot be read.
-pub(super) struct ServerAnswer {
+/// A response, with the request details that error messages need.
+pub(super) struct ServerResponse {
     pub(super) response: Response,
     method: Method,
-    /// Who answered.
+    /// Server that responded.
     pub(super) endpoint: Endpoint,
     path: String,
 }
 
-/// Connections to servers. Clones share them.
+/// Connection pools, which all clones share.
 #[derive(Clone)]
 pub(super) struct Transport {
     loopback: reqwest::Client,
@@ -89,7 +89,8 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    /// Proxies are taken from the environment, but never used for servers on this host.
+    /// Creates the connection pools. Proxies from the environment apply to all servers except those at a loopback
+    /// address.
     pub(super) fn new(tls: TlsConfigs) -> Result<Self, ClientError> {
         let build = |tls: rustls::ClientConfig, may_use_proxy: bool| {
             let builder = reqwest::Client::builder()
@@ -114,20 +115,20 @@ impl Transport {
         })
     }
 
-    /// Sends `call` to `endpoint`, once, and waits for the head of the answer.
+    /// Sends `call` to `endpoint` without retries, and waits for the response headers.
     pub(super) async fn send(
         &self,
         endpoint: &Endpoint,
         call: &Call,
-    ) -> Result<ServerAnswer, ClientError> {
+    ) -> Result<ServerResponse, ClientError> {
         let mut url = Url::parse(&format!("{}{}", endpoint.text, call.path))
             .map_err(|error| ClientError::Setup(error.to_string()))?;
         for _ in 0..=REDIRECTS_MAX {
             let response = self.send_to(url.clone(), endpoint, call).await?;
-            match redirection(&response, &url, call, endpoint)? {
+            match redirect_target(&response, &url, call, endpoint)? {
                 Some(next) => url = next,
                 None => {
-                    return Ok(ServerAnswer {
+                    return Ok(ServerResponse {
                         response,
                         method: call.method.clone(),
                         endpoint: endpoint.clone(),
@@ -161,15 +162,17 @@ impl Transport {
         }
         match request.send().await {
             Ok(response) => Ok(response),
-            Err(error) => Err(explain(&call.method, endpoint, &call.path, &error).await),
+            Err(error) => Err(to_client_error(&call.method, endpoint, &call.path, &error).await),
         }
     }
 }
 
-/// Where to go next, if `response` says so. Only to the same server: anything else would present the
-/// client's certificate to whomever the answer names. What changes something is repeated only where the
-/// status says that it was not done, and that the method stays.
-fn redirection(
+/// Returns the redirect target, or `None` if there is no redirect to follow.
+///
+/// A cross-origin redirect is an error, because following it would present the client certificate to an arbitrary
+/// server. Non-GET requests follow only 307 and 308. These statuses preserve the method, and mean that the request was
+/// not executed.
+fn redirect_target(
     response: &Response,
     from: &Url,
     call: &Call,
@@ -204,7 +207,7 @@ fn refused_redirect(call: &Call, endpoint: &Endpoint, location: &str) -> ClientE
     }
 }
 
-impl ServerAnswer {
+impl ServerResponse {
     pub(super) fn status(&self) -> u16 {
         self.response.status().as_u16()
     }
@@ -216,13 +219,13 @@ impl ServerAnswer {
             .unwrap_or_default()
     }
 
-    /// When what is answered was changed last, if the server says so.
+    /// Returns the time in the `Last-Modified` header, if present.
     pub(super) fn last_modified(&self) -> Option<Timestamp> {
         let value = self.response.headers().get(LAST_MODIFIED)?;
         Timestamp::parse_http_date(value.to_str().ok()?)
     }
 
-    /// The answer if it is a success, otherwise the error that it is.
+    /// Returns the response if its status is 200, and otherwise converts it to an error.
     pub(super) async fn into_success(mut self) -> Result<Self, ClientError> {
         let status = self.status();
         if status == 200 {
@@ -230,13 +233,13 @@ impl ServerAnswer {
         }
         let (body, _) = self.read_up_to(ERROR_BYTES_MAX).await?;
         let message = error_message(status, self.content_type(), &body);
-        if status == 404 && message == ROUTE_NOT_FOUND && is_clustered(&self.path) {
+        if status == 404 && message == ROUTE_NOT_FOUND && is_cluster_only_path(&self.path) {
             return Err(ClientError::NotClustered);
         }
         Err(ClientError::Api { status, message })
     }
 
-    /// The body, of at most `limit` bytes.
+    /// Reads the body. Fails if it exceeds `limit` bytes.
     pub(super) async fn read(&mut self, limit: usize) -> Result<Zeroizing<Vec<u8>>, ClientError> {
         match self.read_up_to(limit).await? {
             (body, true) => Ok(body),
@@ -244,16 +247,18 @@ impl ServerAnswer {
         }
     }
 
-    /// The next piece of the body; `None` at its end.
+    /// Returns the next chunk of the body, or `None` at its end.
     pub(super) async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
         match self.response.chunk().await {
             Ok(chunk) => Ok(chunk),
-            Err(error) => Err(explain(&self.method, &self.endpoint, &self.path, &error).await),
+            Err(error) => {
+                Err(to_client_error(&self.method, &self.endpoint, &self.path, &error).await)
+            }
         }
     }
 
-    /// As [`Self::chunk`], but waits no longer than `limit`.
-    pub(super) async fn chunk_within(
+    /// Returns the next chunk of the body like [`Self::chunk`], but times out after `limit`.
+    pub(super) async fn chunk_with_timeout(
         &mut self,
         limit: Duration,
     ) -> Result<Option<Bytes>, ClientError> {
@@ -268,7 +273,7 @@ impl ServerAnswer {
         }
     }
 
-    /// The first `limit` bytes of the body, and whether that was all of it.
+    /// Reads up to `limit` bytes of the body. Also returns whether the whole body was read.
     async fn read_up_to(
         &mut self,
         limit: usize,

@@ -1,4 +1,4 @@
-//! What an operator can see and do of the cluster, whatever brings the request.
+//! Cluster status and administrative operations, independent of the API that exposes them.
 
 use std::sync::Arc;
 
@@ -6,101 +6,103 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::backup::Backups;
-use super::kept_root_keys::KeptRootKeys;
 use super::migration::MigrationProgress;
-use super::restore::Restores;
-use super::root_rotation::{Rotation, RotationError, rotate};
-use super::seals::Seals;
+use super::restore::RestoreCoordinator;
+use super::root_key_availability::RootKeyAvailability;
+use super::root_rotation::{RootRotationResult, RotationError, rotate};
+use super::seals::RecordSealer;
 use super::shared_keystore::SharedKeyStore;
 use crate::base::phase::Phase;
-use crate::base::snapshot::Published;
+use crate::base::published::Published;
+use crate::base::task;
 use crate::crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH, RootKeyId};
 use crate::machine::level::Level;
-use crate::machine::{Counts, Place, Requirement};
+use crate::machine::{KeyLocation, MinimumRelease, RecordCounts};
 use crate::migration::CopyState;
 use crate::raft::{
-    ClusterError, ClusterView, LevelView, MembershipError, ProposeError, RaftHandle,
-    ReachableMember,
+    ClusterError, ClusterView, FeatureLevelStatus, MembershipError, ProposeError, RaftHandle,
+    ReportedMemberStatus,
 };
 use crate::storage::NodeId;
-use crate::telemetry::metrics::ClusterFigures;
-use crate::telemetry::request::carried;
+use crate::telemetry::metrics::ClusterStats;
+use crate::telemetry::request::with_current_request;
 
-/// The cluster, for its operators. Clones are the same.
+/// Handle for administering the cluster. Clones share their state.
 #[derive(Clone)]
 pub struct ClusterAdmin {
     raft: RaftHandle,
-    seals: Arc<Seals>,
+    seals: Arc<RecordSealer>,
     runtime: Handle,
-    /// One rotation at a time.
+    /// Allows one root key rotation at a time.
     rotation: Arc<Semaphore>,
-    kept: Arc<KeptRootKeys>,
+    kept: Arc<RootKeyAvailability>,
     backups: Backups,
-    restores: Restores,
+    restores: RestoreCoordinator,
     migration: Arc<MigrationProgress>,
     external: Published<Option<Arc<SharedKeyStore>>>,
 }
 
-/// How the cluster is doing.
+/// Overall health of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Health {
-    /// A quorum answers, and everybody is close behind.
+    /// A quorum is reachable, and no member lags far behind.
     Healthy,
-    /// A quorum answers, but not everybody is there, or can serve.
+    /// A quorum is reachable, but some member is unreachable, lags far behind, can't serve keys or reports an error.
     Degraded,
-    /// The disk of a member is nearly full: if it leads, nothing can be changed.
+    /// A member's disk is nearly full. If that member is the leader, the cluster can't accept writes.
     DiskFull,
-    /// No quorum answers.
+    /// Too few members are reachable to form a quorum.
     NoQuorum,
     /// This node belongs to no cluster.
     NotAMember,
-    /// A backup is being restored.
+    /// A snapshot file is being restored.
     Restoring,
 }
 
-/// The cluster as this node sees it.
+/// Status of the cluster as this node sees it.
 #[derive(Clone, Debug)]
-pub struct Overview {
-    /// `None` until it is founded.
+pub struct ClusterStatusView {
+    /// ID of the cluster, or `None` until the cluster is founded.
     pub cluster_id: Option<ClusterId>,
     /// Name of this node.
     pub node: String,
-    /// How the cluster is doing.
+    /// Overall health of the cluster.
     pub health: Health,
-    /// Who plays which part.
+    /// Cluster members, with their roles and Raft log indices.
     pub view: Arc<ClusterView>,
-    /// Records by their kind.
-    pub counts: Counts,
-    /// Where keys are.
-    pub place: Place,
-    /// How far this node is with copying keys, if it does.
+    /// Number of stored keys, policies and other records.
+    pub counts: RecordCounts,
+    /// Where the keys are stored: in the cluster, in an external keystore, or in both during a migration.
+    pub place: KeyLocation,
+    /// Key copying progress, if this node is copying keys for a migration.
     pub copying: Option<CopyState>,
-    /// The current root key, and whether an older one is still in use.
+    /// Epoch and ID of the current root key, and whether an older root key is still in use.
     pub root: Option<(Epoch, RootKeyId, bool)>,
-    /// Why this node could not start again, if a root key is lost.
+    /// Error message if a root key has been lost, which would prevent this node from restarting.
     pub root_problem: Option<String>,
-    /// Names of the members on whose disks there may be records of an older root key, or of purged keys.
+    /// Names of the members whose disks may still hold purged keys, or records encrypted with an older root key.
     pub old_records: Vec<String>,
-    /// The other members that answer.
-    pub reachable: Vec<ReachableMember>,
+    /// The other members that responded.
+    pub reachable: Vec<ReportedMemberStatus>,
     /// Whether the disk of this node is nearly full.
     pub is_disk_full: bool,
-    /// What this node can do; `None` until it knows.
+    /// This node's phase, which indicates whether it can serve keys. `None` if not yet known.
     pub phase: Option<Phase>,
-    /// The feature level.
-    pub level: LevelView,
-    /// As [`ClusterAdmin::problem`].
+    /// The cluster's feature level, which determines the data formats it may write.
+    pub level: FeatureLevelStatus,
+    /// Error message if key creation is blocked until an operator intervenes. See [`ClusterAdmin::problem`].
     pub problem: Option<String>,
 }
 
 impl ClusterAdmin {
-    /// The cluster that `raft` is part of. Long work runs on `runtime`; whoever copies keys of a
-    /// migration tells `migration`, and whoever looks after the root keys `kept`; `external` is the keystore that
-    /// keys are in, or can migrate to.
+    /// Creates an admin handle for the cluster. Long-running operations are spawned on `runtime`.
+    ///
+    /// `migration` tracks the key copying task, and `kept` tracks whether the root keys are still available. `external`
+    /// is the external keystore, which either holds the keys or is a possible migration target.
     pub fn new(
         raft: RaftHandle,
-        seals: Arc<Seals>,
-        kept: Arc<KeptRootKeys>,
+        seals: Arc<RecordSealer>,
+        kept: Arc<RootKeyAvailability>,
         migration: Arc<MigrationProgress>,
         external: Published<Option<Arc<SharedKeyStore>>>,
         runtime: Handle,
@@ -114,7 +116,7 @@ impl ClusterAdmin {
         Self {
             backups,
             kept,
-            restores: Restores::new(raft.clone(), Arc::clone(&seals), runtime.clone()),
+            restores: RestoreCoordinator::new(raft.clone(), Arc::clone(&seals), runtime.clone()),
             raft,
             seals,
             runtime,
@@ -124,9 +126,9 @@ impl ClusterAdmin {
         }
     }
 
-    /// Figures of this node's part of it. Never waits.
-    pub fn metrics(&self) -> ClusterFigures {
-        ClusterFigures {
+    /// Returns the cluster metrics of this node. Never blocks.
+    pub fn metrics(&self) -> ClusterStats {
+        ClusterStats {
             has_root_keys: self.kept.problem().is_none(),
             ..self.raft.metrics()
         }
@@ -136,42 +138,45 @@ impl ClusterAdmin {
         &self.raft
     }
 
-    /// The external keystore of this node, if it has one.
+    /// Returns the external keystore of this node, if one is configured.
     pub(super) fn external(&self) -> Option<Arc<SharedKeyStore>> {
         (*self.external.load_full()).clone()
     }
 
-    /// What this node does for a migration.
+    /// Returns this node's key migration progress.
     pub(super) fn migration_progress(&self) -> &MigrationProgress {
         &self.migration
     }
 
-    pub(super) fn seals(&self) -> &Seals {
+    pub(super) fn seals(&self) -> &RecordSealer {
         &self.seals
     }
 
-    /// Name and part of this node, without asking anybody.
+    /// Returns the name of this node and its view of the cluster, without contacting other nodes.
     pub fn own_view(&self) -> (&str, Arc<ClusterView>) {
         (&self.raft.settings().name, self.raft.view())
     }
 
-    /// Returns why no keys can be created until an operator does something, or `None` if they can.
+    /// Returns an error message if key creation is blocked until an operator intervenes. This happens when a second
+    /// cluster with the same ID is detected.
     pub fn problem(&self) -> Option<String> {
-        self.raft.duplicate().map(|duplicate| duplicate.to_string())
+        self.raft
+            .duplicate_cluster_error()
+            .map(|duplicate| duplicate.to_string())
     }
 
-    /// Makes backups of it.
+    /// Returns the handle that creates snapshot files.
     pub fn backups(&self) -> &Backups {
         &self.backups
     }
 
-    /// Restores backups into it.
-    pub fn restores(&self) -> &Restores {
+    /// Returns the handle that restores snapshot files.
+    pub fn restores(&self) -> &RestoreCoordinator {
         &self.restores
     }
 
-    /// The cluster as this node sees it; asks a quorum whether it is there.
-    pub async fn overview(&self) -> Overview {
+    /// Returns the status of the cluster as this node sees it. Contacts the other members to check for a quorum.
+    pub async fn overview(&self) -> ClusterStatusView {
         let (quorum, reachable, level) = futures_util::future::join3(
             self.raft.read_barrier(),
             self.raft.reachable_members(),
@@ -191,35 +196,36 @@ impl ClusterAdmin {
             let is_rotating = state.roots().len() > 1;
             (root.epoch, RootKeyId(root.key_id), is_rotating)
         });
-        let is_restoring = state.restoring().is_some();
+        let is_restoring = state.restore_in_progress().is_some();
         let (root_problem, problem) = (self.kept.problem(), self.problem());
         let old_records = match state.current_root() {
             Some(root) => {
                 let own = self.raft.clean_epoch();
-                members_with_old_records(&view, &reachable, own, root.epoch, state.purges())
+                members_with_old_records(&view, &reachable, own, root.epoch, state.purge_count())
             }
             None => Vec::new(),
         };
         let health = match quorum {
             Err(ClusterError::NotMember) => Health::NotAMember,
             _ if !view.is_member() => Health::NotAMember,
-            // It takes nothing from the leader, and so cannot be up to date.
+            // A node with a full disk accepts no entries, so it can't catch up with the leader even though there is a
+            // quorum.
             Err(_) if is_disk_full && view.leader.is_some() => Health::DiskFull,
             Err(_) => Health::NoQuorum,
             Ok(()) if is_any_disk_full => Health::DiskFull,
             Ok(()) if is_restoring => Health::Restoring,
             Ok(()) if is_anybody_gone || can_anybody_not => Health::Degraded,
             Ok(()) if root_problem.is_some() || problem.is_some() => Health::Degraded,
-            Ok(()) if is_anybody_behind(&view) => Health::Degraded,
+            Ok(()) if is_any_member_lagging(&view) => Health::Degraded,
             Ok(()) => Health::Healthy,
         };
-        Overview {
+        ClusterStatusView {
             cluster_id: state.cluster_id(),
             node: self.raft.settings().name.clone(),
             health,
             view,
             counts: state.counts(),
-            place: state.place(),
+            place: state.key_location(),
             copying: self.migration.copying.get(),
             root,
             root_problem,
@@ -232,11 +238,11 @@ impl ClusterAdmin {
         }
     }
 
-    /// Admits the fresh node at `address` as the member `name`.
+    /// Adds the new node at `address` to the cluster, under the given `name`.
     ///
     /// # Errors
     ///
-    /// [`MembershipError`].
+    /// [`MembershipError`] if the change is rejected or cannot be committed.
     pub async fn join(
         &self,
         name: &str,
@@ -246,43 +252,44 @@ impl ClusterAdmin {
         self.raft.admit(name, address, as_voter).await
     }
 
-    /// Lets the learner `name` vote; with `force` also if it does not answer.
+    /// Promotes the learner `name` to voter. With `force`, the learner may be unreachable.
     ///
     /// # Errors
     ///
-    /// [`MembershipError`].
+    /// [`MembershipError`] if the change is rejected or cannot be committed.
     pub async fn promote(&self, name: &str, force: bool) -> Result<(), MembershipError> {
         self.raft.promote(name, force).await
     }
 
-    /// Takes the member `name` out; with `force` also if nothing could be changed afterwards.
+    /// Removes a member from the cluster. `force` allows the removal even if it leaves the cluster unable to commit
+    /// changes.
     ///
     /// # Errors
     ///
-    /// [`MembershipError`].
+    /// [`MembershipError`] if the change is rejected or cannot be committed.
     pub async fn remove(&self, name: &str, force: bool) -> Result<(), MembershipError> {
         self.raft.remove(name, force).await
     }
 
-    /// Takes this node out of its cluster; `force` as in [`Self::remove`].
+    /// Removes this node from its cluster. `force` allows this even if it leaves the cluster unable to commit changes.
     ///
     /// # Errors
     ///
-    /// [`MembershipError`].
+    /// [`MembershipError`] if the change is rejected or cannot be committed.
     pub async fn leave(&self, force: bool) -> Result<(), MembershipError> {
         self.raft.leave(force).await
     }
 
-    /// Raises the feature level to the highest one that all members support. Gives that.
+    /// Raises the feature level to the highest one that all members support, and returns that level.
     ///
     /// # Errors
     ///
-    /// [`MembershipError::Conflict`] if members keep it back.
+    /// [`MembershipError::Conflict`] if unreachable or outdated members prevent a higher level.
     pub async fn raise_level(&self) -> Result<Level, MembershipError> {
         match self.raft.raise_level().await {
             Ok((level, lacking)) if lacking.is_empty() => Ok(level),
             Ok((level, lacking)) => {
-                let next = Requirement::of(level + 1);
+                let next = MinimumRelease::of(level + 1);
                 let next = next.map_or_else(String::new, |required| required.to_string());
                 let lacking = lacking.join(", ");
                 Err(MembershipError::Conflict(format!(
@@ -295,21 +302,29 @@ impl ClusterAdmin {
         }
     }
 
-    /// Rotates the root key to the first one of all members. Continues if the caller is cancelled. Returns to a root key
-    /// that the cluster has replaced only with `allow_former`.
+    /// Rotates to the root key that all members list first in their configuration. The rotation continues even if the
+    /// caller is cancelled.
+    ///
+    /// Rotating back to a previously used root key requires `allow_former`.
     ///
     /// # Errors
     ///
-    /// [`RotationError`]; a rotation that was not finished can be repeated.
-    pub async fn rotate_root_key(&self, allow_former: bool) -> Result<Rotation, RotationError> {
+    /// [`RotationError`] if the rotation cannot start or finish. An unfinished rotation can be retried.
+    pub async fn rotate_root_key(
+        &self,
+        allow_former: bool,
+    ) -> Result<RootRotationResult, RotationError> {
         let Ok(permit) = Arc::clone(&self.rotation).try_acquire_owned() else {
             return Err(RotationError::Busy);
         };
         let (raft, seals) = (self.raft.clone(), Arc::clone(&self.seals));
-        let rotation = self.runtime.spawn(carried(async move {
-            let _permit = permit;
-            rotate(&raft, &seals, allow_former).await
-        }));
+        let rotation = task::spawn_on(
+            &self.runtime,
+            with_current_request(async move {
+                let _permit = permit;
+                rotate(&raft, &seals, allow_former).await
+            }),
+        );
         match rotation.await {
             Ok(rotated) => rotated,
             Err(aborted) => {
@@ -320,11 +335,14 @@ impl ClusterAdmin {
     }
 }
 
-/// The members that are not known to have removed what is sealed under an older root key than that of `epoch`; `own` is
-/// what this node knows of its own disk. Who does not answer, or cannot tell, may have something.
+/// Returns the names of members whose disks may still hold purged keys, or data encrypted with a root key older than
+/// `epoch`.
+///
+/// Each member reports the root key epoch up to which it has wiped its disk. `own` is this node's value. Members that
+/// are unreachable or report no epoch are included in the result.
 pub(super) fn members_with_old_records(
     view: &ClusterView,
-    reachable: &[ReachableMember],
+    reachable: &[ReportedMemberStatus],
     own: Epoch,
     epoch: Epoch,
     purges: u64,
@@ -343,16 +361,18 @@ pub(super) fn members_with_old_records(
     members.map(|member| member.member.name.clone()).collect()
 }
 
-/// Whether a member of this phase serves keys, as far as it says.
+/// Returns whether a member can serve keys, judging by the phase (readiness state) it reports. An empty phase counts as
+/// ready.
 fn can_serve(phase: &str) -> bool {
     phase.is_empty() || phase == Phase::Ready.as_str()
 }
 
-/// Whether the leader knows of a member that is far behind. Followers do not know.
-fn is_anybody_behind(view: &ClusterView) -> bool {
-    const FAR: u64 = 1_000;
+/// Returns whether this node is the leader and a member is far behind. Followers don't know the progress of other
+/// members.
+fn is_any_member_lagging(view: &ClusterView) -> bool {
+    const LAG_ENTRIES_MAX: u64 = 1_000;
     let is_behind = |matched: Option<u64>| {
-        matched.is_some_and(|matched| matched.saturating_add(FAR) < view.last_log_index)
+        matched.is_some_and(|matched| matched.saturating_add(LAG_ENTRIES_MAX) < view.last_log_index)
     };
     view.is_leader()
         && view
@@ -368,7 +388,7 @@ mod tests {
     use crate::storage::Member;
 
     #[test]
-    fn who_is_not_known_to_be_clean_may_have_older_records() {
+    fn members_that_do_not_confirm_the_epoch_may_have_old_records() {
         let member = |id: NodeId| MemberView {
             id,
             member: Member {
@@ -388,7 +408,7 @@ mod tests {
             members: (1..=5).map(member).collect(),
             failure: None,
         };
-        let answer = |id, clean_epoch| ReachableMember {
+        let answer = |id, clean_epoch| ReportedMemberStatus {
             id,
             is_disk_full: false,
             applied: None,
@@ -397,7 +417,7 @@ mod tests {
             level: 0,
             clean_epoch,
         };
-        // The last one does not answer, and that before it is of an older release.
+        // Node 5 doesn't respond, and node 4 runs an older release.
         let reachable = [answer(2, Some(3)), answer(3, Some(2)), answer(4, None)];
         let named = |own, epoch| members_with_old_records(&view, &reachable, own, epoch, 0);
         assert_eq!(named(3, 3), ["node3", "node4", "node5"]);

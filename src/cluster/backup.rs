@@ -1,98 +1,109 @@
-//! Backups: everything that a cluster keeps, as one sealed stream that is made while it serves.
+//! Creates snapshot files while the cluster keeps serving. A snapshot file holds all cluster data as one encrypted
+//! stream.
 //!
-//! The state is a cheap copy of one moment, so the stream is consistent however long it takes. It is
-//! sealed chunk by chunk, no faster than the client takes it.
+//! The stream is written from a cheap point-in-time copy of the state, so it is consistent however long it takes. It is
+//! encrypted chunk by chunk, no faster than the client reads it.
 
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::kept_root_keys::KeptRootKeys;
 use super::opened_backup::{BackupSummary, OpenBackupError};
-use super::seals::{SealError, Seals};
+use super::root_key_availability::RootKeyAvailability;
+use super::seals::{RecordSealer, SealError};
 use crate::base::clock::Timestamp;
-use crate::base::limits::{BACKUP_PIECES_WAITING, BACKUP_STALL_TIMEOUT, BACKUPS_MAX};
+use crate::base::task;
 use crate::crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, Keyring, RootKeyId, Sealer};
 use crate::crypto::random;
 use crate::machine::State;
 use crate::machine::image::{self, ImageError};
 use crate::raft::{ClusterError, RaftHandle};
 
-/// A backup cannot be made.
+/// Maximum number of concurrent snapshot downloads. Each one holds a point-in-time copy of the cluster state.
+const BACKUPS_MAX: usize = 2;
+
+/// How long a client may stop reading before its download is aborted.
+const BACKUP_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Number of chunks that are buffered for the client. Each is about a megabyte.
+const BACKUP_BUFFERED_CHUNKS: usize = 1;
+
+/// An error while creating a snapshot file.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// It cannot be known what belongs into it.
+    /// The current state of the cluster is not available.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// It cannot be sealed.
+    /// The snapshot cannot be encrypted.
     #[error(transparent)]
     Seal(#[from] SealError),
-    /// It cannot be written.
+    /// The snapshot cannot be written.
     #[error(transparent)]
     Write(#[from] ImageError),
-    /// Others are being made.
+    /// The maximum number of snapshots is already in progress.
     #[error("{BACKUPS_MAX} snapshots are already in progress; try again later")]
     Busy,
 }
 
-/// The rest of a backup will not come. What came is not a backup.
+/// The snapshot stream ended early. The bytes received so far are not a valid snapshot file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("snapshot download aborted")]
-pub struct BrokenOff;
+pub struct BackupTruncated;
 
-/// A backup that is being made. Dropping it ends the work.
+/// Stream of a snapshot file that is being created. Dropping it cancels the work.
 pub struct BackupStream {
-    pieces: mpsc::Receiver<Piece>,
+    pieces: mpsc::Receiver<BackupMessage>,
     has_ended: bool,
 }
 
-/// Of a backup. That it is complete is said, so that silence never passes for it.
-enum Piece {
+/// A message from the snapshot writer thread. `End` is sent explicitly, so that a closed channel is never mistaken for
+/// completion.
+enum BackupMessage {
     Bytes(Bytes),
     End,
 }
 
 impl BackupStream {
-    /// The next bytes; `None` when all have come.
+    /// Returns the next chunk, or `None` after the last one.
     ///
     /// # Errors
     ///
-    /// [`BrokenOff`], once, if the rest will not come.
-    pub async fn next(&mut self) -> Option<Result<Bytes, BrokenOff>> {
+    /// [`BackupTruncated`], once, if the stream ends early.
+    pub async fn next(&mut self) -> Option<Result<Bytes, BackupTruncated>> {
         if self.has_ended {
             return None;
         }
         let piece = self.pieces.recv().await;
-        if let Some(Piece::Bytes(bytes)) = piece {
+        if let Some(BackupMessage::Bytes(bytes)) = piece {
             return Some(Ok(bytes));
         }
         self.has_ended = true;
         match piece {
             Some(_) => None,
-            None => Some(Err(BrokenOff)),
+            None => Some(Err(BackupTruncated)),
         }
     }
 }
 
-/// Makes backups.
+/// Creates snapshot files.
 #[derive(Clone)]
 pub struct Backups {
     raft: RaftHandle,
-    seals: Arc<Seals>,
+    seals: Arc<RecordSealer>,
     runtime: Handle,
     permits: Arc<Semaphore>,
-    kept: Arc<KeptRootKeys>,
+    kept: Arc<RootKeyAvailability>,
 }
 
 impl Backups {
     pub(super) fn new(
         raft: RaftHandle,
-        seals: Arc<Seals>,
-        kept: Arc<KeptRootKeys>,
+        seals: Arc<RecordSealer>,
+        kept: Arc<RootKeyAvailability>,
         runtime: Handle,
     ) -> Self {
         Self {
@@ -104,32 +115,36 @@ impl Backups {
         }
     }
 
-    /// Begins a backup of everything that was acknowledged until now, on any node.
+    /// Starts a snapshot file that contains every change acknowledged so far by any node.
     ///
     /// # Errors
     ///
-    /// [`BackupError`].
+    /// [`BackupError`] if there is no quorum, a restore or too many snapshots are in progress, or the root key is
+    /// missing.
     pub async fn begin(&self) -> Result<BackupStream, BackupError> {
         let permit = self.permit()?;
         self.raft.read_barrier().await?;
-        self.begin_of(self.raft.state(), permit)
+        self.begin_from_state(self.raft.state(), permit)
     }
 
-    /// Begins a backup of what this node has, without asking others: for a cluster without a quorum. Tells until when
-    /// it has every change, if that is known.
+    /// Starts a snapshot file from this node's local data, for use when the cluster has no quorum. Also returns the
+    /// time up to which the snapshot is complete, if known.
     ///
     /// # Errors
     ///
-    /// [`BackupError`].
-    pub fn begin_alone(&self) -> Result<(BackupStream, Option<Timestamp>), BackupError> {
+    /// [`BackupError`] if a restore or too many snapshots are in progress, or the root key is missing.
+    pub fn begin_from_local_state(&self) -> Result<(BackupStream, Option<Timestamp>), BackupError> {
         let permit = self.permit()?;
-        // In this order: what comes in between is there all the same.
+        // Read the time since this node last heard from a quorum before copying the state. The copy is then at least
+        // that recent.
         let contact = self.raft.contact_age();
         let contact = contact.and_then(|age| SystemTime::now().checked_sub(age));
         let state = self.raft.state();
-        // Whoever has a change has all before it.
-        let complete_until = contact.map(Timestamp::from).or_else(|| state.newest());
-        Ok((self.begin_of(state, permit)?, complete_until))
+        // Fall back to the time of the newest change: a node that has a change also has all earlier ones.
+        let complete_until = contact
+            .map(Timestamp::from)
+            .or_else(|| state.latest_timestamp());
+        Ok((self.begin_from_state(state, permit)?, complete_until))
     }
 
     fn permit(&self) -> Result<OwnedSemaphorePermit, BackupError> {
@@ -137,16 +152,16 @@ impl Backups {
         permits.try_acquire_owned().map_err(|_| BackupError::Busy)
     }
 
-    fn begin_of(
+    fn begin_from_state(
         &self,
         state: State,
         permit: OwnedSemaphorePermit,
     ) -> Result<BackupStream, BackupError> {
         let state = state.for_backup();
-        if state.restoring().is_some() {
+        if state.restore_in_progress().is_some() {
             return Err(ClusterError::Restoring.into());
         }
-        let sealer = self.seals.current(&state)?;
+        let sealer = self.seals.current_sealer(&state)?;
         let random = random::array().map_err(SealError::Random)?;
         if let Some(problem) = self.kept.problem() {
             tracing::warn!(
@@ -158,28 +173,29 @@ impl Backups {
 }
 
 impl Backups {
-    /// What is in the backup that begins with `head`; see `BackupSummary::read`.
+    /// Returns the summary of the snapshot file that starts with `head`. See `BackupSummary::read`.
     ///
     /// # Errors
     ///
-    /// [`OpenBackupError`] if it is none that this node can open.
+    /// [`OpenBackupError`] if `head` is not the start of a snapshot file that this node can decrypt.
     pub fn inspect(&self, head: &[u8]) -> Result<BackupSummary, OpenBackupError> {
         BackupSummary::read(head, &self.seals)
     }
 
-    /// Why a backup under the root key `key_id` may never be opened, if there is a reason.
-    pub fn problem_of(&self, key_id: RootKeyId) -> Option<String> {
-        self.kept.problem_of(key_id)
+    /// Returns a warning if the root key `key_id` is known to be missing from storage. A snapshot encrypted with that
+    /// key may be impossible to decrypt later.
+    pub fn root_key_problem(&self, key_id: RootKeyId) -> Option<String> {
+        self.kept.root_key_problem(key_id)
     }
 
-    /// Whether the cluster `id` is this one and has its keys in an external keystore.
-    pub fn has_keys_elsewhere(&self, id: ClusterId) -> bool {
+    /// Returns whether `id` is this cluster's ID and the cluster keeps its keys in an external keystore.
+    pub fn uses_external_keystore(&self, id: ClusterId) -> bool {
         let is_elsewhere = |state: &State| state.cluster_id() == Some(id) && state.keys_elsewhere();
         self.raft.with_state(is_elsewhere)
     }
 }
 
-/// Seals `state` in a thread of its own.
+/// Encrypts `state` on a blocking thread and returns the output as a stream.
 fn stream(
     runtime: &Handle,
     state: State,
@@ -187,18 +203,18 @@ fn stream(
     random: [u8; BACKUP_RANDOM_BYTES],
     permit: OwnedSemaphorePermit,
 ) -> BackupStream {
-    let (sender, pieces) = mpsc::channel(BACKUP_PIECES_WAITING);
+    let (sender, pieces) = mpsc::channel(BACKUP_BUFFERED_CHUNKS);
     let runtime_there = runtime.clone();
-    drop(runtime.spawn_blocking(move || {
+    drop(task::spawn_blocking_on(runtime, move || {
         let _permit = permit;
-        let output = PieceSender {
+        let output = ChunkSender {
             runtime: runtime_there,
             sender,
             bytes: 0,
         };
         let written = write(&state, &sealer, &random, output);
         let ended = written.and_then(|output| {
-            output.send(Piece::End)?;
+            output.send(BackupMessage::End)?;
             Ok(output.bytes)
         });
         match ended {
@@ -215,24 +231,25 @@ fn stream(
     }
 }
 
-/// Writes a backup of the state of a stopped node to `output`, sealed under one of the root keys of `keyring`. Blocks.
+/// Writes a snapshot file from a stopped node's data, using blocking I/O. The file is encrypted with the current root
+/// key from `keyring`.
 ///
 /// # Errors
 ///
-/// [`BackupError`] if the root key is not there, or `output` cannot be written.
+/// [`BackupError`] if `keyring` lacks the root key, or `output` cannot be written.
 pub fn write_backup(
     state: &State,
     keyring: Keyring,
     output: impl Write,
 ) -> Result<(), BackupError> {
     let state = state.for_backup();
-    let sealer = Seals::new(keyring).current(&state)?;
+    let sealer = RecordSealer::new(keyring).current_sealer(&state)?;
     let random = random::array().map_err(SealError::Random)?;
     write(&state, &sealer, &random, output)?;
     Ok(())
 }
 
-/// Writes all of the backup; gives `output` back.
+/// Writes the complete snapshot file and returns `output`.
 fn write<W: Write>(
     state: &State,
     sealer: &Sealer,
@@ -244,16 +261,17 @@ fn write<W: Write>(
     Ok(writer.finish()?)
 }
 
-/// Hands on what is written, as fast as it is taken. Only for threads that may block.
-struct PieceSender {
+/// Writer that sends its data to a `BackupStream` and blocks while the channel is full. Use only on threads that may
+/// block.
+struct ChunkSender {
     runtime: Handle,
-    sender: mpsc::Sender<Piece>,
+    sender: mpsc::Sender<BackupMessage>,
     bytes: u64,
 }
 
-impl PieceSender {
-    fn send(&self, piece: Piece) -> io::Result<()> {
-        // A client that has gone, or takes nothing, must not hold the state and this thread.
+impl ChunkSender {
+    fn send(&self, piece: BackupMessage) -> io::Result<()> {
+        // Time out, so that a stalled or disconnected client can't tie up this thread and the state copy.
         let sent = self.sender.send_timeout(piece, BACKUP_STALL_TIMEOUT);
         self.runtime
             .block_on(sent)
@@ -261,9 +279,9 @@ impl PieceSender {
     }
 }
 
-impl Write for PieceSender {
+impl Write for ChunkSender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.send(Piece::Bytes(Bytes::copy_from_slice(bytes)))?;
+        self.send(BackupMessage::Bytes(Bytes::copy_from_slice(bytes)))?;
         self.bytes += bytes.len() as u64;
         Ok(bytes.len())
     }

@@ -1,190 +1,33 @@
-//! Claims to change a name in an external store: who may, and until when.
+//! Claims: exclusive, time-limited locks on key names in an external keystore.
 //!
-//! A claim is a record of the replicated state ([`Reservation`]), so of all nodes one holds it. Its
-//! holder acts on it only within [`CLAIM_LEASE`] of having asked for it; others take it over only
-//! when they have seen the same holder for [`CLAIM_TAKEOVER_AFTER`], which is longer, and of which
-//! each measures its own part with its own clock: no two clocks are ever compared.
+//! A claim is stored in the replicated state ([`Reservation`]), so only one node can hold it. The holder may use its
+//! claim for [`CLAIM_LEASE`] after proposing it. Another node may take the claim over once it has seen the same holder
+//! for [`CLAIM_TAKEOVER_AFTER`], which is longer. Each node measures these durations locally, so clocks need not be
+//! synchronized.
 
 use std::collections::HashMap;
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::admin::members_with_old_records;
-use super::error::{not_now, propose_error};
-use crate::base::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER, WIPE_PATIENCE, WIPE_PAUSE};
+use super::error::{cluster_unavailable, propose_error};
+use super::replica::Replica;
+use crate::base::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
 use crate::keystore::StoreError;
-use crate::machine::{Op, Outcome, Place, Proposal, Rejection, RequestId, Reservation, State};
-use crate::raft::{ClusterError, ProposeError, RaftHandle, request_id};
+use crate::machine::{KeyLocation, Op, Outcome, Rejection, RequestId, Reservation, State};
+use crate::raft::{ClusterError, ProposeError, request_id};
 
-/// What claims need of the cluster: [`RaftHandle`], or a model of it in tests.
-pub trait Replica: Send + Sync + 'static {
-    /// See [`RaftHandle::propose_as`].
-    fn propose(
-        &self,
-        request_id: RequestId,
-        op: Op,
-    ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send;
-
-    /// See [`RaftHandle::with_state`].
-    fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T;
-
-    /// See [`RaftHandle::applied_index`].
-    fn applied_index(&self) -> u64;
-
-    /// See [`RaftHandle::applied`].
-    fn applied(&self, index: u64) -> impl Future<Output = bool> + Send;
-
-    /// Whether this node leads.
-    fn is_leader(&self) -> bool;
-
-    /// See [`RaftHandle::read_barrier`].
-    fn read_barrier(&self) -> impl Future<Output = Result<(), ClusterError>> + Send;
-
-    /// See [`RaftHandle::is_stale`].
-    fn is_stale(&self) -> bool;
-
-    /// See [`RaftHandle::check_leader`].
-    fn check_leader(&self) -> Result<(), ClusterError>;
-
-    /// See [`RaftHandle::duplicate`].
-    fn duplicate(&self) -> Option<ClusterError> {
-        None
-    }
-
-    /// See [`RaftHandle::until_spread`].
-    fn until_spread(&self) -> impl Future<Output = ()> + Send {
-        std::future::ready(())
-    }
-
-    /// See [`RaftHandle::members_behind`].
-    fn members_behind(&self) -> impl Future<Output = Vec<String>> + Send {
-        std::future::ready(Vec::new())
-    }
-
-    /// How long a member without contact to a quorum serves the keys that it has in its cache.
-    fn stale_reads_max(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    /// Waits, not for long, until nobody has anything left on disk of what was purged. Gives the names of nodes that may.
-    fn until_wiped(&self) -> impl Future<Output = Vec<String>> + Send {
-        std::future::ready(Vec::new())
-    }
-
-    /// See [`RaftHandle::propose_all`].
-    fn propose_all(
-        &self,
-        proposals: Vec<Proposal>,
-    ) -> impl Future<Output = Result<Vec<Outcome>, ProposeError>> + Send {
-        async move {
-            let mut outcomes = Vec::with_capacity(proposals.len());
-            for Proposal { request_id, op } in proposals {
-                outcomes.push(match self.propose(request_id, op).await {
-                    Err(ProposeError::Rejected(rejection)) => Outcome::Rejected(rejection),
-                    outcome => outcome?,
-                });
-            }
-            Ok(outcomes)
-        }
-    }
-
-    /// How this node is called.
-    fn node_name(&self) -> String;
-}
-
-impl Replica for RaftHandle {
-    fn duplicate(&self) -> Option<ClusterError> {
-        Self::duplicate(self)
-    }
-
-    async fn propose(&self, request_id: RequestId, op: Op) -> Result<Outcome, ProposeError> {
-        self.propose_as(request_id, op).await
-    }
-
-    fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
-        Self::with_state(self, read)
-    }
-
-    fn applied_index(&self) -> u64 {
-        Self::applied_index(self)
-    }
-
-    async fn applied(&self, index: u64) -> bool {
-        Self::applied(self, index).await
-    }
-
-    fn is_leader(&self) -> bool {
-        self.view().is_leader()
-    }
-
-    async fn read_barrier(&self) -> Result<(), ClusterError> {
-        Self::read_barrier(self).await
-    }
-
-    fn is_stale(&self) -> bool {
-        Self::is_stale(self)
-    }
-
-    fn check_leader(&self) -> Result<(), ClusterError> {
-        Self::check_leader(self)
-    }
-
-    async fn until_spread(&self) {
-        Self::until_spread(self).await;
-    }
-
-    async fn members_behind(&self) -> Vec<String> {
-        Self::members_behind(self).await
-    }
-
-    fn stale_reads_max(&self) -> Duration {
-        self.settings().stale_reads_max
-    }
-
-    async fn until_wiped(&self) -> Vec<String> {
-        let purged_at = self.applied_index();
-        Self::until_spread(self).await;
-        let deadline = Instant::now() + WIPE_PATIENCE;
-        loop {
-            let mut reachable = self.reachable_members().await;
-            // Who has not applied it yet does not know that there is something to remove.
-            reachable.retain(|member| member.applied.is_some_and(|index| index >= purged_at));
-            let (epoch, purges) = self.with_state(|state| {
-                let root = state.current_root().map_or(0, |root| root.epoch);
-                (root, state.purges())
-            });
-            let view = self.view();
-            let own = self.clean_epoch();
-            let left = members_with_old_records(&view, &reachable, own, epoch, purges);
-            if left.is_empty() || Instant::now() >= deadline {
-                return left;
-            }
-            tokio::time::sleep(WIPE_PAUSE).await;
-        }
-    }
-
-    async fn propose_all(&self, proposals: Vec<Proposal>) -> Result<Vec<Outcome>, ProposeError> {
-        Self::propose_all(self, proposals).await
-    }
-
-    fn node_name(&self) -> String {
-        self.settings().name.clone()
-    }
-}
-
-/// The right to change `name` in the external store.
-pub(super) struct Claim {
+/// Exclusive lock on a key name in the external keystore. Only its holder may change the key.
+pub(super) struct KeyNameLock {
     name: String,
     holder: RequestId,
     until: Instant,
 }
 
-impl Claim {
-    /// A claim that is about to be proposed: its time runs from here, for it may be committed at
-    /// any moment from now on.
+impl KeyNameLock {
+    /// Creates a claim (key name lock) for a new proposal. The lease starts now, because the proposal may commit
+    /// immediately.
     fn begin(name: &str) -> Result<Self, ProposeError> {
         Ok(Self {
             name: name.to_owned(),
@@ -193,40 +36,41 @@ impl Claim {
         })
     }
 
-    /// Who holds it.
+    /// Returns the request ID that identifies the lock holder.
     pub(super) fn holder(&self) -> RequestId {
         self.holder
     }
 
-    /// The answer of `call`, which changes the store, if it comes while the claim is good.
-    pub(super) async fn within<T>(
+    /// Runs a keystore operation, and fails if the lock's lease expires before it completes.
+    pub(super) async fn run_within_lease<T>(
         &self,
         call: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        // A call whose time is over must not even begin, and a timeout would let it.
+        // Check the lease first: `timeout_at` would start the call even after the deadline.
         if Instant::now() >= self.until {
-            return Err(out_of_time());
+            return Err(timeout_error());
         }
         let answer = tokio::time::timeout_at(self.until, call).await;
-        answer.unwrap_or_else(|_elapsed| Err(out_of_time()))
+        answer.unwrap_or_else(|_elapsed| Err(timeout_error()))
     }
 }
 
-pub(super) fn out_of_time() -> StoreError {
-    not_now("key change timed out; another node may have completed it")
+pub(super) fn timeout_error() -> StoreError {
+    cluster_unavailable("key change timed out; another node may have completed it")
 }
 
-/// Since when this node has seen that holder.
-struct Sighting {
+/// The current holder of a key name lock, and when this node first saw it.
+struct HolderFirstSeen {
     holder: RequestId,
     since: Instant,
 }
 
-/// All claims, as one node sees them.
+/// Acquires and releases claims (cluster-wide locks on key names) for this node.
 pub(super) struct Claims<R> {
     replica: R,
-    /// Of claims that this node has met; forgotten when the claim is.
-    sightings: Mutex<HashMap<String, Sighting>>,
+    /// When this node first saw each lock's current holder, by key name. An entry is dropped after its lock is
+    /// released.
+    sightings: Mutex<HashMap<String, HolderFirstSeen>>,
 }
 
 impl<R: Replica> Claims<R> {
@@ -241,23 +85,24 @@ impl<R: Replica> Claims<R> {
         &self.replica
     }
 
-    /// The claim of that name, as this node knows it.
+    /// Returns the claim (lock) on a key name, if this node knows of one.
     pub(super) fn find(&self, name: &str) -> Option<Reservation> {
         self.replica
             .with_state(|state| state.reservation(name).cloned())
     }
 
-    /// Claims `name`; `None` if somebody else has. Waits while a migration begins or ends: whoever
-    /// calls limits the time.
-    pub(super) async fn make(
+    /// Tries to lock a key name. Returns `None` if another request holds the lock.
+    ///
+    /// Waits indefinitely while a migration is starting or ending, so the caller must apply a timeout.
+    pub(super) async fn try_claim(
         &self,
         name: &str,
         reservation: Reservation,
-    ) -> Result<Option<Claim>, ProposeError> {
+    ) -> Result<Option<KeyNameLock>, ProposeError> {
         loop {
-            // Before the proposal: what comes after it wakes us.
+            // Read the index before proposing, so that any later change ends the wait.
             let index = self.replica.applied_index();
-            let claim = Claim::begin(name)?;
+            let claim = KeyNameLock::begin(name)?;
             let op = Op::Reserve {
                 name: name.to_owned(),
                 reservation: reservation.clone(),
@@ -273,28 +118,29 @@ impl<R: Replica> Claims<R> {
         }
     }
 
-    /// Waits until the state, after `index`, takes new claims.
+    /// Waits until the cluster grants key name locks again. `index` is the applied log index from before the lock was
+    /// refused.
     async fn until_not_paused(&self, mut index: u64) -> Result<(), ProposeError> {
-        let is_paused = |state: &State| match state.place() {
-            Place::Migrating(migration) => migration.step.is_draining(),
-            Place::InCluster | Place::Elsewhere => false,
+        let is_paused = |state: &State| match state.key_location() {
+            KeyLocation::Migrating(migration) => migration.step.is_draining(),
+            KeyLocation::InCluster | KeyLocation::Elsewhere => false,
         };
         while self.replica.with_state(is_paused) {
             index = self.replica.applied_index().max(index);
-            if !self.replica.applied(index.saturating_add(1)).await {
+            if !self.replica.wait_for_applied(index.saturating_add(1)).await {
                 return Err(ClusterError::NotMember.into());
             }
         }
         Ok(())
     }
 
-    /// Takes the claim of `name` over from `holder`; `None` if that does not hold it any more.
+    /// Takes over the lock on a key name from `holder`. Returns `None` if `holder` no longer holds the lock.
     pub(super) async fn take_over(
         &self,
         name: &str,
         holder: RequestId,
-    ) -> Result<Option<Claim>, StoreError> {
-        let claim = Claim::begin(name).map_err(propose_error)?;
+    ) -> Result<Option<KeyNameLock>, StoreError> {
+        let claim = KeyNameLock::begin(name).map_err(propose_error)?;
         let name = name.to_owned();
         let op = Op::TakeOver { name, holder };
         match self.replica.propose(claim.holder, op).await {
@@ -305,8 +151,8 @@ impl<R: Replica> Claims<R> {
         }
     }
 
-    /// Ends a claim; false if somebody else has taken it over.
-    pub(super) async fn release(&self, claim: &Claim) -> Result<bool, StoreError> {
+    /// Releases a key name lock. Returns `false` if another node has taken it over.
+    pub(super) async fn release(&self, claim: &KeyNameLock) -> Result<bool, StoreError> {
         let id = request_id().map_err(propose_error)?;
         let (name, holder) = (claim.name.clone(), claim.holder);
         match self.replica.propose(id, Op::Release { name, holder }).await {
@@ -316,21 +162,22 @@ impl<R: Replica> Claims<R> {
         }
     }
 
-    /// What of a claim that this node holds is to be done, as it is sealed now; `None` if it was
-    /// taken over.
-    pub(super) fn held(&self, claim: &Claim) -> Option<Reservation> {
+    /// Re-reads a lock that this node holds, or returns `None` if another node has taken it over. The key value stored
+    /// with the lock may have been re-encrypted.
+    pub(super) fn held_reservation(&self, claim: &KeyNameLock) -> Option<Reservation> {
         let found = self.find(&claim.name);
         found.filter(|found| found.holder == claim.holder)
     }
 
-    /// When the claim may be taken over from `holder`.
+    /// Returns when the lock on a key name may be taken over from `holder`. The first call for each holder starts the
+    /// timer.
     pub(super) fn overdue_at(&self, name: &str, holder: RequestId) -> Instant {
         let mut sightings = self.sightings();
         let since = match sightings.get(name) {
             Some(sighting) if sighting.holder == holder => sighting.since,
             _ => {
                 let since = Instant::now();
-                let sighting = Sighting { holder, since };
+                let sighting = HolderFirstSeen { holder, since };
                 sightings.insert(name.to_owned(), sighting);
                 since
             }
@@ -338,7 +185,7 @@ impl<R: Replica> Claims<R> {
         since + CLAIM_TAKEOVER_AFTER
     }
 
-    /// Looks at all claims, forgets those that ended, and gives those that may be taken over.
+    /// Returns the key name locks that are old enough to be taken over. Also stops tracking released locks.
     pub(super) fn overdue(&self) -> Vec<(String, RequestId)> {
         let state = self.replica.with_state(State::clone);
         self.sightings()
@@ -352,17 +199,21 @@ impl<R: Replica> Claims<R> {
             .collect()
     }
 
-    /// Waits until the state may have changed since it was at `index`, but not after `until`.
-    pub(super) async fn changed_since(&self, index: u64, until: Instant) -> Result<(), StoreError> {
-        let applied = self.replica.applied(index.saturating_add(1));
+    /// Waits until this node applies a log entry after `index`, or until the deadline passes.
+    pub(super) async fn wait_for_change(
+        &self,
+        index: u64,
+        until: Instant,
+    ) -> Result<(), StoreError> {
+        let applied = self.replica.wait_for_applied(index.saturating_add(1));
         match tokio::time::timeout_at(until, applied).await {
             Ok(true) | Err(_) => Ok(()),
-            Ok(false) => Err(not_now("this node is shutting down")),
+            Ok(false) => Err(cluster_unavailable("this node is shutting down")),
         }
     }
 
-    fn sightings(&self) -> MutexGuard<'_, HashMap<String, Sighting>> {
-        // No operation leaves the map half-changed, so that a poisoned lock does no harm.
+    fn sightings(&self) -> MutexGuard<'_, HashMap<String, HolderFirstSeen>> {
+        // No operation leaves the map inconsistent, so a poisoned lock is harmless.
         self.sightings
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

@@ -1,24 +1,25 @@
-//! Deleted keys of the cluster: listed, brought back, and forgotten for good.
+//! Lists, restores and purges removed keys. A removed key has been deleted, but can still be restored.
 
 use std::cmp::Reverse;
 
-use super::claims::Replica;
 use super::error::{failed, unavailable};
-use super::keystore::{KEY_KIND, RaftKeyStore, SEAL_ATTEMPTS_MAX};
-use super::seals::{SealError, Seals};
+use super::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
+use super::replica::Replica;
+use super::seals::{RecordSealer, SealError};
 use super::versions::{check_level, open_version, seal_version};
 use crate::base::clock::Timestamp;
 use crate::keystore::StoreError;
-use crate::keystore::versions::{DeletedKey, MemberCheck, Restore, not_restorable};
-use crate::machine::level::OF_VERSIONS;
+use crate::keystore::command::{PurgePrecondition, RestoreMode};
+use crate::keystore::versions::{DeletedKey, DeletedPage, not_restorable};
+use crate::machine::level::KEY_VERSIONS_LEVEL;
 use crate::machine::{
-    self, DeletedStage, Op, Rejection, RequestId, Sealed, SealedVersion, State, deleted_id,
+    self, DeletedStage, Op, Rejection, RequestId, SealedVersion, State, deleted_id,
 };
 use crate::raft::{ClusterError, ProposeError, request_id};
 
 impl<R: Replica> RaftKeyStore<R> {
-    /// Deletes a key if it can be restored afterwards. Returns for how many hours.
-    pub(super) async fn retire(&self, name: &str) -> Result<u32, StoreError> {
+    /// Soft-deletes a key, and fails if it could not be restored afterwards. Returns the retention period in hours.
+    pub(super) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
         let fits = |state: &State| Ok(state.key(name).map(|_| state.can_keep_deleted(name)));
         let fits = self.load(fits, |_| true).await?;
         let (hours, level) = (self.rules.deleted_for, self.raft.with_state(State::level));
@@ -27,9 +28,9 @@ impl<R: Replica> RaftKeyStore<R> {
                 "`cluster.keep_deleted` is 0s on this node, so removed keys are not kept",
             ));
         }
-        if level < OF_VERSIONS {
+        if level < KEY_VERSIONS_LEVEL {
             let reason = format!(
-                "the cluster has feature level {level}, and removed keys are kept from level {OF_VERSIONS} on; update all \
+                "the cluster has feature level {level}, and removed keys are kept from level {KEY_VERSIONS_LEVEL} on; update all \
                  members, then run 'kes cluster upgrade'"
             );
             return Err(not_restorable(&reason));
@@ -39,7 +40,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 "the cluster has no space for more removed keys; purge some, or shorten `cluster.keep_deleted`",
             ));
         }
-        // The log rejects this command while keys are not in the cluster.
+        // The state machine rejects this command while the keys are not in the cluster.
         self.remove(Op::RetireKey {
             name: name.to_owned(),
             deleted_at: Timestamp::now(),
@@ -54,18 +55,19 @@ impl<R: Replica> RaftKeyStore<R> {
         prefix: &str,
         start: Option<&str>,
         limit: usize,
-    ) -> Result<(Vec<DeletedKey>, Option<String>), StoreError> {
+    ) -> Result<DeletedPage, StoreError> {
         self.raft.read_barrier().await.map_err(unavailable)?;
         self.raft.with_state(|state| {
-            self.check_place(state)?;
-            if state.restoring().is_some() {
+            self.check_key_location(state)?;
+            if state.restore_in_progress().is_some() {
                 return Err(unavailable(ClusterError::Restoring));
             }
-            // Ids sort by names, but for the dot behind a name, which comes after a hyphen: `my-key.…`, `my.…`. A listing
-            // goes on in that order. No token can name the prefix itself, so that comes first.
+            // Removed keys are sorted by ID, which is the name followed by a dot and a suffix. The listing keeps this
+            // order, so `my-key.…` precedes `my.…`, because a hyphen sorts before a dot. Keys whose name equals the
+            // prefix are listed first, because a continuation token can't point to them.
             let (mut found, from) = match start {
                 Some(start) => (Vec::new(), deleted_id(start, 0)),
-                None => (latest_of(state, prefix), prefix.to_owned()),
+                None => (deleted_keys_newest_first(state, prefix), prefix.to_owned()),
             };
             let mut last = prefix;
             for (name, _, _) in state.deleted_keys_from(&from) {
@@ -78,37 +80,39 @@ impl<R: Replica> RaftKeyStore<R> {
                 if found.len() >= limit {
                     return Ok((found, Some(name.to_owned())));
                 }
-                found.extend(latest_of(state, name));
+                found.extend(deleted_keys_newest_first(state, name));
                 last = name;
             }
             Ok((found, None))
         })
     }
 
-    pub(super) async fn bring_back(
+    pub(super) async fn restore_deleted_key(
         &self,
         name: &str,
         id: RequestId,
-        how: Restore,
+        how: &RestoreMode,
     ) -> Result<(), StoreError> {
-        self.until_known(name, id).await?;
+        self.check_deleted_key_exists(name, id).await?;
         let name = name.to_owned();
-        match how {
-            Restore::AsItWas => self.make(Op::ReviveKey { name, key: id }).await?,
-            Restore::As(to) => self.move_to(&name, id, &to).await?,
-            Restore::AddToKey { gives_hmac } => {
-                let to = self.target(&name).await?;
+        match *how {
+            RestoreMode::OriginalName => {
+                self.propose_change(Op::ReviveKey { name, key: id }).await?;
+            }
+            RestoreMode::As(ref to) => self.restore_under_name(&name, id, to).await?,
+            RestoreMode::AddToKey { gives_hmac } => {
+                let to = self.current_key_id(&name).await?;
                 let add = Op::AddDeletedKey {
                     name,
                     key: id,
                     to,
                     gives_hmac,
                 };
-                self.make(add).await?;
+                self.propose_change(add).await?;
             }
         }
-        // A member that is late would reject what the key has encrypted.
-        self.raft.until_spread().await;
+        // Wait for the other members, because a lagging member would reject ciphertexts of the restored key.
+        self.raft.until_applied_by_all().await;
         Ok(())
     }
 
@@ -116,31 +120,37 @@ impl<R: Replica> RaftKeyStore<R> {
         &self,
         name: &str,
         id: RequestId,
-        check: MemberCheck,
+        check: PurgePrecondition,
     ) -> Result<Vec<String>, StoreError> {
-        self.until_known(name, id).await?;
+        self.check_deleted_key_exists(name, id).await?;
         self.check_members(check).await?;
         let purge = Op::PurgeKey {
             name: name.to_owned(),
             key: id,
             wipes: true,
         };
-        self.make(purge).await?;
+        self.propose_change(purge).await?;
         Ok(self.raft.until_wiped().await)
     }
 
-    /// Fails if there is no such deleted key, for certain.
-    async fn until_known(&self, name: &str, id: RequestId) -> Result<(), StoreError> {
+    /// Checks that the removed key exists. Reports `NotFound` only if this node's state is up to date.
+    async fn check_deleted_key_exists(&self, name: &str, id: RequestId) -> Result<(), StoreError> {
         self.raft.with_state(check_level)?;
         let known = |state: &State| Ok(state.deleted_key(name, id).map(drop));
         self.load(known, |()| true).await
     }
 
-    /// Its records are sealed for their name, so they are sealed again.
-    async fn move_to(&self, name: &str, id: RequestId, to: &str) -> Result<(), StoreError> {
+    /// Restores a removed key under a new name. The key is re-encrypted, because its ciphertexts are bound to the old
+    /// name.
+    async fn restore_under_name(
+        &self,
+        name: &str,
+        id: RequestId,
+        to: &str,
+    ) -> Result<(), StoreError> {
         for _ in 0..SEAL_ATTEMPTS_MAX {
             let sealed = self.raft.with_state(|state| {
-                let sealed = sealed_as(state, &self.seals, name, id, to);
+                let sealed = reseal_for_name(state, &self.seals, name, id, to);
                 sealed.map_err(failed)?.ok_or(StoreError::NotFound)
             });
             let op = Op::MoveDeletedKey {
@@ -151,7 +161,7 @@ impl<R: Replica> RaftKeyStore<R> {
             };
             let request_id = request_id().map_err(super::error::propose_error)?;
             match self.raft.propose(request_id, op).await {
-                // The root key was rotated between sealing and applying.
+                // Retry, because the root key was rotated before the proposal was applied.
                 Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
                 Err(error) => return Err(super::versions::refusal(error)),
                 Ok(_) => return Ok(()),
@@ -161,17 +171,18 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// What is told of the deleted keys `name`, the last one first.
-fn latest_of(state: &State, name: &str) -> Vec<DeletedKey> {
+/// Returns metadata for the removed keys with the given name, most recently removed first.
+fn deleted_keys_newest_first(state: &State, name: &str) -> Vec<DeletedKey> {
     let deleted = state.deleted_keys_of(name);
-    let described = deleted.filter_map(|(id, deleted)| described(state, name, id, deleted));
+    let described =
+        deleted.filter_map(|(id, deleted)| describe_deleted_key(state, name, id, deleted));
     let mut found: Vec<DeletedKey> = described.collect();
     found.sort_by_key(|deleted| Reverse(deleted.deleted_at));
     found
 }
 
-/// What is told of a deleted key; nothing if it is part of a key that was deleted itself.
-fn described(
+/// Returns a removed key's metadata. Returns `None` if it became part of a newer key that has since been deleted too.
+fn describe_deleted_key(
     state: &State,
     name: &str,
     id: RequestId,
@@ -192,30 +203,20 @@ fn described(
     })
 }
 
-/// All secrets of a deleted key, sealed for the name `to`.
-fn sealed_as(
+/// Re-encrypts all versions of a removed key, binding them to the new name. Returns `None` if the key doesn't exist.
+fn reseal_for_name(
     state: &State,
-    seals: &Seals,
+    seals: &RecordSealer,
     name: &str,
     id: RequestId,
     to: &str,
 ) -> Result<Option<Vec<SealedVersion>>, SealError> {
-    let Some(deleted) = state.deleted_key(name, id) else {
+    let Some(mut removed) = state.removed_key(name, id) else {
         return Ok(None);
     };
     let mut sealed = Vec::new();
-    for version in &deleted.key.versions {
-        let value = seals.open(state, KEY_KIND, name, &version.sealed)?;
-        sealed.push(SealedVersion {
-            version: version.version,
-            sealed: Sealed::from(seals.seal(state, KEY_KIND, to, value.expose())?),
-        });
-    }
-    for (number, version) in state.deleted_versions_of(name, id) {
-        if version.sealed.is_empty() {
-            continue;
-        }
-        let value = open_version(seals, state, name, number, &version.sealed)?;
+    for (number, secret) in removed.key.secrets_mut() {
+        let value = open_version(seals, state, name, number, secret)?;
         sealed.push(SealedVersion {
             version: number,
             sealed: seal_version(seals, state, to, number, &value)?,

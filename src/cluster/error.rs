@@ -1,10 +1,10 @@
-//! What stores that need the cluster answer when it does not do what they ask.
+//! Converts cluster errors to keystore errors, for the keystores that depend on the cluster.
 
 use std::error::Error;
 
 use crate::keystore::StoreError;
-use crate::keystore::unavailable::Outdated;
-pub(super) use crate::keystore::unavailable::{CLUSTER_STORE, not_now};
+pub(super) use crate::keystore::unavailable::{CLUSTER_STORE, cluster_unavailable};
+use crate::keystore::unavailable::{NodeOutdated, NodeStarting};
 use crate::machine::Rejection;
 use crate::raft::{ClusterError, ProposeError};
 
@@ -17,17 +17,10 @@ pub(super) fn unavailable(error: ClusterError) -> StoreError {
             store: CLUSTER_STORE,
             source: error.into(),
         },
-        ClusterError::Outdated(release) => not_now(Outdated(release)),
-        error => not_now(error),
+        ClusterError::Outdated(release) => cluster_unavailable(NodeOutdated(release)),
+        ClusterError::NotMember => cluster_unavailable(NodeStarting(error.to_string())),
+        error => cluster_unavailable(error),
     }
-}
-
-/// Whether a node that waits for its cluster says this. That is no failure of the keystore.
-pub(crate) fn is_start(error: &StoreError) -> bool {
-    let StoreError::Unavailable { source, .. } = error else {
-        return false;
-    };
-    matches!(source.downcast_ref(), Some(ClusterError::NotMember))
 }
 
 pub(super) fn propose_error(error: ProposeError) -> StoreError {
@@ -39,8 +32,10 @@ pub(super) fn propose_error(error: ProposeError) -> StoreError {
             unavailable(ClusterError::Restoring)
         }
         ProposeError::Rejected(Rejection::NotFounded) => unavailable(ClusterError::NotMember),
-        ProposeError::Rejected(Rejection::OtherPlace) => not_now(WrongPlace::Moved),
-        ProposeError::Rejected(error @ Rejection::Paused) => not_now(error),
+        ProposeError::Rejected(Rejection::OtherPlace) => {
+            cluster_unavailable(KeyLocationMismatch::Moved)
+        }
+        ProposeError::Rejected(error @ Rejection::Paused) => cluster_unavailable(error),
         ProposeError::Rejected(Rejection::TooMany) => StoreError::Overloaded {
             store: CLUSTER_STORE,
         },
@@ -55,36 +50,37 @@ pub(super) fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> StoreErr
     }
 }
 
-/// The node's configuration is not that of its cluster.
+/// The keystore configuration of this node doesn't match where the cluster keeps its keys.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-pub enum WrongPlace {
-    /// The cluster keeps keys itself.
+pub enum KeyLocationMismatch {
+    /// The cluster stores the keys itself, but this node is configured with an external keystore.
     #[error(
         "the cluster stores its keys itself, but this node is configured with an external \
          keystore; remove `keystore` from its configuration"
     )]
     InCluster,
-    /// They are in an external store.
+    /// The keys are in an external keystore, but this node has none configured.
     #[error(
         "the cluster uses an external keystore, but none is configured on this node; add the \
          `keystore` of the other nodes to its configuration"
     )]
     Elsewhere,
-    /// They are being moved, which this node cannot take part in.
+    /// The keys are being migrated, but this node is not configured for a migration.
     #[error(
         "a key migration is in progress, but this node is not configured for it; add the \
          `keystore` of the other nodes to its configuration, and set `cluster.migrate: true`"
     )]
     Migrating,
-    /// They are not, or not only, where they were when the request came.
+    /// A migration started or ended while the request was in progress.
     #[error("the cluster's keys have been migrated; retry")]
     Moved,
 }
 
-/// Whether nothing was done because keys are in another place, or on their way.
-pub(super) fn is_wrong_place(error: &StoreError) -> bool {
+/// Returns whether `error` means that an operation had no effect because the keys are in another keystore or are being
+/// migrated.
+pub(super) fn is_wrong_key_location(error: &StoreError) -> bool {
     match error {
-        StoreError::Unavailable { source, .. } => source.is::<WrongPlace>(),
+        StoreError::Unavailable { source, .. } => source.is::<KeyLocationMismatch>(),
         _ => false,
     }
 }

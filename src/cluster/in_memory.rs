@@ -1,59 +1,62 @@
-//! Keys in memory, for development: a cluster of one replica without a disk. So keys behave as in a real one, and are gone
-//! when the process ends.
+//! In-memory keystore for development: a cluster with a single replica and no disk.
+//!
+//! Keys behave as in a real cluster, but are lost when the process ends.
 
 use std::any::Any;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::claims::Replica;
-use super::keystore::{KeyRules, RaftKeyStore};
-use super::seals::Seals;
-use super::upkeep::{Hour, RecentUses, keep_time};
+use super::key_maintenance::{ClusterHourDuration, run_key_maintenance};
+use super::keystore::{KeyLifecycleSettings, RaftKeyStore};
+use super::replica::Replica;
+use super::seals::RecordSealer;
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::crypto::at_rest::{Keyring, RootKey, RootKeyError};
-use crate::keystore::versions::KeyVersions;
-use crate::keystore::{KeyStore, Page, StoreDescription, StoreFuture};
+use crate::keystore::command::{ChangeOutcome, KeyCommand};
+use crate::keystore::recent_uses::UnreportedKeyUses;
+use crate::keystore::versions::{DeletedPage, StoredKey};
+use crate::keystore::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreFuture};
 use crate::machine::level::supported;
 use crate::machine::{Command, Op, Outcome, Proposal, RequestId, State};
 use crate::raft::{ClusterError, ProposeError, request_id};
 
-/// The latency that the status of this store names.
+/// Fixed latency that this keystore reports in its status.
 const LATENCY: Duration = Duration::from_millis(1);
 
-/// A volatile store.
-pub struct InMemoryKeyStore(RaftKeyStore<OnlyReplica>);
+/// A keystore that keeps its keys only in memory.
+pub struct InMemoryKeyStore(RaftKeyStore<SingleReplica>);
 
-/// The state and nobody who could disagree.
+/// The only replica of an in-memory cluster. It applies proposals directly, without Raft.
 #[derive(Clone, Default)]
-struct OnlyReplica(Arc<Mutex<State>>);
+struct SingleReplica(Arc<Mutex<State>>);
 
-/// There is no keystore in memory.
+/// The in-memory keystore cannot be created.
 #[derive(Debug, thiserror::Error)]
 pub enum InMemoryError {
-    /// There is no root key.
+    /// The root key cannot be generated.
     #[error(transparent)]
     RootKey(#[from] RootKeyError),
-    /// There are no random bytes.
+    /// The random number generator of the operating system failed.
     #[error(transparent)]
     Random(#[from] crate::crypto::random::RandomError),
-    /// The state refuses to begin.
+    /// The state machine rejected the command that initializes the cluster.
     #[error(transparent)]
     Begin(#[from] ProposeError),
 }
 
 impl InMemoryKeyStore {
-    /// An empty store.
+    /// Creates an empty keystore.
     ///
     /// # Errors
     ///
-    /// [`InMemoryError`] if the system has no random bytes.
-    pub fn new(rules: KeyRules) -> Result<Self, InMemoryError> {
-        let seals = Seals::new(Keyring::new(vec![RootKey::generate()?])?);
-        let replica = OnlyReplica::default();
+    /// [`InMemoryError`] if the random number generator of the operating system fails.
+    pub fn new(rules: KeyLifecycleSettings) -> Result<Self, InMemoryError> {
+        let seals = RecordSealer::new(Keyring::new(vec![RootKey::generate()?])?);
+        let replica = SingleReplica::default();
         let level = supported();
-        for op in [seals.founding(false)?, Op::RaiseLevel { level }] {
+        for op in [seals.founding_op(false)?, Op::RaiseLevel { level }] {
             replica.apply(request_id()?, op)?;
         }
         let store = RaftKeyStore::new(replica, Arc::new(seals));
@@ -62,24 +65,24 @@ impl InMemoryKeyStore {
 }
 
 impl InMemoryKeyStore {
-    /// The store behind `store`, if it is one of these.
-    pub fn of(store: &dyn KeyStore) -> Option<&Self> {
+    /// Downcasts `store`. Returns `None` if it is not an in-memory keystore.
+    pub fn downcast(store: &dyn KeyStore) -> Option<&Self> {
         (store as &dyn Any).downcast_ref()
     }
 
-    /// See [`keep_time`].
-    pub fn keep_time<F: Fn(&str) + Send + Sync + 'static>(
+    /// Returns a future that advances the cluster clock and runs scheduled key changes. See [`run_key_maintenance`].
+    pub fn run_key_maintenance<F: Fn(&str) + Send + Sync + 'static>(
         &self,
-        uses: Arc<RecentUses>,
+        uses: Arc<UnreportedKeyUses>,
         forget: F,
     ) -> impl Future<Output = ()> + Send + use<F> {
-        keep_time(self.0.clone(), Hour::default(), uses, forget)
+        run_key_maintenance(self.0.clone(), ClusterHourDuration::default(), uses, forget)
     }
 }
 
-impl OnlyReplica {
+impl SingleReplica {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Applying a command never panics half-way.
+        // A poisoned lock is harmless, because applying a command never panics halfway.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -89,12 +92,14 @@ impl OnlyReplica {
         match outcomes.into_iter().next() {
             Some(Outcome::Rejected(rejection)) => Err(ProposeError::Rejected(rejection)),
             Some(outcome) => Ok(outcome),
-            None => Err(ProposeError::Garbled("an outcome is missing".to_owned())),
+            None => Err(ProposeError::InvalidResponse(
+                "an outcome is missing".to_owned(),
+            )),
         }
     }
 }
 
-impl Replica for OnlyReplica {
+impl Replica for SingleReplica {
     async fn propose(&self, request_id: RequestId, op: Op) -> Result<Outcome, ProposeError> {
         self.apply(request_id, op)
     }
@@ -107,7 +112,7 @@ impl Replica for OnlyReplica {
         0
     }
 
-    async fn applied(&self, _index: u64) -> bool {
+    async fn wait_for_applied(&self, _index: u64) -> bool {
         false
     }
 
@@ -140,32 +145,37 @@ impl KeyStore for InMemoryKeyStore {
         }
     }
 
-    fn has_atomic_create(&self) -> bool {
-        self.0.has_atomic_create()
+    fn properties(&self) -> KeystoreGuarantees {
+        self.0.properties()
     }
 
-    fn ignores_case(&self) -> bool {
-        self.0.ignores_case()
-    }
-
-    fn versions(&self) -> Option<&dyn KeyVersions> {
-        self.0.versions()
+    fn has_versions(&self) -> bool {
+        true
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {
         Box::pin(async { Ok(LATENCY) })
     }
 
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        self.0.create(name, value)
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        self.0.change(command)
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         self.0.get(name)
     }
 
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        self.0.delete(name)
+    fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
+        self.0.get_all(name, wanted)
+    }
+
+    fn list_deleted<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, DeletedPage> {
+        self.0.list_deleted(prefix, start, limit)
     }
 
     fn list<'a>(

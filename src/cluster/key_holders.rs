@@ -1,61 +1,62 @@
-//! Root keys that are opened by people who have shares of them, and the shares that this node was given.
+//! Collects the key shares that their holders enter, and reconstructs root keys from them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
 
-use crate::crypto::at_rest::{KeyShare, RootKey, RootKeyId, ShareSet, key_share};
+use crate::crypto::at_rest::{KeyShare, RootKey, RootKeyId, ShareSetMetadata, key_share};
 
-/// What a node was given of its root keys. Clones are the same.
+/// The key shares that this node has received, and the root keys reconstructed from them. Clones share their state.
 #[derive(Clone)]
-pub struct KeyHolders(Arc<Shared>);
+pub struct KeyShareCollector(Arc<CollectorState>);
 
-struct Shared {
+struct CollectorState {
     keys: Mutex<Vec<SplitKey>>,
-    /// How often a root key was opened.
+    /// Incremented whenever a root key becomes available, to wake the waiting tasks.
     opened: watch::Sender<u64>,
-    /// Whether the start of the node waits for shares.
+    /// Whether node startup is blocked waiting for key shares.
     is_asked: watch::Sender<bool>,
 }
 
-/// A root key of the configuration that has shares.
+/// A configured root key that is split into shares.
 struct SplitKey {
     id: RootKeyId,
-    set: ShareSet,
-    /// Those that were entered: each is of the set, and there once. A node that is open keeps them for others that still wait.
+    set: ShareSetMetadata,
+    /// Distinct, valid shares entered so far. An unsealed node keeps them for other nodes that are still sealed.
     shares: Vec<KeyShare>,
-    /// The root key, if it is open.
+    /// The root key, once it has been reconstructed or unwrapped.
     whole: Option<RootKey>,
-    /// The node cannot do anything without it.
+    /// Whether node startup is blocked waiting for this key.
     is_awaited: bool,
 }
 
-/// How far a root key is from being open.
+/// Progress in collecting the shares for one root key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Entered {
-    /// Which root key.
+pub struct UnsealProgress {
+    /// ID of the root key.
     pub root_key: RootKeyId,
-    /// How many of its shares were entered.
+    /// Number of distinct shares entered so far.
     pub shares: usize,
-    /// How many open it.
+    /// Number of shares needed to reconstruct the key.
     pub required: usize,
-    /// The last one was entered before.
+    /// Whether the share just entered was a duplicate.
     pub is_repeated: bool,
 }
 
-impl Entered {
-    /// Whether the node has the root key.
-    pub fn is_open(&self) -> bool {
+impl UnsealProgress {
+    /// Returns whether the node has the root key.
+    pub fn is_reconstructed(&self) -> bool {
         self.shares >= self.required
     }
 }
 
-/// The node cannot serve anything yet, for these root keys are not open.
+/// The node can't serve requests yet, because it is waiting for key shares. Holds the progress for each missing root
+/// key.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
-#[error("{}", told(.0))]
-pub struct Sealed(Vec<Entered>);
+#[error("{}", sealed_message(.0))]
+pub struct Sealed(Vec<UnsealProgress>);
 
-fn told(missing: &[Entered]) -> String {
+fn sealed_message(missing: &[UnsealProgress]) -> String {
     if missing.is_empty() {
         return "server is starting".to_owned();
     }
@@ -67,29 +68,29 @@ fn told(missing: &[Entered]) -> String {
     format!("server is sealed: {missing}; enter key shares with 'kes cluster unseal'")
 }
 
-/// A share is of no use to this node.
+/// Reason why this node can't use a key share.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
-pub enum UselessShare {
-    /// It is of another root key.
+pub enum UnusableShare {
+    /// The share belongs to a root key for which this node has no shares configured.
     #[error(
         "the key share belongs to root key {0}, and this node has no shares of that key configured{1}"
     )]
-    OtherKey(RootKeyId, OthersWanted),
-    /// The root key was split again, or the share is made up.
+    OtherKey(RootKeyId, MissingRootKeys),
+    /// The share is forged, or dates from before the root key was split again.
     #[error("key share {number} is not one of the current shares of root key {root_key}")]
     Unknown {
-        /// The root key that it claims to be of.
+        /// Root key that the share claims to belong to.
         root_key: RootKeyId,
-        /// Its number.
+        /// Number of the share.
         number: u8,
     },
 }
 
-/// The root keys of which a node needs shares, as the end of a sentence.
+/// IDs of the root keys for which a node needs shares. Its `Display` output is appended to an error message.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OthersWanted(Vec<RootKeyId>);
+pub struct MissingRootKeys(Vec<RootKeyId>);
 
-impl std::fmt::Display for OthersWanted {
+impl std::fmt::Display for MissingRootKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let ids: Vec<_> = self.0.iter().map(ToString::to_string).collect();
         match ids.is_empty() {
@@ -99,9 +100,9 @@ impl std::fmt::Display for OthersWanted {
     }
 }
 
-impl Default for KeyHolders {
+impl Default for KeyShareCollector {
     fn default() -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(CollectorState {
             keys: Mutex::default(),
             opened: watch::Sender::new(0),
             is_asked: watch::Sender::new(false),
@@ -109,9 +110,9 @@ impl Default for KeyHolders {
     }
 }
 
-impl KeyHolders {
-    /// Takes shares of the root key `id` from now on. What is known of it stays, unless it was split again.
-    pub fn expect(&self, id: RootKeyId, set: &ShareSet) {
+impl KeyShareCollector {
+    /// Starts accepting shares for the root key `id`. Shares entered earlier are kept if the share set hasn't changed.
+    pub fn accept_shares_of(&self, id: RootKeyId, set: &ShareSetMetadata) {
         let mut keys = self.keys();
         match keys.iter_mut().find(|key| key.id == id) {
             Some(key) if key.set == *set => {}
@@ -122,7 +123,7 @@ impl KeyHolders {
             None => keys.push(SplitKey {
                 id,
                 set: set.clone(),
-                // Reserved at once: a list that grows leaves copies behind.
+                // Allocate the full capacity now, because reallocation would leave copies of the shares in memory.
                 shares: Vec::with_capacity(set.count()),
                 whole: None,
                 is_awaited: false,
@@ -130,8 +131,8 @@ impl KeyHolders {
         }
     }
 
-    /// Needs no more shares of `key`, which somebody else has opened.
-    pub fn settle(&self, key: &RootKey) {
+    /// Records `key` as available without shares, for example because a service has unwrapped it.
+    pub fn mark_available(&self, key: &RootKey) {
         let id = key.id();
         if let Some(split) = self.keys().iter_mut().find(|split| split.id == id) {
             split.whole = Some(key.clone());
@@ -139,19 +140,19 @@ impl KeyHolders {
         }
     }
 
-    /// Forgets the root keys that are not `configured`.
-    pub fn keep(&self, configured: &[RootKeyId]) {
+    /// Drops the root keys that are not in `configured`, along with their shares.
+    pub fn retain_configured(&self, configured: &[RootKeyId]) {
         self.keys().retain(|key| configured.contains(&key.id));
     }
 
-    /// The root key `id`, if it is open.
+    /// Returns the root key `id`, or `None` if it is not available yet.
     pub fn key(&self, id: RootKeyId) -> Option<RootKey> {
         let keys = self.keys();
         keys.iter().find(|key| key.id == id)?.whole.clone()
     }
 
-    /// Waits until the root key `id` is open, and has others hear that the node waits.
-    pub async fn opened(&self, id: RootKeyId) -> RootKey {
+    /// Waits until the root key `id` is available. Also wakes the callers of `until_shares_needed`.
+    pub async fn wait_for_key(&self, id: RootKeyId) -> RootKey {
         let mut opened = self.0.opened.subscribe();
         if let Some(key) = self.keys().iter_mut().find(|key| key.id == id) {
             key.is_awaited = true;
@@ -161,31 +162,32 @@ impl KeyHolders {
             if let Some(key) = self.key(id) {
                 return key;
             }
-            // This holds the sender.
+            // Ignore the error: the channel can't close, because `self` holds the sender.
             let _ = opened.changed().await;
         }
     }
 
-    /// Waits until the start of the node waits for shares.
-    pub async fn until_asked(&self) {
+    /// Waits until node startup is blocked on key shares.
+    pub async fn until_shares_needed(&self) {
         let _ = self.0.is_asked.subscribe().wait_for(|asked| *asked).await;
     }
 
-    /// Takes a share. The same share again changes nothing.
+    /// Adds a key share, and reconstructs the root key once there are enough. Entering the same share again has no
+    /// effect.
     ///
     /// # Errors
     ///
-    /// [`UselessShare`] if it is none that this node can use.
-    pub fn enter(&self, share: KeyShare) -> Result<Entered, UselessShare> {
+    /// [`UnusableShare`] if the share doesn't belong to a configured set of shares.
+    pub fn add_share(&self, share: KeyShare) -> Result<UnsealProgress, UnusableShare> {
         let (root_key, number) = (share.root_key(), share.number());
         let mut keys = self.keys();
         let Some(split) = keys.iter_mut().find(|key| key.id == root_key) else {
             drop(keys);
-            let wanted = OthersWanted(self.missing());
-            return Err(UselessShare::OtherKey(root_key, wanted));
+            let wanted = MissingRootKeys(self.missing());
+            return Err(UnusableShare::OtherKey(root_key, wanted));
         };
         if !split.set.has(&share) {
-            return Err(UselessShare::Unknown { root_key, number });
+            return Err(UnusableShare::Unknown { root_key, number });
         }
         let is_repeated = split.shares.iter().any(|known| known.number() == number);
         if !is_repeated {
@@ -194,51 +196,57 @@ impl KeyHolders {
         if split.whole.is_none() && split.shares.len() >= split.set.threshold() {
             split.whole = key_share::combine(&split.shares);
             if split.whole.is_none() {
-                // The line that describes the shares was changed.
+                // Valid shares failed to reconstruct the key, so the configured share set must have been altered.
                 split.shares.clear();
-                return Err(UselessShare::Unknown { root_key, number });
+                return Err(UnusableShare::Unknown { root_key, number });
             }
             self.0.opened.send_modify(|times| *times += 1);
         }
-        Ok(Entered {
+        Ok(UnsealProgress {
             is_repeated,
-            ..split.entered()
+            ..split.unseal_progress()
         })
     }
 
-    /// The shares of the root key `id` that were entered.
+    /// Returns the shares entered so far for the root key `id`.
     pub fn shares(&self, id: RootKeyId) -> Vec<KeyShare> {
         let keys = self.keys();
         let key = keys.iter().find(|key| key.id == id);
         key.map_or_else(Vec::new, |key| key.shares.clone())
     }
 
-    /// Whether there are shares of root keys that are open.
-    pub fn have_spent_shares(&self) -> bool {
+    /// Returns whether this node still holds shares for a root key that it already has.
+    pub fn has_spent_shares(&self) -> bool {
         let is_spent = |key: &SplitKey| key.whole.is_some() && !key.shares.is_empty();
         self.keys().iter().any(is_spent)
     }
 
-    /// Forgets the shares of root keys that are open.
-    pub fn forget_spent_shares(&self) {
+    /// Drops the shares for root keys that this node already has.
+    pub fn drop_spent_shares(&self) {
         let mut keys = self.keys();
         let open = keys.iter_mut().filter(|key| key.whole.is_some());
         open.for_each(|key| key.shares.clear());
     }
 
-    /// The root keys that are not open yet.
+    /// Returns the IDs of the root keys that still need shares.
     pub fn missing(&self) -> Vec<RootKeyId> {
         let keys = self.keys();
-        let missing = keys.iter().filter(|key| !key.entered().is_open());
+        let missing = keys
+            .iter()
+            .filter(|key| !key.unseal_progress().is_reconstructed());
         missing.map(|key| key.id).collect()
     }
 
-    /// What a node says that waits for shares.
+    /// Returns the error that a sealed node reports while it waits for key shares.
     pub fn sealed(&self) -> Sealed {
         let keys = self.keys();
         let awaited = keys.iter().filter(|key| key.is_awaited);
-        let entered = awaited.map(SplitKey::entered);
-        Sealed(entered.filter(|entered| !entered.is_open()).collect())
+        let entered = awaited.map(SplitKey::unseal_progress);
+        Sealed(
+            entered
+                .filter(|entered| !entered.is_reconstructed())
+                .collect(),
+        )
     }
 
     fn keys(&self) -> MutexGuard<'_, Vec<SplitKey>> {
@@ -248,9 +256,9 @@ impl KeyHolders {
 }
 
 impl SplitKey {
-    fn entered(&self) -> Entered {
+    fn unseal_progress(&self) -> UnsealProgress {
         let required = self.set.threshold();
-        Entered {
+        UnsealProgress {
             root_key: self.id,
             shares: match &self.whole {
                 Some(_) => required,
@@ -265,40 +273,43 @@ impl SplitKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::task;
 
-    fn split(threshold: u8, count: u8) -> (RootKey, ShareSet, Vec<KeyShare>) {
+    fn split(threshold: u8, count: u8) -> (RootKey, ShareSetMetadata, Vec<KeyShare>) {
         let key = RootKey::generate().expect("a root key");
         let (set, shares) = key_share::split(&key, threshold, count).expect("shares");
         (key, set, shares)
     }
 
     #[tokio::test]
-    async fn enough_shares_open_the_key_and_wrong_ones_do_no_harm() {
-        let holders = KeyHolders::default();
+    async fn enough_shares_reconstruct_the_key_and_wrong_shares_are_rejected() {
+        let holders = KeyShareCollector::default();
         let (key, set, shares) = split(3, 5);
         let (other, _, others) = split(3, 5);
         let (_, former) = key_share::split(&key, 3, 5).expect("shares");
-        holders.expect(key.id(), &set);
-        let entered = |shares| Entered {
+        holders.accept_shares_of(key.id(), &set);
+        let entered = |shares| UnsealProgress {
             root_key: key.id(),
             shares,
             required: 3,
             is_repeated: false,
         };
-        assert_eq!(holders.enter(shares[4].clone()), Ok(entered(1)));
-        let repeated = Entered {
+        assert_eq!(holders.add_share(shares[4].clone()), Ok(entered(1)));
+        let repeated = UnsealProgress {
             is_repeated: true,
             ..entered(1)
         };
-        assert_eq!(holders.enter(shares[4].clone()), Ok(repeated));
+        assert_eq!(holders.add_share(shares[4].clone()), Ok(repeated));
         assert_eq!(
-            holders.enter(former[0].clone()),
-            Err(UselessShare::Unknown {
+            holders.add_share(former[0].clone()),
+            Err(UnusableShare::Unknown {
                 root_key: key.id(),
                 number: 1
             })
         );
-        let refused = holders.enter(others[0].clone()).expect_err("another key");
+        let refused = holders
+            .add_share(others[0].clone())
+            .expect_err("another key");
         assert_eq!(
             refused.to_string(),
             format!(
@@ -308,61 +319,61 @@ mod tests {
                 key.id()
             )
         );
-        assert_eq!(holders.enter(shares[0].clone()), Ok(entered(2)));
-        let opened = tokio::spawn({
+        assert_eq!(holders.add_share(shares[0].clone()), Ok(entered(2)));
+        let opened = task::spawn({
             let (holders, id) = (holders.clone(), key.id());
-            async move { holders.opened(id).await }
+            async move { holders.wait_for_key(id).await }
         });
-        holders.until_asked().await;
+        holders.until_shares_needed().await;
         let told = format!(
             "server is sealed: root key {} has 2 of 3 key shares; enter key shares with 'kes cluster unseal'",
             key.id()
         );
         assert_eq!(holders.sealed().to_string(), told);
-        assert_eq!(holders.enter(shares[2].clone()), Ok(entered(3)));
+        assert_eq!(holders.add_share(shares[2].clone()), Ok(entered(3)));
         assert_eq!(opened.await.expect("opened").expose(), key.expose());
-        assert_eq!(holders.enter(shares[1].clone()), Ok(entered(3)));
+        assert_eq!(holders.add_share(shares[1].clone()), Ok(entered(3)));
         assert_eq!(holders.sealed(), Sealed(Vec::new()));
-        // For nodes that still wait.
+        // The shares are kept for nodes that are still sealed.
         let kept = holders.shares(key.id());
         let kept: Vec<u8> = kept.iter().map(KeyShare::number).collect();
         assert_eq!(kept, [5, 1, 3, 2]);
-        holders.forget_spent_shares();
-        assert!(!holders.have_spent_shares() && holders.shares(key.id()).is_empty());
+        holders.drop_spent_shares();
+        assert!(!holders.has_spent_shares() && holders.shares(key.id()).is_empty());
         assert!(holders.key(key.id()).is_some());
-        holders.keep(&[]);
-        assert!(holders.enter(shares[1].clone()).is_err());
+        holders.retain_configured(&[]);
+        assert!(holders.add_share(shares[1].clone()).is_err());
     }
 
-    fn shares_of(holders: &KeyHolders) -> usize {
-        holders.keys()[0].entered().shares
+    fn shares_of(holders: &KeyShareCollector) -> usize {
+        holders.keys()[0].unseal_progress().shares
     }
 
     #[test]
     fn a_key_that_was_split_again_needs_new_shares() {
-        let holders = KeyHolders::default();
+        let holders = KeyShareCollector::default();
         let (key, set, shares) = split(2, 2);
-        holders.expect(key.id(), &set);
-        holders.enter(shares[0].clone()).expect("a share");
-        holders.expect(key.id(), &set);
+        holders.accept_shares_of(key.id(), &set);
+        holders.add_share(shares[0].clone()).expect("a share");
+        holders.accept_shares_of(key.id(), &set);
         assert_eq!(shares_of(&holders), 1);
         let (set, again) = key_share::split(&key, 2, 2).expect("shares");
-        holders.expect(key.id(), &set);
+        holders.accept_shares_of(key.id(), &set);
         assert_eq!(shares_of(&holders), 0);
-        assert!(holders.enter(shares[0].clone()).is_err());
+        assert!(holders.add_share(shares[0].clone()).is_err());
         for share in again {
-            holders.enter(share).expect("a share");
+            holders.add_share(share).expect("a share");
         }
         assert!(holders.key(key.id()).is_some());
     }
 
     #[test]
-    fn a_key_that_a_service_has_opened_needs_no_shares() {
-        let holders = KeyHolders::default();
+    fn a_key_that_a_service_has_unwrapped_needs_no_shares() {
+        let holders = KeyShareCollector::default();
         let (key, set, shares) = split(2, 2);
-        holders.expect(key.id(), &set);
-        holders.settle(&key);
-        let entered = holders.enter(shares[0].clone()).expect("a share");
-        assert!(entered.is_open());
+        holders.accept_shares_of(key.id(), &set);
+        holders.mark_available(&key);
+        let entered = holders.add_share(shares[0].clone()).expect("a share");
+        assert!(entered.is_reconstructed());
     }
 }

@@ -1,104 +1,173 @@
-//! The cluster's own store as a keystore: seals what goes into the replicated state, opens what
-//! comes out of it, and proves absence.
+//! The keystore that stores keys in the cluster itself.
 //!
-//! Below this file and `cluster::versions` there is no key in the clear: not in the log, not in snapshots, not on disk, not
-//! between nodes.
+//! It encrypts keys with the root key before they enter the replicated state, and decrypts them on reads. It reports a
+//! key as missing only after a read barrier, which waits until this node has applied everything that the leader has
+//! committed.
+//!
+//! The layers below this file and `cluster::versions` never see a plaintext key: not in the log, in Raft snapshots, on
+//! disk or between nodes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::claims::{Replica, out_of_time};
-use super::error::{WrongPlace, failed, not_now, propose_error, unavailable};
-use super::seals::{SealError, Seals};
+use super::claims::timeout_error;
+use super::error::{KeyLocationMismatch, cluster_unavailable, failed, propose_error, unavailable};
+use super::replica::Replica;
+use super::seals::{RecordSealer, SealError};
 use crate::base::clock::Timestamp;
+use crate::base::limits::KEEP_DELETED_HOURS;
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
-use crate::keystore::versions::KeyVersions;
-use crate::keystore::{KeyStore, Page, StoreDescription, StoreError, StoreFuture, listing};
-use crate::machine::level::OF_VERSIONS;
+use crate::keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
+use crate::keystore::versions::{DeletedPage, StoredKey};
+use crate::keystore::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing,
+};
+use crate::machine::level::KEY_VERSIONS_LEVEL;
 use crate::machine::{
-    KeyRecord, Op, Outcome, Place, Proposal, Rejection, RequestId, Sealed, SealedVersion,
-    SettingChange, State,
+    KeyLocation, KeyRecord, Op, Outcome, Proposal, Rejection, RequestId, Sealed, SealedVersion,
+    SettingChange, State, VersionChange,
 };
 use crate::raft::{ClusterError, ProposeError, RaftHandle, new_proposals, request_id};
 
-/// Under what kind keys are sealed.
+/// Record type label used when encrypting keys.
 pub(super) const KEY_KIND: &str = "key";
 
-/// How often a create seals again because the root key was rotated meanwhile.
+/// Maximum number of attempts to propose an encrypted record. An attempt fails if the root key is rotated after the
+/// record was encrypted.
 pub(super) const SEAL_ATTEMPTS_MAX: usize = 3;
 
-/// The replicated keystore. Clones are the same.
+/// The replicated keystore. Clones share their state.
 #[derive(Clone)]
 pub struct RaftKeyStore<R: Replica = RaftHandle> {
     pub(super) raft: R,
-    pub(super) seals: Arc<Seals>,
+    pub(super) seals: Arc<RecordSealer>,
     role: Role,
-    pub(super) rules: KeyRules,
+    pub(super) rules: KeyLifecycleSettings,
 }
 
-/// What happens to keys by themselves.
+/// Settings for the retention and automatic rotation of keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct KeyRules {
-    /// For how many hours a deleted key can be brought back; with 0 it is gone at once.
+pub struct KeyLifecycleSettings {
+    /// Number of hours for which a removed key can be restored. With 0, deletion is permanent.
     pub deleted_for: u32,
-    /// After how many hours a new key is rotated, again and again; with 0 never.
+    /// Interval in hours at which new keys are rotated automatically. 0 disables rotation.
     pub rotate_every: u32,
 }
 
-impl Default for KeyRules {
+impl Default for KeyLifecycleSettings {
     fn default() -> Self {
         Self {
-            deleted_for: 30 * 24,
+            deleted_for: KEEP_DELETED_HOURS,
             rotate_every: 0,
         }
     }
 }
 
-/// What the records of keys are in the replicated state.
+/// Whether the cluster is the only keystore or one side of a migration.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// The keys.
+    /// The cluster is the only keystore.
     Only,
-    /// One of two stores during a migration: whoever changes a name there has claimed it.
+    /// The cluster is the source or target of a migration. Changing a key requires a lock on its name.
     Migrating,
 }
 
 impl<R: Replica> RaftKeyStore<R> {
-    /// The keystore of the cluster that `raft` is part of, sealed by `seals`.
-    pub fn new(raft: R, seals: Arc<Seals>) -> Self {
+    /// Creates a keystore backed by the Raft cluster. `seals` encrypts the keys with the root key.
+    pub fn new(raft: R, seals: Arc<RecordSealer>) -> Self {
         Self {
             raft,
             seals,
             role: Role::Only,
-            rules: KeyRules::default(),
+            rules: KeyLifecycleSettings::default(),
         }
     }
 
-    /// The same with other rules.
-    pub fn with_rules(self, rules: KeyRules) -> Self {
+    /// Sets the rules for retention and automatic rotation.
+    pub fn with_rules(self, rules: KeyLifecycleSettings) -> Self {
         Self { rules, ..self }
     }
 
-    /// The same as one of the two stores of a migration.
-    pub(super) fn migrating(raft: R, seals: Arc<Seals>) -> Self {
+    /// Creates a keystore for use as the source or target of a migration.
+    pub(super) fn for_migration(raft: R, seals: Arc<RecordSealer>) -> Self {
         Self {
             role: Role::Migrating,
             ..Self::new(raft, seals)
         }
     }
 
-    /// What is not here may be elsewhere, if that is where this cluster has its keys.
-    pub(super) fn check_place(&self, state: &State) -> Result<(), StoreError> {
-        match (state.place(), self.role) {
-            (Place::InCluster, Role::Only) | (Place::Migrating(_), Role::Migrating) => Ok(()),
-            (Place::Elsewhere, Role::Only) => Err(not_now(WrongPlace::Elsewhere)),
-            (Place::Migrating(_), Role::Only) => Err(not_now(WrongPlace::Migrating)),
-            (_, Role::Migrating) => Err(not_now(WrongPlace::Moved)),
+    /// Checks that the cluster currently stores its keys where this keystore expects them. Otherwise a key that seems
+    /// to be missing may exist in the external keystore.
+    pub(super) fn check_key_location(&self, state: &State) -> Result<(), StoreError> {
+        match (state.key_location(), self.role) {
+            (KeyLocation::InCluster, Role::Only) | (KeyLocation::Migrating(_), Role::Migrating) => {
+                Ok(())
+            }
+            (KeyLocation::Elsewhere, Role::Only) => {
+                Err(cluster_unavailable(KeyLocationMismatch::Elsewhere))
+            }
+            (KeyLocation::Migrating(_), Role::Only) => {
+                Err(cluster_unavailable(KeyLocationMismatch::Migrating))
+            }
+            (_, Role::Migrating) => Err(cluster_unavailable(KeyLocationMismatch::Moved)),
         }
     }
 
-    /// Stores `value` as who holds the claim of `name` during a migration.
+    /// Executes a key command by proposing the corresponding Raft log entries.
+    async fn execute(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
+        let name = command.name().as_str();
+        let setting = |change| {
+            self.change_key(name, move |name, key| Op::ChangeSetting {
+                name,
+                key,
+                change,
+            })
+        };
+        let version = |number, change| {
+            self.change_key(name, move |name, key| Op::ChangeVersion {
+                name,
+                key,
+                number,
+                change,
+            })
+        };
+        let mut changed = ChangeOutcome::default();
+        match command.change {
+            Change::Create(ref value, _) => {
+                let create = |name, record| Op::CreateKey { name, record };
+                self.create_sealed(name, value, create).await?;
+            }
+            Change::Rotate(ref value) => {
+                changed.version = self.add_and_activate_version(name, value).await?;
+            }
+            Change::Delete => self.remove(self.deletion_op(name.to_owned())).await?,
+            Change::DeleteRestorably => changed.kept_hours = self.delete_restorably(name).await?,
+            Change::Schedule(every) => setting(SettingChange::RotateEvery(every)).await?,
+            Change::Disable(None) => setting(SettingChange::Disable).await?,
+            Change::Enable(None) => setting(SettingChange::Enable).await?,
+            Change::Disable(Some(number)) => version(number, VersionChange::Disable).await?,
+            Change::Enable(Some(number)) => version(number, VersionChange::Enable).await?,
+            Change::Remove(number) => {
+                version(number, VersionChange::Remove(self.rules.deleted_for)).await?;
+            }
+            Change::Restore(Deleted::Version(number), _) => {
+                version(number, VersionChange::Restore).await?;
+            }
+            Change::Restore(Deleted::Key(id), ref how) => {
+                self.restore_deleted_key(name, id, how).await?;
+            }
+            Change::Purge(Deleted::Version(number), check) => {
+                changed.unwiped_nodes = self.erase_version(name, number, check).await?;
+            }
+            Change::Purge(Deleted::Key(id), check) => {
+                changed.unwiped_nodes = self.purge_key(name, id, check).await?;
+            }
+        }
+        Ok(changed)
+    }
+
+    /// Creates a key during a migration. `holder` must hold the lock on the key name.
     pub(super) async fn create_as_holder(
         &self,
         holder: RequestId,
@@ -113,7 +182,7 @@ impl<R: Replica> RaftKeyStore<R> {
         self.create_sealed(name.as_str(), value, create).await
     }
 
-    /// Removes the value as who holds the claim of `name` during a migration.
+    /// Deletes a key during a migration. `holder` must hold the lock on the key name.
     pub(super) async fn delete_as_holder(
         &self,
         holder: RequestId,
@@ -132,7 +201,8 @@ impl<R: Replica> RaftKeyStore<R> {
         let request_id = request_id().map_err(propose_error)?;
         for _ in 0..SEAL_ATTEMPTS_MAX {
             self.until_founded().await?;
-            self.raft.with_state(|state| self.check_place(state))?;
+            self.raft
+                .with_state(|state| self.check_key_location(state))?;
             let sealed = self
                 .raft
                 .with_state(|state| self.seals.seal(state, KEY_KIND, name, value.expose()));
@@ -148,7 +218,7 @@ impl<R: Replica> RaftKeyStore<R> {
             let op = create(name.to_owned(), record);
             match self.create_with_schedule(request_id, op).await {
                 Ok(Outcome::Created) => return Ok(()),
-                // The root key was rotated between sealing and applying.
+                // Retry, because the root key was rotated before the proposal was applied.
                 Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
                 Ok(other) => return Err(propose_error(ProposeError::unexpected(&other))),
                 Err(error) => return Err(self.change_error(error)),
@@ -157,7 +227,7 @@ impl<R: Replica> RaftKeyStore<R> {
         Err(unavailable(ClusterError::TimedOut))
     }
 
-    /// Proposes to create a key, with the schedule that new keys have in the same entry of the log.
+    /// Proposes the creation of a key. If new keys rotate automatically, sets the schedule in the same log entry.
     async fn create_with_schedule(
         &self,
         request_id: RequestId,
@@ -167,7 +237,7 @@ impl<R: Replica> RaftKeyStore<R> {
         let (Op::CreateKey { name, .. }, 1..) = (&op, every) else {
             return self.raft.propose(request_id, op).await;
         };
-        if self.raft.with_state(State::level) < OF_VERSIONS {
+        if self.raft.with_state(State::level) < KEY_VERSIONS_LEVEL {
             return self.raft.propose(request_id, op).await;
         }
         let schedule = Op::ChangeSetting {
@@ -177,18 +247,21 @@ impl<R: Replica> RaftKeyStore<R> {
         };
         let mut proposals = vec![Proposal { request_id, op }];
         proposals.extend(new_proposals([schedule])?);
-        let outcomes = self.raft.propose_all(proposals).await?;
+        let outcomes = self.raft.propose_batch_with_ids(proposals).await?;
         match outcomes.into_iter().next() {
             Some(Outcome::Rejected(rejection)) => Err(ProposeError::Rejected(rejection)),
             Some(outcome) => Ok(outcome),
-            None => Err(ProposeError::Garbled("an outcome is missing".to_owned())),
+            None => Err(ProposeError::InvalidResponse(
+                "an outcome is missing".to_owned(),
+            )),
         }
     }
 
-    /// Deletes a key, for ever or so that it can be brought back.
-    fn deletion(&self, name: String) -> Op {
+    /// Builds the operation that deletes a key. The key stays restorable if the retention settings and the feature
+    /// level allow it.
+    fn deletion_op(&self, name: String) -> Op {
         let hours = self.rules.deleted_for;
-        match hours > 0 && self.raft.with_state(State::level) >= OF_VERSIONS {
+        match hours > 0 && self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL {
             true => Op::RetireKey {
                 name,
                 deleted_at: Timestamp::now(),
@@ -198,7 +271,8 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    /// A cluster that has just begun has no id yet, and nothing can be sealed.
+    /// Checks that the cluster has been initialized, catching up with the leader if necessary. Encryption needs the
+    /// cluster ID, which is assigned at initialization.
     pub(super) async fn until_founded(&self) -> Result<(), StoreError> {
         if self.raft.with_state(|state| state.cluster_id().is_some()) {
             return Ok(());
@@ -210,42 +284,43 @@ impl<R: Replica> RaftKeyStore<R> {
         Err(unavailable(ClusterError::NotMember))
     }
 
-    /// What `open` gives, if that `is_enough`; else what it gives when nothing can be missing here.
+    /// Reads a key from this node's local state, decrypting it with `open`. If the key is missing or `is_enough`
+    /// rejects it, catches up with the leader and reads again.
     pub(super) async fn load<T>(
         &self,
         open: impl Fn(&State) -> Result<Option<T>, SealError>,
         is_enough: impl Fn(&T) -> bool,
     ) -> Result<T, StoreError> {
-        // What is here is right, unless it may have been deleted long ago without our hearing.
+        // Trust a local hit, unless this node is stale and may have missed the deletion of the key.
         if !self.raft.is_stale()
-            && let Some(found) = self.look_up(&open)?
+            && let Some(found) = self.read_local(&open)?
             && is_enough(&found)
         {
             return Ok(found);
         }
         self.raft.read_barrier().await.map_err(unavailable)?;
-        match (self.look_up(open)?, self.raft.duplicate()) {
+        match (self.read_local(open)?, self.raft.duplicate_cluster_error()) {
             (Some(found), _) => Ok(found),
-            // The second cluster may have the key.
+            // A second cluster with the same ID exists, and it may have the key.
             (None, Some(duplicate)) => Err(unavailable(duplicate)),
             (None, None) => Err(StoreError::NotFound),
         }
     }
 
-    fn look_up<T>(
+    fn read_local<T>(
         &self,
         open: impl Fn(&State) -> Result<Option<T>, SealError>,
     ) -> Result<Option<T>, StoreError> {
         self.raft.with_state(|state| {
-            self.check_place(state)?;
-            if state.restoring().is_some() {
+            self.check_key_location(state)?;
+            if state.restore_in_progress().is_some() {
                 return Err(unavailable(ClusterError::Restoring));
             }
             open(state).map_err(failed)
         })
     }
 
-    pub(super) fn open_first(
+    pub(super) fn open_first_version(
         &self,
         state: &State,
         name: &str,
@@ -259,7 +334,8 @@ impl<R: Replica> RaftKeyStore<R> {
 
     pub(super) async fn remove(&self, op: Op) -> Result<(), StoreError> {
         self.until_founded().await?;
-        self.raft.with_state(|state| self.check_place(state))?;
+        self.raft
+            .with_state(|state| self.check_key_location(state))?;
         let request_id = request_id().map_err(propose_error)?;
         match self.raft.propose(request_id, op).await {
             Ok(_) => Ok(()),
@@ -269,8 +345,8 @@ impl<R: Replica> RaftKeyStore<R> {
 
     fn change_error(&self, error: ProposeError) -> StoreError {
         match (self.role, error) {
-            // The claim was taken over, and ended.
-            (Role::Migrating, ProposeError::Rejected(Rejection::Changed)) => out_of_time(),
+            // Another node has taken over the key name lock and released it.
+            (Role::Migrating, ProposeError::Rejected(Rejection::Changed)) => timeout_error(),
             (_, error) => propose_error(error),
         }
     }
@@ -281,11 +357,11 @@ impl<R: Replica> RaftKeyStore<R> {
         start: Option<&str>,
         limit: usize,
     ) -> Result<Page, StoreError> {
-        // A listing claims absence, too.
+        // Catch up with the leader first, because clients assume that unlisted keys don't exist.
         self.raft.read_barrier().await.map_err(unavailable)?;
         self.raft.with_state(|state| {
-            self.check_place(state)?;
-            if state.restoring().is_some() {
+            self.check_key_location(state)?;
+            if state.restore_in_progress().is_some() {
                 return Err(unavailable(ClusterError::Restoring));
             }
             let from = start.filter(|start| *start > prefix).unwrap_or(prefix);
@@ -309,20 +385,16 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
         }
     }
 
-    fn has_atomic_create(&self) -> bool {
+    fn properties(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees::STRICT
+    }
+
+    fn notifies_of_deletions(&self) -> bool {
         true
     }
 
-    fn ignores_case(&self) -> bool {
-        false
-    }
-
-    fn tells_of_deletions(&self) -> bool {
+    fn has_versions(&self) -> bool {
         true
-    }
-
-    fn versions(&self) -> Option<&dyn KeyVersions> {
-        Some(self)
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {
@@ -333,19 +405,30 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
         })
     }
 
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        let create = |name, record| Op::CreateKey { name, record };
-        Box::pin(async move { self.create_sealed(name.as_str(), &value, create).await })
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        Box::pin(self.execute(command))
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         let name = name.as_str();
-        Box::pin(self.load(move |state| self.open_first(state, name), |_| true))
+        Box::pin(self.load(move |state| self.open_first_version(state, name), |_| true))
     }
 
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        let name = name.as_str().to_owned();
-        Box::pin(self.remove(self.deletion(name)))
+    fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
+        let has_version = move |key: &StoredKey| key.has_version(wanted);
+        Box::pin(self.load(
+            move |state| self.open_all_versions(state, name.as_str()),
+            has_version,
+        ))
+    }
+
+    fn list_deleted<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, DeletedPage> {
+        Box::pin(self.deleted_page(prefix, start, limit))
     }
 
     fn list<'a>(
@@ -358,7 +441,7 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {
-        // The node owns the cluster's part and ends it; a reload must not.
+        // Do nothing: the node owns the Raft instance, and a configuration reload must not stop it.
         Box::pin(async { Ok(()) })
     }
 }

@@ -1,46 +1,47 @@
-//! The cluster as a keystore, which keeps keys itself or decides who may change them in an external one.
+//! The cluster as a keystore. It either stores the keys itself, or coordinates the changes to an external keystore.
 
 mod admin;
 mod backup;
 mod claims;
+mod coordinated_keystore;
 mod deleted_keys;
-pub(crate) mod error;
-mod fronted_keystore;
+mod error;
 mod in_memory;
-mod kept_root_keys;
 mod key_holders;
+mod key_maintenance;
 mod keystore;
 mod migration;
 mod opened_backup;
 mod pending_claims;
 mod phase;
 mod policies;
+mod replica;
 mod restore;
+mod root_key_availability;
 mod root_rotation;
 #[cfg(test)]
 mod samples;
 mod seals;
 mod shared_keystore;
-mod upkeep;
 mod versions;
 
-pub use admin::{ClusterAdmin, Health, Overview};
-pub use backup::{BackupError, BackupStream, Backups, BrokenOff, write_backup};
-pub use claims::Replica;
-pub use error::WrongPlace;
-pub use fronted_keystore::FrontedKeyStore;
+pub use admin::{ClusterAdmin, ClusterStatusView, Health};
+pub use backup::{BackupError, BackupStream, BackupTruncated, Backups, write_backup};
+pub use coordinated_keystore::CoordinatedKeyStore;
+pub use error::KeyLocationMismatch;
 pub use in_memory::{InMemoryError, InMemoryKeyStore};
-pub use kept_root_keys::KeptRootKeys;
-pub use key_holders::{Entered, KeyHolders, Sealed, UselessShare};
-pub use keystore::{KeyRules, RaftKeyStore};
-pub use migration::{MigratableKeyStore, MigrationError, MigrationProgress, NotCutOver};
+pub use key_holders::{KeyShareCollector, Sealed, UnsealProgress, UnusableShare};
+pub use key_maintenance::{ClusterHourDuration, run_key_maintenance};
+pub use keystore::{KeyLifecycleSettings, RaftKeyStore};
+pub use migration::{CutOverError, MigratableKeyStore, MigrationError, MigrationProgress};
 pub use opened_backup::{BackupSummary, OpenBackupError};
 pub use policies::{
-    Assignees, PoliciesInForce, PolicyAdmin, PolicyChangeError, replicated_policies,
-    replicated_update,
+    AssignedIdentities, EnforcedRevisionTracker, PolicyAdmin, PolicyChangeError,
+    replicated_policies, replicated_update,
 };
-pub use restore::{Merged, RestoreError, Restores, UploadError};
-pub use root_rotation::{Rotation, RotationError};
-pub use seals::{SealError, Seals};
-pub use shared_keystore::{Members, NotShared, SharedKeyStore};
-pub use upkeep::{Hour, RecentUses, keep_time};
+pub use replica::Replica;
+pub use restore::{MergeConflict, MergeReport, RestoreCoordinator, RestoreError, UploadError};
+pub use root_key_availability::RootKeyAvailability;
+pub use root_rotation::{RootRotationResult, RotationError};
+pub use seals::{RecordSealer, SealError};
+pub use shared_keystore::{MemberProber, NotShared, SharedKeyStore};

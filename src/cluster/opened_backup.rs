@@ -1,9 +1,9 @@
-//! A backup that was opened: everything about it that can be checked is, before anything changes.
+//! Decrypts a snapshot file and validates it completely, before a restore changes anything.
 
 use std::io::{self, Read};
 use std::iter::Peekable;
 
-use super::seals::{SealError, Seals};
+use super::seals::{RecordSealer, SealError};
 use crate::base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX};
 use crate::crypto::at_rest::{
     BackupError as SealedBackupError, BackupHeader, ClusterId, Epoch, FIRST_EPOCH, RootKeyId,
@@ -12,62 +12,63 @@ use crate::crypto::at_rest::{
 use crate::machine::image::{self, ImageError};
 use crate::machine::level::supported;
 use crate::machine::{
-    Command, Counts, Digest32, Op, Outcome, Proposal, Rejection, RestoreId, RootEpoch, State,
+    Command, Digest32, KeySettings, NamedKeys, Op, Outcome, Proposal, RecordCounts, Rejection,
+    RemovedKey, RestoreId, RootKeyInfo, State, WholeKey,
 };
 
-/// A file is no backup that this node can restore.
+/// Reason why this node can't restore a snapshot file.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenBackupError {
-    /// It is none, or damaged, or incomplete.
+    /// The file is not a snapshot file, or it is corrupted or truncated.
     #[error(transparent)]
     Sealed(#[from] SealedBackupError),
-    /// The node was not given the root key.
+    /// The snapshot is encrypted with a root key that is not configured on this node.
     #[error(
         "the snapshot is encrypted with root key {key_id} (epoch {epoch}), which is not configured \
          on this node; add the key to `cluster.root_key` of every node, and try again"
     )]
     UnknownRootKey {
-        /// Which one.
+        /// ID of the missing root key.
         key_id: RootKeyId,
-        /// Its epoch in the cluster that was backed up.
+        /// The root key's epoch (sequence number) in the original cluster.
         epoch: Epoch,
     },
-    /// The cluster that was backed up used further root keys.
+    /// Records in the snapshot need another root key, which is missing or wrong.
     #[error("failed to decrypt the records of the snapshot: {0}")]
     Seal(#[from] SealError),
-    /// What it holds is not the state of a cluster.
+    /// The decrypted content is not a valid cluster state.
     #[error("the content of the snapshot is invalid: {0}")]
     Image(ImageError),
-    /// What it holds is not of the cluster that it names.
+    /// The content doesn't match the header, or contains an unfinished restore.
     #[error("snapshot is inconsistent")]
     Contradiction,
-    /// A cluster would not take it.
+    /// A cluster would reject the content during a restore.
     #[error("the content of the snapshot is invalid: {0}")]
     Rejected(Rejection),
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("failed to read the snapshot: {0}")]
     Io(io::Error),
 }
 
-/// What a backup says of itself, and how much is in it.
+/// Metadata and record counts of a snapshot file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackupSummary {
-    /// The cluster that was backed up.
+    /// ID of the cluster that the snapshot was taken from.
     pub cluster_id: ClusterId,
-    /// The root key that it is sealed under.
+    /// ID of the root key that encrypts the snapshot.
     pub root_key_id: RootKeyId,
-    /// What is in it.
-    pub counts: Counts,
+    /// Number of keys, policies and other records in the snapshot.
+    pub counts: RecordCounts,
 }
 
 impl BackupSummary {
-    /// Opens the beginning of a backup, of which `head` has at least
-    /// [`BACKUP_HEAD_BYTES`](crate::crypto::at_rest::BACKUP_HEAD_BYTES) or all.
+    /// Reads the summary from the start of a snapshot file. `head` must hold at least
+    /// [`BACKUP_HEAD_BYTES`](crate::crypto::at_rest::BACKUP_HEAD_BYTES) bytes, or the whole file.
     ///
     /// # Errors
     ///
-    /// [`OpenBackupError`]. What follows the beginning can be damaged all the same.
-    pub(super) fn read(mut head: &[u8], seals: &Seals) -> Result<Self, OpenBackupError> {
+    /// [`OpenBackupError`] if `head` cannot be decrypted or parsed. Corruption after `head` is not detected.
+    pub(super) fn read(mut head: &[u8], seals: &RecordSealer) -> Result<Self, OpenBackupError> {
         let header = BackupHeader::read(&mut head)?;
         let sealer = sealer_of(&header, seals)?;
         let mut image = sealer.open_backup(&header, head)?;
@@ -79,8 +80,8 @@ impl BackupSummary {
     }
 }
 
-/// What opens the backup that begins with `header`.
-fn sealer_of(header: &BackupHeader, seals: &Seals) -> Result<Sealer, OpenBackupError> {
+/// Returns the `Sealer` that decrypts the snapshot file with this `header`.
+fn sealer_of(header: &BackupHeader, seals: &RecordSealer) -> Result<Sealer, OpenBackupError> {
     let keyring = seals.keyring();
     let Some(key) = keyring.get(header.root_key_id) else {
         return Err(OpenBackupError::UnknownRootKey {
@@ -91,31 +92,33 @@ fn sealer_of(header: &BackupHeader, seals: &Seals) -> Result<Sealer, OpenBackupE
     Ok(Sealer::new(key, header.cluster_id, header.epoch))
 }
 
-/// The id of a restore that only is rehearsed.
-const REHEARSAL: RestoreId = 0;
+/// Restore ID for the dry run that validates a snapshot.
+const DRY_RUN_RESTORE_ID: RestoreId = 0;
 
-/// A backup that can be restored as a whole.
+/// A decrypted snapshot file that has passed all checks and can be restored.
 pub(super) struct OpenedBackup {
     state: State,
-    /// Of what is restored. Reads everything, and so is made once.
+    /// Digest of the content. Cached, because computing it reads every record.
     digest: Digest32,
 }
 
 impl OpenedBackup {
-    /// Opens and checks the backup that `input` holds, up to its end. Blocks, for as long as that
-    /// takes.
+    /// Decrypts and validates the whole snapshot file in `input`. Blocks until done.
     ///
     /// # Errors
     ///
-    /// [`OpenBackupError`].
-    pub(super) fn open(mut input: impl Read, seals: &Seals) -> Result<Self, OpenBackupError> {
+    /// [`OpenBackupError`] if the file cannot be read, decrypted or restored.
+    pub(super) fn open(
+        mut input: impl Read,
+        seals: &RecordSealer,
+    ) -> Result<Self, OpenBackupError> {
         let header = BackupHeader::read(&mut input)?;
         let sealer = sealer_of(&header, seals)?;
         let mut image = sealer.open_backup(&header, input)?;
         let state = image::read(&mut image).map_err(image_error)?;
         let root = state.current_root();
         let is_consistent = state.cluster_id() == Some(header.cluster_id)
-            && state.restoring().is_none()
+            && state.restore_in_progress().is_none()
             && root.is_some_and(|root| {
                 (root.epoch, RootKeyId(root.key_id)) == (header.epoch, header.root_key_id)
             });
@@ -125,26 +128,28 @@ impl OpenedBackup {
         seals.check(&state)?;
         let digest = state.content_digest();
         let backup = Self { state, digest };
-        backup.rehearse().map_err(OpenBackupError::Rejected)?;
+        backup
+            .dry_run_restore()
+            .map_err(OpenBackupError::Rejected)?;
         Ok(backup)
     }
 
-    /// What is in it.
-    pub(super) fn counts(&self) -> Counts {
+    /// Returns the number of keys, policies and other records in the snapshot.
+    pub(super) fn counts(&self) -> RecordCounts {
         self.state.counts()
     }
 
-    /// All that is in it.
+    /// Returns the cluster state in the snapshot.
     pub(super) fn state(&self) -> &State {
         &self.state
     }
 
-    /// The cluster that was backed up.
+    /// Returns the ID of the cluster that the snapshot was taken from.
     pub(super) fn cluster_id(&self) -> Option<ClusterId> {
         self.state.cluster_id()
     }
 
-    /// What restores it, in batches, each of which is one entry of the log.
+    /// Returns the operations that restore the snapshot, in batches of one log entry each.
     pub(super) fn batches(&self, restore_id: RestoreId) -> impl Iterator<Item = Vec<Op>> + Send {
         let mut operations = self.operations(restore_id).peekable();
         std::iter::from_fn(move || next_batch(&mut operations))
@@ -172,44 +177,9 @@ impl OpenedBackup {
                 assignment,
             }
         });
-        let keys = self.state.keys_from("").map(move |(name, record)| {
-            let (name, record) = (name.to_owned(), record.clone());
-            Op::RestoreKey {
-                restore_id,
-                name,
-                record,
-            }
-        });
-        let versions = self.state.versions_from("");
-        let versions = versions.map(move |(name, number, record)| Op::RestoreVersion {
-            restore_id,
-            name: name.to_owned(),
-            number,
-            record: record.clone(),
-        });
-        let settings = self.state.all_settings();
-        let settings = settings.map(move |(name, settings)| Op::RestoreSettings {
-            restore_id,
-            name: name.to_owned(),
-            settings: *settings,
-        });
-        let deleted = self.state.deleted_keys_from("");
-        let deleted = deleted.map(move |(name, _, deleted)| Op::RestoreDeleted {
-            restore_id,
-            name: name.to_owned(),
-            deleted: deleted.clone(),
-        });
-        let deleted_versions = self.state.deleted_versions_from("");
-        let deleted_versions =
-            deleted_versions.map(
-                move |(name, key, number, record)| Op::RestoreDeletedVersion {
-                    restore_id,
-                    name: name.to_owned(),
-                    key,
-                    number,
-                    record: record.clone(),
-                },
-            );
+        let names = self.state.key_names().into_iter();
+        let keys =
+            names.flat_map(move |name| restore_keys(restore_id, name, self.state.named_keys(name)));
         let hours = self.state.needs_versions().then(|| Op::RestoreHours {
             restore_id,
             hours: self.state.hours(),
@@ -218,16 +188,13 @@ impl OpenedBackup {
             restore_id,
             digest: self.digest,
         };
-        let records = policies.chain(identities).chain(keys).chain(versions);
-        let records = records.chain(settings).chain(deleted);
-        let records = records.chain(deleted_versions).chain(hours);
+        let records = policies.chain(identities).chain(keys).chain(hours);
         begin.into_iter().chain(records).chain([end])
     }
 
-    /// Restores it into a state that nobody sees: what a cluster would reject half-way is rejected
-    /// before anything has changed.
-    fn rehearse(&self) -> Result<(), Rejection> {
-        let root = RootEpoch {
+    /// Restores the snapshot into a scratch state, so that a rejection is found before the real cluster has changed.
+    fn dry_run_restore(&self) -> Result<(), Rejection> {
+        let root = RootKeyInfo {
             epoch: FIRST_EPOCH,
             key_id: [0; 8],
             check: [0; 32],
@@ -239,16 +206,70 @@ impl OpenedBackup {
             keys_elsewhere: false,
         };
         let level = supported();
-        perform(&mut state, vec![found, Op::RaiseLevel { level }])?;
-        let mut batches = self.batches(REHEARSAL);
-        batches.try_for_each(|batch| perform(&mut state, batch))
+        apply_ops(&mut state, vec![found, Op::RaiseLevel { level }])?;
+        let mut batches = self.batches(DRY_RUN_RESTORE_ID);
+        batches.try_for_each(|batch| apply_ops(&mut state, batch))
     }
 }
 
-/// Applies `ops`, each as a request of its own.
-fn perform(state: &mut State, ops: Vec<Op>) -> Result<(), Rejection> {
+/// Builds the operations that restore the current key and all removed keys with the given name.
+fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
+    let NamedKeys { current, removed } = keys;
+    let mut ops = Vec::new();
+    if let Some(key) = current {
+        // Snapshot files don't record when a key was last used.
+        let WholeKey {
+            record,
+            versions,
+            settings,
+            last_uses: _,
+        } = key;
+        ops.push(Op::RestoreKey {
+            restore_id,
+            name: name.to_owned(),
+            record,
+        });
+        for (number, record) in versions {
+            ops.push(Op::RestoreVersion {
+                restore_id,
+                name: name.to_owned(),
+                number,
+                record,
+            });
+        }
+        if settings != KeySettings::default() {
+            ops.push(Op::RestoreSettings {
+                restore_id,
+                name: name.to_owned(),
+                settings,
+            });
+        }
+    }
+    for (deleted, versions) in removed.into_iter().map(RemovedKey::into_records) {
+        let key = deleted.key.request_id;
+        ops.push(Op::RestoreDeleted {
+            restore_id,
+            name: name.to_owned(),
+            deleted,
+        });
+        for (number, record) in versions {
+            ops.push(Op::RestoreDeletedVersion {
+                restore_id,
+                name: name.to_owned(),
+                key,
+                number,
+                record,
+            });
+        }
+    }
+    ops
+}
+
+/// Applies `ops` to `state` as separate proposals, and returns the first rejection.
+fn apply_ops(state: &mut State, ops: Vec<Op>) -> Result<(), Rejection> {
     let numbered = ops.into_iter().map(|op| {
-        // Beginning and end are remembered by their requests' ids; the others may share one.
+        // The state machine tracks the start and end of a restore by request ID, so those two need distinct IDs. The
+        // other operations can share one.
         let request_id = match &op {
             Op::BeginRestore { .. } => 1,
             Op::EndRestore { .. } => 2,
@@ -261,7 +282,7 @@ fn perform(state: &mut State, ops: Vec<Op>) -> Result<(), Rejection> {
     first_rejection(&outcomes)
 }
 
-/// What a cluster refused of several changes.
+/// Returns the first rejection among `outcomes` as an error.
 pub(super) fn first_rejection(outcomes: &[Outcome]) -> Result<(), Rejection> {
     let mut rejections = outcomes.iter().filter_map(|outcome| match outcome {
         Outcome::Rejected(rejection) => Some(*rejection),
@@ -270,12 +291,12 @@ pub(super) fn first_rejection(outcomes: &[Outcome]) -> Result<(), Rejection> {
     rejections.next().map_or(Ok(()), Err)
 }
 
-/// As many operations as one entry of the log takes; `None` if there are no more.
+/// Takes as many operations as fit into one log entry. Returns `None` if none are left.
 fn next_batch(operations: &mut Peekable<impl Iterator<Item = Op>>) -> Option<Vec<Op>> {
     let mut batch = Vec::new();
     let mut bytes = 0;
     while let Some(op) = operations.next_if(|op| {
-        // The first is always taken: a batch of none would never end.
+        // Always take the first operation, even an oversized one, to guarantee progress.
         batch.is_empty()
             || (batch.len() < BATCH_PROPOSALS_MAX && bytes + op.size_hint() <= BATCH_BYTES_MAX)
     }) {
@@ -285,7 +306,7 @@ fn next_batch(operations: &mut Peekable<impl Iterator<Item = Op>>) -> Option<Vec
     (!batch.is_empty()).then_some(batch)
 }
 
-/// What is wrong is told by whoever found it: the file, the seal, or the content.
+/// Attributes an error to the layer that caused it: reading the file, decrypting it, or parsing its content.
 fn image_error(error: ImageError) -> OpenBackupError {
     let ImageError::Io(error) = error else {
         return OpenBackupError::Image(error);

@@ -1,23 +1,34 @@
-//! Finishes in the background what nodes began in an external store and did not end, because they
-//! died or the store did not answer.
+//! Background task that finishes abandoned changes to an external keystore.
+//!
+//! A change is abandoned if its node crashed or the keystore did not respond. Its claim (lock on the key name) then
+//! stays in the replicated state.
 
 use std::sync::Weak;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
 use tokio::time::Instant;
 
-use super::claims::Replica;
-use super::fronted_keystore::FrontedKeyStore;
-use crate::base::limits::{CLAIMS_FINISHED_AT_ONCE, CLAIMS_INTERVAL, CLAIMS_PAUSE_MAX};
+use super::coordinated_keystore::CoordinatedKeyStore;
+use super::replica::Replica;
+use crate::base::limits::CLAIMS_INTERVAL;
 use crate::base::name::KeyName;
 use crate::keystore::StoreError;
-use crate::keystore::attempts::Attempts;
+use crate::keystore::attempts::RetrySchedule;
 
-/// Runs until the store is closed or dropped. Every node looks, so that it knows how old a claim is
-/// when a request meets it; the leader acts.
-pub(super) async fn finish_pending<R: Replica>(store: Weak<FrontedKeyStore<R>>) {
-    let mut attempts = Attempts::new(Instant::now(), CLAIMS_PAUSE_MAX);
+/// Number of abandoned keystore changes that the leader finishes concurrently.
+const CLAIMS_CONCURRENCY: usize = 8;
+
+/// Maximum backoff before the leader tries again to finish abandoned keystore changes.
+const CLAIMS_BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+/// Finishes abandoned keystore changes and releases their locks, until `store` is closed or dropped.
+///
+/// Only the leader does this in the background. Every node tracks the age of each lock, so that a blocked request knows
+/// when to take the lock over.
+pub(super) async fn finish_abandoned_claims<R: Replica>(store: Weak<CoordinatedKeyStore<R>>) {
+    let mut attempts = RetrySchedule::new(Instant::now(), CLAIMS_BACKOFF_MAX);
     loop {
         tokio::time::sleep(CLAIMS_INTERVAL).await;
         let Some(store) = store.upgrade().filter(|store| !store.is_closed()) else {
@@ -25,34 +36,35 @@ pub(super) async fn finish_pending<R: Replica>(store: Weak<FrontedKeyStore<R>>) 
         };
         let overdue = store.claims().overdue();
         if overdue.is_empty() || !store.claims().replica().is_leader() {
-            attempts.done();
+            attempts.record_success();
             continue;
         }
         if !attempts.is_due() {
             continue;
         }
         match finish_all(&store, overdue).await {
-            Ok(()) => attempts.done(),
+            Ok(()) => attempts.record_success(),
             Err(error) => {
                 tracing::warn!(%error, "failed to complete pending key changes; will retry");
-                attempts.failed();
+                attempts.record_failure();
             }
         }
     }
 }
 
-/// Finishes some at a time; begins no more when one fails, for the store is the same for all.
+/// Finishes the changes whose locks are overdue, several at a time. Stops at the first error, because they all use the
+/// same keystore.
 async fn finish_all<R: Replica>(
-    store: &FrontedKeyStore<R>,
+    store: &CoordinatedKeyStore<R>,
     overdue: Vec<(String, u128)>,
 ) -> Result<(), StoreError> {
     let finished = stream::iter(overdue).map(|(name, holder)| async move {
         match KeyName::parse(&name) {
-            Some(name) => store.finish(name, holder).await.map(drop),
+            Some(name) => store.take_over_and_finish(name, holder).await.map(drop),
             None => Ok(()),
         }
     });
-    let mut finished = finished.buffer_unordered(CLAIMS_FINISHED_AT_ONCE);
+    let mut finished = finished.buffer_unordered(CLAIMS_CONCURRENCY);
     while let Some(result) = finished.next().await {
         result?;
     }

@@ -1,61 +1,64 @@
-//! Whether this node's part of the cluster can serve keys, and if not, why.
+//! Determines the phase of this node: whether it can serve keys, and if not, why.
 
 use super::admin::ClusterAdmin;
 use crate::base::phase::Phase;
-use crate::machine::Place;
+use crate::machine::KeyLocation;
 use crate::raft::RaftHandle;
 
 impl ClusterAdmin {
-    /// What this node can do now; asks a quorum if that matters. `None` if keys are in an external store,
-    /// or on their way: then its status counts, and not the quorum's.
+    /// Returns this node's phase (whether it can serve keys), checking for a quorum if necessary.
+    ///
+    /// Returns `None` if the keys are in an external keystore or are being migrated. Readiness then depends on the
+    /// keystore's status rather than on a quorum.
     pub async fn phase(&self) -> Option<Phase> {
         let raft = self.raft();
-        if let Some(phase) = self.phase_without_quorum() {
+        if let Some(phase) = self.phase_without_quorum_check() {
             return Some(phase);
         }
-        if self.has_keys_elsewhere() {
+        if self.uses_external_keystore() {
             return None;
         }
         match raft.read_barrier().await {
             Ok(()) => Some(Phase::Ready),
-            Err(_) => Some(why_no_quorum(raft)),
+            Err(_) => Some(no_quorum_phase(raft)),
         }
     }
 
-    /// The same as far as it is known without asking anybody: a quorum counts as there until a follower
-    /// would stand for election.
-    pub fn known_phase(&self) -> Option<Phase> {
+    /// Returns this node's phase (whether it can serve keys) without contacting other nodes. Assumes a quorum if the
+    /// node heard from one within the election timeout.
+    pub fn local_phase(&self) -> Option<Phase> {
         let raft = self.raft();
-        if let Some(phase) = self.phase_without_quorum() {
+        if let Some(phase) = self.phase_without_quorum_check() {
             return Some(phase);
         }
-        if self.has_keys_elsewhere() {
+        if self.uses_external_keystore() {
             return None;
         }
         let silence_max = raft.settings().election_timeout_max();
         match raft.contact_age() {
             Some(age) if age <= silence_max => Some(Phase::Ready),
-            _ => Some(why_no_quorum(raft)),
+            _ => Some(no_quorum_phase(raft)),
         }
     }
 
-    /// Lets the other nodes know what this one can do, by asking `phase` whenever they ask. Once.
-    pub fn tell_phase(&self, phase: impl Fn() -> Phase + Send + Sync + 'static) {
-        self.raft().tell_phase(phase);
+    /// Registers the callback that tells other nodes whether this node can serve keys. Only the first call has an
+    /// effect.
+    pub fn set_phase_provider(&self, phase: impl Fn() -> Phase + Send + Sync + 'static) {
+        self.raft().set_phase_source(phase);
     }
 
-    fn has_keys_elsewhere(&self) -> bool {
+    fn uses_external_keystore(&self) -> bool {
         self.raft()
-            .with_state(|state| state.place() != Place::InCluster)
+            .with_state(|state| state.key_location() != KeyLocation::InCluster)
     }
 
-    /// What does not depend on a quorum.
-    fn phase_without_quorum(&self) -> Option<Phase> {
+    /// Returns this node's phase (whether it can serve keys), or `None` if that depends on a quorum check.
+    fn phase_without_quorum_check(&self) -> Option<Phase> {
         let raft = self.raft();
         let (is_founded, is_restoring, is_open) = raft.with_state(|state| {
             (
                 state.cluster_id().is_some(),
-                state.restoring().is_some(),
+                state.restore_in_progress().is_some(),
                 self.seals().check(state).is_ok(),
             )
         });
@@ -72,7 +75,7 @@ impl ClusterAdmin {
     }
 }
 
-fn why_no_quorum(raft: &RaftHandle) -> Phase {
+fn no_quorum_phase(raft: &RaftHandle) -> Phase {
     match raft.contact_age() {
         None => Phase::Starting,
         Some(_) if raft.is_stale() => Phase::Stale,

@@ -1,75 +1,77 @@
-//! Policies and assignments that a cluster agrees on at run time: changes of them, and what is in
-//! force of them.
+//! Changes the cluster's replicated policies and assignments, and activates them on this node.
 //!
-//! What the configuration says is not replicated and cannot be changed here.
+//! Policies from the configuration file are not replicated and cannot be changed here.
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::authz::policy::Policy;
-use crate::authz::policy_set::{Assigned, Defined, Origin};
+use crate::authz::policy_set::{AssignedPolicy, Origin, PolicyDefinition};
 use crate::authz::replicated::{
     Assignment, ReplicatedChange, ReplicatedPolicies, ReplicatedUpdate,
 };
-use crate::authz::{Authorizer, PolicySource};
+use crate::authz::{Authorizer, ClusterPolicySource};
 use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
-use crate::base::limits::POLICIES_IN_FORCE_TIMEOUT;
 use crate::machine::{
     AssignmentRecord, Op, PolicyChanges, PolicyRecord, RecordId, RecordKind, Rejection, State,
 };
 use crate::raft::{ClusterError, ProposeError, RaftHandle};
 use crate::wire::error::POLICY_IN_USE;
 
-/// So many identities are named where text tells who is under a policy.
+/// Timeout for a committed policy change to take effect on this node.
+const POLICIES_IN_FORCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum number of identities listed in a message about a policy's assignees.
 const ASSIGNEES_SHOWN: usize = 10;
 
-/// Why a policy or an assignment was not changed. Nothing is different then, unless it was not
-/// learned what became of the change.
+/// An error while changing a policy or an assignment. Nothing was changed, unless the Raft proposal's outcome is
+/// unknown.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PolicyChangeError {
     /// There is no such policy.
     #[error("policy does not exist")]
     PolicyNotFound,
-    /// The identity is under no policy.
+    /// The identity has no policy assigned.
     #[error("identity does not exist")]
     IdentityNotFound,
-    /// Nobody can be put under a policy.
+    /// The identity is empty (unknown), so it can't be assigned a policy.
     #[error("identity is unknown")]
     UnknownIdentity,
-    /// Nobody chooses their own policy.
+    /// A client tried to assign a policy to its own identity.
     #[error("identity cannot assign policy to itself")]
-    Oneself,
-    /// The admin needs no policy.
+    SelfAssignment,
+    /// The admin can't be assigned a policy, because it needs none.
     #[error("cannot assign policy to system admin")]
     AssignAdmin,
-    /// The admin is in the configuration.
+    /// The admin can't be deleted, because it is defined in the configuration file.
     #[error("cannot delete system admin")]
     DeleteAdmin,
-    /// The policy is in the configuration.
+    /// The policy is defined in the configuration file.
     #[error("policy '{0}' is defined in the configuration file and can be changed only there")]
     ConfiguredPolicy(String),
-    /// The assignment is in the configuration.
+    /// The assignment is defined in the configuration file.
     #[error("identity '{0}' is assigned in the configuration file and can be changed only there")]
     ConfiguredIdentity(Identity),
-    /// There are identities under the policy, and only an unused one was to be deleted.
+    /// The policy is still assigned, and the request was to delete it only if unused.
     #[error("policy '{policy}' {} {assignees}", POLICY_IN_USE)]
     InUse {
-        /// Its name.
+        /// Name of the policy.
         policy: String,
-        /// Who is under it.
-        assignees: Assignees,
+        /// Identities that the policy is assigned to.
+        assignees: AssignedIdentities,
     },
-    /// The rules have more text than the cluster takes.
+    /// The rules exceed the size limit of the cluster.
     #[error("policy is too large")]
     TooLarge,
-    /// There are as many as the cluster takes.
+    /// The cluster has reached its limit of policies or identities.
     #[error("limit of policies or identities reached")]
     TooMany,
-    /// The cluster did not take the change, or not in time.
+    /// The cluster rejected the change, or did not commit it in time.
     #[error(transparent)]
     Propose(ProposeError),
 }
@@ -91,22 +93,22 @@ impl From<ProposeError> for PolicyChangeError {
     }
 }
 
-/// The identities under a policy. Text has how many they are, and the first of them.
+/// The identities that a policy is assigned to. Displayed as a count, followed by the first few identities.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Assignees(Vec<String>);
+pub struct AssignedIdentities(Vec<String>);
 
-impl Assignees {
+impl AssignedIdentities {
     fn of(policy: &str, state: &State) -> Self {
         Self(state.assignees(policy).map(str::to_owned).collect())
     }
 
-    /// Whether nobody is under the policy.
+    /// Returns whether the policy is unassigned.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-impl fmt::Display for Assignees {
+impl fmt::Display for AssignedIdentities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = self.0.get(..ASSIGNEES_SHOWN).unwrap_or(&self.0);
         let noun = match self.0.len() {
@@ -121,26 +123,26 @@ impl fmt::Display for Assignees {
     }
 }
 
-/// The policies of the cluster as far as they are in force on this node. Clones are the same.
+/// Tracks which policy revision this node currently enforces. Clones share their state.
 #[derive(Clone)]
-pub struct PoliciesInForce {
+pub struct EnforcedRevisionTracker {
     raft: RaftHandle,
     revision: watch::Receiver<u64>,
 }
 
-impl PoliciesInForce {
-    /// `revision` is the one of [`replicated_update`] that is in force.
+impl EnforcedRevisionTracker {
+    /// Creates the tracker. The `revision` channel must report each [`replicated_update`] once it has taken effect.
     pub fn new(raft: RaftHandle, revision: watch::Receiver<u64>) -> Self {
         Self { raft, revision }
     }
 
-    /// Waits until everything that the cluster had agreed on before the call is in force.
+    /// Waits until every policy change that was committed before this call is in force.
     async fn catch_up(&self) -> Result<(), ClusterError> {
         self.raft.read_barrier().await?;
         self.until_applied().await
     }
 
-    /// Waits until everything that this node has applied is in force.
+    /// Waits until every policy change that this node has applied is in force.
     async fn until_applied(&self) -> Result<(), ClusterError> {
         let (_, changes) = self.raft.state_of_policies();
         let applied = changes.revision();
@@ -156,34 +158,33 @@ impl PoliciesInForce {
     }
 }
 
-impl PolicySource for PoliciesInForce {
+impl ClusterPolicySource for EnforcedRevisionTracker {
     fn is_outdated(&self) -> bool {
         self.raft.is_stale()
     }
 
     fn catch_up(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
-            // No policy of the cluster is in force while a snapshot is being restored.
-            let is_restoring = |state: &State| state.restoring().is_some();
+            // Replicated policies are not enforced while a snapshot is being restored.
+            let is_restoring = |state: &State| state.restore_in_progress().is_some();
             Self::catch_up(self).await.is_ok() && !self.raft.with_state(is_restoring)
         })
     }
 }
 
-/// Changes what the cluster says about policies. Clones are the same.
+/// Changes the policies and assignments of the cluster. Clones share their state.
 ///
-/// Each change is in force on this node when it is answered, and on the others as soon as they
-/// learn of it.
+/// A change is in force on this node when the call returns, and on other nodes as soon as they apply it.
 #[derive(Clone)]
 pub struct PolicyAdmin {
     raft: RaftHandle,
     authorizer: Authorizer,
-    in_force: PoliciesInForce,
+    in_force: EnforcedRevisionTracker,
 }
 
 impl PolicyAdmin {
-    /// Changes go through the cluster of `in_force`. `authorizer` has the policies that are in force.
-    pub fn new(authorizer: Authorizer, in_force: PoliciesInForce) -> Self {
+    /// Creates a policy admin handle. `authorizer` holds the policies that this node currently enforces.
+    pub fn new(authorizer: Authorizer, in_force: EnforcedRevisionTracker) -> Self {
         Self {
             raft: in_force.raft.clone(),
             authorizer,
@@ -191,11 +192,12 @@ impl PolicyAdmin {
         }
     }
 
-    /// Writes a policy, over the one of that name.
+    /// Creates a policy, or replaces the policy with the same name.
     ///
     /// # Errors
     ///
-    /// [`PolicyChangeError`].
+    /// [`PolicyChangeError`] if the configuration file defines the policy, a limit is exceeded, or the change is not
+    /// committed.
     pub async fn write(
         &self,
         name: &str,
@@ -214,37 +216,41 @@ impl PolicyAdmin {
         self.change(Op::PutPolicy { name, policy }).await
     }
 
-    /// Deletes a policy, and takes it from the identities under it, which are given back. With `only_unused` it is
-    /// refused if there are any. Whoever is put under the policy at the same moment loses it all the same, and may be
-    /// missing in the answer.
+    /// Deletes a policy and its assignments, and returns the identities that it was assigned to.
+    ///
+    /// An assignment made concurrently is also deleted, but may be missing from the result.
     ///
     /// # Errors
     ///
-    /// [`PolicyChangeError`].
+    /// [`PolicyChangeError`] if the policy doesn't exist, is defined in the configuration file, or is still assigned
+    /// while `only_unused` is set, or if the change is not committed.
     pub async fn delete(
         &self,
         name: &str,
         only_unused: bool,
-    ) -> Result<Assignees, PolicyChangeError> {
+    ) -> Result<AssignedIdentities, PolicyChangeError> {
         self.check_policy(name)?;
-        // Other nodes may have assigned it just now.
+        // Catch up first, because another node may just have assigned the policy.
         self.catch_up().await?;
-        let assignees = self.raft.with_state(|state| Assignees::of(name, state));
+        let assignees = self
+            .raft
+            .with_state(|state| AssignedIdentities::of(name, state));
         let policy = name.to_owned();
         if only_unused && !assignees.is_empty() {
             return Err(PolicyChangeError::InUse { policy, assignees });
         }
         match self.change(Op::DeletePolicy { name: policy }).await {
             Ok(()) => Ok(assignees),
-            Err(error) => Err(named(error, PolicyChangeError::PolicyNotFound)),
+            Err(error) => Err(replace_not_found(error, PolicyChangeError::PolicyNotFound)),
         }
     }
 
-    /// Puts `identity` under a policy, whatever it was under.
+    /// Assigns `policy` to `identity`, replacing any previous assignment.
     ///
     /// # Errors
     ///
-    /// [`PolicyChangeError`].
+    /// [`PolicyChangeError`] if the policy doesn't exist, the assignment is not allowed, or the change is not
+    /// committed.
     pub async fn assign(
         &self,
         policy: &str,
@@ -255,7 +261,7 @@ impl PolicyAdmin {
             return Err(PolicyChangeError::UnknownIdentity);
         }
         if identity == by {
-            return Err(PolicyChangeError::Oneself);
+            return Err(PolicyChangeError::SelfAssignment);
         }
         if self.authorizer.policies().is_admin(identity) {
             return Err(PolicyChangeError::AssignAdmin);
@@ -275,14 +281,15 @@ impl PolicyAdmin {
         self.change(op).await
     }
 
-    /// Takes `identity`, as somebody typed it, from under its policy.
+    /// Removes an identity's policy assignment. The identity doesn't need to be normalized.
     ///
     /// # Errors
     ///
-    /// [`PolicyChangeError`].
+    /// [`PolicyChangeError`] if the identity has no assignment, is defined in the configuration file, or the change is
+    /// not committed.
     pub async fn delete_identity(&self, identity: &Identity) -> Result<(), PolicyChangeError> {
-        let meant = Identity::typed(identity.as_str());
-        // Older versions kept identities as they were typed: such an entry goes first.
+        let meant = Identity::from_user_input(identity.as_str());
+        // Try the exact spelling first, because older releases stored identities as they were typed.
         match self.delete_exactly(identity).await {
             Err(PolicyChangeError::IdentityNotFound) if meant != *identity => {
                 self.delete_exactly(&meant).await
@@ -298,47 +305,46 @@ impl PolicyAdmin {
         self.check_identity(identity)?;
         let identity = identity.to_string();
         let deleted = self.change(Op::DeleteIdentity { identity }).await;
-        deleted.map_err(|error| named(error, PolicyChangeError::IdentityNotFound))
+        deleted.map_err(|error| replace_not_found(error, PolicyChangeError::IdentityNotFound))
     }
 
-    /// Waits until what the cluster had agreed on before, by whatever node, is in force here: what does not exist
-    /// then does not exist.
+    /// Waits until all committed policy changes have taken effect on this node. Afterwards, a "not found" result can be
+    /// trusted.
     ///
     /// # Errors
     ///
-    /// [`PolicyChangeError::Propose`] if that cannot be known.
+    /// [`PolicyChangeError::Propose`] if this node cannot catch up.
     pub async fn catch_up(&self) -> Result<(), PolicyChangeError> {
         let caught_up = self.in_force.catch_up().await;
         Ok(caught_up.map_err(ProposeError::from)?)
     }
 
-    /// See [`RaftHandle::is_stale`].
+    /// Returns whether this node has been out of contact with a quorum for too long. See [`RaftHandle::is_stale`].
     pub fn is_stale(&self) -> bool {
         self.raft.is_stale()
     }
 
-    /// A policy of the configuration is not the cluster's.
+    /// Rejects a policy that is defined in the configuration file.
     fn check_policy(&self, name: &str) -> Result<(), PolicyChangeError> {
         match self.authorizer.policies().policy(name) {
-            Some(Defined { origin, .. }) if !origin.is_replicated => {
+            Some(PolicyDefinition { origin, .. }) if !origin.is_replicated => {
                 Err(PolicyChangeError::ConfiguredPolicy(name.to_owned()))
             }
             _ => Ok(()),
         }
     }
 
-    /// Nor is an assignment there.
+    /// Rejects an identity that is assigned in the configuration file.
     fn check_identity(&self, identity: &Identity) -> Result<(), PolicyChangeError> {
-        match self.authorizer.policies().assigned(identity) {
-            Some(Assigned { origin, .. }) if !origin.is_replicated => {
+        match self.authorizer.policies().assigned_policy(identity) {
+            Some(AssignedPolicy { origin, .. }) if !origin.is_replicated => {
                 Err(PolicyChangeError::ConfiguredIdentity(identity.clone()))
             }
             _ => Ok(()),
         }
     }
 
-    /// Makes a change and waits until it is in force here: the next request of the same client must
-    /// meet it.
+    /// Commits a change and waits until it is in force on this node, so that the client's next request sees it.
     async fn change(&self, op: Op) -> Result<(), PolicyChangeError> {
         self.raft.propose(op).await?;
         let in_force = self.in_force.until_applied().await;
@@ -346,26 +352,26 @@ impl PolicyAdmin {
     }
 }
 
-/// `error`, or `not_found` if what was to be deleted does not exist.
-fn named(error: PolicyChangeError, not_found: PolicyChangeError) -> PolicyChangeError {
+/// Replaces a generic `NotFound` rejection with the more specific error `not_found`.
+fn replace_not_found(error: PolicyChangeError, not_found: PolicyChangeError) -> PolicyChangeError {
     match error {
         PolicyChangeError::Propose(ProposeError::Rejected(Rejection::NotFound)) => not_found,
         error => error,
     }
 }
 
-/// What is new since the revision `known` in what the cluster says about policies, as this node has applied it, and the
-/// revision of that. Without `known` everything is.
+/// Returns the policy changes applied since revision `known`, along with the new revision. Returns all policies if
+/// `known` is `None`.
 pub fn replicated_update(raft: &RaftHandle, known: Option<u64>) -> (ReplicatedUpdate, u64) {
     let (state, changes) = raft.state_of_policies();
     (update_since(known, &state, &changes), changes.revision())
 }
 
-/// As [`replicated_update`], of `state`, to which `changes` led.
+/// Computes the result of [`replicated_update`] from `state` and the `changes` that led to it.
 fn update_since(known: Option<u64>, state: &State, changes: &PolicyChanges) -> ReplicatedUpdate {
     match known.and_then(|known| changes.since(known)) {
-        Some(ids) if state.restoring().is_none() => {
-            // Policies come first.
+        Some(ids) if state.restore_in_progress().is_none() => {
+            // `ids` lists policies before assignments.
             let changes = ids.into_iter().filter_map(|id| change_of(state, id));
             ReplicatedUpdate::Changes(changes.collect())
         }
@@ -373,10 +379,10 @@ fn update_since(known: Option<u64>, state: &State, changes: &PolicyChanges) -> R
     }
 }
 
-/// What `state` says about policies.
+/// Returns all policies and assignments in `state`.
 pub fn replicated_policies(state: &State) -> ReplicatedPolicies {
-    // Half of a backup may give rights that the whole does not.
-    if state.restoring().is_some() {
+    // Return no policies during a restore, because a partial set may grant access that the full set denies.
+    if state.restore_in_progress().is_some() {
         return ReplicatedPolicies::default();
     }
     let policies = state.policies();
@@ -386,7 +392,7 @@ pub fn replicated_policies(state: &State) -> ReplicatedPolicies {
     policies.chain(identities).collect()
 }
 
-/// The record `id` as it is now; `None` if it is not about policies.
+/// Converts a stored policy or assignment into an update for the authorizer. Returns `None` for other record types.
 fn change_of(state: &State, id: &RecordId) -> Option<ReplicatedChange> {
     let name = id.name.as_str();
     match id.kind {
@@ -410,7 +416,7 @@ fn policy_change(name: &str, record: Option<&PolicyRecord>) -> ReplicatedChange 
             record.allow.iter().map(String::as_str),
             record.deny.iter().map(String::as_str),
         );
-        Defined {
+        PolicyDefinition {
             policy: Arc::new(rules),
             origin: origin(record.created_at, &record.created_by),
         }

@@ -1,101 +1,109 @@
-//! Restoring a backup into an empty cluster: it is collected whole, opened and checked, and only
-//! then changes anything.
+//! Restores a snapshot file into an empty cluster. The whole file is uploaded, decrypted and validated before anything
+//! changes.
 //!
-//! From its first change to its last the cluster says 503 to everybody: what is there is incomplete.
-//! A restore that was interrupted in between, by whatever, is repeated from its beginning; the
-//! cluster then forgets the unfinished one.
+//! While the data is being written, the cluster responds with 503. An interrupted restore must be started over, which
+//! discards the partial data.
 
 mod merge;
+mod merge_plan;
 mod upload;
 
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
-pub use self::merge::Merged;
+pub use self::merge::MergeReport;
+pub use self::merge_plan::MergeConflict;
 use self::upload::Upload;
 pub use self::upload::UploadError;
 use super::opened_backup::{OpenBackupError, OpenedBackup, first_rejection};
-use super::seals::Seals;
-use crate::base::limits::{FORWARD_RETRY_PAUSE, RESTORE_IDLE_TIMEOUT, RESTORE_PATIENCE};
-use crate::machine::level::OF_VERSIONS;
-use crate::machine::{Counts, Level, Outcome, Proposal, Rejection, RestoreId, State};
+use super::seals::RecordSealer;
+use crate::base::limits::FORWARD_RETRY_PAUSE;
+use crate::base::task;
+use crate::machine::level::KEY_VERSIONS_LEVEL;
+use crate::machine::{Level, Outcome, Proposal, RecordCounts, Rejection, RestoreId, State};
 use crate::raft::{ClusterError, ProposeError, RaftHandle, new_proposals, request_id};
 use crate::storage::DbError;
 
-/// A backup is not restored.
+/// Time without new data after which an upload is discarded.
+const RESTORE_IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+
+/// How long a restore retries one batch of changes while the cluster is unavailable.
+const RESTORE_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A snapshot file could not be restored or merged.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// A backup would mix with what is there.
+    /// The cluster is not empty, so restoring would mix the snapshot with existing data.
     #[error(
         "the cluster is not empty (keys: {}, removed keys: {}, policies: {}, identities: {}); restore the snapshot \
          into a new cluster, without `keys` and `aws_kms` in its configuration, or purge its removed keys",
         .0.keys, .0.deleted, .0.policies, .0.identities
     )]
-    NotEmpty(Counts),
-    /// They would be where nobody looks.
+    NotEmpty(RecordCounts),
+    /// The snapshot contains keys, but the cluster reads keys only from its external keystore.
     #[error(
         "the snapshot contains {0} keys, but this cluster stores its keys in an external keystore; \
          restore the snapshot into a cluster without `keystore` in its configuration"
     )]
     KeysElsewhere(usize),
-    /// Keys cannot be merged with others that are elsewhere.
+    /// A merge is impossible, because the cluster keeps its keys in an external keystore.
     #[error(
         "this cluster stores its keys in an external keystore; use 'kes migrate' to copy keys there"
     )]
     NoKeysHere,
-    /// Not all members can read versions of keys.
+    /// The snapshot contains rotated keys, which the cluster's feature level doesn't support.
     #[error(
-        "the snapshot contains rotated keys, which require feature level {OF_VERSIONS}, and the cluster has level \
+        "the snapshot contains rotated keys, which require feature level {KEY_VERSIONS_LEVEL}, and the cluster has level \
          {0}; update all members, run 'kes cluster upgrade', and try again"
     )]
     LevelTooLow(Level),
-    /// One restore at a time.
+    /// Another restore or merge is in progress.
     #[error("a snapshot is already being restored")]
     Busy,
-    /// It ended, was given up, or never was.
+    /// The upload ID is unknown: the upload was completed, superseded or timed out, or never existed.
     #[error(
         "restore not found: completed, superseded, or timed out after {} min without data",
         RESTORE_IDLE_TIMEOUT.as_secs() / 60
     )]
     Unknown,
-    /// A piece is not taken.
+    /// A chunk of the upload was rejected.
     #[error(transparent)]
     Upload(#[from] UploadError),
-    /// There is no file to collect it in.
+    /// The temporary file for the upload cannot be created.
     #[error(transparent)]
     Storage(#[from] DbError),
-    /// What was uploaded cannot be restored. Nothing has changed.
+    /// The uploaded file is not a snapshot that can be restored. Nothing has changed.
     #[error(transparent)]
     Open(#[from] OpenBackupError),
-    /// Another node began another restore meanwhile.
+    /// Another restore has started on another node in the meantime.
     #[error("this restore was superseded by another one")]
     Replaced,
-    /// The cluster did not take all of it. It can be repeated.
+    /// The cluster did not commit all changes. The restore can be repeated.
     #[error("{0}; the restore may be incomplete, run it again")]
     Propose(#[from] ProposeError),
-    /// The cluster gives no answer. Nothing has changed.
+    /// The cluster is unavailable. Nothing has changed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
 }
 
-type Slot = Mutex<Option<Upload>>;
+type UploadSlot = Mutex<Option<Upload>>;
 
-/// Restores backups: one upload, and one restore, at a time.
+/// Restores and merges snapshot files. Allows one upload and one restore at a time.
 #[derive(Clone)]
-pub struct Restores {
+pub struct RestoreCoordinator {
     raft: RaftHandle,
-    seals: Arc<Seals>,
+    seals: Arc<RecordSealer>,
     runtime: Handle,
-    upload: Arc<Slot>,
+    upload: Arc<UploadSlot>,
     permit: Arc<Semaphore>,
 }
 
-impl Restores {
-    pub(super) fn new(raft: RaftHandle, seals: Arc<Seals>, runtime: Handle) -> Self {
+impl RestoreCoordinator {
+    pub(super) fn new(raft: RaftHandle, seals: Arc<RecordSealer>, runtime: Handle) -> Self {
         Self {
             raft,
             seals,
@@ -105,11 +113,11 @@ impl Restores {
         }
     }
 
-    /// Begins an upload, in place of the one under way.
+    /// Starts an upload for a restore. It replaces any upload in progress.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`]; already here if there is something in the cluster.
+    /// [`RestoreError`] if the cluster is not empty or is unavailable, or if a restore is in progress.
     pub async fn begin(&self) -> Result<RestoreId, RestoreError> {
         self.check_empty().await?;
         self.begin_upload().await
@@ -132,32 +140,44 @@ impl Restores {
             tracing::info!("snapshot upload superseded by a newer one");
         }
         let watched = Arc::downgrade(&self.upload);
-        drop(self.runtime.spawn(give_up_when_idle(watched, id)));
+        drop(task::spawn_on(
+            &self.runtime,
+            discard_upload_when_idle(watched, id),
+        ));
         Ok(id)
     }
 
-    /// Takes the piece at `offset` of the upload `id`: the next one, or one that came before.
+    /// Stores one chunk of an upload. The chunk must either follow the data received so far, or repeat an earlier
+    /// chunk.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`]; the upload can go on then, unless it is unknown.
-    pub async fn take(&self, id: RestoreId, offset: u64, piece: Bytes) -> Result<(), RestoreError> {
+    /// [`RestoreError`] if the chunk is rejected or the upload is unknown. After a rejected chunk, the upload can
+    /// continue.
+    pub async fn write_chunk(
+        &self,
+        id: RestoreId,
+        offset: u64,
+        piece: Bytes,
+    ) -> Result<(), RestoreError> {
         let mut slot = Arc::clone(&self.upload).lock_owned().await;
         self.blocking(move || match slot.as_mut() {
-            Some(upload) if upload.id() == id => Ok(upload.take(offset, &piece)?),
+            Some(upload) if upload.id() == id => Ok(upload.write_chunk(offset, &piece)?),
             _ => Err(RestoreError::Unknown),
         })
         .await
     }
 
-    /// Restores what was uploaded as `id`; how much is there then. A caller that must not interrupt
-    /// it half-way runs it in a task of its own.
+    /// Restores the uploaded snapshot file, and returns how many keys, policies and other records it contained.
+    ///
+    /// Dropping the future interrupts the restore. To prevent that, run it in its own task.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`]; in any case the upload is gone.
-    pub async fn commit(&self, id: RestoreId) -> Result<Counts, RestoreError> {
-        let _turn = self.turn()?;
+    /// [`RestoreError`] if the snapshot is invalid or the cluster can't accept it. The upload is discarded, except
+    /// after `Busy`.
+    pub async fn commit(&self, id: RestoreId) -> Result<RecordCounts, RestoreError> {
+        let _turn = self.acquire_permit()?;
         let upload = self.take_upload(id).await?;
         self.check_empty().await?;
         let backup = self.open(upload).await?;
@@ -173,7 +193,7 @@ impl Restores {
             "restoring a snapshot; all nodes return 503 until it completes"
         );
         for batch in backup.batches(id) {
-            let outcomes = self.settle(new_proposals(batch)?).await?;
+            let outcomes = self.propose_with_retries(new_proposals(batch)?).await?;
             first_rejection(&outcomes).map_err(|rejection| match rejection {
                 Rejection::NotRestoring => RestoreError::Replaced,
                 Rejection::NotEmpty => RestoreError::NotEmpty(self.raft.state().counts()),
@@ -183,8 +203,8 @@ impl Restores {
         Ok(counts)
     }
 
-    /// The right to use what was uploaded, until it is dropped.
-    fn turn(&self) -> Result<SemaphorePermit<'_>, RestoreError> {
+    /// Acquires the permit that allows one restore or merge at a time.
+    fn acquire_permit(&self) -> Result<SemaphorePermit<'_>, RestoreError> {
         self.permit.try_acquire().map_err(|_| RestoreError::Busy)
     }
 
@@ -202,7 +222,7 @@ impl Restores {
         .await
     }
 
-    /// Nothing of the cluster's own may be there; an unfinished restore may.
+    /// Checks that the cluster is empty, apart from the data of an unfinished restore.
     async fn check_empty(&self) -> Result<(), RestoreError> {
         self.raft.read_barrier().await?;
         self.raft.with_state(|state| {
@@ -210,40 +230,43 @@ impl Restores {
                 return Err(ClusterError::NotMember.into());
             }
             let counts = state.counts();
-            match state.restoring().is_some() || counts == Counts::default() {
+            match state.restore_in_progress().is_some() || counts == RecordCounts::default() {
                 true => Ok(()),
                 false => Err(RestoreError::NotEmpty(counts)),
             }
         })
     }
 
-    /// Whether the cluster can take all that is in `backup`.
+    /// Checks that the cluster's feature level supports everything in the snapshot.
     fn check_level(&self, backup: &State) -> Result<(), RestoreError> {
         let level = self.raft.with_state(State::level);
-        match backup.needs_versions() && level < OF_VERSIONS {
+        match backup.needs_versions() && level < KEY_VERSIONS_LEVEL {
             true => Err(RestoreError::LevelTooLow(level)),
             false => Ok(()),
         }
     }
 
-    /// Makes changes that may be made again, through however many leaders.
-    async fn settle(&self, proposals: Vec<Proposal>) -> Result<Vec<Outcome>, RestoreError> {
-        let deadline = Instant::now() + RESTORE_PATIENCE;
-        let mut is_told = false;
+    /// Commits idempotent `proposals`, retrying across leader changes for up to `RESTORE_RETRY_TIMEOUT`.
+    async fn propose_with_retries(
+        &self,
+        proposals: Vec<Proposal>,
+    ) -> Result<Vec<Outcome>, RestoreError> {
+        let deadline = Instant::now() + RESTORE_RETRY_TIMEOUT;
+        let mut is_logged = false;
         loop {
-            match self.raft.propose_all(proposals.clone()).await {
+            match self.raft.propose_batch_with_ids(proposals.clone()).await {
                 Ok(outcomes) => return Ok(outcomes),
                 Err(ProposeError::Cluster(error))
-                    if Instant::now() < deadline && is_passing(&error) =>
+                    if Instant::now() < deadline && is_transient(&error) =>
                 {
-                    if !is_told {
+                    if !is_logged {
                         tracing::warn!(
                             %error,
                             "snapshot restore stalled on the cluster; will retry"
                         );
-                        is_told = true;
+                        is_logged = true;
                     }
-                    // Without a quorum the answer comes at once.
+                    // Pause before retrying, because without a quorum the proposal fails immediately.
                     tokio::time::sleep(FORWARD_RETRY_PAUSE).await;
                 }
                 Err(error) => return Err(error.into()),
@@ -255,22 +278,22 @@ impl Restores {
         &self,
         work: impl FnOnce() -> Result<T, RestoreError> + Send + 'static,
     ) -> Result<T, RestoreError> {
-        match self.runtime.spawn_blocking(work).await {
+        match task::spawn_blocking_on(&self.runtime, work).await {
             Ok(result) => result,
             Err(aborted) => Err(ClusterError::Stopped(aborted.to_string()).into()),
         }
     }
 }
 
-fn is_passing(error: &ClusterError) -> bool {
+fn is_transient(error: &ClusterError) -> bool {
     !matches!(
         error,
         ClusterError::Stopped(_) | ClusterError::NotMember | ClusterError::Restoring
     )
 }
 
-/// Drops the upload `id` when nothing has been added to it for too long.
-async fn give_up_when_idle(slot: Weak<Slot>, id: RestoreId) {
+/// Discards the upload `id` after `RESTORE_IDLE_TIMEOUT` without new data.
+async fn discard_upload_when_idle(slot: Weak<UploadSlot>, id: RestoreId) {
     loop {
         let touched = match slot.upgrade() {
             Some(slot) => {
@@ -278,12 +301,12 @@ async fn give_up_when_idle(slot: Weak<Slot>, id: RestoreId) {
                 let Some(upload) = slot.as_ref().filter(|upload| upload.id() == id) else {
                     return;
                 };
-                if upload.touched().elapsed() >= RESTORE_IDLE_TIMEOUT {
+                if upload.last_chunk_at().elapsed() >= RESTORE_IDLE_TIMEOUT {
                     *slot = None;
                     tracing::warn!("snapshot upload timed out and was discarded");
                     return;
                 }
-                upload.touched()
+                upload.last_chunk_at()
             }
             None => return,
         };

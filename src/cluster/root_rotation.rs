@@ -1,49 +1,52 @@
-//! Rotation of the root key, while the cluster serves: every record, claims included, is sealed again under the new
-//! one, and then the old one is not needed any more.
+//! Rotates the root key while the cluster keeps serving. Every encrypted record is re-encrypted with the new key,
+//! including pending key values stored with locks. The old key is then no longer needed.
 //!
-//! It can be interrupted at any point: as long as a record is sealed under the old root key, both
-//! are in use, and the next attempt goes on where this one ended.
+//! A rotation can be interrupted at any point. Both root keys stay in use as long as any record is encrypted with the
+//! old one, and the next attempt continues where this one stopped.
 
 use std::fmt;
 
-use super::fronted_keystore::CLAIM_KIND;
+use super::coordinated_keystore::CLAIM_KIND;
 use super::keystore::KEY_KIND;
-use super::seals::{SealError, Seals};
+use super::seals::{RecordSealer, SealError};
 use super::versions::{open_version, seal_version};
-use crate::base::limits::{RESEAL_BATCH, RESEAL_ROUNDS_MAX};
+use crate::base::limits::RESEAL_BATCH;
 use crate::crypto::at_rest::{Epoch, RootKeyId};
 use crate::machine::{
     Op, Outcome, Rejection, Sealed, State, deleted_id, deleted_version_id, version_id,
 };
 use crate::raft::{MemberRootKeys, ProposeError, RaftHandle};
 
-/// What a rotation did.
+/// Maximum number of passes over all records. Each pass picks up the records created during the previous one.
+const RESEAL_ROUNDS_MAX: usize = 16;
+
+/// Result of a root key rotation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Rotation {
-    /// Number of the new root key.
+pub struct RootRotationResult {
+    /// Epoch (sequence number) of the new root key.
     pub epoch: Epoch,
-    /// The new root key.
+    /// ID of the new root key.
     pub key_id: RootKeyId,
-    /// How many records were sealed again.
+    /// Number of records that were re-encrypted.
     pub resealed: u64,
 }
 
-/// The root key was not rotated, or not to the end.
+/// A root key rotation did not start or did not finish.
 #[derive(Debug, thiserror::Error)]
 pub enum RotationError {
-    /// There is no other root key to rotate to.
+    /// The first configured root key is already the active one.
     #[error(
         "root key {0} is already the active one; put the new root key first in `cluster.root_key` \
          of every node, reload them, and try again"
     )]
     NothingNew(RootKeyId),
-    /// It is not known which root keys these members have.
+    /// These members did not respond, so their root keys are unknown.
     #[error(
         "no response from: {}; start these nodes, or remove them with 'kes cluster remove', and try again",
         .0.join(", ")
     )]
     Unreachable(Vec<String>),
-    /// Members could not decrypt what is encrypted with the new root key.
+    /// Some members lack the new root key, and could not decrypt records encrypted with it.
     #[error(
         "root key {key_id} not configured on: {}; add the key below the current one in `cluster.root_key` there, \
          reload these nodes (step 2 of 'Rotate the root key' in the documentation), and try again",
@@ -52,16 +55,16 @@ pub enum RotationError {
     NotEverywhere {
         /// The new root key.
         key_id: RootKeyId,
-        /// Names of the members.
+        /// Names of the members that lack the key.
         nodes: Vec<String>,
     },
-    /// Members disagree about the new root key.
+    /// The members disagree on which root key is listed first in their configuration.
     #[error(
         "the first root key is not the same on all nodes: {0}; write the new root key first in `cluster.root_key` of \
          every node, reload the nodes (step 3 of 'Rotate the root key' in the documentation), and try again"
     )]
-    DifferentFirst(FirstKeys),
-    /// The cluster has used the root key before, and has replaced it.
+    DifferentFirst(PreferredRootKeys),
+    /// The new root key was used before, and has already been rotated out.
     #[error(
         "root key {key_id} was replaced by a rotation, and root key {active} is the active one; write the active one \
          first in `cluster.root_key` of every node and reload them, or return to the former key with 'kes cluster \
@@ -73,29 +76,30 @@ pub enum RotationError {
         /// The active root key.
         active: RootKeyId,
     },
-    /// Another rotation runs.
+    /// Another rotation is in progress.
     #[error("a root key rotation is already in progress")]
     Busy,
-    /// A record cannot be opened or sealed.
+    /// A record cannot be decrypted or encrypted.
     #[error(transparent)]
     Seal(#[from] SealError),
-    /// The cluster did not take a change.
+    /// The cluster did not commit a change.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// Something else keeps sealing under the old root key.
+    /// Records encrypted with the old root key kept appearing in every pass.
     #[error("new records are still being encrypted with the old root key; run the rotation again")]
     Unfinished,
 }
 
-/// The first root key of each member: the one that a rotation would use if that member received the request.
+/// Each member's preferred root key, which is the first in its configuration. A rotation uses the key preferred by the
+/// member that receives the request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FirstKeys {
-    /// Root keys with the names of the members.
+pub struct PreferredRootKeys {
+    /// Each preferred root key, with the names of the members that prefer it.
     members: Vec<(RootKeyId, Vec<String>)>,
     active: Option<RootKeyId>,
 }
 
-impl FirstKeys {
+impl PreferredRootKeys {
     fn of(members: &[MemberRootKeys], active: Option<RootKeyId>) -> Self {
         let mut firsts: Vec<(RootKeyId, Vec<String>)> = Vec::new();
         for member in members {
@@ -114,7 +118,7 @@ impl FirstKeys {
     }
 }
 
-impl fmt::Display for FirstKeys {
+impl fmt::Display for PreferredRootKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (number, (key_id, names)) in self.members.iter().enumerate() {
             let separator = if number == 0 { "" } else { ", " };
@@ -129,26 +133,29 @@ impl fmt::Display for FirstKeys {
     }
 }
 
-/// Rotates to the preferred root key of `seals`. Returns to a root key that the cluster has replaced only with `allow_former`.
+/// Rotates to this node's first configured root key. Rotating back to a previously used key requires `allow_former`.
 pub(super) async fn rotate(
     raft: &RaftHandle,
-    seals: &Seals,
+    seals: &RecordSealer,
     allow_former: bool,
-) -> Result<Rotation, RotationError> {
+) -> Result<RootRotationResult, RotationError> {
     let key_id = seals.keyring().preferred().id();
-    // The list of used root keys must have the present one, even if the cluster is only seconds old.
-    raft.note_root_keys().await;
+    // First add the active root key to the list of used keys. A cluster that is only seconds old may not have done so
+    // yet.
+    raft.record_root_keys().await;
     let members = raft.root_keys_of_members().await;
     let active = |state: &State| state.current_root().map(|root| RootKeyId(root.key_id));
     check_members(&members, key_id, raft.with_state(active))?;
     raft.read_barrier().await.map_err(ProposeError::from)?;
     let is_former = !allow_former && is_used(&members, key_id);
-    if let Some(begin) = raft.with_state(|state| beginning(state, seals, key_id, is_former))? {
-        settled(raft.propose(begin).await)?;
+    if let Some(begin) =
+        raft.with_state(|state| start_rotation_op(state, seals, key_id, is_former))?
+    {
+        discard_outcome(raft.propose(begin).await)?;
     }
     let mut resealed = 0;
     for _ in 0..RESEAL_ROUNDS_MAX {
-        for batch in ALL {
+        for batch in RESEAL_BATCH_FNS {
             resealed += reseal_all(raft, seals, batch).await?;
         }
         let (epoch, key_id) = raft.with_state(|state| match state.current_root() {
@@ -157,13 +164,16 @@ pub(super) async fn rotate(
         })?;
         match raft.propose(Op::EndRootRotation { epoch }).await {
             Ok(_) => {
-                return Ok(Rotation {
+                // Wait for all members, because the operator will remove the old root key next. Each member needs that
+                // key until it has applied this entry.
+                raft.until_applied_by_all().await;
+                return Ok(RootRotationResult {
                     epoch,
                     key_id,
                     resealed,
                 });
             }
-            // Created between our look and now.
+            // A record was created with the old root key after this pass had already scanned past its name.
             Err(ProposeError::Rejected(Rejection::RecordsOfOlderEpoch)) => {}
             Err(error) => return Err(error.into()),
         }
@@ -171,7 +181,7 @@ pub(super) async fn rotate(
     Err(RotationError::Unfinished)
 }
 
-/// Whether the cluster uses the root key `key_id` or has used it, as far as any member knows.
+/// Returns whether any member knows that the cluster uses or has used the root key `key_id`.
 fn is_used(members: &[MemberRootKeys], key_id: RootKeyId) -> bool {
     members.iter().any(|member| member.used.contains(&key_id))
 }
@@ -181,7 +191,7 @@ fn names(members: &[MemberRootKeys], is_it: impl Fn(&MemberRootKeys) -> bool) ->
     found.map(|member| member.name.clone()).collect()
 }
 
-/// Checks that all members would rotate to the root key `key_id`, whichever of them received the request.
+/// Checks that all members have `key_id` as their first configured root key.
 fn check_members(
     members: &[MemberRootKeys],
     key_id: RootKeyId,
@@ -195,22 +205,23 @@ fn check_members(
         let loaded = member.loaded.as_ref();
         loaded.is_none_or(|keys| !keys.contains(&key_id))
     });
-    // No member needs a former root key: the member that has it first is the one to change.
+    // Don't advise adding a former root key to the other members. The mistake is on the member that lists it first.
     let is_former = active != Some(key_id) && is_used(members, key_id);
     if !nodes.is_empty() && !is_former {
         return Err(RotationError::NotEverywhere { key_id, nodes });
     }
-    let firsts = FirstKeys::of(members, active);
+    let firsts = PreferredRootKeys::of(members, active);
     match firsts.members.as_slice() {
         [(first, _)] if *first == key_id && nodes.is_empty() => Ok(()),
         _ => Err(RotationError::DifferentFirst(firsts)),
     }
 }
 
-/// The proposal that begins the rotation to the root key `key_id`; `None` if that has begun and was interrupted.
-fn beginning(
+/// Builds the operation that starts a rotation to `key_id`. Returns `None` if that rotation has already started and
+/// only needs resuming.
+fn start_rotation_op(
     state: &State,
-    seals: &Seals,
+    seals: &RecordSealer,
     key_id: RootKeyId,
     is_former: bool,
 ) -> Result<Option<Op>, RotationError> {
@@ -220,23 +231,23 @@ fn beginning(
         1 if key_id == active => Err(RotationError::NothingNew(active)),
         _ if key_id == active => Ok(None),
         _ if is_former => Err(RotationError::Former { key_id, active }),
-        _ => Ok(Some(seals.next_root(state, key_id)?)),
+        _ => Ok(Some(seals.next_root_key_op(state, key_id)?)),
     }
 }
 
-/// A repetition of what is done already is as good.
-fn settled(outcome: Result<Outcome, ProposeError>) -> Result<(), ProposeError> {
+/// Discards the outcome of a successful proposal. A repeated proposal counts as success too.
+fn discard_outcome(outcome: Result<Outcome, ProposeError>) -> Result<(), ProposeError> {
     outcome.map(|_| ())
 }
 
-/// The next proposals from a name on, and where to go on.
+/// A batch of re-encryption operations, and the name at which the next batch starts.
 pub(super) type Batch = (Vec<Op>, Option<String>);
 
-/// Seals records of one kind again, from a name on.
-type SealAgain = fn(&State, &Seals, &str) -> Result<Batch, SealError>;
+/// Builds the next batch that re-encrypts records of one kind, starting at the given name.
+type ResealBatchFn = fn(&State, &RecordSealer, &str) -> Result<Batch, SealError>;
 
-/// What does so for each kind.
-pub(super) const ALL: [SealAgain; 5] = [
+/// One batch function for each kind of encrypted record.
+pub(super) const RESEAL_BATCH_FNS: [ResealBatchFn; 5] = [
     keys_batch,
     versions_batch,
     deleted_batch,
@@ -244,11 +255,11 @@ pub(super) const ALL: [SealAgain; 5] = [
     claims_batch,
 ];
 
-/// Seals again what `batch` gives, from the first name to the last. Returns how many records.
+/// Re-encrypts all records of one type, batch by batch, and returns how many were re-encrypted.
 async fn reseal_all(
     raft: &RaftHandle,
-    seals: &Seals,
-    batch: impl Fn(&State, &Seals, &str) -> Result<Batch, SealError>,
+    seals: &RecordSealer,
+    batch: impl Fn(&State, &RecordSealer, &str) -> Result<Batch, SealError>,
 ) -> Result<u64, RotationError> {
     let mut resealed = 0;
     let mut start = String::new();
@@ -257,7 +268,8 @@ async fn reseal_all(
         for outcome in raft.propose_batch(ops).await? {
             match outcome {
                 Outcome::Done => resealed += 1,
-                // Deleted, or sealed again by somebody else, or the next round's.
+                // Skip a record that was deleted or re-encrypted concurrently. If it still uses an older root key, the
+                // next pass handles it.
                 Outcome::Rejected(_) => {}
                 other => return Err(ProposeError::unexpected(&other).into()),
             }
@@ -269,8 +281,8 @@ async fn reseal_all(
     }
 }
 
-/// Seals the keys again that are sealed under an older root key.
-fn keys_batch(state: &State, seals: &Seals, start: &str) -> Result<Batch, SealError> {
+/// Builds a batch that re-encrypts the keys that use an older root key.
+fn keys_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch, SealError> {
     let current = state.current_root().ok_or(SealError::NotFounded)?.epoch;
     let mut ops = Vec::new();
     for (name, record) in state.keys_from(start) {
@@ -294,12 +306,12 @@ fn keys_batch(state: &State, seals: &Seals, start: &str) -> Result<Batch, SealEr
     Ok((ops, None))
 }
 
-/// Seals the later versions of keys again that are sealed under an older root key.
-fn versions_batch(state: &State, seals: &Seals, start: &str) -> Result<Batch, SealError> {
+/// Builds a batch that re-encrypts key versions that use an older root key. First versions are handled by `keys_batch`.
+fn versions_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch, SealError> {
     let current = state.current_root().ok_or(SealError::NotFounded)?.epoch;
     let mut ops = Vec::new();
     for (name, number, version) in state.versions_from(start) {
-        // An erased version has nothing.
+        // An erased version has no ciphertext.
         if version.sealed.is_empty() || version.sealed.epoch() == Some(current) {
             continue;
         }
@@ -317,8 +329,8 @@ fn versions_batch(state: &State, seals: &Seals, start: &str) -> Result<Batch, Se
     Ok((ops, None))
 }
 
-/// Seals the deleted keys again that are sealed under an older root key.
-fn deleted_batch(state: &State, seals: &Seals, start: &str) -> Result<Batch, SealError> {
+/// Builds a batch that re-encrypts the removed keys that use an older root key.
+fn deleted_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch, SealError> {
     let current = state.current_root().ok_or(SealError::NotFounded)?.epoch;
     let mut ops = Vec::new();
     for (name, key, deleted) in state.deleted_keys_from(start) {
@@ -343,8 +355,12 @@ fn deleted_batch(state: &State, seals: &Seals, start: &str) -> Result<Batch, Sea
     Ok((ops, None))
 }
 
-/// The same for their versions.
-fn deleted_versions_batch(state: &State, seals: &Seals, start: &str) -> Result<Batch, SealError> {
+/// Builds a batch that re-encrypts removed keys' versions that still use an older root key.
+fn deleted_versions_batch(
+    state: &State,
+    seals: &RecordSealer,
+    start: &str,
+) -> Result<Batch, SealError> {
     let current = state.current_root().ok_or(SealError::NotFounded)?.epoch;
     let mut ops = Vec::new();
     for (name, key, number, version) in state.deleted_versions_from(start) {
@@ -366,8 +382,13 @@ fn deleted_versions_batch(state: &State, seals: &Seals, start: &str) -> Result<B
     Ok((ops, None))
 }
 
-/// Seals the values of claims again that are sealed under an older root key.
-pub(super) fn claims_batch(state: &State, seals: &Seals, start: &str) -> Result<Batch, SealError> {
+/// Builds a batch that re-encrypts pending key values that use an older root key. These values are stored with key name
+/// locks.
+pub(super) fn claims_batch(
+    state: &State,
+    seals: &RecordSealer,
+    start: &str,
+) -> Result<Batch, SealError> {
     let current = state.current_root().ok_or(SealError::NotFounded)?.epoch;
     let mut ops = Vec::new();
     for (name, claim) in state.reservations().skip_while(|(name, _)| *name < start) {
@@ -404,7 +425,7 @@ mod tests {
         }
     }
 
-    /// The error if the first of `members` gets the request.
+    /// Returns the error message for a rotation request sent to the first member, or `None` if the request is accepted.
     fn refusal(members: &[MemberRootKeys], active: RootKeyId) -> Option<String> {
         let loaded = members[0].loaded.as_ref().expect("it responds");
         let checked = check_members(members, loaded[0], Some(active));
@@ -448,7 +469,8 @@ mod tests {
         let (former, active) = (samples::root_key(1).id(), samples::root_key(2).id());
         let seals = samples::seals(&[1, 2]);
         let mut state = samples::founded(&samples::seals(&[2]));
-        let begin = |state: &State, key_id, is_former| beginning(state, &seals, key_id, is_former);
+        let begin =
+            |state: &State, key_id, is_former| start_rotation_op(state, &seals, key_id, is_former);
         assert!(matches!(
             begin(&state, active, true),
             Err(RotationError::NothingNew(_))
@@ -463,9 +485,10 @@ mod tests {
         assert!(matches!(begin(&state, former, true), Ok(None)));
     }
 
-    /// An earlier rotation has ended although one node had the old key first. The other nodes need not get that again.
+    /// One node still lists the old root key first after an earlier rotation. The error must not advise adding that key
+    /// back to the other nodes.
     #[test]
-    fn nobody_is_advised_to_add_a_former_root_key() {
+    fn the_error_does_not_advise_adding_a_former_root_key() {
         let forgotten = member("c", &[OLD, NEW], &[OLD, NEW]);
         let refused = refusal(&[forgotten, member("a", &[NEW], &[])], NEW);
         let expected = "aaaaaaaaaaaaaaaa on c, bbbbbbbbbbbbbbbb (active) on a;";

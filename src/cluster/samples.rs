@@ -1,27 +1,27 @@
-//! States of clusters, and backups of them, for tests.
+//! Sample cluster states and snapshot files for tests.
 
 use std::io::Write;
 
-use super::seals::Seals;
+use super::seals::RecordSealer;
 use super::versions::seal_version;
 use crate::base::clock::Timestamp;
 use crate::base::secret::{Key256, SecretBytes};
 use crate::crypto::at_rest::{Keyring, RootKey, Sealer};
-use crate::machine::level::OF_VERSIONS;
+use crate::machine::level::KEY_VERSIONS_LEVEL;
 use crate::machine::{
     AssignmentRecord, Command, KeyRecord, Op, Outcome, PolicyRecord, Proposal, Sealed,
     SealedVersion, State, VersionRecord, VersionStage, image,
 };
 
-/// A root key made of `byte`.
+/// Returns a root key whose bytes all equal `byte`.
 pub(super) fn root_key(byte: u8) -> RootKey {
     RootKey::from_bytes(Key256::new([byte; 32]))
 }
 
-/// With the root keys of these bytes, the preferred one first.
-pub(super) fn seals(bytes: &[u8]) -> Seals {
+/// Returns a `RecordSealer` with one root key for each byte in `bytes`. The first key is the preferred one.
+pub(super) fn seals(bytes: &[u8]) -> RecordSealer {
     let keys = bytes.iter().map(|byte| root_key(*byte)).collect();
-    Seals::new(Keyring::new(keys).expect("a keyring"))
+    RecordSealer::new(Keyring::new(keys).expect("a keyring"))
 }
 
 /// Applies `op`, which must not be rejected.
@@ -34,15 +34,15 @@ pub(super) fn apply(state: &mut State, request_id: u128, op: Op) {
     );
 }
 
-/// A founded cluster without anything.
-pub(super) fn founded(seals: &Seals) -> State {
+/// Returns the state of a newly initialized, empty cluster.
+pub(super) fn founded(seals: &RecordSealer) -> State {
     let mut state = State::default();
-    apply(&mut state, 1, seals.founding(false).expect("a proposal"));
+    apply(&mut state, 1, seals.founding_op(false).expect("a proposal"));
     state
 }
 
-/// A cluster with `keys` keys whose values have `bytes` bytes, a policy and an identity.
-pub(super) fn cluster(seals: &Seals, keys: u32, bytes: usize) -> State {
+/// Returns the state of a cluster with one policy, one identity, and `keys` keys of `bytes` bytes each.
+pub(super) fn cluster(seals: &RecordSealer, keys: u32, bytes: usize) -> State {
     let mut state = founded(seals);
     for number in 0..keys {
         let name = format!("key-{number}");
@@ -88,8 +88,8 @@ pub(super) fn cluster(seals: &Seals, keys: u32, bytes: usize) -> State {
     state
 }
 
-/// Adds a version with that value to the key `name`.
-pub(super) fn rotate(seals: &Seals, state: &mut State, name: &str, value: &[u8]) {
+/// Adds a version with `value` to the key `name`.
+pub(super) fn rotate(seals: &RecordSealer, state: &mut State, name: &str, value: &[u8]) {
     let number = state.latest_version(name).expect("a key") + 1;
     let value = SecretBytes::new(value.to_vec());
     let sealed = seal_version(seals, state, name, number, &value);
@@ -99,7 +99,7 @@ pub(super) fn rotate(seals: &Seals, state: &mut State, name: &str, value: &[u8])
         sealed: sealed.expect("sealed"),
         created_at: Timestamp::ZERO,
     };
-    let level = OF_VERSIONS;
+    let level = KEY_VERSIONS_LEVEL;
     apply(state, 4, Op::RaiseLevel { level });
     let added = Op::AddVersion {
         name: name.to_owned(),
@@ -110,16 +110,16 @@ pub(super) fn rotate(seals: &Seals, state: &mut State, name: &str, value: &[u8])
     apply(state, 10_000 + u128::from(number), added);
 }
 
-/// A backup under `sealer` that holds `content`.
+/// Encrypts `content` as a snapshot file with `sealer`.
 pub(super) fn sealed(sealer: &Sealer, content: &[u8]) -> Vec<u8> {
     let mut writer = sealer.seal_backup(Vec::new(), &[9; 23]).expect("a writer");
     writer.write_all(content).expect("written");
     writer.finish().expect("finished")
 }
 
-/// The backup of `state`.
-pub(super) fn backup(seals: &Seals, state: &State) -> Vec<u8> {
+/// Returns the contents of a snapshot file for the given cluster state.
+pub(super) fn backup(seals: &RecordSealer, state: &State) -> Vec<u8> {
     let mut content = Vec::new();
     image::write(state, &mut content).expect("an image");
-    sealed(&seals.current(state).expect("a sealer"), &content)
+    sealed(&seals.current_sealer(state).expect("a sealer"), &content)
 }

@@ -1,78 +1,78 @@
-//! The root keys of a node, put to use: seals under the current one, opens under any that is known.
+//! Encrypts records with the cluster's current root key, and decrypts them with any root key that this node has.
 
 use std::sync::Arc;
 
 use subtle::ConstantTimeEq as _;
 
+use crate::base::published::Published;
 use crate::base::secret::SecretBytes;
-use crate::base::snapshot::Published;
 use crate::crypto::at_rest::{
     ClusterId, Epoch, FIRST_EPOCH, Keyring, OpenError, RootKey, RootKeyId, SEAL_RANDOM_BYTES,
     Sealer, TooLarge, epoch_of,
 };
 use crate::crypto::random::{self, RandomError};
-use crate::machine::{Op, RootEpoch, State};
+use crate::machine::{Op, RootKeyInfo, State};
 
-/// Why something cannot be sealed or opened.
+/// An error while encrypting or decrypting a record.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
-    /// There is no cluster id to bind to.
+    /// The cluster has not been initialized yet, so it lacks the ID needed for encryption.
     #[error("cluster is not bootstrapped yet")]
     NotFounded,
-    /// The node was not given the root key.
+    /// The root key is not configured on this node.
     #[error(
         "the cluster uses root key {key_id} (epoch {epoch}), which is not configured on this node; \
          add the key to `cluster.root_key`"
     )]
     UnknownRootKey {
-        /// Which one.
+        /// ID of the missing root key.
         key_id: String,
-        /// Its epoch.
+        /// Epoch (sequence number) of the root key.
         epoch: Epoch,
     },
-    /// The root key has the right id and is another key all the same.
+    /// The configured root key has the right ID, but doesn't match the key check value stored in the cluster.
     #[error(
         "root key {key_id} (epoch {epoch}) is not the one that the cluster's data is encrypted with"
     )]
     WrongRootKey {
-        /// Which one.
+        /// ID of the root key.
         key_id: String,
-        /// Its epoch.
+        /// Epoch (sequence number) of the root key.
         epoch: Epoch,
     },
-    /// The record names an epoch that the cluster does not have.
+    /// The record refers to a root key epoch (sequence number) that the cluster doesn't know.
     #[error(
         "a record is encrypted with epoch {0:?} of the root key, which is unknown to the cluster"
     )]
     UnknownEpoch(Option<Epoch>),
-    /// The record is damaged, or belongs elsewhere.
+    /// The ciphertext is corrupted, or belongs to a different record.
     #[error("failed to decrypt a record: {0}")]
     Open(#[from] OpenError),
     /// The record is too large.
     #[error(transparent)]
     TooLarge(#[from] TooLarge),
-    /// There is no randomness.
+    /// The random number generator of the operating system failed.
     #[error(transparent)]
     Random(#[from] RandomError),
 }
 
-/// Seals and opens for one node.
-pub struct Seals {
+/// Encrypts and decrypts records with the root keys of this node.
+pub struct RecordSealer {
     keyring: Published<Keyring>,
-    /// Made once for each epoch: deriving takes longer than sealing.
-    sealers: Published<Vec<KnownSealer>>,
+    /// Cache of one `Sealer` per root key epoch, because deriving one takes longer than encrypting a record.
+    sealers: Published<Vec<CachedSealer>>,
 }
 
 #[derive(Clone)]
-struct KnownSealer {
+struct CachedSealer {
     cluster_id: ClusterId,
     epoch: Epoch,
     key_id: RootKeyId,
     sealer: Arc<Sealer>,
 }
 
-impl Seals {
-    /// Seals with the root keys of `keyring`.
+impl RecordSealer {
+    /// Creates an instance that uses the root keys of `keyring`.
     pub fn new(keyring: Keyring) -> Self {
         Self {
             keyring: Published::new(keyring),
@@ -80,13 +80,13 @@ impl Seals {
         }
     }
 
-    /// The proposal that founds a cluster under the preferred root key. `keys_elsewhere` if an
-    /// external store keeps its keys.
+    /// Builds the operation that initializes a new cluster with the first configured root key. Set `keys_elsewhere` if
+    /// an external keystore holds the keys.
     ///
     /// # Errors
     ///
-    /// [`RandomError`] if there are no random bytes for its id.
-    pub fn founding(&self, keys_elsewhere: bool) -> Result<Op, RandomError> {
+    /// [`RandomError`] if the cluster ID cannot be generated.
+    pub fn founding_op(&self, keys_elsewhere: bool) -> Result<Op, RandomError> {
         let cluster_id = ClusterId(random::array()?);
         let keyring = self.keyring.load();
         Ok(Op::Found {
@@ -96,12 +96,17 @@ impl Seals {
         })
     }
 
-    /// The proposal that makes the root key `key_id` the current one.
+    /// Returns the operation that makes `key_id` the current root key.
     ///
     /// # Errors
     ///
-    /// [`SealError::NotFounded`]; [`SealError::UnknownRootKey`] if this node no longer has the key.
-    pub(super) fn next_root(&self, state: &State, key_id: RootKeyId) -> Result<Op, SealError> {
+    /// [`SealError::NotFounded`] if the cluster is not founded, or [`SealError::UnknownRootKey`] if this node no longer
+    /// has the key.
+    pub(super) fn next_root_key_op(
+        &self,
+        state: &State,
+        key_id: RootKeyId,
+    ) -> Result<Op, SealError> {
         let cluster_id = state.cluster_id().ok_or(SealError::NotFounded)?;
         let current = state.current_root().ok_or(SealError::NotFounded)?;
         let epoch = current.epoch.saturating_add(1);
@@ -115,22 +120,22 @@ impl Seals {
         })
     }
 
-    /// Uses the root keys of `next` from now on.
+    /// Replaces this sealer's root keys with the ones from `next`.
     pub fn replace(&self, next: &Self) {
         self.keyring.publish(Keyring::clone(&next.keyring.load()));
         self.sealers.publish(Vec::clone(&next.sealers.load()));
     }
 
-    /// The root keys.
+    /// Returns the root keys of this node.
     pub fn keyring(&self) -> Arc<Keyring> {
         self.keyring.load_full()
     }
 
-    /// Seals `plaintext` for the record `kind`, `name` under the cluster's current root key.
+    /// Encrypts `plaintext` with the cluster's current root key, bound to the record's `kind` and `name`.
     ///
     /// # Errors
     ///
-    /// [`SealError`].
+    /// [`SealError`] if the root key is unavailable, `plaintext` is too large, or the random number generator fails.
     pub fn seal(
         &self,
         state: &State,
@@ -138,16 +143,16 @@ impl Seals {
         name: &str,
         plaintext: &[u8],
     ) -> Result<Vec<u8>, SealError> {
-        let sealer = self.current(state)?;
+        let sealer = self.current_sealer(state)?;
         let random = random::array::<SEAL_RANDOM_BYTES>()?;
         Ok(sealer.seal(kind, name, plaintext, &random)?)
     }
 
-    /// Opens what was sealed for the record `kind`, `name`.
+    /// Decrypts a value that was encrypted for the record with this `kind` and `name`.
     ///
     /// # Errors
     ///
-    /// [`SealError`].
+    /// [`SealError`] if the root key is unavailable or the ciphertext is not authentic.
     pub fn open(
         &self,
         state: &State,
@@ -164,12 +169,11 @@ impl Seals {
         Ok(self.sealer(state, root)?.open(kind, name, sealed)?)
     }
 
-    /// Whether this node has every root key that the cluster uses.
+    /// Checks that this node has every root key that the cluster uses. A cluster that is not founded yet uses none.
     ///
     /// # Errors
     ///
-    /// [`SealError`] names the first that is missing or wrong. A cluster that is not founded yet
-    /// uses none.
+    /// [`SealError`] for the first root key that is missing or wrong.
     pub fn check(&self, state: &State) -> Result<(), SealError> {
         state
             .roots()
@@ -177,20 +181,20 @@ impl Seals {
             .try_for_each(|root| self.sealer(state, root).map(|_| ()))
     }
 
-    /// What seals under the cluster's current root key.
+    /// Returns the `Sealer` for the cluster's current root key.
     ///
     /// # Errors
     ///
-    /// [`SealError`].
-    pub(super) fn current(&self, state: &State) -> Result<Arc<Sealer>, SealError> {
+    /// [`SealError`] if the cluster is not founded, or the root key is missing or wrong.
+    pub(super) fn current_sealer(&self, state: &State) -> Result<Arc<Sealer>, SealError> {
         let root = state.current_root().ok_or(SealError::NotFounded)?;
         self.sealer(state, root)
     }
 
-    fn sealer(&self, state: &State, root: &RootEpoch) -> Result<Arc<Sealer>, SealError> {
+    fn sealer(&self, state: &State, root: &RootKeyInfo) -> Result<Arc<Sealer>, SealError> {
         let cluster_id = state.cluster_id().ok_or(SealError::NotFounded)?;
         let known = self.sealers.load();
-        let fits = |known: &&KnownSealer| {
+        let fits = |known: &&CachedSealer| {
             known.cluster_id == cluster_id
                 && known.epoch == root.epoch
                 && known.key_id == RootKeyId(root.key_id)
@@ -201,7 +205,7 @@ impl Seals {
         self.derive(cluster_id, root)
     }
 
-    fn derive(&self, cluster_id: ClusterId, root: &RootEpoch) -> Result<Arc<Sealer>, SealError> {
+    fn derive(&self, cluster_id: ClusterId, root: &RootKeyInfo) -> Result<Arc<Sealer>, SealError> {
         let key_id = RootKeyId(root.key_id);
         let (name, epoch) = (key_id.to_string(), root.epoch);
         let keyring = self.keyring.load();
@@ -220,21 +224,21 @@ impl Seals {
         }
         let sealer = Arc::new(sealer);
         let mut known = Vec::clone(&self.sealers.load());
-        known.push(KnownSealer {
+        known.push(CachedSealer {
             cluster_id,
             epoch,
             key_id,
             sealer: Arc::clone(&sealer),
         });
-        // Two threads may derive the same at once; one of them is remembered.
+        // Concurrent calls may overwrite each other's entry. That is harmless, because this is only a cache.
         self.sealers.publish(known);
         Ok(sealer)
     }
 }
 
-/// What everybody may know of the root key `epoch` of a cluster.
-fn root_epoch(key: &RootKey, cluster_id: ClusterId, epoch: Epoch) -> RootEpoch {
-    RootEpoch {
+/// Builds the non-secret metadata that the cluster stores for a root key, including its ID and key check value.
+fn root_epoch(key: &RootKey, cluster_id: ClusterId, epoch: Epoch) -> RootKeyInfo {
+    RootKeyInfo {
         epoch,
         key_id: key.id().0,
         check: Sealer::new(key, cluster_id, epoch).check_value(),

@@ -1,11 +1,12 @@
-//! The external keystore of a cluster, once it is proven that the nodes see the same one.
+//! Verifies that all nodes in a cluster use the same external keystore.
 //!
-//! A path can lead to a local disk on each node, and a volume may not be mounted on one of them: then each node would
-//! have its own keys under the same names, and all of them would look well. So a node leaves a mark in the keystore,
-//! or shows that it knows some of the keys, and asks the others whether they find that ([`KeystoreProbe`]). Until a
-//! majority does, it creates nothing and denies nothing; if others see another keystore, it serves nothing.
+//! A path may point to a local disk on each node, or a volume may be missing on one node. Each node would then have its
+//! own keys under the same names, and all would look healthy. To detect this, a node writes a marker to the keystore or
+//! proves that it knows some keys. The other nodes check this evidence against their own keystore ([`SharedKeystoreChallenge`]).
 //!
-//! What was proven stays so until a majority says otherwise: a node that was started wrongly stops no others.
+//! Until a majority confirms the keystore, the node refuses to change keys or report them as missing. If other nodes
+//! see a different keystore, it serves no keys at all. Once confirmed, only a majority can overturn the result, so one
+//! misconfigured node doesn't stop the others.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,73 +18,87 @@ use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
 
-use super::error::not_now;
-use crate::base::limits::{
-    KEYS_COMPARED_MAX, KEYSTORE_DOUBT_PAUSE, KEYSTORE_PROOF_ATTEMPTS, KEYSTORE_PROOF_PAUSE,
-};
+use super::error::cluster_unavailable;
+use crate::base::limits::KEYS_COMPARED_MAX;
 use crate::base::name::KeyName;
 use crate::base::secret::{Key256, SecretBytes};
+use crate::base::task;
 use crate::crypto::hmac::HmacKey;
 use crate::crypto::random;
-use crate::keystore::fs::Files;
+use crate::keystore::command::{ChangeOutcome, KeyCommand};
+use crate::keystore::fs::AsyncDirectory;
 use crate::keystore::remote::CircuitView;
-use crate::keystore::replacement::{Seen, some_names};
-use crate::keystore::{KeyStore, Page, StoreDescription, StoreError, StoreFuture};
-use crate::raft::{KeystoreAnswer, KeystoreProbe, RaftHandle};
+use crate::keystore::replacement::{LookupResult, sample_names};
+use crate::keystore::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
+use crate::raft::{KeystoreProbeResult, RaftHandle, SharedKeystoreChallenge};
 
-/// The other members of the cluster, as far as this needs them.
-pub trait Members: Send + Sync + 'static {
-    /// See [`RaftHandle::probe_members`].
+/// Minimum time between two attempts to verify that all nodes see the same keystore.
+const KEYSTORE_VERIFY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How many times to probe the other nodes before reporting a failed verification to the operator.
+const KEYSTORE_VERIFY_ATTEMPTS: u32 = 4;
+
+/// Minimum delay before verifying the keystore again after another node's probe didn't match.
+const KEYSTORE_REVERIFY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Sends keystore probes to the other members of the cluster.
+pub trait MemberProber: Send + Sync + 'static {
+    /// Sends `probe` to the other members and returns their names and responses. See [`RaftHandle::probe_members`].
     fn probe(
         &self,
-        probe: &KeystoreProbe,
-    ) -> impl Future<Output = Option<Vec<(String, KeystoreAnswer)>>> + Send;
+        probe: &SharedKeystoreChallenge,
+    ) -> impl Future<Output = Option<Vec<(String, KeystoreProbeResult)>>> + Send;
 }
 
-impl Members for RaftHandle {
-    async fn probe(&self, probe: &KeystoreProbe) -> Option<Vec<(String, KeystoreAnswer)>> {
+impl MemberProber for RaftHandle {
+    async fn probe(
+        &self,
+        probe: &SharedKeystoreChallenge,
+    ) -> Option<Vec<(String, KeystoreProbeResult)>> {
         self.probe_members(probe).await
     }
 }
 
-/// An external keystore, and what is known of the other nodes' view of it.
-pub struct SharedKeyStore<M: Members = RaftHandle> {
+/// Wraps an external keystore, and tracks whether the other nodes are known to use the same one.
+pub struct SharedKeyStore<M: MemberProber = RaftHandle> {
     store: Arc<dyn KeyStore>,
     members: M,
-    /// Keys that are probably there, so that not all have to be listed.
+    /// Names of keys that probably exist. Probes use them to avoid listing the keystore.
     names: Vec<String>,
     state: Mutex<State>,
-    /// Held by who asks the others.
+    /// Allows one verification at a time.
     turn: tokio::sync::Mutex<()>,
-    /// Another node has said that it sees another keystore, and it will be looked who is right.
-    is_doubted: AtomicBool,
+    /// Whether a new verification is scheduled because another node's probe didn't match this keystore.
+    is_reverification_scheduled: AtomicBool,
 }
 
 struct State {
-    standing: Standing,
+    standing: VerificationStatus,
     asked_at: Option<Instant>,
 }
 
-/// How this node stands to the others.
+/// Result of comparing this node's keystore with those of the other nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Standing {
-    /// Not enough of them have answered.
+enum VerificationStatus {
+    /// Too few nodes have responded.
     Unproven,
-    /// They see the same keystore.
+    /// A majority sees the same keystore.
     Proven,
-    /// These see another one.
+    /// These nodes see a different keystore.
     Apart(Vec<String>),
 }
 
-/// Why a node does not serve its keystore.
+/// Reason why a node refuses to use its external keystore.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum NotShared {
-    /// Others must answer first.
+    /// Too few nodes have responded to verify that they see the same keystore.
     #[error(
         "failed to verify that the other nodes see the same keystore: too few nodes are responding"
     )]
     Unproven,
-    /// They see another one.
+    /// Other nodes see a different keystore.
     #[error(
         "this node does not see the same keystore as {}: {keystore}; check that its volume is \
          mounted here and that the settings of `keystore` are the same on all nodes, then restart \
@@ -91,18 +106,18 @@ pub enum NotShared {
         others.join(", ")
     )]
     Apart {
-        /// Kind and location of the keystore of this node.
+        /// Type and location of this node's keystore.
         keystore: String,
-        /// Names of nodes.
+        /// Names of the nodes that see a different keystore.
         others: Vec<String>,
     },
 }
 
-impl<M: Members> SharedKeyStore<M> {
-    /// `store` as this node sees it. `names` are keys that are probably there.
+impl<M: MemberProber> SharedKeyStore<M> {
+    /// Wraps `store`. `names` lists keys that probably exist in it.
     pub fn new(store: Arc<dyn KeyStore>, members: M, names: Vec<String>) -> Self {
         let state = State {
-            standing: Standing::Unproven,
+            standing: VerificationStatus::Unproven,
             asked_at: None,
         };
         Self {
@@ -111,68 +126,76 @@ impl<M: Members> SharedKeyStore<M> {
             names,
             state: Mutex::new(state),
             turn: tokio::sync::Mutex::default(),
-            is_doubted: AtomicBool::new(false),
+            is_reverification_scheduled: AtomicBool::new(false),
         }
     }
 
-    /// `store`, if it is one.
-    pub(super) fn of(store: &dyn KeyStore) -> Option<&Self> {
+    /// Downcasts `store`. Returns `None` if it is not a `SharedKeyStore`.
+    pub(super) fn downcast(store: &dyn KeyStore) -> Option<&Self> {
         (store as &dyn Any).downcast_ref()
     }
 
-    /// The store itself, whether the others see the same or not.
+    /// Returns the wrapped keystore, which bypasses the verification.
     pub fn store(&self) -> &Arc<dyn KeyStore> {
         &self.store
     }
 
-    /// Asks the others now, unless that was done a moment ago.
+    /// Verifies that the other nodes see the same keystore. A very recent result is reused.
     ///
     /// # Errors
     ///
-    /// [`NotShared`], as far as they can tell.
-    pub async fn prove(&self) -> Result<(), NotShared> {
-        self.prove_anew().await;
-        self.standing()
+    /// [`NotShared`] if too few nodes respond, or if they see a different keystore.
+    pub async fn verify_shared(&self) -> Result<(), NotShared> {
+        self.reverify().await;
+        self.verification_result()
     }
 
-    /// The names of members that do not prove, now, that they see the same keystore. `None` if this node does not see
-    /// it either.
-    pub async fn members_without_proof(&self) -> Option<Vec<String>> {
-        self.ask_patiently(|_, answer| answer != KeystoreAnswer::Same)
+    /// Probes the other members and returns the names of those that don't confirm the same keystore.
+    ///
+    /// Returns `None` if this node can't run the probe, for example because its keystore is unreachable.
+    pub async fn unconfirmed_members(&self) -> Option<Vec<String>> {
+        self.probe_with_retries(|_, answer| answer != KeystoreProbeResult::Same)
             .await
     }
 
-    /// The names of members that see another keystore, now; all that do not prove the opposite unless a majority does.
-    /// `None` if this node does not see it either.
-    pub async fn members_apart(&self) -> Option<Vec<String>> {
-        self.ask_patiently(|answers, answer| {
+    /// Probes the other members and returns the names of those that see a different keystore. Without a confirming
+    /// majority, the result also includes members that are unsure or unreachable.
+    ///
+    /// Returns `None` if this node can't run the probe, for example because its keystore is unreachable.
+    pub async fn members_with_different_keystore(&self) -> Option<Vec<String>> {
+        self.probe_with_retries(|answers, answer| {
             let same = answers
                 .iter()
-                .filter(|(_, answer)| *answer == KeystoreAnswer::Same);
+                .filter(|(_, answer)| *answer == KeystoreProbeResult::Same);
             let is_proven = same.count() + 1 >= majority(answers.len());
             match answer {
-                KeystoreAnswer::Same => false,
-                KeystoreAnswer::Other => true,
-                KeystoreAnswer::Unknown | KeystoreAnswer::Away => !is_proven,
+                KeystoreProbeResult::Same => false,
+                KeystoreProbeResult::Other => true,
+                KeystoreProbeResult::Unknown | KeystoreProbeResult::Away => !is_proven,
             }
         })
         .await
     }
 
-    /// The names of those whose answer, among all, `counts` against them. Asks again while there are any: one may only be
-    /// busy, and keys that were created or deleted between question and answer look like another keystore.
-    async fn ask_patiently(
+    /// Probes the other members and returns the names of those whose response matches the predicate `counts`.
+    ///
+    /// Retries as long as any member matches. A member may just be busy, and concurrent key changes can make a keystore
+    /// look different.
+    async fn probe_with_retries(
         &self,
-        counts: impl Fn(&[(String, KeystoreAnswer)], KeystoreAnswer) -> bool,
+        counts: impl Fn(&[(String, KeystoreProbeResult)], KeystoreProbeResult) -> bool,
     ) -> Option<Vec<String>> {
         let mut names = None;
-        for _ in 0..KEYSTORE_PROOF_ATTEMPTS {
-            names = self.ask(Evidence::Entry).await.map(|answers| {
-                let counted = answers
-                    .iter()
-                    .filter(|(_, answer)| counts(&answers, *answer));
-                counted.map(|(name, _)| name.clone()).collect::<Vec<_>>()
-            });
+        for _ in 0..KEYSTORE_VERIFY_ATTEMPTS {
+            names = self
+                .send_probe(SharedKeystoreEvidence::Entry)
+                .await
+                .map(|answers| {
+                    let counted = answers
+                        .iter()
+                        .filter(|(_, answer)| counts(&answers, *answer));
+                    counted.map(|(name, _)| name.clone()).collect::<Vec<_>>()
+                });
             if names.as_ref().is_some_and(Vec::is_empty) {
                 break;
             }
@@ -181,49 +204,52 @@ impl<M: Members> SharedKeyStore<M> {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // It is set as a whole.
+        // A poisoned lock is harmless, because no update leaves the state inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn standing(&self) -> Result<(), NotShared> {
+    fn verification_result(&self) -> Result<(), NotShared> {
         match &self.state().standing {
-            Standing::Proven => Ok(()),
-            Standing::Unproven => Err(NotShared::Unproven),
-            Standing::Apart(others) => Err(NotShared::Apart {
+            VerificationStatus::Proven => Ok(()),
+            VerificationStatus::Unproven => Err(NotShared::Unproven),
+            VerificationStatus::Apart(others) => Err(NotShared::Apart {
                 keystore: self.store.describe().to_string(),
                 others: others.clone(),
             }),
         }
     }
 
-    /// Fails unless the others see the same keystore, as far as is known. Asks them until it is.
+    /// Checks that the other nodes see the same keystore. Probes them only if that is not verified yet.
     async fn ensure_shared(&self) -> Result<(), NotShared> {
-        match self.standing() {
+        match self.verification_result() {
             Ok(()) => Ok(()),
-            Err(_) => self.prove().await,
+            Err(_) => self.verify_shared().await,
         }
     }
 
-    /// Asks the others, unless that was done a moment ago. If too few have answered then, it waits for the next attempt: they may
-    /// have been starting.
-    async fn prove_anew(&self) {
+    /// Probes the other nodes again, unless the last result is very recent. If too few nodes responded last time, waits
+    /// and retries, because they may have been starting up.
+    async fn reverify(&self) {
         let called_at = Instant::now();
         let _turn = self.turn.lock().await;
         let (asked_at, is_unproven) = {
             let state = self.state();
-            (state.asked_at, matches!(state.standing, Standing::Unproven))
+            (
+                state.asked_at,
+                matches!(state.standing, VerificationStatus::Unproven),
+            )
         };
         if let Some(asked_at) = asked_at {
-            let next = asked_at + KEYSTORE_PROOF_PAUSE;
+            let next = asked_at + KEYSTORE_VERIFY_INTERVAL;
             if asked_at >= called_at || (Instant::now() < next && !is_unproven) {
                 return;
             }
             tokio::time::sleep_until(next).await;
         }
-        let mut standing = self.ask_and_judge().await;
-        if matches!(standing, Standing::Apart(_)) {
-            // Keys that were created or deleted between question and answer look like another keystore.
-            standing = self.ask_and_judge().await;
+        let mut standing = self.probe_and_evaluate().await;
+        if matches!(standing, VerificationStatus::Apart(_)) {
+            // Probe again: keys that are created or deleted during a probe look like a different keystore.
+            standing = self.probe_and_evaluate().await;
         }
         let mut state = self.state();
         state.asked_at = Some(Instant::now());
@@ -232,52 +258,56 @@ impl<M: Members> SharedKeyStore<M> {
         }
         state.standing = standing;
         drop(state);
-        if let Err(problem @ NotShared::Apart { .. }) = self.standing() {
+        if let Err(problem @ NotShared::Apart { .. }) = self.verification_result() {
             tracing::error!("{problem}");
         }
     }
 
-    async fn ask_and_judge(&self) -> Standing {
-        let was_proven = self.state().standing == Standing::Proven;
-        match self.ask(Evidence::Keys).await {
-            Some(answers) => judge(&answers, was_proven),
-            None if was_proven => Standing::Proven,
-            None => Standing::Unproven,
+    async fn probe_and_evaluate(&self) -> VerificationStatus {
+        let was_proven = self.state().standing == VerificationStatus::Proven;
+        match self.send_probe(SharedKeystoreEvidence::Keys).await {
+            Some(answers) => evaluate_responses(&answers, was_proven),
+            None if was_proven => VerificationStatus::Proven,
+            None => VerificationStatus::Unproven,
         }
     }
 
-    /// What the others find of what is here; `None` if this node cannot ask.
-    async fn ask(&self, evidence: Evidence) -> Option<Vec<(String, KeystoreAnswer)>> {
-        // What is not there now proves nothing.
+    /// Asks the other members whether they see this node's keystore, and returns their responses. Returns `None` if the
+    /// probe can't be built.
+    async fn send_probe(
+        &self,
+        evidence: SharedKeystoreEvidence,
+    ) -> Option<Vec<(String, KeystoreProbeResult)>> {
+        // An unreachable keystore can't provide evidence.
         self.store.status().await.ok()?;
         let entry = match (evidence, self.store.files()) {
-            (Evidence::Entry, None) => ProofEntry::create(&*self.store).await,
+            (SharedKeystoreEvidence::Entry, None) => ProofEntry::create(&*self.store).await,
             _ => None,
         };
         let nonce = random::array::<16>().ok()?;
         let mark = match self.store.files() {
-            Some(files) => files.leave_mark().await,
+            Some(files) => files.create_marker().await,
             None => None,
         };
-        let (keys, is_empty) = self.some_keys().await;
+        let (keys, is_empty) = self.sample_keys().await;
         let entry_key = entry.iter().map(|entry| (&entry.name, &entry.value));
         let keys = entry_key.chain(keys.iter().map(|(name, value)| (name, value)));
         let keys = keys
             .take(KEYS_COMPARED_MAX)
             .map(|(name, value)| (name.clone(), proof(&nonce, name, value)));
-        let probe = KeystoreProbe {
+        let probe = SharedKeystoreChallenge {
             mark: mark.clone().unwrap_or_default(),
             nonce: nonce.to_vec(),
             keys: keys.collect(),
             is_empty,
         };
         let mut answers = self.members.probe(&probe).await;
-        // Members come in the order of their ids, which are random; people look for names.
+        // Sort by name for messages, because the responses are ordered by random node IDs.
         if let Some(answers) = &mut answers {
             answers.sort_by(|(one, _), (other, _)| one.cmp(other));
         }
         if let (Some(files), Some(mark)) = (self.store.files(), mark) {
-            files.remove_mark(mark).await;
+            files.remove_marker(mark).await;
         }
         if let Some(entry) = entry {
             entry.remove(&*self.store).await;
@@ -285,121 +315,140 @@ impl<M: Members> SharedKeyStore<M> {
         answers
     }
 
-    /// Some keys that are here, and whether there certainly is none.
-    async fn some_keys(&self) -> (Vec<(String, SecretBytes)>, bool) {
+    /// Returns a sample of the keys in the keystore, and whether the keystore is known to be empty.
+    async fn sample_keys(&self) -> (Vec<(String, SecretBytes)>, bool) {
         let expected = self.names.iter().take(KEYS_COMPARED_MAX).cloned().collect();
         let keys = self.values(expected).await;
         if !keys.is_empty() {
             return (keys, false);
         }
-        match some_names(&*self.store).await {
-            Seen::There(names) => (self.values(names).await, false),
-            Seen::Absent => (Vec::new(), true),
-            Seen::Unknown(_) => (Vec::new(), false),
+        match sample_names(&*self.store).await {
+            LookupResult::There(names) => (self.values(names).await, false),
+            LookupResult::Absent => (Vec::new(), true),
+            LookupResult::Unknown(_) => (Vec::new(), false),
         }
     }
 
     async fn values(&self, names: Vec<String>) -> Vec<(String, SecretBytes)> {
         let values = names.into_iter().map(|name| async move {
-            let value = Seen::of(self.store.get(KeyName::parse(&name)?)).await;
+            let value = LookupResult::of(self.store.get(KeyName::parse(&name)?)).await;
             match value {
-                Seen::There(value) => Some((name, value)),
-                Seen::Absent | Seen::Unknown(_) => None,
+                LookupResult::There(value) => Some((name, value)),
+                LookupResult::Absent | LookupResult::Unknown(_) => None,
             }
         });
         join_all(values).await.into_iter().flatten().collect()
     }
 
-    /// Answers another node.
-    pub async fn answer(self: Arc<Self>, probe: KeystoreProbe) -> KeystoreAnswer {
-        let answer = self.find(&probe).await;
-        // One of the two is wrong, and it may be this one.
-        if answer == KeystoreAnswer::Other && !self.is_doubted.swap(true, Ordering::AcqRel) {
+    /// Responds to the probe of another node.
+    pub async fn respond_to_probe(
+        self: Arc<Self>,
+        probe: SharedKeystoreChallenge,
+    ) -> KeystoreProbeResult {
+        let answer = self.compare_probe(&probe).await;
+        // One of the two nodes has the wrong keystore. It may be this one, so schedule a new verification.
+        if answer == KeystoreProbeResult::Other
+            && !self
+                .is_reverification_scheduled
+                .swap(true, Ordering::AcqRel)
+        {
             let asked_at = self.state().asked_at;
-            // A store that was replaced meanwhile must be free.
+            // Hold a weak reference, so that a keystore that is replaced in the meantime can be dropped.
             let doubted = Arc::downgrade(&self);
-            drop(tokio::spawn(async move {
+            drop(task::spawn(async move {
                 if let Some(at) = asked_at {
-                    tokio::time::sleep_until(at + KEYSTORE_DOUBT_PAUSE).await;
+                    tokio::time::sleep_until(at + KEYSTORE_REVERIFY_INTERVAL).await;
                 }
                 if let Some(doubted) = doubted.upgrade() {
-                    doubted.is_doubted.store(false, Ordering::Release);
-                    doubted.prove_anew().await;
+                    doubted
+                        .is_reverification_scheduled
+                        .store(false, Ordering::Release);
+                    doubted.reverify().await;
                 }
             }));
         }
         answer
     }
 
-    async fn find(&self, probe: &KeystoreProbe) -> KeystoreAnswer {
+    async fn compare_probe(&self, probe: &SharedKeystoreChallenge) -> KeystoreProbeResult {
         let mut has_mark = false;
         if !probe.mark.is_empty() {
             let Some(files) = self.store.files() else {
-                return KeystoreAnswer::Other;
+                return KeystoreProbeResult::Other;
             };
-            match files.has_mark(&probe.mark).await {
+            match files.has_marker(&probe.mark).await {
                 Ok(true) => has_mark = true,
-                Ok(false) => return KeystoreAnswer::Other,
-                Err(_) => return KeystoreAnswer::Away,
+                Ok(false) => return KeystoreProbeResult::Other,
+                Err(_) => return KeystoreProbeResult::Away,
             }
         }
         if let Some((name, proof)) = probe.keys.first()
             && let Some(name) = KeyName::parse_proof(name)
         {
-            return match self.find_key(&probe.nonce, name, proof).await {
-                Some(Found::Same) => KeystoreAnswer::Same,
-                Some(Found::Differs | Found::Absent) => KeystoreAnswer::Other,
-                None => KeystoreAnswer::Away,
+            return match self.compare_key(&probe.nonce, name, proof).await {
+                Some(KeyComparison::Same) => KeystoreProbeResult::Same,
+                Some(KeyComparison::Differs | KeyComparison::Absent) => KeystoreProbeResult::Other,
+                None => KeystoreProbeResult::Away,
             };
         }
         let found = probe.keys.iter().map(|(name, proof)| async move {
-            self.find_key(&probe.nonce, KeyName::parse(name)?, proof)
+            self.compare_key(&probe.nonce, KeyName::parse(name)?, proof)
                 .await
         });
         let found = join_all(found).await;
         let has = |answer| found.contains(&Some(answer));
         match () {
-            () if has(Found::Same) => KeystoreAnswer::Same,
-            () if has(Found::Differs) => KeystoreAnswer::Other,
-            () if has_mark => KeystoreAnswer::Same,
-            () if has(Found::Absent) => KeystoreAnswer::Other,
-            () if !probe.is_empty => KeystoreAnswer::Unknown,
-            () => match some_names(&*self.store).await {
-                // The other node may be shown a listing that lacks them yet.
-                Seen::There(_) if !self.store.listing_lag().is_zero() => KeystoreAnswer::Unknown,
-                Seen::There(_) => KeystoreAnswer::Other,
-                Seen::Absent => KeystoreAnswer::Same,
-                Seen::Unknown(_) => KeystoreAnswer::Unknown,
+            () if has(KeyComparison::Same) => KeystoreProbeResult::Same,
+            () if has(KeyComparison::Differs) => KeystoreProbeResult::Other,
+            () if has_mark => KeystoreProbeResult::Same,
+            () if has(KeyComparison::Absent) => KeystoreProbeResult::Other,
+            () if !probe.is_empty => KeystoreProbeResult::Unknown,
+            () => match sample_names(&*self.store).await {
+                // The other node's key listing may not show these keys yet.
+                LookupResult::There(_) if !self.store.properties().listing_lag.is_zero() => {
+                    KeystoreProbeResult::Unknown
+                }
+                LookupResult::There(_) => KeystoreProbeResult::Other,
+                LookupResult::Absent => KeystoreProbeResult::Same,
+                LookupResult::Unknown(_) => KeystoreProbeResult::Unknown,
             },
         }
     }
 
-    async fn find_key(&self, nonce: &[u8], name: KeyName<'_>, expected: &[u8]) -> Option<Found> {
+    async fn compare_key(
+        &self,
+        nonce: &[u8],
+        name: KeyName<'_>,
+        expected: &[u8],
+    ) -> Option<KeyComparison> {
         let is_same = |value: &SecretBytes| -> bool {
             let proof = proof(nonce, name.as_str(), value);
             proof.ct_eq(expected).into()
         };
         let found = match self.store.get(name).await {
-            // A replica may have an earlier key with this name.
+            // A replica may have an older key with this name, so query the primary.
             Ok(value) if !is_same(&value) => self.store.get_newest(name).await,
-            Ok(_) => return Some(Found::Same),
+            Ok(_) => return Some(KeyComparison::Same),
             absent => absent,
         };
         match found {
-            Ok(value) if is_same(&value) => Some(Found::Same),
-            Ok(_) => Some(Found::Differs),
-            Err(StoreError::NotAuthentic { .. }) => Some(Found::Differs),
-            Err(StoreError::NotFound) => Some(Found::Absent),
+            Ok(value) if is_same(&value) => Some(KeyComparison::Same),
+            Ok(_) => Some(KeyComparison::Differs),
+            Err(StoreError::NotAuthentic { .. }) => Some(KeyComparison::Differs),
+            Err(StoreError::NotFound) => Some(KeyComparison::Absent),
             Err(_) => None,
         }
     }
 
-    /// `answer`, if what it says of absence is known to be true for all nodes.
-    async fn certain<T>(&self, answer: Result<T, StoreError>) -> Result<T, StoreError> {
+    /// Passes a read result through if the keystore can be trusted.
+    ///
+    /// `NotFound` requires confirmation that all nodes see the same keystore. A successful read is rejected only if
+    /// other nodes are known to see a different one.
+    async fn trust_if_verified<T>(&self, answer: Result<T, StoreError>) -> Result<T, StoreError> {
         let was_asked = self.state().asked_at.is_some();
         let shared = match &answer {
-            // What is there can be used without contact to the others, and without waiting for that.
-            Ok(_) if was_asked => self.standing(),
+            // Don't wait for a probe: an existing key can be used without contact to the other nodes.
+            Ok(_) if was_asked => self.verification_result(),
             Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
                 self.ensure_shared().await
             }
@@ -407,23 +456,24 @@ impl<M: Members> SharedKeyStore<M> {
         };
         match (answer, shared) {
             (answer, Ok(())) | (answer @ Ok(_), Err(NotShared::Unproven)) => answer,
-            (_, Err(problem)) => Err(not_now(problem)),
+            (_, Err(problem)) => Err(cluster_unavailable(problem)),
         }
     }
 }
 
-/// What a node shows to others to find out whether they use the same keystore.
+/// Evidence that a node sends to the other nodes to find out whether they use the same keystore.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Evidence {
-    /// Keys that it has. Copies of a keystore have them, too.
+enum SharedKeystoreEvidence {
+    /// Proof that the node knows some existing keys. A copy of the keystore would also pass this check.
     Keys,
-    /// An entry that was created for this question. Only the same keystore has it.
+    /// Proof that the node knows an entry created just for this probe. A copy of the keystore would fail this check.
     Entry,
 }
 
-/// A temporary entry with a random name and value, by which other nodes recognise this keystore.
+/// A temporary keystore entry with a random name and value. Other nodes look it up to confirm that they use the same
+/// keystore.
 ///
-/// Members of older releases ignore such a name, and compare the keys that are sent with it.
+/// Older releases ignore this entry, and compare the existing keys in the probe instead.
 struct ProofEntry {
     name: String,
     value: SecretBytes,
@@ -463,15 +513,15 @@ impl ProofEntry {
     }
 }
 
-/// What is under a name that another node has a key under.
+/// Result of comparing a key in another node's probe with this node's keystore.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Found {
+enum KeyComparison {
     Same,
     Differs,
     Absent,
 }
 
-/// Shows that `value` is known, without telling it.
+/// Returns an HMAC that proves knowledge of `value` without revealing it.
 fn proof(nonce: &[u8], name: &str, value: &SecretBytes) -> Vec<u8> {
     let digest: [u8; 32] = Sha256::digest(value.expose()).into();
     let Some(key) = Key256::from_slice(&digest) else {
@@ -485,7 +535,10 @@ fn majority(others: usize) -> usize {
     others.div_ceil(2) + 1
 }
 
-fn judge(answers: &[(String, KeystoreAnswer)], was_proven: bool) -> Standing {
+fn evaluate_responses(
+    answers: &[(String, KeystoreProbeResult)],
+    was_proven: bool,
+) -> VerificationStatus {
     let count = |wanted| {
         answers
             .iter()
@@ -494,35 +547,31 @@ fn judge(answers: &[(String, KeystoreAnswer)], was_proven: bool) -> Standing {
     };
     let others = answers
         .iter()
-        .filter(|(_, answer)| *answer == KeystoreAnswer::Other);
+        .filter(|(_, answer)| *answer == KeystoreProbeResult::Other);
     let others: Vec<String> = others.map(|(name, _)| name.clone()).collect();
     let majority = majority(answers.len());
-    let same = count(KeystoreAnswer::Same) + 1;
-    // An older node cannot tell, and has to be believed during an upgrade.
-    let not_against = same + count(KeystoreAnswer::Unknown);
+    let same = count(KeystoreProbeResult::Same) + 1;
+    // Nodes of older releases can't evaluate a probe. Count them as agreeing, so that upgrades work.
+    let not_against = same + count(KeystoreProbeResult::Unknown);
     match others.len() {
-        _ if same >= majority => Standing::Proven,
-        0 if not_against >= majority => Standing::Proven,
-        against if was_proven && against < majority => Standing::Proven,
-        0 => Standing::Unproven,
-        _ => Standing::Apart(others),
+        _ if same >= majority => VerificationStatus::Proven,
+        0 if not_against >= majority => VerificationStatus::Proven,
+        against if was_proven && against < majority => VerificationStatus::Proven,
+        0 => VerificationStatus::Unproven,
+        _ => VerificationStatus::Apart(others),
     }
 }
 
-impl<M: Members> KeyStore for SharedKeyStore<M> {
+impl<M: MemberProber> KeyStore for SharedKeyStore<M> {
     fn describe(&self) -> StoreDescription {
         self.store.describe()
     }
 
-    fn has_atomic_create(&self) -> bool {
-        self.store.has_atomic_create()
+    fn properties(&self) -> KeystoreGuarantees {
+        self.store.properties()
     }
 
-    fn ignores_case(&self) -> bool {
-        self.store.ignores_case()
-    }
-
-    fn files(&self) -> Option<&Files> {
+    fn files(&self) -> Option<&AsyncDirectory> {
         self.store.files()
     }
 
@@ -530,7 +579,7 @@ impl<M: Members> KeyStore for SharedKeyStore<M> {
         Box::pin(async {
             let latency = self.store.status().await?;
             match self.ensure_shared().await {
-                Err(problem @ NotShared::Apart { .. }) => Err(not_now(problem)),
+                Err(problem @ NotShared::Apart { .. }) => Err(cluster_unavailable(problem)),
                 Ok(()) | Err(NotShared::Unproven) => Ok(latency),
             }
         })
@@ -540,29 +589,21 @@ impl<M: Members> KeyStore for SharedKeyStore<M> {
         self.store.circuit()
     }
 
-    fn listing_lag(&self) -> Duration {
-        self.store.listing_lag()
-    }
-
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
         Box::pin(async move {
-            self.ensure_shared().await.map_err(not_now)?;
-            self.store.create(name, value).await
+            self.ensure_shared().await.map_err(cluster_unavailable)?;
+            self.store.change(command).await
         })
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(async move { self.certain(self.store.get(name).await).await })
+        Box::pin(async move { self.trust_if_verified(self.store.get(name).await).await })
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(async move { self.certain(self.store.get_newest(name).await).await })
-    }
-
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
         Box::pin(async move {
-            self.ensure_shared().await.map_err(not_now)?;
-            self.store.delete(name).await
+            self.trust_if_verified(self.store.get_newest(name).await)
+                .await
         })
     }
 
@@ -573,7 +614,7 @@ impl<M: Members> KeyStore for SharedKeyStore<M> {
         limit: usize,
     ) -> StoreFuture<'a, Page> {
         Box::pin(async move {
-            self.ensure_shared().await.map_err(not_now)?;
+            self.ensure_shared().await.map_err(cluster_unavailable)?;
             self.store.list(prefix, start, limit).await
         })
     }

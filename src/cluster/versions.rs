@@ -1,64 +1,78 @@
-//! Keys of the cluster with several versions: seals and opens them, and rotates.
+//! Rotates keys in the cluster, and encrypts and decrypts their stored versions.
 //!
-//! A rotation has two steps. First the new version is there and only decrypts; when all members that answer have it, it
-//! encrypts. So no ciphertext comes to a node that cannot read it, unless that node was away. Then it catches up first.
+//! A rotation has two steps. The new version is first added for decryption only. Once all reachable members have it, it
+//! is used for encryption. Only a node that was unreachable can therefore receive a ciphertext with an unknown version,
+//! and that node catches up before decrypting.
 
-use super::claims::Replica;
 use super::error::{CLUSTER_STORE, failed, propose_error, unavailable};
 use super::keystore::{KEY_KIND, RaftKeyStore, SEAL_ATTEMPTS_MAX};
-use super::seals::{SealError, Seals};
+use super::replica::Replica;
+use super::seals::{RecordSealer, SealError};
 use crate::base::clock::Timestamp;
 use crate::base::limits::KEY_VERSIONS_MAX;
-use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::crypto::key_version::KeyVersion;
 use crate::crypto::version_mark::FIRST_VERSION;
+use crate::keystore::StoreError;
+use crate::keystore::command::PurgePrecondition;
 use crate::keystore::versions::{
-    self as stored, DeletedKey, KeyChange, KeyVersions, MemberCheck, NotRotatable, Restore,
-    ScheduledRotation, StoredKey, StoredVersion, VersionState, too_many,
+    self as stored, ScheduledRotation, StoredKey, StoredVersion, VersionState, too_many_versions,
+    unsupported,
 };
-use crate::keystore::{StoreError, StoreFuture};
-use crate::machine::level::OF_VERSIONS;
+use crate::machine::level::KEY_VERSIONS_LEVEL;
 use crate::machine::{
-    KeyRecord, LastUse, Op, Outcome, Rejection, RequestId, Requirement, Sealed, State,
-    VersionChange, VersionRecord, VersionStage, version_id,
+    KeySettings, LastUse, MinimumRelease, Op, Outcome, Rejection, RequestId, Sealed, State,
+    VersionRecord, VersionStage, WholeKey, version_id,
 };
 use crate::raft::{ClusterError, ProposeError, request_id};
 
-/// Under what kind later versions of keys are sealed, each with its id as the name.
+/// Record type label used when encrypting key versions other than the first. The version ID serves as the record name.
 const VERSION_KIND: &str = "key version";
 
-/// Seals the version `number` of the key `name`.
+/// Returns the record type and name used as associated data when encrypting a key version.
+fn binding(name: &str, number: u32) -> (&'static str, String) {
+    match number {
+        FIRST_VERSION => (KEY_KIND, name.to_owned()),
+        _ => (VERSION_KIND, version_id(name, number)),
+    }
+}
+
+/// Encrypts version `number` of the key `name` with the root key.
 pub(super) fn seal_version(
-    seals: &Seals,
+    seals: &RecordSealer,
     state: &State,
     name: &str,
     number: u32,
     value: &SecretBytes,
 ) -> Result<Sealed, SealError> {
-    let id = version_id(name, number);
-    let sealed = seals.seal(state, VERSION_KIND, &id, value.expose())?;
-    Ok(Sealed::from(sealed))
+    let (kind, id) = binding(name, number);
+    Ok(Sealed::from(seals.seal(
+        state,
+        kind,
+        &id,
+        value.expose(),
+    )?))
 }
 
-/// Opens what [`seal_version`] made.
+/// Decrypts a key version that [`seal_version`] has encrypted.
 pub(super) fn open_version(
-    seals: &Seals,
+    seals: &RecordSealer,
     state: &State,
     name: &str,
     number: u32,
     sealed: &Sealed,
 ) -> Result<SecretBytes, SealError> {
-    seals.open(state, VERSION_KIND, &version_id(name, number), sealed)
+    let (kind, id) = binding(name, number);
+    seals.open(state, kind, &id, sealed)
 }
 
-/// A version that is about to be added: to which key, and as which number.
-struct Next {
+/// Key ID and number of a version that is about to be added.
+struct NextVersion {
     key: RequestId,
     number: u32,
 }
 
-/// The text of a wall clock for the hour since 1970 that a use was in.
+/// Converts a key's last-use time from hours since the Unix epoch to a timestamp.
 fn last_use(last: LastUse) -> stored::LastUse {
     stored::LastUse {
         at: Timestamp {
@@ -82,96 +96,102 @@ fn version_state(state: &State, stage: VersionStage) -> VersionState {
 }
 
 impl<R: Replica> RaftKeyStore<R> {
-    fn open_all(&self, state: &State, name: &str) -> Result<Option<StoredKey>, SealError> {
-        let Some(key) = state.key(name) else {
+    pub(super) fn open_all_versions(
+        &self,
+        state: &State,
+        name: &str,
+    ) -> Result<Option<StoredKey>, SealError> {
+        let Some(key) = state.whole_key(name) else {
             return Ok(None);
         };
-        let added = state.predecessors(name, key.request_id);
-        let added = added.map(|(id, deleted)| {
-            let versions = state.deleted_versions_of(name, id);
-            let opened = self.open_key(state, name, &deleted.key, versions)?;
-            Ok((opened, deleted.gives_hmac()))
-        });
-        let added = added.collect::<Result<_, SealError>>()?;
-        let mut opened = self.open_key(state, name, key, state.stages_of(name))?;
-        opened.first_use = state.last_use(name, FIRST_VERSION).map(last_use);
-        for version in &mut opened.later {
-            version.last_use = state.last_use(name, version.number).map(last_use);
+        let mut added = Vec::new();
+        for (id, deleted) in state.predecessors(name, key.id()) {
+            let Some(mut removed) = state.removed_key(name, id) else {
+                continue;
+            };
+            // Only the settings of the current key apply.
+            removed.key.settings = KeySettings::default();
+            let opened = self.open_key(state, name, removed.key)?;
+            added.push((opened, deleted.provides_hmac_key()));
         }
-        let settings = state.settings(name);
-        Ok(Some(StoredKey {
-            added,
+        let opened = self.open_key(state, name, key)?;
+        Ok(Some(StoredKey { added, ..opened }))
+    }
+
+    /// Decrypts a current or removed key.
+    fn open_key(&self, state: &State, name: &str, key: WholeKey) -> Result<StoredKey, SealError> {
+        let WholeKey {
+            record,
+            versions,
+            settings,
+            last_uses,
+        } = key;
+        let last_use_of = |number: u32| {
+            let found = last_uses.binary_search_by_key(&number, |(used, _)| *used);
+            Some(last_use(last_uses.get(found.ok()?)?.1))
+        };
+        let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
+        let value = self.seals.open(state, KEY_KIND, name, &first.sealed)?;
+        let mut opened = StoredKey {
+            first_use: last_use_of(FIRST_VERSION),
             is_disabled: settings.is_disabled,
             schedule: settings.schedule.map(|schedule| ScheduledRotation {
                 every: schedule.every,
                 next: schedule.next.saturating_sub(state.hours()),
             }),
-            ..opened
-        }))
-    }
-
-    /// Opens a key, deleted or not, and its records of versions.
-    fn open_key<'a>(
-        &self,
-        state: &State,
-        name: &str,
-        key: &KeyRecord,
-        versions: impl Iterator<Item = (u32, &'a VersionRecord)>,
-    ) -> Result<StoredKey, SealError> {
-        let first = key.latest().ok_or(SealError::UnknownEpoch(None))?;
-        let value = self.seals.open(state, KEY_KIND, name, &first.sealed)?;
-        let mut opened = StoredKey::from(value);
+            ..StoredKey::from(value)
+        };
         for (number, version) in versions {
             let stage = version_state(state, version.stage);
             if number == FIRST_VERSION {
                 opened.first = stage;
                 continue;
             }
-            let value = match version.sealed.is_empty() {
-                true => None,
-                false => Some(open_version(
-                    &self.seals,
-                    state,
-                    name,
-                    number,
-                    &version.sealed,
-                )?),
-            };
+            let sealed = Some(&version.sealed).filter(|sealed| !sealed.is_empty());
+            let value = sealed.map(|sealed| open_version(&self.seals, state, name, number, sealed));
             opened.later.push(StoredVersion {
                 number,
-                value,
+                value: value.transpose()?,
                 state: stage,
                 created_at: version.created_at,
-                last_use: None,
+                last_use: last_use_of(number),
             });
         }
         Ok(opened)
     }
 
-    async fn add_and_use(&self, name: &str, value: &SecretBytes) -> Result<u32, StoreError> {
-        let Next { key, number } = self.add(name, value).await?;
-        self.raft.until_spread().await;
+    pub(super) async fn add_and_activate_version(
+        &self,
+        name: &str,
+        value: &SecretBytes,
+    ) -> Result<u32, StoreError> {
+        let NextVersion { key, number } = self.add_decrypt_only_version(name, value).await?;
+        self.raft.until_applied_by_all().await;
         let request_id = request_id().map_err(propose_error)?;
         let name = name.to_owned();
         let op = Op::UseVersion { name, key, number };
         match self.raft.propose(request_id, op).await {
             Ok(Outcome::Done) => Ok(number),
             Ok(other) => Err(propose_error(ProposeError::unexpected(&other))),
-            // Somebody has deleted the key, and may have created another one.
+            // The key was deleted, and another key may now have its name.
             Err(ProposeError::Rejected(Rejection::Changed)) => Err(StoreError::NotFound),
             Err(error) => Err(propose_error(error)),
         }
     }
 
-    /// Adds a version that only decrypts yet.
-    async fn add(&self, name: &str, value: &SecretBytes) -> Result<Next, StoreError> {
+    /// Adds a key version that is initially used only for decryption.
+    async fn add_decrypt_only_version(
+        &self,
+        name: &str,
+        value: &SecretBytes,
+    ) -> Result<NextVersion, StoreError> {
         let request_id = request_id().map_err(propose_error)?;
         for _ in 0..SEAL_ATTEMPTS_MAX {
             self.until_founded().await?;
             let next = self.load(|state| Ok(next(state, name)), |_| true).await?;
             let number = next.number;
             if number > KEY_VERSIONS_MAX {
-                return Err(too_many(CLUSTER_STORE));
+                return Err(too_many_versions(CLUSTER_STORE));
             }
             let sealed = self.raft.with_state(|state| {
                 check_level(state)?;
@@ -192,7 +212,7 @@ impl<R: Replica> RaftKeyStore<R> {
             match self.raft.propose(request_id, op).await {
                 Ok(Outcome::Done) => return Ok(next),
                 Ok(other) => return Err(propose_error(ProposeError::unexpected(&other))),
-                // The root key was rotated between sealing and applying, or this key was, or it was replaced.
+                // Retry: the root key was rotated after encrypting, or the key was rotated or replaced concurrently.
                 Err(ProposeError::Rejected(Rejection::WrongEpoch | Rejection::Changed)) => {}
                 Err(error) => return Err(propose_error(error)),
             }
@@ -201,58 +221,51 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-fn next(state: &State, name: &str) -> Option<Next> {
+fn next(state: &State, name: &str) -> Option<NextVersion> {
     let key = state.key(name)?.request_id;
     let number = state.next_version(name)?;
-    Some(Next { key, number })
+    Some(NextVersion { key, number })
 }
 
-/// Whether all members can read versions. Otherwise nothing may be proposed that they cannot.
+/// Checks that the feature level allows key versions. At a lower level, some members may be unable to read them.
 pub(super) fn check_level(state: &State) -> Result<(), StoreError> {
-    if state.level() >= OF_VERSIONS {
+    if state.level() >= KEY_VERSIONS_LEVEL {
         return Ok(());
     }
-    let required =
-        Requirement::of(OF_VERSIONS).map_or_else(String::new, |needed| needed.to_string());
+    let required = MinimumRelease::of(KEY_VERSIONS_LEVEL)
+        .map_or_else(String::new, |needed| needed.to_string());
     let reason = format!(
-        "this requires feature level {OF_VERSIONS}, and the cluster has level {}. A new cluster raises it by itself \
+        "this requires feature level {KEY_VERSIONS_LEVEL}, and the cluster has level {}. A new cluster raises it by itself \
          within seconds; otherwise update all members to {required}, then run 'kes cluster upgrade'",
         state.level()
     );
-    Err(NotRotatable::because(CLUSTER_STORE, reason))
+    Err(unsupported(CLUSTER_STORE, reason))
 }
 
 impl<R: Replica> RaftKeyStore<R> {
-    /// The key `name` at which a change is aimed, and not another one that gets this name.
-    pub(super) async fn target(&self, name: &str) -> Result<RequestId, StoreError> {
+    /// Returns the ID of the current key with the given name. Changes refer to this ID, so that they can't affect a
+    /// later key with the same name.
+    pub(super) async fn current_key_id(&self, name: &str) -> Result<RequestId, StoreError> {
         self.raft.with_state(check_level)?;
         let id = |state: &State| Ok(state.key(name).map(|key| key.request_id));
         self.load(id, |_| true).await
     }
 
-    async fn change_key(&self, name: &str, change: KeyChange) -> Result<(), StoreError> {
-        let key = self.target(name).await?;
-        let name = name.to_owned();
-        let op = match change {
-            KeyChange::Setting(change) => Op::ChangeSetting { name, key, change },
-            KeyChange::Version(number, change) => Op::ChangeVersion {
-                name,
-                key,
-                number,
-                change: match change {
-                    VersionChange::Remove(_) => VersionChange::Remove(self.rules.deleted_for),
-                    other => other,
-                },
-            },
-        };
-        self.make(op).await?;
-        // Clients take it as final if a member that is late says that the key is disabled.
-        self.raft.until_spread().await;
+    /// Looks up the current key's ID, builds an operation for it with `op`, and proposes that operation.
+    pub(super) async fn change_key(
+        &self,
+        name: &str,
+        op: impl FnOnce(String, RequestId) -> Op,
+    ) -> Result<(), StoreError> {
+        let key = self.current_key_id(name).await?;
+        self.propose_change(op(name.to_owned(), key)).await?;
+        // Wait for the other members, because clients don't retry if a lagging member reports the key as disabled.
+        self.raft.until_applied_by_all().await;
         Ok(())
     }
 
-    /// Has the cluster do what it may refuse.
-    pub(super) async fn make(&self, op: Op) -> Result<(), StoreError> {
+    /// Proposes `op` and converts a rejection to a keystore error.
+    pub(super) async fn propose_change(&self, op: Op) -> Result<(), StoreError> {
         let request_id = request_id().map_err(propose_error)?;
         self.raft
             .propose(request_id, op)
@@ -261,16 +274,17 @@ impl<R: Replica> RaftKeyStore<R> {
             .map_err(refusal)
     }
 
-    /// Checks that no member can still encrypt with what is about to be purged: every member must have applied the removal.
+    /// Checks that every member has applied a key's removal before the key is purged. Otherwise a member could still
+    /// encrypt with it. The same applies to key versions.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Refused`] if a member has not confirmed this.
-    pub(super) async fn check_members(&self, check: MemberCheck) -> Result<(), StoreError> {
-        if check == MemberCheck::Skipped {
+    /// [`StoreError::Refused`] if a member has not confirmed the removal.
+    pub(super) async fn check_members(&self, check: PurgePrecondition) -> Result<(), StoreError> {
+        if check == PurgePrecondition::Skipped {
             return Ok(());
         }
-        // Without the barrier, this node may not know a member that has just joined.
+        // Catch up with the leader first, because this node may not know of a member that has just joined.
         self.raft.read_barrier().await.map_err(unavailable)?;
         let behind = self.raft.members_behind().await;
         if behind.is_empty() {
@@ -284,19 +298,19 @@ impl<R: Replica> RaftKeyStore<R> {
         )))
     }
 
-    async fn erase_version(
+    pub(super) async fn erase_version(
         &self,
         name: &str,
         number: u32,
-        check: MemberCheck,
+        check: PurgePrecondition,
     ) -> Result<Vec<String>, StoreError> {
-        let key = self.target(name).await?;
+        let key = self.current_key_id(name).await?;
         self.check_members(check).await?;
         let first = match number {
-            FIRST_VERSION => Some(self.first_without_key(name)?),
+            FIRST_VERSION => Some(self.erased_first_version(name)?),
             _ => None,
         };
-        self.make(Op::EraseVersion {
+        self.propose_change(Op::EraseVersion {
             name: name.to_owned(),
             key,
             number,
@@ -307,10 +321,11 @@ impl<R: Replica> RaftKeyStore<R> {
         Ok(self.raft.until_wiped().await)
     }
 
-    /// What stays of the first version of a key when that is erased.
-    pub(super) fn first_without_key(&self, name: &str) -> Result<Sealed, StoreError> {
+    /// Builds the encrypted placeholder for a key's erased first version. The placeholder doesn't contain the original
+    /// secret key.
+    pub(super) fn erased_first_version(&self, name: &str) -> Result<Sealed, StoreError> {
         self.raft.with_state(|state| {
-            let value = self.open_first(state, name).map_err(failed)?;
+            let value = self.open_first_version(state, name).map_err(failed)?;
             let value = value.ok_or(StoreError::NotFound)?;
             let version = KeyVersion::decode(value.expose());
             let version = version.map_err(failed)?;
@@ -322,7 +337,8 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// What the state of a key does not allow is told to whoever asked for it.
+/// Converts a proposal error to a keystore error. If the key's current state forbids the change, the result is
+/// `Refused` with a reason for the client.
 pub(super) fn refusal(error: ProposeError) -> StoreError {
     match error {
         ProposeError::Rejected(
@@ -335,59 +351,8 @@ pub(super) fn refusal(error: ProposeError) -> StoreError {
             "the limit of keys, of their versions, or of keys added to one key is reached"
                 .to_owned(),
         ),
-        // Somebody has deleted the key, and may have created another one.
+        // The key was deleted, and another key may now have its name.
         ProposeError::Rejected(Rejection::Changed) => StoreError::NotFound,
         error => propose_error(error),
-    }
-}
-
-impl<R: Replica> KeyVersions for RaftKeyStore<R> {
-    fn change<'a>(&'a self, name: KeyName<'a>, change: KeyChange) -> StoreFuture<'a, ()> {
-        Box::pin(self.change_key(name.as_str(), change))
-    }
-
-    fn delete_restorable<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, u32> {
-        Box::pin(self.retire(name.as_str()))
-    }
-
-    fn deleted<'a>(
-        &'a self,
-        prefix: &'a str,
-        start: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, (Vec<DeletedKey>, Option<String>)> {
-        Box::pin(self.deleted_page(prefix, start, limit))
-    }
-
-    fn restore<'a>(&'a self, name: KeyName<'a>, id: u128, how: Restore) -> StoreFuture<'a, ()> {
-        Box::pin(self.bring_back(name.as_str(), id, how))
-    }
-
-    fn purge<'a>(
-        &'a self,
-        name: KeyName<'a>,
-        id: u128,
-        check: MemberCheck,
-    ) -> StoreFuture<'a, Vec<String>> {
-        Box::pin(self.purge_key(name.as_str(), id, check))
-    }
-
-    fn erase<'a>(
-        &'a self,
-        name: KeyName<'a>,
-        number: u32,
-        check: MemberCheck,
-    ) -> StoreFuture<'a, Vec<String>> {
-        Box::pin(self.erase_version(name.as_str(), number, check))
-    }
-
-    fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
-        let name = name.as_str();
-        let has_it = move |key: &StoredKey| key.has(wanted);
-        Box::pin(self.load(move |state| self.open_all(state, name), has_it))
-    }
-
-    fn rotate<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, u32> {
-        Box::pin(async move { self.add_and_use(name.as_str(), &value).await })
     }
 }

@@ -1,9 +1,9 @@
-//! The section `audit`: the durable audit log. Without it there is none.
+//! The `audit` section, which configures the signed audit log file. Without this section, no audit log is written.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::audit::{FileSettings, Mode, Sync, SyslogSettings, SyslogTarget};
+use crate::audit::{FileSettings, Mode, SyncPolicy, SyslogSettings, SyslogTarget};
 use crate::config::duration::GoDuration;
 use crate::config::error::ConfigError;
 use crate::config::reader::Reader;
@@ -15,25 +15,25 @@ const ROTATE_AGE_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 const KEEP_BYTES_DEFAULT: u64 = 10 << 30;
 const SYNC_DEFAULT: Duration = Duration::from_secs(1);
 
-/// A power cut loses as much: more than this is no promise.
+/// Upper limit for the sync interval, because a power failure loses up to one interval of audit records.
 const SYNC_MAX: Duration = Duration::from_secs(60);
 
-/// `audit`.
+/// Settings of the `audit` section.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuditConfig {
-    /// What happens if a record cannot be written.
+    /// What the server does if an audit record cannot be written.
     pub mode: Mode,
-    /// File with the key that signs.
+    /// Path of the file with the signing key.
     pub key: PathBuf,
-    /// The log.
+    /// Location, rotation and retention of the audit log file.
     pub file: FileSettings,
-    /// Where copies go.
+    /// Syslog destination that receives copies of the records, if any.
     pub syslog: Option<SyslogSettings>,
 }
 
-/// The section as it was written.
+/// Unvalidated values of the `audit` section.
 #[derive(Default)]
-pub(super) struct AuditFile {
+pub(super) struct RawAuditConfig {
     mode: String,
     key: String,
     path: String,
@@ -43,18 +43,18 @@ pub(super) struct AuditFile {
     keep_files: String,
     compress: String,
     sync: String,
-    syslog: Option<SyslogFile>,
+    syslog: Option<RawSyslogConfig>,
 }
 
 #[derive(Default)]
-struct SyslogFile {
+struct RawSyslogConfig {
     address: String,
     app_name: String,
     ca: String,
 }
 
-impl AuditFile {
-    /// Reads the section `audit` of `root`, if there is one.
+impl RawAuditConfig {
+    /// Reads the `audit` section of `root`. Returns `None` if it is absent.
     pub(super) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Option<Self> {
         let mut section = reader.subsection(root, "audit")?;
         let mut audit = Self {
@@ -79,7 +79,7 @@ impl AuditFile {
             reader.close(&file);
         }
         if let Some(mut syslog) = reader.subsection(&mut section, "syslog") {
-            audit.syslog = Some(SyslogFile {
+            audit.syslog = Some(RawSyslogConfig {
                 address: reader.string(&mut syslog, "address"),
                 app_name: reader.string(&mut syslog, "app_name"),
                 ca: reader.string(&mut syslog, "ca"),
@@ -90,11 +90,11 @@ impl AuditFile {
         Some(audit)
     }
 
-    /// The section, complete.
+    /// Validates the section and applies the defaults.
     ///
     /// # Errors
     ///
-    /// [`ConfigError::Audit`] with the first key that is wrong.
+    /// [`ConfigError::Audit`] for the first invalid setting.
     pub(super) fn resolve(self) -> Result<AuditConfig, ConfigError> {
         let mode = match &*self.mode {
             "" | "required" => Mode::Required,
@@ -150,12 +150,12 @@ impl AuditFile {
                 sync: resolve_sync(&self.sync)?,
                 neighbor: None,
             },
-            syslog: self.syslog.map(SyslogFile::resolve).transpose()?,
+            syslog: self.syslog.map(RawSyslogConfig::resolve).transpose()?,
         })
     }
 }
 
-impl SyslogFile {
+impl RawSyslogConfig {
     fn resolve(self) -> Result<SyslogSettings, ConfigError> {
         const KEY: &str = "audit.syslog.address";
         const FORMS: &str = "unix:///PATH, udp://HOST:PORT, tcp://HOST:PORT or tls://HOST:PORT";
@@ -200,14 +200,14 @@ fn resolve_compress(text: &str) -> Result<bool, ConfigError> {
     }
 }
 
-fn resolve_sync(text: &str) -> Result<Sync, ConfigError> {
+fn resolve_sync(text: &str) -> Result<SyncPolicy, ConfigError> {
     match text {
-        "" => Ok(Sync::Interval(SYNC_DEFAULT)),
-        "always" => Ok(Sync::Always),
-        "never" => Ok(Sync::Never),
+        "" => Ok(SyncPolicy::Interval(SYNC_DEFAULT)),
+        "always" => Ok(SyncPolicy::Always),
+        "never" => Ok(SyncPolicy::Never),
         text => match GoDuration::parse(text).and_then(GoDuration::to_std) {
             Some(interval) if !interval.is_zero() && interval <= SYNC_MAX => {
-                Ok(Sync::Interval(interval))
+                Ok(SyncPolicy::Interval(interval))
             }
             _ => {
                 let problem =
@@ -218,7 +218,7 @@ fn resolve_sync(text: &str) -> Result<Sync, ConfigError> {
     }
 }
 
-/// A number of bytes: `104857600`, `100MiB`, `10GiB`.
+/// Parses a size in bytes: `104857600`, `100MiB`, `10GiB`. Returns `default` if `text` is empty.
 fn size(key: &str, text: &str, default: u64) -> Result<u64, ConfigError> {
     if text.is_empty() {
         return Ok(default);
@@ -251,28 +251,31 @@ fn invalid(key: &str, problem: String) -> ConfigError {
 mod tests {
     use super::*;
 
-    fn resolved(change: impl FnOnce(&mut AuditFile)) -> Result<AuditConfig, String> {
-        let mut file = AuditFile {
+    fn resolved(change: impl FnOnce(&mut RawAuditConfig)) -> Result<AuditConfig, String> {
+        let mut file = RawAuditConfig {
             path: "/a".to_owned(),
-            ..AuditFile::default()
+            ..RawAuditConfig::default()
         };
         change(&mut file);
         file.resolve().map_err(|error| error.to_string())
     }
 
     #[test]
-    fn a_path_is_enough() {
+    fn omitted_audit_settings_have_defaults() {
         let audit = resolved(|_| {}).expect("complete");
         assert_eq!(audit.mode, Mode::Required);
         assert_eq!(audit.key, PathBuf::from("/a.key"));
-        assert_eq!(audit.file.sync, Sync::Interval(Duration::from_secs(1)));
+        assert_eq!(
+            audit.file.sync,
+            SyncPolicy::Interval(Duration::from_secs(1))
+        );
         assert!(audit.file.compress && audit.syslog.is_none());
         assert_eq!(audit.file.rotate_bytes, 104_857_600);
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
-        type Change = fn(&mut AuditFile);
+    fn errors_name_the_invalid_setting() {
+        type Change = fn(&mut RawAuditConfig);
         let table: [(Change, &str); 9] = [
             (|file| file.path.clear(), "audit.file.path"),
             (|file| file.mode = "strict".to_owned(), "audit.mode"),
@@ -296,9 +299,9 @@ mod tests {
             ),
             (
                 |file| {
-                    file.syslog = Some(SyslogFile {
+                    file.syslog = Some(RawSyslogConfig {
                         address: "udp://host".to_owned(),
-                        ..SyslogFile::default()
+                        ..RawSyslogConfig::default()
                     });
                 },
                 "audit.syslog.address",

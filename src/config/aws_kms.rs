@@ -1,4 +1,4 @@
-//! The section `aws_kms`: the AWS KMS API beside that of KES.
+//! The `aws_kms` section, which enables the AWS KMS API in addition to the KES API.
 
 use crate::base::name::is_valid_name;
 use crate::config::error::ConfigError;
@@ -7,26 +7,27 @@ use crate::config::section::Section;
 
 const CLIENTS_KEY_DEFAULT: &str = "aws-kms-clients";
 
-/// `aws_kms`.
+/// Settings of the `aws_kms` section.
 pub struct AwsKmsConfig {
-    /// Whether the API is served.
+    /// Whether the AWS KMS API is served.
     pub is_enabled: bool,
-    /// Name of the key that gives the secrets of clients, here or at other servers of the same keystore.
+    /// Name of the key used to derive clients' secret access keys. All servers that share the keystore derive the same
+    /// ones.
     pub clients_key: String,
-    /// Where it can be reached, if not where the KES API is.
+    /// Separate listen address, or `None` to use the address of the KES API.
     pub address: Option<String>,
 }
 
-/// The section as it was written.
+/// Unvalidated values of the `aws_kms` section.
 #[derive(Default)]
-pub(super) struct AwsKmsFile {
+pub(super) struct RawAwsKmsConfig {
     enabled: bool,
     address: String,
     clients_key: String,
 }
 
-impl AwsKmsFile {
-    /// Reads the section `aws_kms` of `root`.
+impl RawAwsKmsConfig {
+    /// Reads the `aws_kms` section of `root`.
     pub(super) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
         let mut file = Self::default();
         if let Some(mut aws_kms) = reader.subsection(root, "aws_kms") {
@@ -38,7 +39,7 @@ impl AwsKmsFile {
         file
     }
 
-    /// Gives it its meaning.
+    /// Validates the section and applies the defaults.
     pub(super) fn resolve(self) -> Result<AwsKmsConfig, ConfigError> {
         let clients_key = match self.clients_key.is_empty() {
             true => CLIENTS_KEY_DEFAULT.to_owned(),

@@ -1,4 +1,4 @@
-//! The section `cache`: how long keys are kept in memory.
+//! The `cache` section, which sets how long keys are kept in memory.
 
 use std::time::Duration;
 
@@ -7,30 +7,31 @@ use crate::config::error::ConfigError;
 use crate::config::reader::Reader;
 use crate::config::section::Section;
 
-/// The documented defaults. The original has others by mistake: 30 s and never.
+/// Default for `cache.expiry.any`, as documented by MinIO KES. Due to a bug, MinIO KES actually uses 30 s for `any` and
+/// no expiry for `unused`.
 const EXPIRY_ANY_DEFAULT: Duration = Duration::from_secs(5 * 60);
 const EXPIRY_UNUSED_DEFAULT: Duration = Duration::from_secs(30);
 
-/// `cache.expiry`.
+/// Settings of `cache.expiry`.
 pub struct CacheConfig {
-    /// How often the whole cache is dropped. Not zero.
+    /// Interval at which the whole cache is cleared. Never zero.
     pub any: Duration,
-    /// How long an entry may go unused. Not zero.
+    /// Time after which an unused entry is dropped. Never zero.
     pub unused: Duration,
-    /// How long entries are kept while the keystore is offline; zero to make no difference.
+    /// How long entries are kept while the keystore is offline. With zero, the normal expiry applies.
     pub offline: Duration,
 }
 
-/// The section as it was written.
+/// Unvalidated values of the `cache` section.
 #[derive(Default)]
-pub(super) struct CacheFile {
+pub(super) struct RawCacheConfig {
     any: GoDuration,
     unused: GoDuration,
     offline: GoDuration,
 }
 
-impl CacheFile {
-    /// Reads the section `cache` of `root`.
+impl RawCacheConfig {
+    /// Reads the `cache` section of `root`.
     pub(super) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
         let mut file = Self::default();
         if let Some(mut cache) = reader.subsection(root, "cache") {
@@ -45,7 +46,7 @@ impl CacheFile {
         file
     }
 
-    /// Gives it its meaning.
+    /// Validates the section and applies the defaults.
     pub(super) fn resolve(self) -> Result<CacheConfig, ConfigError> {
         Ok(CacheConfig {
             any: expiry("cache expiry", self.any, EXPIRY_ANY_DEFAULT)?,

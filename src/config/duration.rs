@@ -1,33 +1,34 @@
-//! Durations as Go writes them: `1h30m`, `1.5h`, `-20s`.
+//! Parses and formats Go-style durations, such as `1h30m`, `1.5h` and `-20s`.
 
 use std::fmt;
 use std::time::Duration;
 
-/// Nanoseconds of each unit, in the order in which they are tried: longer names first.
+/// Duration units and their lengths in nanoseconds. Longer names come first, because the parser tries them in order.
 const UNITS: [(&str, u64); 8] = [
     ("ns", 1),
     ("us", 1_000),
     ("µs", 1_000),       // U+00B5, the micro sign
-    ("\u{3bc}s", 1_000), // the Greek letter
+    ("\u{3bc}s", 1_000), // U+03BC, the Greek letter mu
     ("ms", 1_000_000),
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),
     ("h", 3_600_000_000_000),
 ];
 
-/// Signed nanoseconds; what Go's `time.Duration` is.
+/// A signed number of nanoseconds, like Go's `time.Duration`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct GoDuration(i64);
 
 impl GoDuration {
-    /// A duration of so many nanoseconds.
+    /// Creates a duration from nanoseconds.
     pub const fn from_nanos(nanos: i64) -> Self {
         Self(nanos)
     }
 
-    /// Parses the grammar of Go's `time.ParseDuration`: an optional sign, then `0` or one or more
-    /// groups of a decimal number and a unit, without spaces. `None` if `text` is no such thing, or
-    /// more than 292 years. Fractions of a nanosecond are cut off.
+    /// Parses the grammar of Go's `time.ParseDuration`: an optional sign, then `0` or one or more groups of a decimal
+    /// number and a unit, without spaces.
+    ///
+    /// Returns `None` if `text` is malformed or exceeds 292 years. Fractions of a nanosecond are truncated.
     pub fn parse(text: &str) -> Option<Self> {
         let (negative, mut rest) = match text.as_bytes().first()? {
             b'-' => (true, &text[1..]),
@@ -50,18 +51,18 @@ impl GoDuration {
         i64::try_from(signed).ok().map(Self)
     }
 
-    /// This many nanoseconds.
+    /// Returns the number of nanoseconds.
     pub fn as_nanos(self) -> i64 {
         self.0
     }
 
-    /// The same as an unsigned duration; `None` if it is negative.
+    /// Converts to a `Duration`. Returns `None` if the value is negative.
     pub fn to_std(self) -> Option<Duration> {
         u64::try_from(self.0).ok().map(Duration::from_nanos)
     }
 }
 
-/// Parses one group, `1.5h`; gives its nanoseconds and what follows.
+/// Parses one group such as `1.5h`. Returns its nanoseconds and the remaining text.
 fn parse_group(text: &str) -> Option<(i128, &str)> {
     let (whole, rest) = take_digits(text);
     let (fraction, rest) = match rest.strip_prefix('.') {
@@ -73,7 +74,7 @@ fn parse_group(text: &str) -> Option<(i128, &str)> {
     }
     let (unit, rest) = UNITS.iter().find_map(|&(name, nanos)| {
         let rest = rest.strip_prefix(name)?;
-        // The unit goes on to the next number: `m` must not be found in `min`.
+        // The unit must extend to the next number, so that `m` doesn't match in `min`.
         let ends = rest.is_empty() || rest.starts_with(|c: char| c == '.' || c.is_ascii_digit());
         ends.then_some((i128::from(nanos), rest))
     })?;
@@ -81,7 +82,7 @@ fn parse_group(text: &str) -> Option<(i128, &str)> {
         "" => 0,
         digits => i128::from(digits.parse::<u64>().ok()?).checked_mul(unit)?,
     };
-    // A unit has less than 10^13 nanoseconds: digits beyond the 18th cannot count.
+    // Every unit is less than 10^13 nanoseconds, so digits beyond the 18th are insignificant.
     let digits = &fraction[..fraction.len().min(18)];
     if !digits.is_empty() {
         let scale = 10_i128.checked_pow(u32::try_from(digits.len()).ok()?)?;
@@ -97,7 +98,7 @@ fn take_digits(text: &str) -> (&str, &str) {
     text.split_at(end)
 }
 
-/// Prints as Go does: `1h0m0s`, `5m0s`, `1.5s`, `250ms`, `0s`.
+/// Formats as Go does: `1h0m0s`, `5m0s`, `1.5s`, `250ms`, `0s`.
 impl fmt::Display for GoDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nanos = self.0.unsigned_abs();
@@ -123,7 +124,7 @@ impl fmt::Display for GoDuration {
     }
 }
 
-/// `nanos / unit` with as many decimals as it takes.
+/// Formats `nanos / unit` as an exact decimal number without trailing zeros.
 fn decimal(nanos: u64, unit: u64) -> String {
     let digits = usize::try_from(unit.ilog10()).unwrap_or(0);
     let text = format!("{}.{:0digits$}", nanos / unit, nanos % unit);
@@ -137,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_grammar_is_that_of_go() {
+    fn the_grammar_matches_go() {
         let second = 1_000_000_000;
         let table = [
             ("1h30m", Some(5400 * second)),
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn it_prints_as_go_does() {
+    fn formatting_matches_go() {
         let table = [
             (0, "0s"),
             (1, "1ns"),
@@ -199,13 +200,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_printed_parses(nanos: i64) {
+        fn formatting_and_parsing_round_trip(nanos: i64) {
             let duration = GoDuration(nanos);
             prop_assert_eq!(GoDuration::parse(&duration.to_string()), Some(duration));
         }
 
         #[test]
-        fn no_text_breaks_the_parser(text in "[-+]?[0-9.µhmsnu ]{0,20}") {
+        fn the_parser_never_panics(text in "[-+]?[0-9.µhmsnu ]{0,20}") {
             let _ = GoDuration::parse(&text);
         }
     }

@@ -1,16 +1,19 @@
-//! References to environment variables in the configuration: a scalar that is `${NAME}` as a whole.
-//! Nothing else of the configuration reads the environment.
+//! References to environment variables in the configuration. A reference is a scalar that consists entirely of
+//! `${NAME}`.
+//!
+//! No other part of the configuration reads the environment.
 
-/// Looks a variable up; tests give their own.
+/// Looks up an environment variable. Tests substitute their own environment.
 pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// The variable of this process.
+/// Returns the environment variable `name` of this process, if it is set.
 pub fn process_variable(name: &str) -> Option<String> {
     std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
 
-/// The variable that `text` refers to, if it is a reference: white space around it, and around the
-/// name, does not count. There is no partial substitution and no nesting.
+/// Returns the variable name if `text` is a `${NAME}` reference, otherwise `None`.
+///
+/// White space around the reference and around the name is ignored. There is no partial substitution and no nesting.
 pub fn reference(text: &str) -> Option<&str> {
     let inner = text.trim().strip_prefix("${")?.strip_suffix('}')?;
     Some(inner.trim())

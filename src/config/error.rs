@@ -1,5 +1,4 @@
-//! Why a configuration is refused. The texts are those of the original wherever it has one, because
-//! users and their scripts know them.
+//! Configuration errors. Messages that exist in MinIO KES keep its wording, because users and scripts know them.
 
 use std::path::PathBuf;
 
@@ -8,73 +7,73 @@ use crate::config::duration::GoDuration;
 use crate::config::level::LevelError;
 use crate::telemetry::levels::Module;
 
-/// Why a configuration cannot be used.
+/// Reason why a configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("{verb} {}: {}", path.display(), io_text(source))]
     Read {
-        /// What was tried, `open` or `read`.
+        /// Failed operation: `open` or `read`.
         verb: &'static str,
-        /// The file.
+        /// Path of the configuration file.
         path: PathBuf,
-        /// What happened.
+        /// Underlying I/O error.
         source: std::io::Error,
     },
-    /// The file is larger than any configuration.
+    /// The file exceeds the size limit.
     #[error("yaml: the configuration is larger than {limit} bytes")]
     TooLarge {
-        /// The bound.
+        /// Size limit in bytes.
         limit: usize,
     },
-    /// The section `audit` is wrong.
+    /// A setting in the `audit` section is invalid.
     #[error("kesconf: invalid audit config: {key}: {problem}")]
     Audit {
-        /// The key, from the root.
+        /// Full path of the setting.
         key: String,
-        /// What is wrong.
+        /// Description of the problem.
         problem: String,
     },
-    /// There is no document in the file.
+    /// The file contains no YAML document.
     #[error("EOF")]
     Empty,
-    /// The file is not YAML.
+    /// The file is not valid YAML.
     #[error("yaml: line {line}: {problem}")]
     Syntax {
-        /// Where, counted from one.
+        /// Line number, starting at 1.
         line: usize,
-        /// What is wrong.
+        /// Description of the syntax error.
         problem: String,
     },
-    /// Aliases blow the document up beyond any use.
+    /// Expanding the YAML aliases would make the document too large.
     #[error("yaml: document contains excessive aliasing")]
     ExcessiveAliasing,
-    /// Values of the wrong type and duplicate keys: all of them, one a line.
+    /// All type errors and duplicate keys in the file, shown one per line.
     #[error("yaml: unmarshal errors:\n  {}", .0.join("\n  "))]
     Types(Vec<String>),
-    /// An error, and what the file says under names that count no more or are misspelled: often that is the cause.
+    /// An error with hints about obsolete or misspelled settings that may have caused it.
     #[error("{error}\n  {}", hints.join("\n  "))]
     Explained {
-        /// What is wrong.
+        /// The underlying error.
         error: Box<Self>,
-        /// The right name for each.
+        /// One hint per obsolete or misspelled setting.
         hints: Vec<String>,
     },
     /// `version` is a list or a mapping.
     #[error("kesconf: invalid config version at line '{line}'")]
     VersionType {
-        /// Where, counted from one.
+        /// Line number, starting at 1.
         line: usize,
     },
-    /// The version of the format is not known.
+    /// The configuration format version is unknown.
     #[error("edge: invalid server config version '{0}'")]
     Version(String),
-    /// A `${NAME}` whose variable does not exist.
+    /// A `${NAME}` reference names an environment variable that is not set.
     #[error("kesconf: referenced env. variable '{name}' in line '{line}' not found")]
     MissingVariable {
-        /// The variable.
+        /// Name of the variable.
         name: String,
-        /// Where, counted from one.
+        /// Line number, starting at 1.
         line: usize,
     },
     /// `admin.identity` is missing.
@@ -86,83 +85,83 @@ pub enum ConfigError {
     /// `tls.cert` is missing.
     #[error("kesconf: invalid tls config: no certificate")]
     NoCertificate,
-    /// `tls.auth` is neither on nor off.
+    /// `tls.auth` is neither `on` nor `off`.
     #[error("kesconf: invalid tls config: invalid auth '{0}'")]
     TlsAuth(String),
-    /// A TLS proxy is the admin.
+    /// The admin identity is also listed as a TLS proxy.
     #[error("kesconf: invalid tls proxy: identity '{0}' is already admin")]
     ProxyIsAdmin(Identity),
-    /// An identity under a policy is the admin.
+    /// A policy is assigned to the admin identity.
     #[error("kesconf: invalid policy '{policy}': identity '{identity}' is already admin")]
     AssignedIsAdmin {
-        /// The policy.
+        /// Name of the policy.
         policy: String,
-        /// Whom it is about.
+        /// The admin identity.
         identity: Identity,
     },
-    /// An identity under a policy is a TLS proxy.
+    /// A policy is assigned to the identity of a TLS proxy.
     #[error("kesconf: invalid policy '{policy}': identity '{identity}' is already a TLS proxy")]
     AssignedIsProxy {
-        /// The policy.
+        /// Name of the policy.
         policy: String,
-        /// Whom it is about.
+        /// Identity of the proxy.
         identity: Identity,
     },
-    /// The Vault transit API cannot begin there.
+    /// `transit.mount` is not a valid path for the Vault transit API.
     #[error(
         "kesconf: invalid 'transit.mount' '{0}': must be a path such as 'transit' that no other API uses"
     )]
     TransitMount(String),
-    /// No key can have the name.
+    /// `aws_kms.clients_key` is not a valid key name.
     #[error("kesconf: invalid 'aws_kms.clients_key' '{0}': not a valid name for a key")]
     AwsClientsKey(String),
     /// A cache expiry is negative.
     #[error("kesconf: invalid {what} '{value}'")]
     NegativeExpiry {
-        /// Which one.
+        /// Name of the expiry setting, as shown in the error message.
         what: &'static str,
-        /// The value.
+        /// The negative duration.
         value: GoDuration,
     },
-    /// A log level is none.
+    /// A log level is invalid.
     #[error("kesconf: invalid '{key}': {source}")]
     LogLevel {
-        /// Its path from the root of the document.
+        /// Full path of the setting.
         key: String,
-        /// What is wrong.
+        /// Error from parsing the level.
         source: LevelError,
     },
     /// `log.format` is neither `text` nor `json`.
     #[error("kesconf: invalid log format '{0}'")]
     LogFormat(String),
-    /// A key of `log.levels` is no part of the program.
+    /// A key in `log.levels` names an unknown module.
     #[error("kesconf: invalid log levels: unknown module '{0}'; available modules: {known}", known = Module::names())]
     LogModule(String),
-    /// The timeout of an API is negative.
+    /// An API route has a negative timeout.
     #[error("kesconf: invalid timeout '{nanos}' for API '{path}'")]
     NegativeTimeout {
-        /// The value in nanoseconds.
+        /// The timeout in nanoseconds.
         nanos: i64,
-        /// The API.
+        /// Path of the API route.
         path: String,
     },
-    /// A predefined key occurs twice.
+    /// A key name is listed twice in `keys`.
     #[error("kesconf: invalid key config: key '{0}' is defined multiple times")]
     DuplicateKey(String),
-    /// No API call could ever name this predefined key.
+    /// An entry in `keys` is not a valid key name.
     #[error(
         "kesconf: invalid key config: key '{0}' is empty, too long or contains invalid characters"
     )]
     KeyName(String),
-    /// A setting of a keystore is missing or contradicts another.
+    /// A keystore setting is missing or conflicts with another.
     #[error("kesconf: invalid {store} keystore: {problem}")]
     Keystore {
-        /// The keystore, as messages call it.
+        /// Keystore type, as shown in the error message.
         store: &'static str,
-        /// What is wrong.
+        /// Description of the problem.
         problem: String,
     },
-    /// The file with the token for Vault's Kubernetes login cannot be read.
+    /// The token file for Vault's Kubernetes login cannot be read.
     #[error(
         "kesconf: failed to read vault kubernetes JWT from '{}': open {}: {}",
         path.display(),
@@ -170,49 +169,49 @@ pub enum ConfigError {
         io_text(source)
     )]
     KubernetesToken {
-        /// The file.
+        /// Path of the token file.
         path: PathBuf,
-        /// What happened.
+        /// Underlying I/O error.
         source: std::io::Error,
     },
-    /// There is more than one section in `keystore`.
+    /// `keystore` configures more than one keystore.
     #[error("kesconf: invalid keystore config: more than once keystore specified")]
     SeveralKeystores,
-    /// Keys cannot migrate that way.
+    /// The `migrate` section describes a migration that is not possible.
     #[error("kesconf: invalid migrate config: {0}")]
     Migrate(String),
-    /// There is no section in `keystore`, and no cluster to keep keys in its stead.
+    /// Neither a keystore nor a cluster is configured.
     #[error("kesconf: no keystore specified")]
     NoKeystore,
-    /// A setting of the cluster is missing or cannot be.
+    /// A setting in the `cluster` section is missing or invalid.
     #[error("kesconf: invalid cluster config: {key}: {problem}")]
     Cluster {
-        /// Its path from the root of the document.
+        /// Full path of the setting.
         key: String,
-        /// What is wrong.
+        /// Description of the problem.
         problem: String,
     },
-    /// A setting of traces cannot be.
+    /// A tracing setting is invalid.
     #[error("kesconf: invalid telemetry config: {key}: {problem}")]
     Telemetry {
-        /// Its path from the root of the document, or the variable of the environment.
+        /// Full path of the setting, or the name of the environment variable.
         key: String,
-        /// What is wrong.
+        /// Description of the problem.
         problem: String,
     },
-    /// The keystore was left out of this build.
+    /// The configured keystore is not included in this build.
     #[error("{section}: not supported by this build (cargo feature '{feature}' is disabled)")]
-    KeystoreLeftOut {
-        /// Its section in the configuration.
+    KeystoreNotCompiledIn {
+        /// Section of the keystore in the configuration.
         section: &'static str,
-        /// The feature that it takes.
+        /// Cargo feature that enables the keystore.
         feature: &'static str,
     },
 }
 
 impl ConfigError {
-    /// The error with `hints`, if there are any.
-    pub(super) fn explained(self, hints: Vec<String>) -> Self {
+    /// Attaches `hints` to the error, if there are any.
+    pub(super) fn with_hints(self, hints: Vec<String>) -> Self {
         match hints.is_empty() {
             true => self,
             false => Self::Explained {
@@ -223,7 +222,7 @@ impl ConfigError {
     }
 }
 
-/// An I/O error in the words of Go: without the error number, and not capitalized.
+/// Formats an I/O error as Go does: without the error number and starting in lower case.
 fn io_text(error: &std::io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or(&text);

@@ -1,55 +1,55 @@
-//! The configuration as it was written: every key that has a meaning, with the type it must have.
-//! What is absent or null is empty, zero or `false`; nothing is checked beyond types.
+//! Reads the configuration file into raw values, checking only their types. An absent or null setting becomes empty,
+//! zero or `false`.
 
 use std::rc::Rc;
 
 use crate::authz::pattern::Pattern;
-use crate::base::printable::{is_deceptive, shown};
+use crate::base::printable::{escape_for_display, is_deceptive};
 use crate::base::secret::SecretString;
-use crate::config::audit::AuditFile;
-use crate::config::aws_kms::AwsKmsFile;
-use crate::config::cache::CacheFile;
-use crate::config::cluster::ClusterFile;
+use crate::config::audit::RawAuditConfig;
+use crate::config::aws_kms::RawAwsKmsConfig;
+use crate::config::cache::RawCacheConfig;
+use crate::config::cluster::RawClusterConfig;
 use crate::config::duration::GoDuration;
 use crate::config::env::Lookup;
 use crate::config::error::ConfigError;
-use crate::config::keystore::KeystoreFile;
-use crate::config::node::{Document, Kind, Node, NodePrint, parse_document};
-use crate::config::reader::{Notes, Reader};
+use crate::config::keystore::RawKeystoreConfig;
+use crate::config::node::{Document, Kind, Node, YamlSubtreeFingerprint, parse_document};
+use crate::config::reader::{Reader, ReaderWarnings};
 use crate::config::section::Section;
-use crate::config::telemetry::TelemetryFile;
-use crate::config::transit::TransitFile;
+use crate::config::telemetry::RawTelemetryConfig;
+use crate::config::transit::RawTransitConfig;
 
-/// The image of a file.
+/// Unvalidated values of a configuration file.
 #[derive(Default)]
 pub(super) struct File {
     pub(super) address: String,
     pub(super) admin: String,
-    pub(super) tls: TlsFile,
-    pub(super) policies: Vec<PolicyFile>,
-    pub(super) cache: CacheFile,
-    pub(super) apis: Vec<ApiFile>,
-    pub(super) transit: TransitFile,
-    pub(super) aws_kms: AwsKmsFile,
+    pub(super) tls: RawTlsConfig,
+    pub(super) policies: Vec<RawPolicyConfig>,
+    pub(super) cache: RawCacheConfig,
+    pub(super) apis: Vec<RawRouteConfig>,
+    pub(super) transit: RawTransitConfig,
+    pub(super) aws_kms: RawAwsKmsConfig,
     pub(super) log_error: String,
     pub(super) log_audit: String,
     pub(super) log_format: String,
     pub(super) log_levels: Vec<(String, String)>,
     pub(super) keys: Vec<String>,
-    pub(super) keystore: KeystoreFile,
-    pub(super) keystore_print: Option<NodePrint>,
-    pub(super) migrate: Option<MigrateFile>,
-    pub(super) cluster: Option<ClusterFile>,
-    pub(super) telemetry: TelemetryFile,
-    pub(super) audit: Option<AuditFile>,
-    /// One for each key that is ignored or probably means something else.
+    pub(super) keystore: RawKeystoreConfig,
+    pub(super) keystore_fingerprint: Option<YamlSubtreeFingerprint>,
+    pub(super) migrate: Option<RawMigrateConfig>,
+    pub(super) cluster: Option<RawClusterConfig>,
+    pub(super) telemetry: RawTelemetryConfig,
+    pub(super) audit: Option<RawAuditConfig>,
+    /// One warning for each setting that is ignored or is probably a mistake.
     pub(super) warnings: Vec<String>,
-    /// Those of the warnings that may explain an error.
+    /// Warnings that may explain a configuration error, and are shown with it.
     pub(super) hints: Vec<String>,
 }
 
 #[derive(Default)]
-pub(super) struct TlsFile {
+pub(super) struct RawTlsConfig {
     pub(super) key: String,
     pub(super) cert: String,
     pub(super) password: SecretString,
@@ -59,25 +59,25 @@ pub(super) struct TlsFile {
     pub(super) proxy_cert_header: String,
 }
 
-pub(super) struct PolicyFile {
+pub(super) struct RawPolicyConfig {
     pub(super) name: String,
     pub(super) allow: Vec<String>,
     pub(super) deny: Vec<String>,
     pub(super) identities: Vec<String>,
 }
 
-pub(super) struct MigrateFile {
-    pub(super) from: KeystoreFile,
-    pub(super) from_print: Option<NodePrint>,
+pub(super) struct RawMigrateConfig {
+    pub(super) from: RawKeystoreConfig,
+    pub(super) from_fingerprint: Option<YamlSubtreeFingerprint>,
 }
 
-pub(super) struct ApiFile {
+pub(super) struct RawRouteConfig {
     pub(super) path: String,
     pub(super) skip_auth: bool,
     pub(super) timeout: GoDuration,
 }
 
-/// The routes that may be opened to clients without a certificate: they reveal no key.
+/// Routes that may be opened to clients without a certificate, because they reveal no key.
 const OPEN_ROUTES: [&str; 5] = [
     "/v1/live",
     "/v1/ready",
@@ -87,11 +87,12 @@ const OPEN_ROUTES: [&str; 5] = [
 ];
 
 impl File {
-    /// Reads a document.
+    /// Parses a configuration document.
     ///
     /// # Errors
     ///
-    /// Syntax first, then the version, then a missing variable, then all type errors.
+    /// In order of precedence: a syntax error, an invalid version, a missing environment variable, or all type errors
+    /// together.
     pub(super) fn parse(text: &str, env: Lookup<'_>) -> Result<Self, ConfigError> {
         let Document { root, ignored_from } = parse_document(text)?;
         let mut reader = Reader::new(env);
@@ -108,7 +109,7 @@ impl File {
         } else {
             check_version_of_invalid(&root)?;
         }
-        Notes {
+        ReaderWarnings {
             warnings: file.warnings,
             hints: file.hints,
         } = reader.finish()?;
@@ -121,22 +122,22 @@ impl File {
             tls: read_tls(reader, root),
             policies: read_policies(reader, root),
             apis: read_apis(reader, root),
-            transit: TransitFile::read(reader, root),
-            aws_kms: AwsKmsFile::read(reader, root),
+            transit: RawTransitConfig::read(reader, root),
+            aws_kms: RawAwsKmsConfig::read(reader, root),
             keys: read_keys(reader, root),
-            keystore: KeystoreFile::read(reader, root, "keystore"),
-            keystore_print: root.peek("keystore").and_then(Node::print),
+            keystore: RawKeystoreConfig::read(reader, root, "keystore"),
+            keystore_fingerprint: root.peek("keystore").and_then(Node::fingerprint),
             migrate: read_migrate(reader, root),
-            cluster: ClusterFile::read(reader, root),
-            telemetry: TelemetryFile::read(reader, root),
-            audit: AuditFile::read(reader, root),
+            cluster: RawClusterConfig::read(reader, root),
+            telemetry: RawTelemetryConfig::read(reader, root),
+            audit: RawAuditConfig::read(reader, root),
             ..Self::default()
         };
         if let Some(mut admin) = reader.subsection(root, "admin") {
             file.admin = reader.string(&mut admin, "identity");
             reader.close(&admin);
         }
-        file.cache = CacheFile::read(reader, root);
+        file.cache = RawCacheConfig::read(reader, root);
         if let Some(mut log) = reader.subsection(root, "log") {
             file.log_error = reader.string(&mut log, "error");
             file.log_audit = reader.string(&mut log, "audit");
@@ -153,7 +154,7 @@ impl File {
     }
 }
 
-/// `version` counts before anything else, and takes no variable.
+/// Checks the `version` setting. It is checked before all other settings, and can't refer to an environment variable.
 fn check_version(root: &mut Section) -> Result<(), ConfigError> {
     match root.take("version") {
         Some(node) => check_version_node(&node),
@@ -161,7 +162,7 @@ fn check_version(root: &mut Section) -> Result<(), ConfigError> {
     }
 }
 
-/// The version of a mapping with duplicate keys, which has no section.
+/// Checks `version` in a document whose root can't be read as a section, for example because of duplicate keys.
 fn check_version_of_invalid(root: &Node) -> Result<(), ConfigError> {
     match root.first_value_of("version") {
         Some(node) => check_version_node(node),
@@ -180,14 +181,14 @@ fn check_version_node(node: &Rc<Node>) -> Result<(), ConfigError> {
     }
 }
 
-fn read_tls(reader: &mut Reader<'_>, root: &mut Section) -> TlsFile {
-    let mut file = TlsFile::default();
+fn read_tls(reader: &mut Reader<'_>, root: &mut Section) -> RawTlsConfig {
+    let mut file = RawTlsConfig::default();
     let Some(mut tls) = reader.subsection(root, "tls") else {
         return file;
     };
     file.key = reader.string(&mut tls, "key");
     file.cert = reader.string(&mut tls, "cert");
-    // As it is: the private key may be encrypted with a line break at the end.
+    // Don't trim the password: the private key may have been encrypted with a trailing line break.
     file.password = SecretString::new(reader.string(&mut tls, "password"));
     file.auth = reader.string(&mut tls, "auth");
     file.ca = reader.string(&mut tls, "ca");
@@ -203,14 +204,14 @@ fn read_tls(reader: &mut Reader<'_>, root: &mut Section) -> TlsFile {
     file
 }
 
-fn read_policies(reader: &mut Reader<'_>, root: &mut Section) -> Vec<PolicyFile> {
+fn read_policies(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawPolicyConfig> {
     let Some(policies) = reader.subsection(root, "policy") else {
         return Vec::new();
     };
     let mut files = Vec::new();
     for (name, node) in policies.into_entries() {
         let path = format!("policy.{name}");
-        let mut file = PolicyFile {
+        let mut file = RawPolicyConfig {
             name,
             allow: Vec::new(),
             deny: Vec::new(),
@@ -242,7 +243,7 @@ fn read_patterns(reader: &mut Reader<'_>, policy: &mut Section, key: &'static st
             );
         }
         if pattern.contains(is_deceptive) {
-            let (path, pattern) = (policy.path_of(key), shown(&pattern));
+            let (path, pattern) = (policy.path_of(key), escape_for_display(&pattern));
             reader.warn(
                 at,
                 format!(
@@ -255,7 +256,7 @@ fn read_patterns(reader: &mut Reader<'_>, policy: &mut Section, key: &'static st
     patterns
 }
 
-fn read_apis(reader: &mut Reader<'_>, root: &mut Section) -> Vec<ApiFile> {
+fn read_apis(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawRouteConfig> {
     let Some(apis) = reader.subsection(root, "api") else {
         return Vec::new();
     };
@@ -278,7 +279,7 @@ fn read_apis(reader: &mut Reader<'_>, root: &mut Section) -> Vec<ApiFile> {
         }
         let timeout = reader.duration(&mut api, "timeout");
         reader.close(&api);
-        files.push(ApiFile {
+        files.push(RawRouteConfig {
             path,
             skip_auth,
             timeout,
@@ -287,12 +288,15 @@ fn read_apis(reader: &mut Reader<'_>, root: &mut Section) -> Vec<ApiFile> {
     files
 }
 
-fn read_migrate(reader: &mut Reader<'_>, root: &mut Section) -> Option<MigrateFile> {
+fn read_migrate(reader: &mut Reader<'_>, root: &mut Section) -> Option<RawMigrateConfig> {
     let mut section = reader.subsection(root, "migrate")?;
-    let from_print = section.peek("from").and_then(Node::print);
-    let from = KeystoreFile::read(reader, &mut section, "from");
+    let from_fingerprint = section.peek("from").and_then(Node::fingerprint);
+    let from = RawKeystoreConfig::read(reader, &mut section, "from");
     reader.close(&section);
-    Some(MigrateFile { from, from_print })
+    Some(RawMigrateConfig {
+        from,
+        from_fingerprint,
+    })
 }
 
 fn read_keys(reader: &mut Reader<'_>, root: &mut Section) -> Vec<String> {
@@ -301,7 +305,7 @@ fn read_keys(reader: &mut Reader<'_>, root: &mut Section) -> Vec<String> {
     if let Some(at) = root.peek("keys").filter(is_keystore).map(|node| node.at) {
         let text = "cannot unmarshal !!map into []keys: in older versions 'keys' was the keystore; \
                     rename it to 'keystore'";
-        reader.issue(at, text.to_owned());
+        reader.record_error(at, text.to_owned());
         root.take("keys");
         return names;
     }
@@ -318,9 +322,9 @@ fn read_keys(reader: &mut Reader<'_>, root: &mut Section) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// Files that worked go on to do so.
+    /// A deceptive pattern only causes a warning, so that existing configuration files keep working.
     #[test]
-    fn patterns_that_deceive_are_warned_of() {
+    fn misleading_patterns_cause_a_warning() {
         let text = "policy:\n  p:\n    deny: [ \"/v1/a\\ec\" ]\n";
         let file = File::parse(text, &|_| None).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(file.policies[0].deny, ["/v1/a\u{1b}c"]);

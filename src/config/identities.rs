@@ -1,30 +1,30 @@
-//! Identities as people write them into a configuration, and what to say of those that nobody can have.
+//! Normalizes the identities in a configuration, and warns about those that can't match any client.
 
 use std::collections::HashSet;
 
 use crate::base::identity::Identity;
 use crate::base::redaction::API_KEY_PREFIX;
-use crate::base::typed;
+use crate::base::user_input;
 use crate::config::file::File;
 use crate::config::reader::WARNINGS_MAX;
 
-/// What a configuration says in place of an admin if there is to be none.
+/// Values of `admin.identity` that deliberately disable the admin.
 const NO_ADMIN: [&str; 2] = ["disabled", "_"];
 
-/// Fewer hexadecimal digits are a name.
+/// Minimum number of hex digits for a value to be treated as a mistyped identity. Shorter values are treated as names.
 const DIGITS_MIN: usize = 32;
 
-const WHAT_TO_WRITE: &str = "write the 64 hexadecimal digits that 'kes identity of' prints";
+const IDENTITY_FORMAT_HINT: &str = "write the 64 hexadecimal digits that 'kes identity of' prints";
 
 /// Reads the identities of a configuration.
-pub(super) struct Identities {
-    /// Those of keys that are written in their usual form.
+pub(super) struct IdentityReader {
+    /// Valid identities that appear in the configuration in their canonical form.
     usual: HashSet<Identity>,
-    /// One for each that is probably a mistake.
+    /// One warning for each identity that is probably a mistake.
     pub(super) warnings: Vec<String>,
 }
 
-impl Identities {
+impl IdentityReader {
     pub(super) fn new(file: &File) -> Self {
         let policies = file.policies.iter().flat_map(|policy| &policy.identities);
         let written = policies.chain(&file.tls.proxy_identities);
@@ -32,44 +32,48 @@ impl Identities {
             .chain([&file.admin])
             .map(|text| Identity::from(text.as_str()));
         Self {
-            usual: written.filter(Identity::is_of_key).collect(),
+            usual: written.filter(Identity::is_key_hash).collect(),
             warnings: Vec::new(),
         }
     }
 
-    /// The admin. One that no key can have is none: configurations rely on that.
+    /// Returns the admin identity. A value that can't match any client key disables the admin, and existing
+    /// configurations rely on this.
     pub(super) fn admin(&mut self, text: &str) -> Identity {
-        let admin = self.meant(text);
-        if !admin.is_of_key() && !NO_ADMIN.contains(&typed::meant(text)) {
-            let mistake = match Identity::typed(text).is_of_key() {
+        let admin = self.normalize_unless_duplicate(text);
+        if !admin.is_key_hash() && !NO_ADMIN.contains(&user_input::trim_input(text)) {
+            let mistake = match Identity::from_user_input(text).is_key_hash() {
                 true => "also has a policy, or is a proxy".to_owned(),
-                false => mistake(text).unwrap_or_else(|| "is not the identity of a key".to_owned()),
+                false => describe_mistake(text)
+                    .unwrap_or_else(|| "is not the identity of a key".to_owned()),
             };
             self.warn(format!(
-                "'admin.identity' {mistake}, so the server has no admin; {WHAT_TO_WRITE}, or 'disabled'"
+                "'admin.identity' {mistake}, so the server has no admin; {IDENTITY_FORMAT_HINT}, or 'disabled'"
             ));
         }
         admin
     }
 
-    /// The identities in the list `key`.
+    /// Normalizes the identities in the list setting `key`, and warns about probable mistakes.
     pub(super) fn list(&mut self, key: &str, texts: &[String]) -> Vec<Identity> {
         let mut identities = Vec::with_capacity(texts.len());
         for text in texts {
-            if let Some(mistake) = mistake(text) {
+            if let Some(mistake) = describe_mistake(text) {
                 self.warn(format!(
-                    "'{key}' has an entry that {mistake}; {WHAT_TO_WRITE}"
+                    "'{key}' has an entry that {mistake}; {IDENTITY_FORMAT_HINT}"
                 ));
             }
-            identities.push(self.meant(text));
+            identities.push(self.normalize_unless_duplicate(text));
         }
         identities
     }
 
-    /// An identity that stands elsewhere in its usual form counts only there. Other forms had no effect once, so that
-    /// there are configurations with both.
-    fn meant(&self, text: &str) -> Identity {
-        let identity = Identity::typed(text);
+    /// Normalizes an identity, unless its canonical form also appears in the configuration. In that case only the
+    /// canonical entry takes effect.
+    ///
+    /// Older releases ignored other spellings, so existing configurations may contain both.
+    fn normalize_unless_duplicate(&self, text: &str) -> Identity {
+        let identity = Identity::from_user_input(text);
         match identity.as_str() != text && self.usual.contains(&identity) {
             true => Identity::from(text),
             false => identity,
@@ -83,9 +87,10 @@ impl Identities {
     }
 }
 
-/// What a text is that was probably meant to be the identity of a key. It may be a secret, and is not shown.
-fn mistake(text: &str) -> Option<String> {
-    let text = typed::meant(text);
+/// Returns an explanation if `text` looks like a mistyped identity. The explanation doesn't quote `text`, which may be
+/// a secret.
+fn describe_mistake(text: &str) -> Option<String> {
+    let text = user_input::trim_input(text);
     if text.starts_with(API_KEY_PREFIX) {
         return Some("is an API key".to_owned());
     }

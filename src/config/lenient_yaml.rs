@@ -1,44 +1,49 @@
-//! YAML that the standard forbids, and that the original reads all the same.
+//! Accepts non-standard YAML that MinIO KES accepts.
 //!
-//! The original's parser asks for no white space in front of a comment, and lets tabs indent what stands
-//! in brackets. Such a place is written as the standard wants it, on the same line, and the text is read again.
+//! The parser of MinIO KES doesn't require whitespace before a comment, and allows tabs as indentation inside brackets.
+//! This module rewrites such a construct to standard YAML without changing line numbers, and the text is then parsed
+//! again.
 //!
-//! Control characters are read, too, as in the first releases: comments have some after a wrong conversion of their
-//! encoding.
+//! Control characters are also accepted, as in the first releases. They appear in comments after a faulty encoding
+//! conversion.
 
 use granit_parser::{ErrorKind, ScanError, Scanner, StrInput, TokenType};
 use zeroize::Zeroizing;
 
-/// What stands for control characters, which the parser refuses even in comments: characters that mean nothing.
-const STAND_INS: u32 = 0x10_ff00;
+/// First private-use code point that serves as a placeholder for a control character. The parser rejects control
+/// characters even in comments.
+const PLACEHOLDER_BASE: u32 = 0x10_ff00;
 
-/// `text` with stand-ins for control characters; `None` if it has none.
-pub(super) fn without_controls(text: &str) -> Option<Zeroizing<String>> {
-    let has_any = text.chars().any(|char| stand_in(char) != char);
-    has_any.then(|| mapped(text, stand_in))
+/// Replaces the control characters in `text` with placeholders. Returns `None` if there are no control characters.
+pub(super) fn mask_control_chars(text: &str) -> Option<Zeroizing<String>> {
+    let has_any = text.chars().any(|char| mask_control_char(char) != char);
+    has_any.then(|| map_chars(text, mask_control_char))
 }
 
-/// `text` with the characters that [`without_controls`] replaced.
-pub(super) fn with_controls(text: &str) -> Zeroizing<String> {
-    mapped(text, |char| {
-        let code = u32::from(char).checked_sub(STAND_INS);
+/// Restores the control characters that [`mask_control_chars`] replaced.
+pub(super) fn unmask_control_chars(text: &str) -> Zeroizing<String> {
+    map_chars(text, |char| {
+        let code = u32::from(char).checked_sub(PLACEHOLDER_BASE);
         let replaced = code.and_then(char::from_u32);
-        let replaced = replaced.filter(|replaced| stand_in(*replaced) == char);
+        let replaced = replaced.filter(|replaced| mask_control_char(*replaced) == char);
         replaced.unwrap_or(char)
     })
 }
 
-fn stand_in(char: char) -> char {
+fn mask_control_char(char: char) -> char {
     match char {
-        // White space and line breaks have a meaning. A zero byte is a fault: a power cut can leave some.
+        // Keep whitespace and line breaks, which are significant. Keep NUL so that the parser rejects it: a power
+        // failure can leave zero bytes in a file.
         '\t' | '\n' | '\r' | '\u{85}' | '\0' => char,
-        _ if char.is_control() => char::from_u32(STAND_INS + u32::from(char)).unwrap_or(char),
+        _ if char.is_control() => {
+            char::from_u32(PLACEHOLDER_BASE + u32::from(char)).unwrap_or(char)
+        }
         _ => char,
     }
 }
 
-/// Built at its full size, as in [`joined`].
-fn mapped(text: &str, map: impl Fn(char) -> char) -> Zeroizing<String> {
+/// Applies `map` to each character. Allocates only once, so that reallocation can't leave copies of secrets in memory.
+fn map_chars(text: &str, map: impl Fn(char) -> char) -> Zeroizing<String> {
     let bytes = text.chars().map(|char| map(char).len_utf8()).sum();
     let mut mapped = Zeroizing::new(String::with_capacity(bytes));
     for char in text.chars() {
@@ -47,28 +52,29 @@ fn mapped(text: &str, map: impl Fn(char) -> char) -> Zeroizing<String> {
     mapped
 }
 
-/// `text` without the fault that the parser found, if it is one that the original does not mind.
-pub(super) fn mended(text: &str, error: &ScanError) -> Option<Zeroizing<String>> {
+/// Returns a copy of `text` with the syntax error fixed. Returns `None` if MinIO KES doesn't tolerate this error
+/// either.
+pub(super) fn fix_syntax_error(text: &str, error: &ScanError) -> Option<Zeroizing<String>> {
     let at = error.marker().byte_offset()?;
     let (before, after) = text.split_at_checked(at)?;
     match error.kind() {
-        ErrorKind::CommentNotSeparated => Some(joined(&[before, " ", after])),
+        ErrorKind::CommentNotSeparated => Some(concat_zeroizing(&[before, " ", after])),
         ErrorKind::TabInBlockIndentation => {
             let line = before.rfind(['\n', '\r']).map_or(0, |end| end + 1);
             let (lines, indentation) = before.split_at(line);
             let spaces = " ".repeat(indentation.len());
-            ends_in_brackets(lines).then(|| joined(&[lines, &spaces, after]))
+            ends_in_brackets(lines).then(|| concat_zeroizing(&[lines, &spaces, after]))
         }
         ErrorKind::UnknownQuotedScalarEscape => {
-            let escape = at + escaped_apostrophe(after)?;
-            Some(joined(&[&text[..escape], &text[escape + 1..]]))
+            let escape = at + find_escaped_apostrophe(after)?;
+            Some(concat_zeroizing(&[&text[..escape], &text[escape + 1..]]))
         }
         _ => None,
     }
 }
 
-/// Built at its full size: what a buffer leaves behind when it grows is not wiped.
-fn joined(parts: &[&str]) -> Zeroizing<String> {
+/// Concatenates `parts`. Allocates only once, because a growing buffer would leave unwiped copies in memory.
+fn concat_zeroizing(parts: &[&str]) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::with_capacity(
         parts.iter().map(|part| part.len()).sum(),
     ));
@@ -78,7 +84,7 @@ fn joined(parts: &[&str]) -> Zeroizing<String> {
     text
 }
 
-/// Whether a bracket or brace is open at the end of `text`.
+/// Returns whether a bracket or brace is still open at the end of `text`.
 fn ends_in_brackets(text: &str) -> bool {
     let mut open = 0_usize;
     for token in Scanner::new(StrInput::new(text)).map_while(Result::ok) {
@@ -93,8 +99,8 @@ fn ends_in_brackets(text: &str) -> bool {
     open > 0
 }
 
-/// Where the text in double quotes that begins here has its first `\'`.
-fn escaped_apostrophe(quoted: &str) -> Option<usize> {
+/// Returns the offset of the first `\'` in the double-quoted string at the start of `quoted`.
+fn find_escaped_apostrophe(quoted: &str) -> Option<usize> {
     let mut characters = quoted.char_indices().skip(1);
     while let Some((at, character)) = characters.next() {
         match character {

@@ -1,34 +1,36 @@
-//! Log levels: numbers with four names, as Go's slog has them.
+//! Log levels. As in Go's `slog` package, a level is an integer, and four levels have names.
 
 use std::fmt;
 
-/// How severe a log record is; a record is written if its level is at least the configured one.
+/// Severity of a log record. A record is written if its level is at least the configured level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Level(pub i32);
 
-/// A text that is not a log level.
+/// Error for a string that is not a log level.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{0}' is not a log level; use debug, info, warn, error, on, off or a number")]
 pub struct LevelError(String);
 
 impl Level {
-    /// Details for whoever looks for a fault.
+    /// Details for troubleshooting.
     pub const DEBUG: Self = Self(-4);
-    /// What happens in normal operation.
+    /// Events of normal operation.
     pub const INFO: Self = Self(0);
-    /// What may become a problem.
+    /// Conditions that may become a problem.
     pub const WARN: Self = Self(4);
-    /// What did not work.
+    /// Failed operations.
     pub const ERROR: Self = Self(8);
-    /// Above all records that there are: nothing is logged.
+    /// Disables logging. No log record has a level this high.
     pub const OFF: Self = Self(9);
 
-    /// Parses `on`, `off`, `debug`, `info`, `warn`, `error`, each level with `+<n>`, or an integer;
-    /// in any case of letters. The empty text is INFO. Tools that write YAML make `true` of `on`.
+    /// Parses `on`, `off`, an integer, or one of `debug`, `info`, `warn` and `error` with an optional `+<n>`. Case is
+    /// ignored, and an empty string means INFO.
+    ///
+    /// Booleans are accepted as well, because tools that write YAML turn `on` into `true`.
     ///
     /// # Errors
     ///
-    /// If `text` is none of these.
+    /// `LevelError` if `text` has none of these forms.
     pub fn parse(text: &str) -> Result<Self, LevelError> {
         let text = text.trim();
         Self::read(&text.to_uppercase()).ok_or_else(|| LevelError(text.to_owned()))
@@ -59,14 +61,14 @@ impl Level {
     }
 }
 
-/// Parses as Go's `strconv.Atoi`. What 64 bits can hold but 32 cannot becomes the nearest number
-/// that fits: no record has such a level anyway.
+/// Parses an integer like Go's `strconv.Atoi`, and clamps it to 32 bits. Clamping is harmless because no log record has
+/// such an extreme level.
 fn parse_integer(text: &str) -> Option<i32> {
     let wide: i64 = text.parse().ok()?;
     Some(i32::try_from(wide).unwrap_or(if wide < 0 { i32::MIN } else { i32::MAX }))
 }
 
-/// The nearest name below, and the distance to it: `INFO`, `ERROR+1`, `DEBUG-96`.
+/// Formats the level as a name plus an offset, such as `INFO`, `ERROR+1` or `DEBUG-96`.
 impl fmt::Display for Level {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, base) = match self.0 {
@@ -87,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_are_words_sums_and_numbers() {
+    fn levels_parse_from_names_offsets_and_integers() {
         let table = [
             ("", "INFO"),
             ("  on ", "INFO"),
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_level_is_told() {
+    fn an_invalid_level_is_reported() {
         for text in [
             "WARN-1",
             "errors",

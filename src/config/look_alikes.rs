@@ -1,13 +1,15 @@
-//! Characters that look like those of YAML, or like nothing: copies from web pages and chats have them.
+//! Detects characters that are invisible or resemble YAML syntax. Text copied from web pages and chats often contains
+//! them.
 
 use crate::base::printable::is_deceptive;
-use crate::base::typed;
+use crate::base::user_input;
 
-/// More would only repeat the cause.
+/// Maximum number of hints about look-alike characters. Further hints would only repeat the same cause.
 const HINTS_MAX: usize = 3;
 
-/// What may explain why `text` is no configuration: the first lines with such a character. Comments may have any.
-pub(super) fn look_alikes(text: &str) -> Vec<String> {
+/// Returns hints for the first few lines that contain a look-alike character, ignoring comments. Such characters may
+/// explain why `text` is invalid.
+pub(super) fn look_alike_hints(text: &str) -> Vec<String> {
     let found = text.lines().zip(1..).filter_map(|(line, number)| {
         let content = line.split('#').next()?;
         let (code, advice) = content
@@ -25,7 +27,7 @@ fn advice(char: char) -> Option<&'static str> {
         _ if char.is_ascii() => None,
         '\u{ff1a}' => Some("is not a colon; replace it with ':'"),
         _ if char.is_whitespace() => Some("is not a space; replace it with one"),
-        _ if typed::is_quote(char) => Some("is not a quote of YAML; replace it with '\"'"),
+        _ if user_input::is_quote(char) => Some("is not a quote of YAML; replace it with '\"'"),
         _ if is_deceptive(char) => Some("is invisible; remove it"),
         _ => None,
     }

@@ -1,10 +1,11 @@
-//! The configuration file, from YAML to what it means.
+//! Parses and validates the configuration file.
 //!
-//! `node` reads YAML into a tree that knows lines and spelling, `reader` gives typed access to it,
-//! `file` is the image of what was written, `resolve` checks it and gives it its meaning.
-//! Nothing here connects to anything, and parsing opens no other files, with one exception: the token
-//! file of `keystore.vault.kubernetes` must be readable. The root keys of a cluster are read by whoever
-//! starts a node, through [`KeySource::read`].
+//! `node` parses YAML into a tree that keeps line numbers and spelling, and `reader` provides typed access to that
+//! tree. `file` holds the settings as written, and `resolve` validates them and builds the `Config`.
+//!
+//! This module opens no connections. Parsing opens no other files, except to check that the token file of
+//! `keystore.vault.kubernetes` is readable. The root keys of a cluster are read later, through [`KeySource::read`],
+//! when the node starts.
 
 pub mod audit;
 mod aws_kms;
@@ -42,68 +43,67 @@ use crate::telemetry::levels::Module;
 pub use audit::AuditConfig;
 pub use aws_kms::AwsKmsConfig;
 pub use cache::CacheConfig;
-pub use cluster::{ClusterConfig, KeyKind, KeyPlace, KeySource};
+pub use cluster::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
 pub use error::ConfigError;
 pub use keystore::KeystoreConfig;
 pub use level::Level;
-pub use node::NodePrint;
+pub use node::YamlSubtreeFingerprint;
 pub use telemetry::{ExportConfig, TelemetryConfig};
 pub use transit::TransitConfig;
 
-/// Largest configuration file: it has room for tens of thousands of policies.
+/// Maximum size of a configuration file. Enough for tens of thousands of policies.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
 
-/// What a configuration file means. There is no `Debug`: it holds secrets.
+/// The validated configuration. Doesn't implement `Debug` because it contains secrets.
 pub struct Config {
-    /// Where to listen, `IP:PORT`; checked when the server starts, as the command line may give another.
+    /// Listen address as `IP:PORT`. Validated only at server startup, because the command line can override it.
     pub address: Option<String>,
-    /// Who may do everything.
+    /// Identity of the admin, who is allowed to do everything.
     pub admin: Identity,
-    /// Certificates of the server, and what it asks of its clients.
+    /// Server certificate and client authentication settings.
     pub tls: TlsConfig,
-    /// Policies in the order of the file; names and identities are checked by
-    /// [`crate::authz::policy_set::PolicySet::new`].
+    /// Policies in file order. [`crate::authz::policy_set::PolicySet::new`] validates their names and identities.
     pub policies: Vec<PolicyConfig>,
-    /// When cached keys expire.
+    /// Expiry settings of the key cache.
     pub cache: CacheConfig,
-    /// Settings of API routes in the order of the file; unknown paths mean nothing.
-    pub api: Vec<ApiConfig>,
-    /// The Vault transit API, if it is enabled.
+    /// Per-route API settings, in file order. Entries with an unknown path are ignored.
+    pub api: Vec<RouteConfig>,
+    /// Settings of the Vault transit API, or `None` if it is disabled.
     pub transit: Option<TransitConfig>,
-    /// The AWS KMS API.
+    /// Settings of the AWS KMS API.
     pub aws_kms: AwsKmsConfig,
-    /// What to log.
+    /// Logging settings.
     pub log: LogConfig,
-    /// Keys to create at start, in this order. The names are valid and differ.
+    /// Keys to create at startup, in this order. The names are valid and unique.
     pub keys: Vec<String>,
-    /// Where keys are kept. With a cluster and another keystore, the cluster decides who may create a
-    /// key in it.
+    /// Where keys are stored. With a cluster and an external keystore, the cluster decides which node may create each
+    /// key.
     pub keystore: KeystoreConfig,
-    /// The section `keystore` as it is written; `None` if there is none, or a huge one.
-    pub keystore_print: Option<NodePrint>,
-    /// The keystore may take the place of another that has keys which it has not.
+    /// Fingerprint of the `keystore` section, or `None` if the section is missing or too large.
+    pub keystore_fingerprint: Option<YamlSubtreeFingerprint>,
+    /// Whether to allow switching to a keystore that lacks some of the previous keystore's keys.
     pub allow_missing_keys: bool,
-    /// Keys are on their way to the keystore.
+    /// Settings for migrating keys from another keystore, or `None` if no migration is configured.
     pub migrate: Option<MigrateConfig>,
-    /// The cluster that the node is part of.
+    /// Cluster settings, or `None` for a standalone server.
     pub cluster: Option<ClusterConfig>,
-    /// What is traced and measured, and where to.
+    /// Settings for collecting and exporting traces and metrics.
     pub telemetry: TelemetryConfig,
-    /// The durable audit log, if there is to be one.
+    /// Settings of the audit log file, or `None` if it is disabled.
     pub audit: Option<AuditConfig>,
-    /// What the file says without effect, one line each: ignored keys, patterns that look like globs.
+    /// One-line warnings about ineffective settings, such as unknown YAML keys or patterns that look like globs.
     pub warnings: Vec<String>,
 }
 
-/// `migrate`.
+/// Settings of the `migrate` section.
 pub struct MigrateConfig {
-    /// The keystore that keys come from.
+    /// The keystore that keys are migrated from.
     pub from: KeystoreConfig,
-    /// It as it is written.
-    pub from_print: Option<NodePrint>,
+    /// Fingerprint of the `migrate.from` section.
+    pub from_fingerprint: Option<YamlSubtreeFingerprint>,
 }
 
-/// `tls`.
+/// Settings of the `tls` section.
 pub struct TlsConfig {
     /// File with the private key.
     pub key: PathBuf,
@@ -111,17 +111,18 @@ pub struct TlsConfig {
     pub cert: PathBuf,
     /// Password of the private key.
     pub password: Option<SecretString>,
-    /// Clients must present a certificate that a CA vouches for. Otherwise any certificate will do.
+    /// Whether client certificates must be signed by a trusted CA. If not, any certificate is accepted.
     pub verify_clients: bool,
-    /// File or directory with CA certificates, in addition to the system's.
+    /// File or directory with CA certificates to trust in addition to the system roots.
     pub ca: Option<PathBuf>,
-    /// Proxies that may speak for other clients. None of them is the admin or under a policy.
+    /// Identities of proxies that may forward requests on behalf of clients. A proxy is never the admin and has no
+    /// policy.
     pub proxy_identities: Vec<Identity>,
     /// Header in which a proxy forwards its client's certificate.
     pub proxy_cert_header: Option<String>,
 }
 
-/// One entry of `policy`.
+/// A policy from the `policy` section.
 pub struct PolicyConfig {
     /// Name of the policy.
     pub name: String,
@@ -129,47 +130,47 @@ pub struct PolicyConfig {
     pub allow: Vec<String>,
     /// Deny rules.
     pub deny: Vec<String>,
-    /// Who is under the policy. The admin and proxies are not.
+    /// Identities assigned to the policy. Never includes the admin or a proxy.
     pub identities: Vec<Identity>,
 }
 
-/// One entry of `api`.
-pub struct ApiConfig {
-    /// Path of the route; with a slash at the end if it takes an argument.
+/// Settings for one route, from the `api` section.
+pub struct RouteConfig {
+    /// Path of the route. Ends with a slash if the route takes an argument.
     pub path: String,
-    /// The route is open to everybody. Only for routes that reveal no key.
+    /// Whether the route is accessible without authentication. Ignored for routes that could reveal a key.
     pub skip_auth: bool,
-    /// Time limit, if it is not the route's own.
+    /// Request timeout, or `None` for the route's default.
     pub timeout: Option<Duration>,
 }
 
-/// `log`.
+/// Settings of the `log` section.
 pub struct LogConfig {
-    /// Least level of records of the error log.
+    /// Minimum level for the error log.
     pub error: Level,
-    /// The same for parts of the program, where it differs.
+    /// Per-module overrides of the error log level.
     pub modules: Vec<(Module, Level)>,
-    /// Least level of records of the audit log, whose records have the level INFO.
+    /// Minimum log level for audit events. All audit events are logged at INFO.
     pub audit: Level,
-    /// How both look on the console.
+    /// Console format of the error log and of audit events.
     pub format: LogFormat,
 }
 
-/// How log records look on the console. The original knows only text.
+/// Console format of log records. MinIO KES only supports text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LogFormat {
     /// `time=... level=INFO msg="..."`.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Reads a configuration file, with references to the environment of this process.
+/// Reads a configuration file and resolves its references to environment variables.
 ///
 /// # Errors
 ///
-/// If the file cannot be read, and as [`parse`].
+/// Fails if the file can't be read or [`parse`] rejects it.
 pub fn load(path: &Path) -> Result<Config, ConfigError> {
     let failed = |verb| {
         move |source| ConfigError::Read {
@@ -187,12 +188,12 @@ pub fn load(path: &Path) -> Result<Config, ConfigError> {
     parse(&yaml, &env::process_variable)
 }
 
-/// Parses a configuration; `env` looks environment variables up.
+/// Parses a configuration. `env` looks up environment variables.
 ///
 /// # Errors
 ///
-/// The first of: YAML syntax, `version`, a missing variable, all type errors, then the checks of the
-/// sections in the order in which the original makes them.
+/// Returns the first error in this order: YAML syntax, `version`, a missing variable, type errors (reported together),
+/// and invalid sections. Sections are checked in the same order as in MinIO KES.
 pub fn parse(yaml: &[u8], env: env::Lookup<'_>) -> Result<Config, ConfigError> {
     if yaml.len() > FILE_BYTES_MAX {
         return Err(ConfigError::TooLarge {
@@ -208,10 +209,10 @@ pub fn parse(yaml: &[u8], env: env::Lookup<'_>) -> Result<Config, ConfigError> {
         }
     })?;
     let parsed = file::File::parse(text, env);
-    let mut file = parsed.map_err(|error| error.explained(look_alikes::look_alikes(text)))?;
+    let mut file = parsed.map_err(|error| error.with_hints(look_alikes::look_alike_hints(text)))?;
     let mut hints = std::mem::take(&mut file.hints);
     resolve::resolve(file).map_err(|error| {
-        hints.extend(look_alikes::look_alikes(text));
-        error.explained(hints)
+        hints.extend(look_alikes::look_alike_hints(text));
+        error.with_hints(hints)
     })
 }

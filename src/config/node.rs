@@ -1,7 +1,8 @@
-//! The YAML document as a tree: scalars with their source text and line, sequences, mappings.
+//! The YAML document as a tree of sequences, mappings and scalars. Scalars keep their source text and line.
 //!
-//! serde loses both the line of a value and how it was spelled (`0123`, `1.0`, `true`), and the
-//! format depends on both. An alias shares its node, so that a small file makes a small tree.
+//! serde isn't used because it loses the line of a value and its spelling (`0123`, `1.0`, `true`), and the
+//! configuration format depends on both. An alias shares the node of its anchor, so a small file always yields a small
+//! tree.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -15,46 +16,46 @@ use zeroize::Zeroizing;
 use crate::config::error::ConfigError;
 use crate::config::lenient_yaml;
 
-/// Deepest nesting of a document; the configuration has a depth of six.
+/// Maximum nesting depth of a document. The configuration needs six levels.
 const DEPTH_MAX: usize = 64;
 
-/// Values of a part of the document of which a print is made, at most.
-const PRINTED_NODES_MAX: usize = 10_000;
+/// Maximum number of YAML nodes that a fingerprint can cover.
+const FINGERPRINT_NODES_MAX: usize = 10_000;
 
-/// Bytes that are parsed for one document, at most, however often it has to be mended.
+/// Maximum number of bytes to parse for one document, summed over all passes. Each fix for non-standard YAML causes
+/// another pass.
 const PARSED_BYTES_MAX: usize = 64 << 20;
 
-/// Tells whether two parts of documents say the same, without being able to say what.
+/// Fingerprint of a YAML subtree. Allows comparing subtrees without keeping their content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NodePrint([u8; 32]);
+pub struct YamlSubtreeFingerprint([u8; 32]);
 
 /// A value in the document.
 pub(super) struct Node {
-    /// Where it starts.
+    /// Position at which the value starts.
     pub(super) at: Position,
-    /// What it is.
     pub(super) kind: Kind,
 }
 
-/// What a value is.
+/// Content of a node.
 pub(super) enum Kind {
-    /// Text, a number, a boolean or nothing.
+    /// A string, number, boolean or null.
     Scalar(Scalar),
     /// A list.
     Sequence(Vec<Rc<Node>>),
-    /// Keys and values in the order of the file, merge keys and duplicates included.
+    /// Key-value pairs in file order, including merge keys and duplicates.
     Mapping(Vec<(Rc<Node>, Rc<Node>)>),
 }
 
 /// A scalar as it was written.
 pub(super) struct Scalar {
-    /// The source text, without quotes, escapes resolved. It may be a secret.
+    /// Source text, unquoted and unescaped. May be a secret.
     pub(super) text: Zeroizing<String>,
-    /// The type that YAML gives it.
+    /// YAML type of the scalar.
     pub(super) tag: Tag,
 }
 
-/// Line and column, the line counted from one.
+/// A line and column in the YAML file. Lines start at 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Position {
     pub(super) line: usize,
@@ -74,7 +75,7 @@ pub(super) enum Tag {
 }
 
 impl Tag {
-    /// The tag as error messages write it.
+    /// Returns the name of the tag for error messages.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Null => "!!null",
@@ -87,7 +88,7 @@ impl Tag {
         }
     }
 
-    /// The type of a plain scalar by its text.
+    /// Infers the type of a plain (unquoted) scalar from its text.
     fn of_plain(text: &str) -> Self {
         match text {
             "" | "~" | "null" | "Null" | "NULL" => Self::Null,
@@ -99,7 +100,7 @@ impl Tag {
         }
     }
 
-    /// The type that an explicit tag gives; `None` if it is not one of YAML's own.
+    /// Returns the type for an explicit tag, or `None` if the tag is not in the YAML core schema.
     fn of_explicit(tag: &RawTag) -> Option<Self> {
         if !tag.is_yaml_core_schema() {
             return None;
@@ -138,12 +139,12 @@ fn is_float(text: &str) -> bool {
 }
 
 impl Node {
-    /// Whether it is nothing: `~`, `null`, or no text at all.
+    /// Returns whether the node is null: `~`, `null` or empty.
     pub(super) fn is_null(&self) -> bool {
         matches!(&self.kind, Kind::Scalar(scalar) if scalar.tag == Tag::Null)
     }
 
-    /// The value under the first key with that text, if this is a mapping with such a key.
+    /// Returns the first value for `key`, or `None` if the key is missing or the node is not a mapping.
     pub(super) fn first_value_of(&self, key: &str) -> Option<&Rc<Self>> {
         let Kind::Mapping(entries) = &self.kind else {
             return None;
@@ -153,15 +154,16 @@ impl Node {
         entry.map(|(_, value)| value)
     }
 
-    /// A print of what is written, however it is laid out; `None` of something huge.
-    pub(super) fn print(&self) -> Option<NodePrint> {
-        let (mut hash, mut budget) = (Sha256::new(), PRINTED_NODES_MAX);
-        self.print_into(&mut hash, &mut budget)?;
-        Some(NodePrint(hash.finalize().into()))
+    /// Returns a fingerprint of this subtree, or `None` if the subtree is too large. Formatting doesn't affect the
+    /// fingerprint.
+    pub(super) fn fingerprint(&self) -> Option<YamlSubtreeFingerprint> {
+        let (mut hash, mut budget) = (Sha256::new(), FINGERPRINT_NODES_MAX);
+        self.hash_into(&mut hash, &mut budget)?;
+        Some(YamlSubtreeFingerprint(hash.finalize().into()))
     }
 
-    fn print_into(&self, hash: &mut Sha256, budget: &mut usize) -> Option<()> {
-        // What aliases repeat is printed as often, and the depth is limited.
+    fn hash_into(&self, hash: &mut Sha256, budget: &mut usize) -> Option<()> {
+        // An aliased node is hashed once per alias, so limit the total work. The depth is already limited.
         *budget = budget.checked_sub(1)?;
         let mut part = |kind: u8, length: usize, text: &[u8]| {
             hash.update([kind]);
@@ -176,21 +178,21 @@ impl Node {
             Kind::Sequence(items) => {
                 part(2, items.len(), &[]);
                 for item in items {
-                    item.print_into(hash, budget)?;
+                    item.hash_into(hash, budget)?;
                 }
             }
             Kind::Mapping(entries) => {
                 part(3, entries.len(), &[]);
                 for (key, value) in entries {
-                    key.print_into(hash, budget)?;
-                    value.print_into(hash, budget)?;
+                    key.hash_into(hash, budget)?;
+                    value.hash_into(hash, budget)?;
                 }
             }
         }
         Some(())
     }
 
-    /// The scalar, if it is one.
+    /// Returns the scalar, or `None` for a sequence or mapping.
     pub(super) fn scalar(&self) -> Option<&Scalar> {
         match &self.kind {
             Kind::Scalar(scalar) => Some(scalar),
@@ -199,23 +201,23 @@ impl Node {
     }
 }
 
-/// The first document of a text.
+/// The first document in a YAML file.
 pub(super) struct Document {
     pub(super) root: Rc<Node>,
-    /// Where the text goes on after it without beginning another one. Lines that are indented less than the first one do
-    /// so. The original ignores the rest, too.
+    /// Position of any trailing text outside the document, such as lines indented less than the first line. This text
+    /// is ignored, as in MinIO KES.
     pub(super) ignored_from: Option<Position>,
 }
 
-/// Reads the first document of `text`; what follows it does not count.
+/// Parses the first document in `text` and ignores the rest.
 ///
 /// # Errors
 ///
-/// [`ConfigError::Empty`] if there is none, [`ConfigError::Syntax`] if it is not YAML, nested too
-/// deeply, or contains itself.
+/// [`ConfigError::Empty`] if there is no document. [`ConfigError::Syntax`] if the document is invalid YAML, is nested
+/// too deeply, or has a recursive alias.
 pub(super) fn parse_document(text: &str) -> Result<Document, ConfigError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut mended = lenient_yaml::without_controls(text);
+    let mut mended = lenient_yaml::mask_control_chars(text);
     let mut bytes_left = PARSED_BYTES_MAX;
     loop {
         let current = mended.as_deref().map_or(text, String::as_str);
@@ -224,23 +226,23 @@ pub(super) fn parse_document(text: &str) -> Result<Document, ConfigError> {
             Err(error) => error,
         };
         bytes_left = bytes_left.saturating_sub(current.len());
-        match lenient_yaml::mended(current, &error) {
+        match lenient_yaml::fix_syntax_error(current, &error) {
             Some(text) if bytes_left > 0 => mended = Some(text),
             _ => return Err(syntax_error(&error)),
         }
     }
 }
 
-/// The outer error is the parser's.
+/// Parses the first document. The outer error comes from the YAML parser, the inner one from building the tree.
 fn first_document(text: &str) -> Result<Result<Document, ConfigError>, ScanError> {
-    let mut parser = Parser::new_from_str_with_options(text, like_libyaml());
+    let mut parser = Parser::new_from_str_with_options(text, libyaml_options());
     let mut builder = Builder::default();
     while let Some(event) = parser.next_event() {
         let (event, span) = event?;
         match builder.accept(event, span) {
             Ok(None) => {}
             Ok(Some(root)) => {
-                let ignored_from = ignored_from(parser);
+                let ignored_from = find_trailing_text(parser);
                 return Ok(Ok(Document { root, ignored_from }));
             }
             Err(error) => return Ok(Err(error)),
@@ -249,8 +251,8 @@ fn first_document(text: &str) -> Result<Result<Document, ConfigError>, ScanError
     Ok(Err(ConfigError::Empty))
 }
 
-/// See [`Document::ignored_from`]; `rest` is what follows the root.
-fn ignored_from<'a>(
+/// Returns the position of any trailing text outside the document. `rest` yields the parser events after the root node.
+fn find_trailing_text<'a>(
     mut rest: impl Iterator<Item = Result<(Event<'a>, Span), ScanError>>,
 ) -> Option<Position> {
     while !matches!(rest.next()?.ok()?, (Event::DocumentEnd { .. }, _)) {}
@@ -259,8 +261,8 @@ fn ignored_from<'a>(
     goes_on.then(|| position(error.marker()))
 }
 
-/// The original's parser is a port of libyaml.
-fn like_libyaml() -> Options {
+/// Returns parser options that imitate libyaml, because the parser of MinIO KES is a port of libyaml.
+fn libyaml_options() -> Options {
     options! {
         bom_inside_document_as_content: true,
         block_scalar_eof_without_line_feed: true,
@@ -268,24 +270,24 @@ fn like_libyaml() -> Options {
     }
 }
 
-/// A collection whose end was not seen yet.
-struct Open {
+/// A sequence or mapping that is still being parsed.
+struct OpenCollection {
     at: Position,
     anchor: usize,
     items: Vec<Rc<Node>>,
     is_mapping: bool,
 }
 
-/// Makes a tree of the parser's events, without recursion.
+/// Builds a tree from parser events without recursion.
 #[derive(Default)]
 struct Builder {
-    open: Vec<Open>,
-    /// By the parser's number of the anchor; complete nodes only.
+    open: Vec<OpenCollection>,
+    /// Completed nodes that have a YAML anchor, keyed by anchor ID.
     anchors: HashMap<usize, Rc<Node>>,
 }
 
 impl Builder {
-    /// Takes the next event; gives the root once it is complete.
+    /// Processes the next event. Returns the root node once it is complete.
     fn accept(&mut self, event: Event<'_>, span: Span) -> Result<Option<Rc<Node>>, ConfigError> {
         let at = position(&span.start);
         match event {
@@ -296,7 +298,7 @@ impl Builder {
                 tag,
                 ..
             } => {
-                // What was left out is given as `~`, which nobody wrote.
+                // The parser reports an omitted value as `~`. Use the empty string, as in the file.
                 let left_out = matches!(style, ScalarStyle::Plain { implicit: true, .. });
                 let text = if left_out { "" } else { &*value };
                 let tag = tag.and_then(|tag| Tag::of_explicit(&tag));
@@ -304,12 +306,12 @@ impl Builder {
                     ScalarStyle::Plain { .. } => Tag::of_plain(text),
                     _ => Tag::Str,
                 });
-                let text = lenient_yaml::with_controls(text);
+                let text = lenient_yaml::unmask_control_chars(text);
                 let kind = Kind::Scalar(Scalar { text, tag });
                 Ok(self.complete(anchor_id, Node { at, kind }))
             }
             Event::Alias { anchor_id, .. } => match self.anchors.get(&anchor_id) {
-                Some(node) => Ok(self.place(Rc::clone(node))),
+                Some(node) => Ok(self.add_to_parent(Rc::clone(node))),
                 None => Err(problem(at.line, "an anchor's value contains itself")),
             },
             Event::SequenceStart { anchor_id, .. } => self.start(at, anchor_id, false),
@@ -318,7 +320,7 @@ impl Builder {
                 Some(open) => Ok(self.complete(open.anchor, open.close())),
                 None => Err(problem(at.line, "unexpected end of a collection")),
             },
-            // Where the stream and its documents begin and end.
+            // Ignore the events that mark stream and document boundaries.
             _ => Ok(None),
         }
     }
@@ -332,7 +334,7 @@ impl Builder {
         if self.open.len() == DEPTH_MAX {
             return Err(problem(at.line, "exceeded the maximum nesting depth"));
         }
-        self.open.push(Open {
+        self.open.push(OpenCollection {
             at,
             anchor,
             items: Vec::new(),
@@ -346,11 +348,11 @@ impl Builder {
         if anchor != 0 {
             self.anchors.insert(anchor, Rc::clone(&node));
         }
-        self.place(node)
+        self.add_to_parent(node)
     }
 
-    /// Puts a node into the collection that is open; without one it is the root.
-    fn place(&mut self, node: Rc<Node>) -> Option<Rc<Node>> {
+    /// Adds `node` to the innermost open collection. If no collection is open, returns `node` as the root.
+    fn add_to_parent(&mut self, node: Rc<Node>) -> Option<Rc<Node>> {
         match self.open.last_mut() {
             Some(open) => {
                 open.items.push(node);
@@ -361,7 +363,7 @@ impl Builder {
     }
 }
 
-impl Open {
+impl OpenCollection {
     fn close(self) -> Node {
         let kind = if self.is_mapping {
             let mut items = self.items.into_iter();
@@ -391,7 +393,7 @@ fn problem(line: usize, problem: &str) -> ConfigError {
     }
 }
 
-/// The parser's error in the words that users of the original know.
+/// Converts a parser error to the wording of MinIO KES.
 fn syntax_error(error: &ScanError) -> ConfigError {
     let info = error.info();
     let text = match info.split_once(", ") {
@@ -459,9 +461,9 @@ mod tests {
         }
     }
 
-    /// Each pair is the same document, first as the original takes it, then as the standard wants it.
+    /// Each test case has a non-standard document that MinIO KES accepts, and its equivalent in standard YAML.
     #[test]
-    fn what_the_original_reads_is_read() {
+    fn non_standard_yaml_that_minio_kes_accepts_is_parsed() {
         let table = [
             ("a:\tb", "a: b"),
             ("a:\t\t5", "a: 5"),
@@ -493,15 +495,15 @@ mod tests {
             ("a: b\u{feff}c", "a: \"b\u{feff}c\""),
         ];
         for (lenient, strict) in table {
-            let print = |text| parse_document(text).map(|root| root.print().expect("small"));
+            let print = |text| parse_document(text).map(|root| root.fingerprint().expect("small"));
             let (lenient_print, strict_print) = (print(lenient), print(strict));
             assert_eq!(lenient_print.expect(lenient), strict_print.expect(strict));
         }
     }
 
-    /// What the original refuses is no better for the parts of it that can be mended.
+    /// Fixing the tolerated syntax errors must not hide other errors, which MinIO KES rejects too.
     #[test]
-    fn other_faults_stay_faults() {
+    fn other_syntax_errors_are_still_rejected() {
         assert_eq!(
             error("a: \"b\"#c\nd: {\n\te: f}\ng:\n\th: i"),
             "yaml: line 5: found a tab character that violates indentation"
@@ -512,12 +514,12 @@ mod tests {
         );
     }
 
-    /// U+0092 was an apostrophe in a code page of Windows.
+    /// The control character U+0092 results from misreading a Windows-1252 apostrophe.
     #[test]
-    fn control_characters_are_no_fault() {
+    fn control_characters_are_accepted() {
         let print = |text: &str| {
             let root = parse_document(text).expect(text);
-            root.print().expect("small")
+            root.fingerprint().expect("small")
         };
         let commented = "# don\u{92}t\na: b # \u{1b}[0m\nc: d";
         assert_eq!(print(commented), print("a: b\nc: d"));
@@ -527,19 +529,19 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_mended_document_is_noticed() {
+    fn trailing_text_after_a_fixed_document_is_detected() {
         let document = super::parse_document("  a: \"b\"#c\nd: e").expect("YAML");
         assert_eq!(document.ignored_from.map(|at| at.line), Some(2));
     }
 
     #[test]
-    fn mending_has_an_end() {
+    fn the_number_of_syntax_fixes_is_bounded() {
         let text = format!("a: [{}]", "\"b\"#c\n,".repeat(100_000));
         assert!(error(&text).starts_with("yaml: line "));
     }
 
     #[test]
-    fn only_the_first_document_counts() {
+    fn only_the_first_document_is_parsed() {
         let root = parse_document("a: 1\n---\n\t@ ]broken: [\n").expect("YAML");
         assert!(matches!(&root.kind, Kind::Mapping(entries) if entries.len() == 1));
         assert!(parse_document("---\n").expect("YAML").is_null());
@@ -547,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_yaml_is_named() {
+    fn invalid_yaml_is_reported() {
         assert_eq!(error(""), "EOF");
         assert_eq!(error("# only a comment\n"), "EOF");
         assert_eq!(

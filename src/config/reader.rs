@@ -1,7 +1,7 @@
-//! Typed access to the YAML tree. Collects every type error and duplicate key in the shape of the
-//! original, resolves environment references, and notes keys that mean nothing.
+//! Typed access to the YAML tree. Collects type errors and duplicate keys in the format of MinIO KES, resolves
+//! environment references, and warns about unknown keys.
 //!
-//! It bounds its work: aliases make a small file stand for a huge document.
+//! The amount of work is limited, because aliases can expand a small file into a huge document.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -9,47 +9,47 @@ use std::rc::Rc;
 use zeroize::Zeroizing;
 
 use crate::base::secret::SecretString;
-use crate::base::typed;
+use crate::base::user_input;
 use crate::config::duration::GoDuration;
 use crate::config::env::{Lookup, reference};
 use crate::config::error::ConfigError;
 use crate::config::node::{Kind, Node, Position, Scalar, Tag};
-use crate::config::section::{Ignored, Section};
+use crate::config::section::{IgnoredKey, Section};
 
-/// Work done: nodes looked at, long texts counting for more. A file of the greatest size takes less
-/// unless aliases multiply it.
+/// Maximum number of node visits while reading a document. A long string counts as several visits. Only YAML aliases
+/// can make a file of permitted size exceed this limit.
 const VISITS_MAX: usize = 1_200_000;
 
-/// How deep merge keys may lead to mappings with merge keys.
+/// Maximum nesting depth of merge keys (`<<`).
 const MERGE_DEPTH_MAX: usize = 16;
 
-/// Warnings kept; a file with more has other problems.
+/// Maximum number of warnings that are kept.
 pub(super) const WARNINGS_MAX: usize = 100;
 
-/// Type errors kept.
-const ISSUES_MAX: usize = 100;
+/// Maximum number of type errors that are kept.
+const TYPE_ERRORS_MAX: usize = 100;
 
-/// A scalar that was given in the file, environment references resolved.
+/// A scalar from the file, with environment references resolved.
 struct Value {
     text: Zeroizing<String>,
     tag: Tag,
 }
 
-/// What was noted of a document that can be read, one line each, in its order.
-pub(super) struct Notes {
-    /// What is accepted, but probably not meant.
+/// One-line warnings from a successfully read document, in file order.
+pub(super) struct ReaderWarnings {
+    /// Warnings about settings that are accepted but probably unintended.
     pub(super) warnings: Vec<String>,
-    /// Those of the warnings that may explain an error.
+    /// Warnings that are also shown with a configuration error, because they may explain it.
     pub(super) hints: Vec<String>,
 }
 
-/// Reads one document.
+/// Reads typed values from a YAML document, and collects errors and warnings.
 pub(super) struct Reader<'a> {
     env: Lookup<'a>,
     issues: Vec<(Position, String)>,
     missing: Option<(Position, String)>,
     warnings: Vec<(Position, String)>,
-    /// Those of the warnings that may explain an error.
+    /// Warnings that are also shown with a configuration error, because they may explain it.
     hints: Vec<(Position, String)>,
     visits: usize,
 }
@@ -66,13 +66,14 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Where variables are looked up.
+    /// Returns the function that looks up environment variables.
     pub(super) fn environment(&self) -> Lookup<'a> {
         self.env
     }
 
-    /// Ends the reading: what was noted, or the errors. A missing variable hides type errors.
-    pub(super) fn finish(self) -> Result<Notes, ConfigError> {
+    /// Finishes reading and returns the collected warnings. Fails if any error was recorded. A missing environment
+    /// variable takes precedence over type errors.
+    pub(super) fn finish(self) -> Result<ReaderWarnings, ConfigError> {
         if self.visits > VISITS_MAX {
             return Err(ConfigError::ExcessiveAliasing);
         }
@@ -82,24 +83,24 @@ impl<'a> Reader<'a> {
                 line: at.line,
             });
         }
-        let hints = in_order(self.hints);
+        let hints = sort_by_position(self.hints);
         if !self.issues.is_empty() {
-            return Err(ConfigError::Types(in_order(self.issues)).explained(hints));
+            return Err(ConfigError::Types(sort_by_position(self.issues)).with_hints(hints));
         }
-        Ok(Notes {
-            warnings: in_order(self.warnings),
+        Ok(ReaderWarnings {
+            warnings: sort_by_position(self.warnings),
             hints,
         })
     }
 
-    /// Notes something that is accepted, but probably not meant.
+    /// Records a warning about a setting that is accepted but probably unintended.
     pub(super) fn warn(&mut self, at: Position, text: String) {
         if self.warnings.len() < WARNINGS_MAX {
             self.warnings.push((at, text));
         }
     }
 
-    /// Notes such a thing that may also explain an error.
+    /// Records a warning that may help to explain a configuration error.
     pub(super) fn hint(&mut self, at: Position, text: String) {
         if self.hints.len() < WARNINGS_MAX {
             self.hints.push((at, text.clone()));
@@ -107,14 +108,14 @@ impl<'a> Reader<'a> {
         self.warn(at, text);
     }
 
-    /// Notes something that cannot be.
-    pub(super) fn issue(&mut self, at: Position, text: String) {
-        if self.issues.len() < ISSUES_MAX {
+    /// Records an error.
+    pub(super) fn record_error(&mut self, at: Position, text: String) {
+        if self.issues.len() < TYPE_ERRORS_MAX {
             self.issues.push((at, text));
         }
     }
 
-    /// Counts a node; `false` once there were too many.
+    /// Counts a visit to `node`. Returns `false` once `VISITS_MAX` is exceeded.
     fn visit(&mut self, node: &Node) -> bool {
         if self.visits <= VISITS_MAX {
             self.visits += 1 + node.scalar().map_or(0, |scalar| scalar.text.len() / 64);
@@ -122,7 +123,7 @@ impl<'a> Reader<'a> {
         self.visits <= VISITS_MAX
     }
 
-    /// Reads a mapping. Null gives `None`; so does anything else but a mapping, which is an error.
+    /// Reads a mapping. Returns `None` for null. For any other type, records an error and returns `None`.
     pub(super) fn section(&mut self, node: &Rc<Node>, path: &str, kind: &str) -> Option<Section> {
         if !self.visit(node) || node.is_null() {
             return None;
@@ -162,7 +163,7 @@ impl<'a> Reader<'a> {
                 unique = false;
                 let text = scalar.text.as_str();
                 let text = format!("mapping key {text:?} already defined at line {first}");
-                self.issue(key.at, text);
+                self.record_error(key.at, text);
             } else {
                 lines.insert(&scalar.text, key.at.line);
             }
@@ -170,11 +171,11 @@ impl<'a> Reader<'a> {
         unique
     }
 
-    /// Puts the entries of a mapping into `section` unless their key is there already, first its
-    /// own, then those of its merge keys, the first of several winning.
+    /// Adds a mapping's entries to `section`, skipping keys that are already present. Direct entries come first,
+    /// followed by entries from YAML merge keys (`<<`) in order.
     fn collect(&mut self, node: &Rc<Node>, section: &mut Section, depth: usize) {
         let Kind::Mapping(entries) = &node.kind else {
-            self.issue(
+            self.record_error(
                 node.at,
                 "map merge requires map or sequence of maps as the value".to_owned(),
             );
@@ -210,12 +211,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Ends a section with a fixed set of keys: notes those that nobody asked for.
+    /// Reports the unread keys in `section` as unknown. Call this after reading a section that has a fixed set of keys.
     pub(super) fn close(&mut self, section: &Section) {
-        for (at, text) in section.misplaced() {
-            self.issue(at, text);
+        for (at, text) in section.misplaced_section_errors() {
+            self.record_error(at, text);
         }
-        for Ignored { at, text, is_hint } in section.ignored() {
+        for IgnoredKey { at, text, is_hint } in section.unknown_key_warnings() {
             match is_hint {
                 true => self.hint(at, text),
                 false => self.warn(at, text),
@@ -223,7 +224,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The items of the list under `key`, null ones left out.
+    /// Returns the non-null items of the list under `key`.
     pub(super) fn list(
         &mut self,
         section: &mut Section,
@@ -253,14 +254,14 @@ impl<'a> Reader<'a> {
         present
     }
 
-    /// A list of texts, environment references resolved.
+    /// Reads a list of strings and resolves environment references.
     pub(super) fn strings(&mut self, section: &mut Section, key: &'static str) -> Vec<String> {
         let items = self.list(section, key, "[]string");
         let values = items.iter().filter_map(|item| self.value(item, "string"));
         values.map(|value| value.text.as_str().to_owned()).collect()
     }
 
-    /// A list of texts, or a text with commas in it.
+    /// Reads a list of strings or a single comma-separated string.
     pub(super) fn comma_separated(
         &mut self,
         section: &mut Section,
@@ -273,11 +274,11 @@ impl<'a> Reader<'a> {
             true => self.strings(section, key),
             false => vec![self.string(section, key)],
         };
-        let items = texts.iter().flat_map(|text| typed::parts(text));
+        let items = texts.iter().flat_map(|text| user_input::split_list(text));
         items.map(str::to_owned).collect()
     }
 
-    /// A list of texts that are taken as they are, with where they stand.
+    /// Reads a list of strings with their positions, without resolving environment references.
     pub(super) fn literals(
         &mut self,
         section: &mut Section,
@@ -296,13 +297,13 @@ impl<'a> Reader<'a> {
         texts
     }
 
-    /// A text; empty if there is none.
+    /// Reads a string. Returns an empty string if `key` is missing.
     pub(super) fn string(&mut self, section: &mut Section, key: &'static str) -> String {
         std::mem::take(&mut *self.text_of(section, key))
     }
 
-    /// A text that nobody may see; empty if there is none. No secret ends in a line break, but files and variables
-    /// with one do.
+    /// Reads a secret, or returns an empty one if `key` is missing. Strips trailing line breaks, which often come from
+    /// files and environment variables.
     pub(super) fn secret(&mut self, section: &mut Section, key: &'static str) -> SecretString {
         let mut text = self.text_of(section, key);
         let end = text.trim_end_matches(['\r', '\n']).len();
@@ -316,18 +317,18 @@ impl<'a> Reader<'a> {
         value.map_or_else(Zeroizing::default, |value| value.text)
     }
 
-    /// The text that is `node`; empty if it is nothing.
+    /// Reads `node` as a string. Null yields an empty string.
     pub(super) fn text(&mut self, node: &Rc<Node>) -> String {
         let value = self.value(node, "string");
         value.map_or_else(String::new, |value| value.text.as_str().to_owned())
     }
 
-    /// A duration; zero if there is none. A bare number is none, not even 0.
+    /// Reads a duration, or returns zero if `key` is missing. A unit is required, even for 0.
     pub(super) fn duration(&mut self, section: &mut Section, key: &'static str) -> GoDuration {
         self.optional_duration(section, key).unwrap_or_default()
     }
 
-    /// A duration, where zero is not the same as none.
+    /// Reads a duration. Returns `None` if `key` is missing or invalid.
     pub(super) fn optional_duration(
         &mut self,
         section: &mut Section,
@@ -346,7 +347,7 @@ impl<'a> Reader<'a> {
         parsed
     }
 
-    /// A boolean; `false` if there is none. The words of YAML 1.1 count, quoted or not.
+    /// Reads a boolean, which is `false` if `key` is missing. Accepts the YAML 1.1 spellings, quoted or not.
     pub(super) fn boolean(&mut self, section: &mut Section, key: &'static str) -> bool {
         const KIND: &str = "bool";
         let Some(node) = section.take(key) else {
@@ -368,7 +369,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The scalar in `node`; `None` if it is null, or no scalar, which is an error.
+    /// Reads the scalar in `node`. Returns `None` for null. For a non-scalar, records an error and returns `None`.
     fn value(&mut self, node: &Rc<Node>, kind: &str) -> Option<Value> {
         if !self.visit(node) || node.is_null() {
             return None;
@@ -378,7 +379,7 @@ impl<'a> Reader<'a> {
             return None;
         };
         if *tag == Tag::Binary {
-            self.issue(node.at, mismatch_text("!!binary", kind));
+            self.record_error(node.at, mismatch_text("!!binary", kind));
             return None;
         }
         let Some(name) = reference(text) else {
@@ -411,7 +412,7 @@ impl<'a> Reader<'a> {
                 return self.scalar_mismatch(node.at, scalar.tag, &scalar.text, kind);
             }
         };
-        self.issue(node.at, mismatch_text(found, kind));
+        self.record_error(node.at, mismatch_text(found, kind));
     }
 
     fn scalar_mismatch(&mut self, at: Position, tag: Tag, text: &str, kind: &str) {
@@ -422,11 +423,11 @@ impl<'a> Reader<'a> {
             text.to_owned()
         };
         let found = format!("{} `{shown}`", tag.name());
-        self.issue(at, mismatch_text(&found, kind));
+        self.record_error(at, mismatch_text(&found, kind));
     }
 }
 
-/// The text of the original, and what to write where its names of types do not say that.
+/// Formats a type error as MinIO KES does. Adds advice if the Go type name in the message wouldn't help the user.
 fn mismatch_text(found: &str, kind: &str) -> String {
     let advice = match kind {
         "time.Duration" => "; write a number with a unit, such as 5m",
@@ -437,7 +438,7 @@ fn mismatch_text(found: &str, kind: &str) -> String {
     format!("cannot unmarshal {found} into {kind}{advice}")
 }
 
-fn in_order(mut notes: Vec<(Position, String)>) -> Vec<String> {
+fn sort_by_position(mut notes: Vec<(Position, String)>) -> Vec<String> {
     notes.sort();
     let lines = notes.into_iter();
     lines
@@ -445,7 +446,7 @@ fn in_order(mut notes: Vec<(Position, String)>) -> Vec<String> {
         .collect()
 }
 
-/// Whether what stands where the mapping `path` should be may be a secret that slipped to the left.
+/// Returns whether a misplaced scalar at `path`, where a mapping is expected, could be a wrongly indented secret.
 fn may_be_secret(path: &str) -> bool {
     path.starts_with("keystore.")
         || path.starts_with("cluster.root_key")

@@ -1,5 +1,5 @@
-//! From what was written to what it means. The checks stand in the order in which they report: the
-//! first that fails is the one that users see.
+//! Validates the settings of the file and builds the `Config`. The order of the checks matters, because users only see
+//! the first failure.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -8,23 +8,24 @@ use http::HeaderName;
 
 use crate::base::identity::Identity;
 use crate::base::name::is_valid_name;
-use crate::config::audit::AuditFile;
-use crate::config::cluster::ClusterFile;
+use crate::config::audit::RawAuditConfig;
+use crate::config::cluster::RawClusterConfig;
 use crate::config::error::ConfigError;
-use crate::config::file::{ApiFile, File, MigrateFile, PolicyFile, TlsFile};
-use crate::config::identities::Identities;
+use crate::config::file::{File, RawMigrateConfig, RawPolicyConfig, RawRouteConfig, RawTlsConfig};
+use crate::config::identities::IdentityReader;
 use crate::config::level::Level;
 use crate::config::{
-    ApiConfig, Config, KeystoreConfig, LogConfig, LogFormat, MigrateConfig, PolicyConfig, TlsConfig,
+    Config, KeystoreConfig, LogConfig, LogFormat, MigrateConfig, PolicyConfig, RouteConfig,
+    TlsConfig,
 };
 use crate::telemetry::levels::Module;
 
-/// Gives the file its meaning.
+/// Validates `file` and converts it to a `Config`.
 pub(super) fn resolve(file: File) -> Result<Config, ConfigError> {
     if file.admin.is_empty() {
         return Err(ConfigError::NoAdmin);
     }
-    let mut identities = Identities::new(&file);
+    let mut identities = IdentityReader::new(&file);
     let admin = identities.admin(&file.admin);
     let tls = resolve_tls(file.tls, &admin, &mut identities)?;
     let proxy_warning = header_warning(&tls);
@@ -47,7 +48,7 @@ pub(super) fn resolve(file: File) -> Result<Config, ConfigError> {
     }
     let allow_missing_keys = file.keystore.allow_missing_keys;
     let keystore = file.keystore.resolve()?;
-    let cluster = file.cluster.map(ClusterFile::resolve).transpose()?;
+    let cluster = file.cluster.map(RawClusterConfig::resolve).transpose()?;
     let keystore = match (keystore, &cluster) {
         (None, Some(cluster)) if cluster.migrate => {
             return Err(ConfigError::Cluster {
@@ -55,7 +56,8 @@ pub(super) fn resolve(file: File) -> Result<Config, ConfigError> {
                 problem: "needs the section `keystore`, to migrate to or from".to_owned(),
             });
         }
-        // Names are kept apart at the central server, and a second cluster in front of it has nothing to keep.
+        // Reject a cluster whose keystore is another KES server. That server already keeps key names unique, so the
+        // cluster would have nothing to store.
         (Some(KeystoreConfig::Kes(_)), Some(_)) => {
             return Err(ConfigError::Keystore {
                 store: "kes",
@@ -81,7 +83,7 @@ pub(super) fn resolve(file: File) -> Result<Config, ConfigError> {
         None => None,
     };
     let telemetry = file.telemetry.resolve()?;
-    let audit = file.audit.map(AuditFile::resolve).transpose()?;
+    let audit = file.audit.map(RawAuditConfig::resolve).transpose()?;
     Ok(Config {
         address: (!file.address.is_empty()).then_some(file.address),
         admin,
@@ -94,7 +96,7 @@ pub(super) fn resolve(file: File) -> Result<Config, ConfigError> {
         log,
         keys,
         keystore,
-        keystore_print: file.keystore_print,
+        keystore_fingerprint: file.keystore_fingerprint,
         allow_missing_keys,
         migrate,
         cluster,
@@ -110,7 +112,7 @@ pub(super) fn resolve(file: File) -> Result<Config, ConfigError> {
 }
 
 fn resolve_migrate(
-    file: MigrateFile,
+    file: RawMigrateConfig,
     to: &KeystoreConfig,
     is_in_cluster: bool,
 ) -> Result<MigrateConfig, ConfigError> {
@@ -130,14 +132,14 @@ fn resolve_migrate(
     }
     Ok(MigrateConfig {
         from,
-        from_print: file.from_print,
+        from_fingerprint: file.from_fingerprint,
     })
 }
 
 fn resolve_tls(
-    file: TlsFile,
+    file: RawTlsConfig,
     admin: &Identity,
-    identities: &mut Identities,
+    identities: &mut IdentityReader,
 ) -> Result<TlsConfig, ConfigError> {
     if file.key.is_empty() {
         return Err(ConfigError::NoPrivateKey);
@@ -145,7 +147,7 @@ fn resolve_tls(
     if file.cert.is_empty() {
         return Err(ConfigError::NoCertificate);
     }
-    // Tools that write YAML make `true` of `on`.
+    // Tools that write YAML turn `on` into `true`.
     let verify_clients = match file.auth.trim().to_lowercase().as_str() {
         "on" | "true" | "yes" => true,
         "off" | "false" | "no" | "" => false,
@@ -166,8 +168,8 @@ fn resolve_tls(
     })
 }
 
-/// What to say of proxies that have no header for the certificates of their clients. There is no default, as in the
-/// original.
+/// Returns a warning if proxies are configured but the client certificate header is missing or invalid. As in MinIO
+/// KES, the header has no default.
 fn header_warning(tls: &TlsConfig) -> Option<String> {
     let problem = match &tls.proxy_cert_header {
         None => "is not set",
@@ -176,7 +178,7 @@ fn header_warning(tls: &TlsConfig) -> Option<String> {
         }
         Some(_) => return None,
     };
-    let has_proxies = tls.proxy_identities.iter().any(Identity::is_of_key);
+    let has_proxies = tls.proxy_identities.iter().any(Identity::is_key_hash);
     has_proxies.then(|| {
         format!(
             "'tls.proxy.header.cert' {problem}, so all requests from 'tls.proxy.identities' are rejected; set it to the \
@@ -186,10 +188,10 @@ fn header_warning(tls: &TlsConfig) -> Option<String> {
 }
 
 fn resolve_policies(
-    files: Vec<PolicyFile>,
+    files: Vec<RawPolicyConfig>,
     admin: &Identity,
     proxies: &[Identity],
-    identities: &mut Identities,
+    identities: &mut IdentityReader,
 ) -> Result<Vec<PolicyConfig>, ConfigError> {
     let proxies: HashSet<&Identity> = proxies.iter().collect();
     let mut policies = Vec::new();
@@ -244,7 +246,7 @@ fn resolve_format(text: &str) -> Result<LogFormat, ConfigError> {
     }
 }
 
-fn resolve_apis(files: Vec<ApiFile>) -> Result<Vec<ApiConfig>, ConfigError> {
+fn resolve_apis(files: Vec<RawRouteConfig>) -> Result<Vec<RouteConfig>, ConfigError> {
     let mut apis = Vec::new();
     for file in files {
         let Some(timeout) = file.timeout.to_std() else {
@@ -253,7 +255,7 @@ fn resolve_apis(files: Vec<ApiFile>) -> Result<Vec<ApiConfig>, ConfigError> {
                 path: file.path,
             });
         };
-        apis.push(ApiConfig {
+        apis.push(RouteConfig {
             path: file.path,
             skip_auth: file.skip_auth,
             timeout: (timeout > Duration::ZERO).then_some(timeout),
@@ -269,7 +271,7 @@ fn check_keys(names: &[String]) -> Result<(), ConfigError> {
             return Err(ConfigError::DuplicateKey(name.clone()));
         }
     }
-    // The original creates such keys in some keystores, where no API call can ever reach them.
+    // With some keystores, MinIO KES creates keys with invalid names, which no API call can access.
     for name in names {
         if !is_valid_name(name) {
             return Err(ConfigError::KeyName(name.clone()));

@@ -1,58 +1,59 @@
-//! One mapping of the configuration while it is read: what it has, and what was asked for.
+//! Tracks which keys of a configuration mapping have been read, in order to report the unknown ones.
 
 use std::collections::HashMap;
 use std::rc::Rc;
 
 use crate::config::node::{Kind, Node, Position};
 
-/// A mapping under read: its entries by key, merge keys resolved.
+/// A YAML mapping that is being read, with its merge keys (`<<`) resolved.
 pub(super) struct Section {
-    /// Key path from the root, empty for the root itself.
+    /// Path of this section in the document. Empty for the root section.
     pub(super) path: String,
     entries: Vec<(Rc<Node>, Rc<Node>)>,
     index: HashMap<String, usize>,
     taken: Vec<&'static str>,
 }
 
-/// Of settings that change nothing, and so explain no error.
-const FIXED_DELAY: &str = "remove it, the retry delay is fixed";
+/// Advice for the obsolete `retry` settings. It is never shown as a hint for an error, because these settings have no
+/// effect.
+const RETRY_ADVICE: &str = "remove it, the retry delay is fixed";
 
-/// Keys that had a meaning in older versions: path, what to say.
-const LEGACY: [(&str, &str); 6] = [
+/// Deprecated configuration keys. Each entry holds the key's path and advice for the user.
+const LEGACY_KEYS: [(&str, &str); 6] = [
     ("root", "move its value to 'admin.identity'"),
     ("policy.*.paths", "rename it to 'allow'"),
     (
         "keystore.generic",
         "use another keystore, plugins are no longer supported",
     ),
-    ("keystore.vault.approle.retry", FIXED_DELAY),
-    ("keystore.vault.kubernetes.retry", FIXED_DELAY),
-    ("keystore.gemalto.keysecure.credentials.retry", FIXED_DELAY),
+    ("keystore.vault.approle.retry", RETRY_ADVICE),
+    ("keystore.vault.kubernetes.retry", RETRY_ADVICE),
+    ("keystore.gemalto.keysecure.credentials.retry", RETRY_ADVICE),
 ];
 
-/// Sections that say where keys are. Without one of them a server would take another keystore, perhaps an empty one,
-/// for the right one: they are never ignored.
-const PLACES_OF_KEYS: [&str; 3] = ["keystore", "migrate", "cluster"];
+/// Sections that determine where keys are stored. Misplacing one is an error instead of a warning, because the server
+/// would otherwise use the wrong keystore, possibly an empty one.
+const KEY_STORAGE_SECTIONS: [&str; 3] = ["keystore", "migrate", "cluster"];
 
 #[cfg(test)]
 thread_local! {
-    /// The path of each key that this thread asked a section for: what the code reads.
-    pub(super) static ASKED: std::cell::RefCell<std::collections::BTreeSet<String>> =
+    /// Paths of all keys that this thread has tried to read from a section.
+    pub(super) static REQUESTED_PATHS: std::cell::RefCell<std::collections::BTreeSet<String>> =
         const { std::cell::RefCell::new(std::collections::BTreeSet::new()) };
 }
 
-/// The keys that had a meaning in older versions.
+/// Returns the paths of the deprecated configuration keys.
 #[cfg(test)]
 pub(super) fn legacy_paths() -> impl Iterator<Item = &'static str> {
-    LEGACY.into_iter().map(|(path, _)| path)
+    LEGACY_KEYS.into_iter().map(|(path, _)| path)
 }
 
-/// A key that has no effect.
-pub(super) struct Ignored {
+/// A configuration key that has no effect.
+pub(super) struct IgnoredKey {
     pub(super) at: Position,
-    /// What to say of it.
+    /// Text of the warning.
     pub(super) text: String,
-    /// Whether that may explain an error.
+    /// Whether the warning may help to explain a configuration error.
     pub(super) is_hint: bool,
 }
 
@@ -66,7 +67,7 @@ impl Section {
         }
     }
 
-    /// Adds an entry, unless there is one with that name.
+    /// Adds an entry unless `name` is already present.
     pub(super) fn insert(&mut self, name: &str, key: &Rc<Node>, value: &Rc<Node>) {
         if !self.index.contains_key(name) {
             self.index.insert(name.to_owned(), self.entries.len());
@@ -74,22 +75,22 @@ impl Section {
         }
     }
 
-    /// The value under `key`, which thereby is a known one.
+    /// Returns the value under `key` and marks the key as known.
     pub(super) fn take(&mut self, key: &'static str) -> Option<Rc<Node>> {
         self.taken.push(key);
         #[cfg(test)]
-        ASKED.with_borrow_mut(|asked| asked.insert(self.path_of(key)));
+        REQUESTED_PATHS.with_borrow_mut(|asked| asked.insert(self.path_of(key)));
         let &entry = self.index.get(key)?;
         self.entries.get(entry).map(|(_, value)| Rc::clone(value))
     }
 
-    /// The value under `key`, without taking note of the question.
+    /// Returns the value under `key` without marking the key as known.
     pub(super) fn peek(&self, key: &str) -> Option<&Node> {
         let &entry = self.index.get(key)?;
         self.entries.get(entry).map(|(_, value)| &**value)
     }
 
-    /// The path from the root of the document to `key` in this section.
+    /// Returns the path from the document root to `key` in this section.
     pub(super) fn path_of(&self, key: &str) -> String {
         if self.path.is_empty() {
             key.to_owned()
@@ -98,7 +99,7 @@ impl Section {
         }
     }
 
-    /// The names and values of a section whose keys the user chooses.
+    /// Returns the entries of a section with user-defined keys.
     pub(super) fn into_entries(self) -> impl Iterator<Item = (String, Rc<Node>)> {
         self.entries.into_iter().filter_map(|(key, value)| {
             let name = key.scalar()?.text.as_str().to_owned();
@@ -106,9 +107,9 @@ impl Section {
         })
     }
 
-    /// Each key that nobody asked for, and its value. Keys of the root that start with `x-` are the user's own, a
-    /// place for anchors.
-    fn unknown(&self) -> impl Iterator<Item = (&Node, &str, &Node)> {
+    /// Returns the entries that were never read. Skips top-level `x-` keys, which are reserved for user-defined YAML
+    /// anchors.
+    fn unknown_entries(&self) -> impl Iterator<Item = (&Node, &str, &Node)> {
         self.entries.iter().filter_map(|(key, value)| {
             let name = key.scalar()?.text.as_str();
             let is_extension = self.path.is_empty() && name.starts_with("x-");
@@ -117,24 +118,24 @@ impl Section {
         })
     }
 
-    /// What to say of each unknown key that says where keys are, and stands where it has no effect.
-    pub(super) fn misplaced(&self) -> impl Iterator<Item = (Position, String)> {
-        self.unknown().filter_map(|(key, name, value)| {
-            let (path, right) = (self.path_of(name), right_place(name, value)?);
+    /// Returns an error message for each misplaced `keystore`, `migrate` or `cluster` section.
+    pub(super) fn misplaced_section_errors(&self) -> impl Iterator<Item = (Position, String)> {
+        self.unknown_entries().filter_map(|(key, name, value)| {
+            let (path, right) = (self.path_of(name), placement_advice(name, value)?);
             let text = format!("'{path}' has no effect here, and keys would be missing; {right}");
             Some((key.at, text))
         })
     }
 
-    /// What to say of each other unknown key.
-    pub(super) fn ignored(&self) -> impl Iterator<Item = Ignored> {
-        let unknown = self.unknown();
-        let others = unknown.filter(|(_, name, value)| right_place(name, value).is_none());
+    /// Returns a warning for each unknown key. Skips misplaced sections, which `misplaced_section_errors` reports.
+    pub(super) fn unknown_key_warnings(&self) -> impl Iterator<Item = IgnoredKey> {
+        let unknown = self.unknown_entries();
+        let others = unknown.filter(|(_, name, value)| placement_advice(name, value).is_none());
         others.map(|(key, name, _)| {
             let path = self.path_of(name);
-            let (advice, known) = (legacy_advice(&path), self.similar(name));
-            let explains = advice.is_some_and(|advice| advice != FIXED_DELAY);
-            // A keystore that does not exist is why none is specified.
+            let (advice, known) = (legacy_advice(&path), self.similar_known_key(name));
+            let explains = advice.is_some_and(|advice| advice != RETRY_ADVICE);
+            // A misspelled keystore type may be the cause of the error "no keystore specified".
             let is_hint = explains || known.is_some() || self.path == "keystore";
             let text = match (advice, known) {
                 (Some(advice), _) => {
@@ -145,7 +146,7 @@ impl Section {
                 }
                 (None, None) => format!("unknown key '{path}' ignored"),
             };
-            Ignored {
+            IgnoredKey {
                 at: key.at,
                 text,
                 is_hint,
@@ -153,19 +154,19 @@ impl Section {
         })
     }
 
-    /// The known key that differs from `name` in the case of letters only.
-    fn similar(&self, name: &str) -> Option<&'static str> {
+    /// Returns the known key that matches `name` case-insensitively, if any.
+    fn similar_known_key(&self, name: &str) -> Option<&'static str> {
         let mut known = self.taken.iter().copied();
         known.find(|known| known.eq_ignore_ascii_case(name))
     }
 }
 
-/// Where a section belongs that says where keys are.
-fn right_place(name: &str, value: &Node) -> Option<String> {
+/// Returns advice on where a misplaced key storage section belongs, or `None` if `name` is not such a section.
+fn placement_advice(name: &str, value: &Node) -> Option<String> {
     if !matches!(value.kind, Kind::Mapping(_)) {
         return None;
     }
-    let mut places = PLACES_OF_KEYS.into_iter();
+    let mut places = KEY_STORAGE_SECTIONS.into_iter();
     match places.find(|place| place.eq_ignore_ascii_case(name)) {
         Some(place) => Some(format!("use the top-level section '{place}'")),
         None if name == "from" => Some("move it to the top-level section 'migrate'".to_owned()),
@@ -174,7 +175,7 @@ fn right_place(name: &str, value: &Node) -> Option<String> {
 }
 
 fn legacy_advice(path: &str) -> Option<&'static str> {
-    LEGACY.into_iter().find_map(|(pattern, advice)| {
+    LEGACY_KEYS.into_iter().find_map(|(pattern, advice)| {
         let matches = match pattern.split_once('*') {
             Some((start, end)) => path.starts_with(start) && path.ends_with(end),
             None => path == pattern,

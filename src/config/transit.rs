@@ -1,4 +1,4 @@
-//! The section `transit`: the Vault transit API beside that of KES.
+//! The `transit` section, which enables the Vault transit API alongside the KES API.
 
 use crate::config::error::ConfigError;
 use crate::config::reader::Reader;
@@ -6,30 +6,30 @@ use crate::config::section::Section;
 
 const MOUNT_DEFAULT: &str = "transit";
 
-/// What the KES API and other parts of the Vault API have below `/v1/`.
-const TAKEN: [&str; 12] = [
+/// Path segments below `/v1/` that the KES API or other parts of the Vault API already use.
+const RESERVED_SEGMENTS: [&str; 12] = [
     "api", "auth", "cluster", "identity", "key", "live", "log", "metrics", "policy", "ready",
     "status", "sys",
 ];
 
-/// `transit`, if it is enabled.
+/// Settings of an enabled transit API.
 pub struct TransitConfig {
-    /// Where the API begins, below `/v1/`. Without slashes at its ends.
+    /// Mount path below `/v1/`, without leading or trailing slashes.
     pub mount: String,
-    /// Where it can be reached, if not where the KES API is.
+    /// Separate listen address, or `None` to share the address of the KES API.
     pub address: Option<String>,
 }
 
-/// The section as it was written.
+/// The `transit` section as written in the file.
 #[derive(Default)]
-pub(super) struct TransitFile {
+pub(super) struct RawTransitConfig {
     enabled: bool,
     address: String,
     mount: String,
 }
 
-impl TransitFile {
-    /// Reads the section `transit` of `root`.
+impl RawTransitConfig {
+    /// Reads the `transit` section of `root`.
     pub(super) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
         let mut file = Self::default();
         if let Some(mut transit) = reader.subsection(root, "transit") {
@@ -41,14 +41,16 @@ impl TransitFile {
         file
     }
 
-    /// Gives it its meaning.
+    /// Validates the section. Returns `None` if the transit API is disabled.
     pub(super) fn resolve(self) -> Result<Option<TransitConfig>, ConfigError> {
         let mount = match self.mount.trim_matches('/') {
             "" => MOUNT_DEFAULT,
             mount => mount,
         };
         let mut segments = mount.split('/');
-        let is_taken = segments.next().is_some_and(|first| TAKEN.contains(&first));
+        let is_taken = segments
+            .next()
+            .is_some_and(|first| RESERVED_SEGMENTS.contains(&first));
         let is_path = mount.split('/').all(|segment| {
             !matches!(segment, "" | "." | "..")
                 && segment
@@ -70,17 +72,17 @@ mod tests {
     use super::*;
 
     fn mount(mount: &str) -> Result<String, String> {
-        let file = TransitFile {
+        let file = RawTransitConfig {
             enabled: true,
             mount: mount.to_owned(),
-            ..TransitFile::default()
+            ..RawTransitConfig::default()
         };
         let resolved = file.resolve().map_err(|error| error.to_string())?;
         Ok(resolved.expect("enabled").mount)
     }
 
     #[test]
-    fn mounts_are_paths_that_nothing_else_has() {
+    fn a_mount_must_be_a_valid_unreserved_path() {
         assert_eq!(mount("").as_deref(), Ok("transit"));
         assert_eq!(mount("/kms/transit/").as_deref(), Ok("kms/transit"));
         for bad in ["key", "sys/transit", "a//b", "a b", "../x", "a%2f"] {
@@ -90,7 +92,7 @@ mod tests {
             assert_eq!(mount(bad), Err(expected));
         }
         assert!(
-            TransitFile::default()
+            RawTransitConfig::default()
                 .resolve()
                 .is_ok_and(|resolved| resolved.is_none())
         );

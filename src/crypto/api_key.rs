@@ -1,4 +1,5 @@
-//! API keys: an Ed25519 key pair as one line of text, `kes:v1:` and base64 of type and seed.
+//! API keys, which encode an Ed25519 key pair. The text form is `kes:v1:` followed by a type byte and the seed in
+//! base64.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use zeroize::Zeroizing;
@@ -10,32 +11,32 @@ use crate::base::identity::Identity;
 use crate::base::redaction::API_KEY_PREFIX;
 use crate::base::secret::{Key256, SecretBytes, SecretString};
 
-/// The only type of API key: Ed25519.
+/// Type byte for Ed25519, the only supported API key type.
 const TYPE_ED25519: u8 = 0;
 
-/// The SubjectPublicKeyInfo (RFC 8410) of an Ed25519 key up to the public key.
+/// The bytes that precede the public key in an Ed25519 SubjectPublicKeyInfo (RFC 8410).
 const SPKI_HEAD: [u8; 12] = [
     0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
 ];
 
-/// The PKCS#8 form, version 1 (RFC 8410), of an Ed25519 key up to the seed.
+/// DER prefix that precedes the seed in a PKCS#8 v1 Ed25519 key (RFC 8410).
 const PKCS8_HEAD: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// The content of the AlgorithmIdentifier of Ed25519.
+/// DER content of the Ed25519 AlgorithmIdentifier.
 const ED25519_ALGORITHM: [u8; 5] = [0x06, 0x03, 0x2b, 0x65, 0x70];
 
-/// The text is not an API key.
+/// Error from parsing an API key.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ApiKeyError {
-    /// What follows the prefix is not base64.
+    /// The text after the prefix is not base64.
     #[error(transparent)]
     NotBase64(#[from] IllegalBase64),
-    /// Not the 33 bytes of type and seed.
+    /// The decoded type and seed are not 33 bytes long.
     #[error("kes: invalid API key: invalid length")]
     InvalidLength,
-    /// A type of key that is not known.
+    /// The key type is unknown.
     #[error("kes: invalid API key: unsupported type")]
     UnsupportedType,
 }
@@ -48,11 +49,11 @@ pub struct ApiKey {
 }
 
 impl ApiKey {
-    /// Parses the text of an API key, with or without its prefix.
+    /// Parses an API key, with or without its prefix.
     ///
     /// # Errors
     ///
-    /// [`ApiKeyError`] if it is none.
+    /// [`ApiKeyError`] if `text` is not a valid API key.
     pub fn parse(text: &str) -> Result<Self, ApiKeyError> {
         let encoded = text.strip_prefix(API_KEY_PREFIX).unwrap_or(text);
         let decoded = Zeroizing::new(base64::decode(encoded.as_bytes())?);
@@ -64,28 +65,28 @@ impl ApiKey {
         Ok(Self::from_seed(seed))
     }
 
-    /// A fresh key.
+    /// Generates a random API key.
     ///
     /// # Errors
     ///
-    /// [`RandomError`] if the operating system has no random bytes.
+    /// [`RandomError`] if the system's random number generator fails.
     pub fn generate() -> Result<Self, RandomError> {
         Ok(Self::from_seed(Key256::new(random::array()?)))
     }
 
-    /// The key with this Ed25519 seed (RFC 8032).
+    /// Creates an API key from an Ed25519 seed (RFC 8032).
     pub fn from_seed(seed: Key256) -> Self {
         let mut public_key = [0; 32];
         public_key.copy_from_slice(key_pair(&seed).public_key().as_ref());
         Self { seed, public_key }
     }
 
-    /// The secret.
+    /// Returns the secret Ed25519 seed.
     pub fn seed(&self) -> &Key256 {
         &self.seed
     }
 
-    /// The canonical text, which [`Self::parse`] reads.
+    /// Returns the canonical text form, which [`Self::parse`] accepts.
     pub fn to_text(&self) -> SecretString {
         let mut bytes = Zeroizing::new([TYPE_ED25519; 33]);
         bytes[1..].copy_from_slice(self.seed.as_slice());
@@ -95,12 +96,12 @@ impl ApiKey {
         SecretString::new(text)
     }
 
-    /// The public key.
+    /// Returns the Ed25519 public key.
     pub fn public_key(&self) -> [u8; 32] {
         self.public_key
     }
 
-    /// The SubjectPublicKeyInfo of the public key.
+    /// Returns the public key as a DER-encoded SubjectPublicKeyInfo.
     pub fn spki_der(&self) -> [u8; 44] {
         let mut spki = [0; 44];
         spki[..12].copy_from_slice(&SPKI_HEAD);
@@ -108,12 +109,12 @@ impl ApiKey {
         spki
     }
 
-    /// Whom a server takes the holder of this key for.
+    /// Returns the identity of a client that authenticates with this key.
     pub fn identity(&self) -> Identity {
-        Identity::of_spki(&self.spki_der())
+        Identity::from_spki(&self.spki_der())
     }
 
-    /// The key in PKCS#8, version 1.
+    /// Encodes the key as PKCS#8 version 1.
     pub fn to_pkcs8_der(&self) -> SecretBytes {
         let mut der = Vec::with_capacity(PKCS8_HEAD.len() + self.seed.len());
         der.extend_from_slice(&PKCS8_HEAD);
@@ -121,21 +122,21 @@ impl ApiKey {
         SecretBytes::new(der)
     }
 
-    /// Reads an Ed25519 key in PKCS#8, version 1 or 2; `None` if `der` is none.
+    /// Parses an Ed25519 key in PKCS#8 version 1 or 2. Returns `None` if `der` is anything else.
     ///
-    /// The public key that version 2 may carry is not compared.
+    /// The optional public key of version 2 is not verified.
     pub(super) fn from_pkcs8_der(der: &[u8]) -> Option<Self> {
-        let content = der::only(der::SEQUENCE, der)?;
+        let content = der::take_only_element(der::SEQUENCE, der)?;
         let (version, rest) = der::take(der::INTEGER, content)?;
         let (algorithm, rest) = der::take(der::SEQUENCE, rest)?;
         let (key, _attributes_and_public_key) = der::take(der::OCTET_STRING, rest)?;
         if !matches!(version, [0 | 1]) || algorithm != ED25519_ALGORITHM {
             return None;
         }
-        Key256::from_slice(der::only(der::OCTET_STRING, key)?).map(Self::from_seed)
+        Key256::from_slice(der::take_only_element(der::OCTET_STRING, key)?).map(Self::from_seed)
     }
 
-    /// The key pair, to sign with.
+    /// Returns the key pair for signing.
     pub(super) fn key_pair(&self) -> Ed25519KeyPair {
         key_pair(&self.seed)
     }
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn generated_keys_differ_and_survive_their_forms() {
+    fn generated_keys_are_unique_and_round_trip() {
         let key = ApiKey::generate().unwrap();
         assert!(*key.seed() != *ApiKey::generate().unwrap().seed());
         let read = ApiKey::parse(key.to_text().expose()).ok().unwrap();
@@ -231,7 +232,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_a_key_or_an_error(text in "(kes:v1:)?[A-Za-z0-9+/=\r\n]{0,60}|.{0,60}") {
+        fn parsing_arbitrary_text_never_panics(text in "(kes:v1:)?[A-Za-z0-9+/=\r\n]{0,60}|.{0,60}") {
             if let Ok(key) = ApiKey::parse(&text) {
                 let read = ApiKey::parse(key.to_text().expose()).ok().unwrap();
                 prop_assert!(read.seed() == key.seed());
@@ -239,7 +240,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_pkcs8_or_not(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn parsing_arbitrary_bytes_as_pkcs8_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
             let mut wrapped = PKCS8_HEAD.to_vec();
             wrapped.extend_from_slice(&bytes);
             ApiKey::from_pkcs8_der(&bytes);

@@ -1,5 +1,4 @@
-//! Sealing of what the cluster stores: nothing that opens a key lies on a disk, in a log or on the
-//! wire unsealed.
+//! Encryption of the cluster's stored data. Key material never reaches a disk, a log or the network unencrypted.
 
 mod backup_format;
 mod join_secret;
@@ -17,22 +16,22 @@ pub use backup_format::{
     BACKUP_HEAD_BYTES, BACKUP_RANDOM_BYTES, BackupError, BackupHeader, BackupReader, BackupWriter,
 };
 pub use join_secret::{JoinSecret, JoinSecretError};
-pub use key_share::{KeyShare, KeyShareError, ShareSet};
+pub use key_share::{KeyShare, KeyShareError, ShareSetMetadata};
 pub use key_text::KeyTextError;
 pub use root_key::{Keyring, RootKey, RootKeyError, RootKeyId};
 pub use sealer::{OpenError, SEAL_RANDOM_BYTES, Sealer, TooLarge};
-pub use share_relay::ShareRelay;
+pub use share_relay::ShareTransportKey;
 pub use wrapped_root_key::{InvalidWrappedKey, WRAPPED_KEY_PREFIX, WrappedRootKey};
 
 use serde::{Deserialize, Serialize};
 
-/// Number of a root key within its cluster; the first is 1.
+/// Sequence number of a root key within its cluster, starting at 1.
 pub type Epoch = u32;
 
-/// The epoch of the root key that a cluster is founded with.
+/// Epoch of the root key that a cluster is created with.
 pub const FIRST_EPOCH: Epoch = 1;
 
-/// The id of a cluster, drawn at random when it is founded. Not secret.
+/// Random ID that a cluster gets when it is created. Not secret.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub [u8; 16]);
 
@@ -48,10 +47,10 @@ impl std::fmt::Debug for ClusterId {
     }
 }
 
-/// Version, epoch, salt, nonce and tag: what a sealed record has at least.
+/// Size overhead of an encrypted record: version, epoch, salt, nonce and tag.
 const OVERHEAD: usize = 1 + 4 + 16 + 12 + 16;
 
-/// The epoch that `sealed` was sealed under; `None` if it is not in the form of a sealed record.
+/// Returns the epoch (sequence number) of the root key that encrypted a record, or `None` if the record is malformed.
 pub fn epoch_of(sealed: &[u8]) -> Option<Epoch> {
     if sealed.len() < OVERHEAD {
         return None;

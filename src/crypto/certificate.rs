@@ -1,7 +1,7 @@
-//! X.509: certificates of our own, and what the server reads off those of others.
+//! Creates self-signed X.509 certificates and extracts fields from peer certificates.
 //!
-//! Reading never vouches for a certificate: it checks no signature, no validity and no chain. A
-//! certificate that says something twice or in a form that does not parse is refused, not skipped.
+//! Extraction doesn't verify the signature, validity period or chain. A certificate is rejected if a needed extension
+//! is duplicated or malformed.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -26,34 +26,34 @@ use super::api_key::ApiKey;
 use super::random::{self, RandomError};
 use crate::base::identity::Identity;
 
-/// The end of the year 9999, the last time that X.509 can write, in seconds since 1970.
+/// Latest Unix time that X.509 can represent: the end of the year 9999.
 const LAST_TIME_SECONDS: u64 = 253_402_300_799;
 
-/// The object identifier of the extension BasicConstraints.
+/// Object identifier of the BasicConstraints extension.
 const BASIC_CONSTRAINTS: [u64; 4] = [2, 5, 29, 19];
 
-/// An empty SEQUENCE: BasicConstraints of a certificate that is no CA.
+/// An empty SEQUENCE, which is the BasicConstraints value of a non-CA certificate.
 const EMPTY_SEQUENCE: [u8; 2] = [0x30, 0x00];
 
-/// A certificate cannot be made or read.
+/// Error from creating or parsing a certificate.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum CertificateError {
-    /// Not the DER of a certificate.
+    /// The input is not a DER-encoded certificate.
     #[error("x509: malformed certificate")]
     Malformed,
-    /// A certificate, and more.
+    /// The certificate is followed by extra data.
     #[error("x509: trailing data after the certificate")]
     TrailingData,
-    /// An extension that does not parse or occurs twice.
+    /// The named extension is malformed or occurs twice.
     #[error("x509: certificate with an invalid {0} extension")]
     InvalidExtension(&'static str),
-    /// A DNS name that is not ASCII.
+    /// A DNS name is not ASCII.
     #[error("x509: invalid DNS name '{0}': not ASCII")]
     InvalidDnsName(String),
-    /// A certificate that would outlive the year 9999.
+    /// The certificate would expire after the year 9999.
     #[error("x509: certificate lifetime is too long")]
     LifetimeTooLong,
-    /// No serial number.
+    /// Generating the serial number failed.
     #[error(transparent)]
     Random(#[from] RandomError),
     /// The certificate cannot be signed.
@@ -61,22 +61,22 @@ pub enum CertificateError {
     Signing(rcgen::Error),
 }
 
-/// What a new certificate says.
+/// Contents of a new certificate.
 #[derive(Clone, Copy, Debug)]
 pub struct CertificateRequest<'a> {
-    /// The common name of the subject; without one it is the identity of the key.
+    /// Common name of the subject. Defaults to the identity of the key.
     pub common_name: Option<&'a str>,
-    /// Alternative names: host names.
+    /// DNS names to include as subject alternative names.
     pub dns: &'a [String],
-    /// Alternative names: addresses.
+    /// IP addresses to include as subject alternative names.
     pub ips: &'a [IpAddr],
-    /// How long the certificate is valid, from now on.
+    /// Lifetime of the certificate, counted from now.
     pub not_after: Duration,
-    /// Whether it is fit for servers, too. For clients it always is.
+    /// Whether the certificate allows server authentication. It always allows client authentication.
     pub server_auth: bool,
 }
 
-/// Makes a certificate for `key`, signed by itself: X.509 v3, no CA.
+/// Creates a self-signed, non-CA X.509 v3 certificate for `key`.
 ///
 /// # Errors
 ///
@@ -99,7 +99,7 @@ pub fn self_signed(
             .extended_key_usages
             .push(ExtendedKeyUsagePurpose::ServerAuth);
     }
-    // Not IsCa::ExplicitNoCa, which would add a subject key identifier.
+    // Avoid `IsCa::ExplicitNoCa`, which would add a subject key identifier.
     let mut no_ca = CustomExtension::from_oid_content(&BASIC_CONSTRAINTS, EMPTY_SEQUENCE.to_vec());
     no_ca.set_criticality(true);
     params.custom_extensions = vec![no_ca];
@@ -114,20 +114,20 @@ pub fn self_signed(
     Ok(certificate.der().clone())
 }
 
-/// When a certificate expires, in seconds since 1970.
+/// Returns the expiry time of a certificate in seconds since 1970.
 ///
 /// # Errors
 ///
-/// [`CertificateError::Malformed`] if it does not parse.
+/// [`CertificateError::Malformed`] if the certificate can't be parsed.
 pub fn not_after(der: &CertificateDer<'_>) -> Result<i64, CertificateError> {
     Ok(*validity(der)?.end())
 }
 
-/// From when until when a certificate is valid, in seconds since 1970.
+/// Returns the validity period of a certificate in seconds since 1970.
 ///
 /// # Errors
 ///
-/// [`CertificateError::Malformed`] if it does not parse.
+/// [`CertificateError::Malformed`] if the certificate can't be parsed.
 pub fn validity(der: &CertificateDer<'_>) -> Result<RangeInclusive<i64>, CertificateError> {
     let (_, certificate) =
         X509Certificate::from_der(der).map_err(|_| CertificateError::Malformed)?;
@@ -135,7 +135,7 @@ pub fn validity(der: &CertificateDer<'_>) -> Result<RangeInclusive<i64>, Certifi
     Ok(validity.not_before.timestamp()..=validity.not_after.timestamp())
 }
 
-/// A subject of nothing but a common name, as PrintableString where its characters allow that.
+/// Builds a subject that has only a common name, encoded as PrintableString if possible.
 fn subject(common_name: Option<&str>, key: &ApiKey) -> DistinguishedName {
     let name = common_name.map_or_else(|| key.identity().as_str().to_owned(), str::to_owned);
     let value = match PrintableString::try_from(name.as_str()) {
@@ -165,7 +165,7 @@ fn alternative_names(request: &CertificateRequest<'_>) -> Result<Vec<SanType>, C
     Ok(names)
 }
 
-/// Signs without a copy of the secret key: rcgen's own key pair keeps one that is not wiped.
+/// Signs certificates without copying the secret key. rcgen's own key pair type keeps a copy that is never wiped.
 struct Signer {
     key_pair: Ed25519KeyPair,
     public_key: [u8; 32],
@@ -187,7 +187,7 @@ impl SigningKey for Signer {
     }
 }
 
-/// The SubjectPublicKeyInfo of a certificate, exactly as it stands there.
+/// Returns the raw bytes of a certificate's SubjectPublicKeyInfo.
 ///
 /// # Errors
 ///
@@ -196,20 +196,20 @@ pub fn spki_of(certificate_der: &[u8]) -> Result<&[u8], CertificateError> {
     Ok(parse(certificate_der)?.tbs_certificate.subject_pki.raw)
 }
 
-/// The identity of the key in a certificate of any version.
+/// Returns the identity of the public key in a certificate of any X.509 version.
 ///
 /// # Errors
 ///
 /// [`CertificateError`] if the certificate is malformed.
 pub fn identity_of(certificate_der: &[u8]) -> Result<Identity, CertificateError> {
-    spki_of(certificate_der).map(Identity::of_spki)
+    spki_of(certificate_der).map(Identity::from_spki)
 }
 
-/// Whether a certificate claims to be that of a CA: its BasicConstraints say so.
+/// Returns whether a certificate's BasicConstraints mark it as a CA.
 ///
 /// # Errors
 ///
-/// [`CertificateError`] if the certificate, or that extension, is malformed.
+/// [`CertificateError`] if the certificate or that extension is malformed.
 pub fn is_ca(certificate_der: &[u8]) -> Result<bool, CertificateError> {
     const NAME: &str = "BasicConstraints";
     let certificate = parse(certificate_der)?;
@@ -220,11 +220,11 @@ pub fn is_ca(certificate_der: &[u8]) -> Result<bool, CertificateError> {
     }
 }
 
-/// Whether a certificate has a DNS name or an IP address as subject alternative name.
+/// Returns whether a certificate has a DNS name or an IP address as a subject alternative name.
 ///
 /// # Errors
 ///
-/// [`CertificateError`] if the certificate, or that extension, is malformed.
+/// [`CertificateError`] if the certificate or its SubjectAltName extension is malformed.
 pub fn has_dns_or_ip_san(certificate_der: &[u8]) -> Result<bool, CertificateError> {
     const NAME: &str = "SubjectAltName";
     let certificate = parse(certificate_der)?;
@@ -247,7 +247,8 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
     Ok(certificate)
 }
 
-/// The one extension with this object identifier. One that does not parse is not `None`.
+/// Returns the extension with the given OID, or `None` if it is absent. Fails if the extension occurs twice, but not if
+/// it is malformed.
 fn extension<'a, 'der>(
     certificate: &'a X509Certificate<'der>,
     oid: &Oid<'_>,

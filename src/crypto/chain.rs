@@ -1,8 +1,8 @@
-//! Certificates that webpki accepts from nobody, whoever issued them: those of X.509 version 1, and those that say that
-//! they are a CA themselves. Common tools make both, and the original accepts them.
+//! Verifies two kinds of end-entity certificates that webpki always rejects: X.509 version 1 certificates, and
+//! certificates that are marked as a CA. Common tools create both kinds, and MinIO KES accepts them.
 //!
-//! Asked only when webpki has refused a certificate for that alone. The roots are those that webpki has; in all else
-//! this is stricter: what a certificate demands that is not checked here is a refusal.
+//! This module is only used after webpki has rejected a certificate for one of these reasons. It trusts the same roots
+//! as webpki and is otherwise stricter: it rejects a certificate with any constraint that it doesn't check.
 
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime};
@@ -14,30 +14,30 @@ use x509_parser::x509::X509Version;
 
 use super::der;
 
-/// CAs between a certificate and a root, at most.
+/// Maximum number of intermediate CAs between a certificate and a root.
 const INTERMEDIATES_MAX: usize = 6;
 
-/// Certificates that are looked at, of those that a peer sends along.
-const SENT_MAX: usize = 10;
+/// Maximum number of peer-supplied intermediate certificates to consider when building a chain.
+const PEER_CERTIFICATES_MAX: usize = 10;
 
 /// What a certificate is used for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// By a server.
+    /// Server authentication.
     Server,
-    /// By a client.
+    /// Client authentication.
     Client,
 }
 
-/// The CAs that are trusted.
+/// Verifies X.509 v1 and CA certificates, which webpki rejects as end-entity certificates.
 #[derive(Debug)]
-pub struct Issuers {
+pub struct FallbackVerifier {
     roots: Vec<TrustAnchor<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Issuers {
-    /// The CAs in `roots`.
+impl FallbackVerifier {
+    /// Creates a verifier that trusts the CAs in `roots`.
     pub fn new(roots: &RootCertStore, provider: &CryptoProvider) -> Self {
         Self {
             roots: roots.roots.clone(),
@@ -45,14 +45,16 @@ impl Issuers {
         }
     }
 
-    /// Looks again at a certificate that webpki has refused. `sent` are the certificates that came with it.
+    /// Verifies a certificate that webpki has rejected with the error `refusal`. `sent` holds the rest of the peer's
+    /// chain.
     ///
-    /// The name of a server is not checked.
+    /// The server name is not checked.
     ///
     /// # Errors
     ///
-    /// `refusal`, if that was not for the two reasons above; otherwise what is wrong with the certificate.
-    pub fn reconsider(
+    /// Fails if the certificate or its chain is invalid. Only version 1 and CA certificates are verified again: for any
+    /// other rejection, `refusal` is returned unchanged.
+    pub fn verify_rejected(
         &self,
         refusal: Error,
         certificate: &CertificateDer<'_>,
@@ -60,11 +62,11 @@ impl Issuers {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), Error> {
-        if !is_about_the_kind(&refusal) {
+        if !is_ca_or_v1_rejection(&refusal) {
             return Err(refusal);
         }
         let certificate = Certificate::parse(certificate)?;
-        // It may have been one of those that were sent along.
+        // Check that webpki rejected this certificate, and not one of the intermediates in `sent`.
         let is_meant = match certificate.parsed.version() {
             X509Version::V1 => true,
             X509Version::V3 => certificate.is_ca,
@@ -74,7 +76,7 @@ impl Issuers {
             return Err(refusal);
         }
         certificate.check(purpose, now)?;
-        let sent = sent.iter().take(SENT_MAX);
+        let sent = sent.iter().take(PEER_CERTIFICATES_MAX);
         let sent: Vec<_> = sent
             .filter(|der| is_ca_to_webpki(der, now))
             .filter_map(|der| Certificate::parse(der).ok())
@@ -100,13 +102,13 @@ impl Issuers {
     }
 
     fn is_issued_by_root(&self, certificate: &Certificate<'_>, root: &TrustAnchor<'_>) -> bool {
-        let issuer = der::only(der::SEQUENCE, certificate.parsed.issuer().as_raw());
+        let issuer = der::take_only_element(der::SEQUENCE, certificate.parsed.issuer().as_raw());
         issuer == Some(&*root.subject)
             && root.name_constraints.is_none()
             && self.is_signed_with(certificate, &webpki::spki_for_anchor(root))
     }
 
-    /// Whether the owner of `key` has signed `certificate`, by an algorithm that is good enough.
+    /// Returns whether `certificate` was signed by `key` with a supported algorithm.
     fn is_signed_with(
         &self,
         certificate: &Certificate<'_>,
@@ -120,7 +122,8 @@ impl Issuers {
         let signature = &certificate.parsed.signature_value;
         signature.unused_bits == 0
             && self.algorithms.all.iter().any(|algorithm| {
-                // Strangers must not have signatures checked by every algorithm that there is.
+                // Try only the algorithm that the certificate names. Otherwise an unauthenticated peer could force one
+                // verification per supported algorithm.
                 Some(algorithm.signature_alg_id().as_ref()) == named
                     && key
                         .verify_signature(*algorithm, signed, &signature.data)
@@ -129,36 +132,38 @@ impl Issuers {
     }
 }
 
-/// By which algorithm a certificate says that it is signed, without the tag around it.
+/// Returns the content of the certificate's `signatureAlgorithm`, without the SEQUENCE header.
 fn signature_algorithm<'a>(certificate: &X509Certificate<'a>) -> Option<&'a [u8]> {
-    let content = der::only(der::SEQUENCE, certificate.as_raw())?;
+    let content = der::take_only_element(der::SEQUENCE, certificate.as_raw())?;
     let (_signed, rest) = der::take(der::SEQUENCE, content)?;
     let (algorithm, _signature) = der::take(der::SEQUENCE, rest)?;
     Some(algorithm)
 }
 
-/// Whether webpki takes a certificate for that of a CA: of version 3, valid now, and with no key that it distrusts.
+/// Returns whether webpki recognizes `der` as a CA certificate. This requires version 3, current validity, and a key
+/// that webpki doesn't distrust.
 fn is_ca_to_webpki(der: &CertificateDer<'_>, now: UnixTime) -> bool {
     let Ok(certificate) = webpki::EndEntityCert::try_from(der) else {
         return false;
     };
-    // This is how it says so. Without roots it checks no signature.
+    // webpki reports a CA certificate with the error `CaUsedAsEndEntity`. Without roots, it verifies no signature.
     let usage = webpki::KeyUsage::client_auth();
     let verified = certificate.verify_for_usage(&[], &[], &[], now, usage, None, None);
     matches!(verified, Err(webpki::Error::CaUsedAsEndEntity))
 }
 
-/// Checks a certificate that is trusted itself, so that its issuer does not matter.
+/// Checks a directly trusted certificate, ignoring its issuer.
 ///
 /// # Errors
 ///
-/// [`CertificateError`] if it is not for this purpose, or not now.
+/// [`CertificateError`] if the certificate is malformed, or not valid for `purpose` or at `now`.
 pub(super) fn check_trusted(
     der: &CertificateDer<'_>,
     purpose: Purpose,
     now: UnixTime,
 ) -> Result<(), CertificateError> {
-    // What else it may demand is about what it issues.
+    // Check only the validity period and purpose. Other constraints only affect the certificates that this certificate
+    // issues.
     let parsed = X509Certificate::from_der(der);
     let (_, parsed) = parsed.map_err(|_| CertificateError::BadEncoding)?;
     check_validity(&parsed, now)?;
@@ -174,8 +179,8 @@ pub(super) fn check_trusted(
     is_fit.then_some(()).ok_or(CertificateError::InvalidPurpose)
 }
 
-/// Whether webpki refused a certificate as one of a CA, or of version 1.
-fn is_about_the_kind(refusal: &Error) -> bool {
+/// Returns whether webpki rejected a certificate for being a CA or version 1.
+fn is_ca_or_v1_rejection(refusal: &Error) -> bool {
     let Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) = refusal else {
         return false;
     };
@@ -185,11 +190,11 @@ fn is_about_the_kind(refusal: &Error) -> bool {
     )
 }
 
-/// A certificate that demands nothing which is not checked here.
+/// A parsed certificate. Parsing fails if the certificate has a constraint that this module can't check.
 struct Certificate<'a> {
     parsed: X509Certificate<'a>,
     is_ca: bool,
-    /// CAs that may be between this one and a certificate.
+    /// Maximum number of intermediate CAs below this one (path length constraint).
     intermediates_max: Option<u32>,
     signs_certificates: bool,
     is_for_servers: bool,
@@ -208,7 +213,7 @@ impl<'a> Certificate<'a> {
             is_for_servers: true,
             is_for_clients: true,
         };
-        // No extension may occur twice, and the algorithm outside must be the one that is signed.
+        // Reject duplicate extensions, and an outer signature algorithm that differs from the signed one.
         let parsed = &certificate.parsed;
         if !rest.is_empty()
             || parsed.extensions_map().is_err()
@@ -230,7 +235,7 @@ impl<'a> Certificate<'a> {
                     certificate.is_for_clients = usage.any || usage.client_auth;
                 }
                 ParsedExtension::SubjectAlternativeName(names)
-                    if names.general_names.iter().any(is_understood) => {}
+                    if names.general_names.iter().any(is_supported_by_go) => {}
                 ParsedExtension::ParseError { .. } => return Err(CertificateError::BadEncoding),
                 ParsedExtension::NameConstraints(_) | ParsedExtension::PolicyConstraints(_) => {
                     return Err(CertificateError::UnhandledCriticalExtension);
@@ -244,7 +249,7 @@ impl<'a> Certificate<'a> {
         Ok(certificate)
     }
 
-    /// Whether it may issue a certificate with so many CAs between both.
+    /// Returns whether this certificate may act as an issuer with `intermediates` CAs below it in the chain.
     fn may_issue(&self, intermediates: usize) -> bool {
         let max = self.intermediates_max.map(usize::try_from);
         let is_near = max.is_none_or(|max| max.is_ok_and(|max| intermediates <= max));
@@ -261,8 +266,9 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// Whether Go reads such a name. It takes a critical extension without any for one that it does not know.
-fn is_understood(name: &GeneralName<'_>) -> bool {
+/// Returns whether Go's X.509 parser supports this type of name. Go rejects a critical SubjectAltName that has no
+/// supported name.
+fn is_supported_by_go(name: &GeneralName<'_>) -> bool {
     matches!(
         name,
         GeneralName::DNSName(_)
@@ -272,7 +278,7 @@ fn is_understood(name: &GeneralName<'_>) -> bool {
     )
 }
 
-/// Checks the time at which a certificate is used.
+/// Checks that `now` is within the certificate's validity period.
 fn check_validity(
     certificate: &X509Certificate<'_>,
     now: UnixTime,

@@ -1,9 +1,9 @@
-//! Secret keys of the keystore and the ciphertexts they make: `sealed ‖ tag ‖ iv ‖ nonce`.
+//! Encryption with the secret keys of the keystore. A ciphertext has the format `sealed ‖ tag ‖ iv ‖ nonce`.
 //!
-//! Every ciphertext has a key of its own, derived from the secret key and the random `iv`; that
-//! one-time key seals with AES-256-GCM or ChaCha20-Poly1305 under the random `nonce`. This is not
-//! XChaCha20-Poly1305, whatever one of the names says: the inner nonce is twelve random bytes.
-//! Nothing is ever returned from a ciphertext that is not authentic.
+//! Every ciphertext uses a one-time key, derived from the secret key and the random `iv`. That key encrypts with
+//! AES-256-GCM or ChaCha20-Poly1305 and the random `nonce`. Despite the legacy cipher name, this is not
+//! XChaCha20-Poly1305, because the inner nonce is twelve random bytes. No plaintext is ever returned for a ciphertext
+//! that is not authentic.
 
 use std::array;
 use std::fmt;
@@ -18,27 +18,27 @@ use super::hmac::KeyedState;
 use super::legacy;
 use crate::base::secret::{Key256, SecretBytes};
 
-/// Bytes that a ciphertext is longer than its plaintext: tag, iv and nonce.
+/// Size overhead of a ciphertext: tag, IV and nonce.
 pub const OVERHEAD: usize = TAG_BYTES + RANDOM_BYTES;
 
-/// Fresh random bytes that sealing takes: the iv, then the nonce.
+/// Number of random bytes needed for one encryption: the IV, followed by the nonce.
 pub const RANDOM_BYTES: usize = IV_BYTES + NONCE_BYTES;
 
 pub(super) const IV_BYTES: usize = 16;
 pub(super) const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
 
-/// What a secret key encrypts with.
+/// Encryption algorithm of a secret key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cipher {
-    /// AES-256-GCM, keys derived by HMAC-SHA-256.
+    /// AES-256-GCM, with one-time keys derived by HMAC-SHA-256.
     Aes256,
-    /// ChaCha20-Poly1305, keys derived by HChaCha20.
+    /// ChaCha20-Poly1305, with one-time keys derived by HChaCha20.
     ChaCha20,
 }
 
 impl Cipher {
-    /// Parses the name of a cipher, in its current or its former spelling; `None` if it is none.
+    /// Parses the current or legacy name of a cipher. Returns `None` for an unknown name.
     pub fn parse(name: &str) -> Option<Self> {
         match name {
             "AES256" | "AES256-GCM_SHA256" => Some(Self::Aes256),
@@ -47,7 +47,7 @@ impl Cipher {
         }
     }
 
-    /// The current name.
+    /// Returns the cipher's canonical name, never a legacy alias.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Aes256 => "AES256",
@@ -55,7 +55,7 @@ impl Cipher {
         }
     }
 
-    /// The cipher for new keys: AES where the processor has instructions for AES-GCM.
+    /// Returns the cipher for new keys: AES if the processor accelerates AES-GCM, otherwise ChaCha20.
     pub fn preferred() -> Self {
         if has_aes_gcm_instructions() {
             Self::Aes256
@@ -87,27 +87,27 @@ fn has_aes_gcm_instructions() -> bool {
     cfg!(all(target_arch = "powerpc64", target_endian = "little"))
 }
 
-/// The ciphertext was not made with this key and context, or was changed.
+/// The ciphertext was modified, or was encrypted with a different key or context.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error("decryption failed: ciphertext is not authentic")]
 pub struct NotAuthentic;
 
-/// The plaintext or the context is longer than the cipher can seal (64 GiB).
+/// The plaintext or the context exceeds the cipher's limit of 64 GiB.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error("encryption failed: plaintext is too large")]
 pub struct SealError;
 
-/// A secret key of the keystore, ready for use. Wiped on drop.
+/// A secret key from the keystore, ready to encrypt and decrypt. Wiped on drop.
 #[derive(Clone)]
 pub struct SecretKey {
     cipher: Cipher,
     bytes: Key256,
-    /// For AES: what derives the one-time keys.
+    /// Precomputed HMAC state that derives the one-time keys. Only set for AES.
     derivation: Option<KeyedState>,
 }
 
 impl SecretKey {
-    /// Prepares `bytes` for use with `cipher`.
+    /// Creates a secret key for `cipher` from raw key bytes.
     pub fn new(cipher: Cipher, bytes: Key256) -> Self {
         Self {
             cipher,
@@ -116,24 +116,24 @@ impl SecretKey {
         }
     }
 
-    /// What this key encrypts with.
+    /// Returns the cipher of this key.
     pub fn cipher(&self) -> Cipher {
         self.cipher
     }
 
-    /// The key itself.
+    /// Returns the raw key.
     pub fn bytes(&self) -> &Key256 {
         &self.bytes
     }
 
-    /// Appends the ciphertext of `plaintext` to `out`; opening it takes the same `context`.
+    /// Encrypts `plaintext` and appends the ciphertext to `out`. Decryption requires the same `context`.
     ///
-    /// `random` must be fresh from [`super::random`]. Hot path: no allocation if `out` has room
-    /// for the plaintext and [`OVERHEAD`].
+    /// `random` must be fresh from [`super::random`]. Hot path: doesn't allocate if `out` has capacity for the
+    /// plaintext plus [`OVERHEAD`].
     ///
     /// # Errors
     ///
-    /// [`SealError`] if the plaintext is too large; `out` is then as before.
+    /// [`SealError`] if the plaintext is too large. `out` is unchanged in that case.
     pub fn seal_into(
         &self,
         random: &[u8; RANDOM_BYTES],
@@ -161,7 +161,7 @@ impl SecretKey {
         }
     }
 
-    /// The ciphertext of `plaintext`; see [`Self::seal_into`].
+    /// Encrypts `plaintext` into a new vector, using [`Self::seal_into`].
     ///
     /// # Errors
     ///
@@ -177,14 +177,14 @@ impl SecretKey {
         Ok(out)
     }
 
-    /// The plaintext of `ciphertext`, which may be in the current or in a legacy format.
+    /// Decrypts `ciphertext`, which may be in the current or a legacy format.
     ///
-    /// A legacy ciphertext names its algorithm, and that is tried first: keys without an algorithm
-    /// were used with either. The one of the key comes second, as the original ignores the name.
+    /// A legacy ciphertext names its algorithm. That algorithm is tried first, because keys without an algorithm were
+    /// used with both ciphers. The key's own cipher is tried second, because MinIO KES ignores the name.
     ///
     /// # Errors
     ///
-    /// [`NotAuthentic`], whatever is wrong.
+    /// [`NotAuthentic`] for any kind of failure.
     pub fn open(&self, ciphertext: &[u8], context: &[u8]) -> Result<SecretBytes, NotAuthentic> {
         let Some(legacy) = legacy::parse(ciphertext) else {
             let (sealed, random) = ciphertext.split_last_chunk().ok_or(NotAuthentic)?;
@@ -214,7 +214,7 @@ impl SecretKey {
         Ok(SecretBytes::new(std::mem::take(&mut *buffer)))
     }
 
-    /// The key for the one ciphertext with this `iv`.
+    /// Derives the one-time key for the ciphertext with this `iv`.
     fn derive(&self, cipher: Cipher, iv: &[u8; IV_BYTES]) -> Zeroizing<[u8; 32]> {
         match cipher {
             Cipher::Aes256 => match &self.derivation {

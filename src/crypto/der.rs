@@ -1,11 +1,13 @@
-//! Just enough DER (X.690) to tell private keys apart, and how they are encrypted. Certificates are parsed elsewhere.
+//! Minimal DER (X.690) parser, used to identify the type and encryption of private keys. Certificates are parsed
+//! elsewhere.
 
 pub(super) const INTEGER: u8 = 0x02;
 pub(super) const OCTET_STRING: u8 = 0x04;
 pub(super) const OBJECT_IDENTIFIER: u8 = 0x06;
 pub(super) const SEQUENCE: u8 = 0x30;
 
-/// Splits the element with this tag off the front: its content, and what follows it.
+/// Parses the first element of `der` and returns its content and the remaining bytes. Returns `None` if the element is
+/// malformed or doesn't have `tag`.
 pub(super) fn take(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
     let (&found, rest) = der.split_first()?;
     if found != tag {
@@ -26,8 +28,8 @@ pub(super) fn take(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(length)
 }
 
-/// The content of the one element with this tag that `der` is.
-pub(super) fn only(tag: u8, der: &[u8]) -> Option<&[u8]> {
+/// Returns the content of `der` if it consists of exactly one element with `tag`.
+pub(super) fn take_only_element(tag: u8, der: &[u8]) -> Option<&[u8]> {
     let (content, rest) = take(tag, der)?;
     rest.is_empty().then_some(content)
 }
@@ -40,7 +42,7 @@ mod tests {
     fn elements_are_split_at_their_length() {
         assert_eq!(take(4, &[4, 1, 7, 8]), Some((&[7][..], &[8][..])));
         assert_eq!(take(4, &[4, 0x81, 1, 7]), Some((&[7][..], &[][..])));
-        assert_eq!(only(4, &[4, 0]), Some(&[][..]));
+        assert_eq!(take_only_element(4, &[4, 0]), Some(&[][..]));
         for malformed in [
             &[][..],
             &[4],
@@ -54,6 +56,6 @@ mod tests {
         ] {
             assert_eq!(take(4, malformed), None, "{malformed:?}");
         }
-        assert_eq!(only(4, &[4, 0, 0]), None);
+        assert_eq!(take_only_element(4, &[4, 0, 0]), None);
     }
 }

@@ -1,4 +1,4 @@
-//! HMAC-SHA-256 under a key of the keystore.
+//! HMAC-SHA-256 with a key from the keystore.
 
 use hmac::digest::FixedOutput;
 use hmac::{Hmac, KeyInit, Mac};
@@ -15,7 +15,7 @@ pub struct HmacKey {
 }
 
 impl HmacKey {
-    /// Prepares `bytes` for use as a key.
+    /// Creates an HMAC key from raw key bytes.
     pub fn new(bytes: Key256) -> Self {
         Self {
             state: KeyedState::new(&bytes),
@@ -23,20 +23,20 @@ impl HmacKey {
         }
     }
 
-    /// The key itself.
+    /// Returns the raw key.
     pub fn bytes(&self) -> &Key256 {
         &self.bytes
     }
 
-    /// The HMAC-SHA-256 of `message`.
+    /// Computes the HMAC-SHA-256 of `message`.
     ///
-    /// Hot path: the key is hashed already; no allocation.
+    /// Hot path: uses the precomputed key state and doesn't allocate.
     pub fn sum(&self, message: &[u8]) -> [u8; 32] {
         *self.state.sum(message)
     }
 }
 
-/// The HMAC-SHA-256 of `message` under a key of any length.
+/// Computes the HMAC-SHA-256 of `message` with a key of any length.
 pub fn sum_with(key: &[u8], message: &[u8]) -> Key256 {
     #[expect(clippy::expect_used, reason = "a key of HMAC may have any length")]
     let mut hmac = Hmac::<Sha256>::new_from_slice(key).expect("a key");
@@ -47,13 +47,13 @@ pub fn sum_with(key: &[u8], message: &[u8]) -> Key256 {
     sum
 }
 
-/// The state of HMAC-SHA-256 after the key went in. Wiped on drop.
+/// State of HMAC-SHA-256 after processing the key. Wiped on drop.
 #[derive(Clone)]
 pub(super) struct KeyedState(Hmac<Sha256>);
 
 impl KeyedState {
     pub(super) fn new(key: &Key256) -> Self {
-        // HMAC pads keys below the block size of 64 bytes with zeros; doing it here cannot fail.
+        // Zero-pad the key to the 64-byte block size, as HMAC would, in order to use the infallible constructor.
         let mut block = Zeroizing::new([0; 64]);
         for (padded, byte) in block.iter_mut().zip(key.iter()) {
             *padded = *byte;

@@ -1,8 +1,8 @@
-//! The string members of a JSON object, read as leniently as the original reads them.
+//! Reads the string members of a JSON object as leniently as MinIO KES does.
 //!
-//! Names match without regard to case, unknown members are skipped whatever they hold, the last of
-//! several wins, `null` counts as absent, for the document too. An error of the parser must not
-//! leave this module: its text may quote the document, which may be a key.
+//! Names are case-insensitive, unknown members are skipped, and the last duplicate wins. A `null` member counts as
+//! absent, and a `null` document as an empty object. Parser errors must not leave this module, because they may quote
+//! the document, which may contain a key.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -12,11 +12,11 @@ use serde::de::{
 };
 use zeroize::Zeroize;
 
-/// The document is not an object with strings at the members that matter.
+/// The document is not a JSON object, or a requested member is not a string.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct NotStringMembers;
 
-/// The members of the object `json` called `names`, in that order.
+/// Extracts the string members listed in `names` from a JSON object, and returns them in the same order.
 pub(super) fn string_members<'de, const N: usize>(
     json: &'de [u8],
     names: [&str; N],
@@ -29,12 +29,12 @@ pub(super) fn string_members<'de, const N: usize>(
     Ok(members)
 }
 
-/// Whether the whole of `text` is one JSON value.
+/// Returns whether `text` is exactly one JSON value.
 pub(super) fn is_json(text: &[u8]) -> bool {
     serde_json::from_slice::<IgnoredAny>(text).is_ok()
 }
 
-/// A string of the document. Wiped on drop if it had to be copied.
+/// A string from the JSON document. Wiped on drop if it had to be copied.
 pub(super) struct Text<'de>(Cow<'de, str>);
 
 impl Text<'_> {
@@ -79,7 +79,7 @@ impl<'de> Visitor<'de> for TextVisitor {
     }
 }
 
-/// Reads the members with these names.
+/// Deserializer seed that extracts the members with the given names.
 struct Members<'n, const N: usize>([&'n str; N]);
 
 impl<'de, const N: usize> DeserializeSeed<'de> for Members<'_, N> {

@@ -1,7 +1,7 @@
-//! What a keystore holds for a key: a secret key, an HMAC key, and who made them when.
+//! The value that a keystore stores for a key: a secret key, an HMAC key, the creator and the creation time.
 //!
-//! The stored form is shared with the original: base64 of a protobuf. Keys of before 2024 are JSON
-//! and have no HMAC key; they are read, never written.
+//! The stored form is a base64-encoded protobuf message, as in MinIO KES. Keys from before 2024 are JSON and have no
+//! HMAC key. That legacy form is read but never written.
 
 use prost::Message;
 use zeroize::{Zeroize, Zeroizing};
@@ -32,93 +32,93 @@ impl Drop for stored::HmacKey {
     }
 }
 
-/// The number of HMAC-SHA-256 in the stored form.
+/// Identifier of HMAC-SHA-256 in the stored form.
 const HASH_SHA256: u32 = 1;
 
 /// One version of a named key.
 #[derive(Clone)]
 pub struct KeyVersion {
-    /// Encrypts and decrypts.
+    /// Key for encryption and decryption.
     pub key: SecretKey,
-    /// Absent from keys of before 2024.
+    /// Key for HMACs. `None` for keys from before 2024.
     pub hmac: Option<HmacKey>,
-    /// When the key was made; [`Timestamp::ZERO`] if that was not recorded.
+    /// Creation time, or [`Timestamp::ZERO`] if it was not recorded.
     pub created_at: Timestamp,
-    /// The identity of who made it; empty if that was not recorded.
+    /// Identity of the creator. Empty if it was not recorded.
     pub created_by: String,
 }
 
-/// The key cannot be stored in the current form.
+/// Error from encoding a key in the current stored form.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EncodeError {
-    /// Keys of the legacy form are not converted: they would gain an HMAC key unasked.
+    /// The key has no HMAC key. Legacy keys are not converted, because that would silently add an HMAC key.
     #[error("crypto: key without HMAC key cannot be stored")]
     NoHmacKey,
-    /// More than a second of nanoseconds.
+    /// The creation time's nanosecond field is out of range.
     #[error("crypto: invalid creation time")]
     InvalidTime,
 }
 
-/// There is no new value to store.
+/// Error from generating and encoding a new key.
 #[derive(thiserror::Error, Clone, Copy, Debug)]
-pub enum NewValueError {
-    /// There is no key material.
+pub enum KeyGenerationError {
+    /// The random number generator failed.
     #[error(transparent)]
     Random(#[from] RandomError),
-    /// It cannot be stored.
+    /// The key can't be encoded.
     #[error(transparent)]
     Encode(#[from] EncodeError),
 }
 
-/// The stored value is not a key. No text of these holds a part of it but the name of an algorithm.
+/// Error from decoding a stored key. The messages never quote the stored value, except for an algorithm name.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum DecodeError {
-    /// Neither JSON nor base64.
+    /// The value is neither JSON nor base64.
     #[error(transparent)]
     NotBase64(#[from] IllegalBase64),
-    /// Base64 of something else.
+    /// The value is base64, but not a valid protobuf message.
     #[error("crypto: stored key is not a valid protobuf message")]
     Protobuf(#[source] prost::DecodeError),
-    /// JSON, but not an object with the members of a key.
+    /// The value is JSON, but not a valid key object.
     #[error("crypto: stored key is not a JSON object of strings")]
     Json,
     /// The message lacks the secret key.
     #[error("crypto: stored key has no secret key")]
     NoSecretKey,
-    /// A secret key that is not 32 bytes long.
+    /// The secret key is not 32 bytes long.
     #[error("crypto: invalid secret key length '{0}'")]
     SecretKeyLength(usize),
-    /// A secret key of a cipher with an unknown number.
+    /// The cipher identifier of the secret key is unknown.
     #[error("crypto: invalid secret key type '{0}'")]
     SecretKeyType(u32),
-    /// An HMAC key that is not 32 bytes long.
+    /// The HMAC key is not 32 bytes long.
     #[error("crypto: invalid HMAC key length '{0}'")]
     HmacKeyLength(usize),
-    /// An HMAC key for a hash function with an unknown number.
+    /// The hash identifier of the HMAC key is unknown.
     #[error("crypto: invalid HMAC key hash '{0}'")]
     HmacKeyHash(u32),
-    /// A JSON key that is not 32 bytes long.
+    /// The legacy JSON key is not 32 bytes long.
     #[error("crypto: invalid key length '{length}' for '{cipher}'")]
     LegacyKeyLength {
-        /// Bytes of the key.
+        /// Length of the key in bytes.
         length: usize,
-        /// What the key claims to be for.
+        /// Cipher that the stored key specifies.
         cipher: Cipher,
     },
-    /// A JSON key with an unknown algorithm.
+    /// The legacy JSON key has an unknown algorithm.
     #[error("crypto: secret key type '{0}' is not supported")]
     LegacyAlgorithm(String),
-    /// A JSON key with a creation time that is none.
+    /// The legacy JSON key has an invalid creation time.
     #[error("crypto: creation time of stored key is not RFC 3339")]
     LegacyTime,
 }
 
 impl KeyVersion {
-    /// A fresh secret key for `cipher`, with a fresh HMAC key.
+    /// Generates a random secret key for `cipher` and a random HMAC key.
     ///
     /// # Errors
     ///
-    /// [`RandomError`] if the operating system has no random bytes.
+    /// [`RandomError`] if the system's random number generator fails.
     pub fn generate(
         cipher: Cipher,
         created_at: Timestamp,
@@ -128,21 +128,21 @@ impl KeyVersion {
         Self::import(cipher, key, created_at, created_by)
     }
 
-    /// The value to store for a key that `created_by` makes now.
+    /// Generates a key and encodes it for storage. `created_by` is recorded as its creator.
     ///
     /// # Errors
     ///
-    /// [`NewValueError`].
-    pub fn new_value(created_by: &str) -> Result<SecretBytes, NewValueError> {
+    /// [`KeyGenerationError`] if the key can't be generated or encoded.
+    pub fn generate_encoded(created_by: &str) -> Result<SecretBytes, KeyGenerationError> {
         let key = Self::generate(Cipher::preferred(), Timestamp::now(), created_by)?;
         Ok(key.encode()?)
     }
 
-    /// The secret key `key` of somebody else, with a fresh HMAC key.
+    /// Creates a version from the imported secret key `key` and a random HMAC key.
     ///
     /// # Errors
     ///
-    /// [`RandomError`] if the operating system has no random bytes.
+    /// [`RandomError`] if the system's random number generator fails.
     pub fn import(
         cipher: Cipher,
         key: Key256,
@@ -157,11 +157,11 @@ impl KeyVersion {
         })
     }
 
-    /// The value to store, as text.
+    /// Returns the stored form, which is base64 text.
     ///
     /// # Errors
     ///
-    /// [`EncodeError`] if there is no HMAC key, or the time is not one.
+    /// [`EncodeError`] if there is no HMAC key or the creation time is invalid.
     pub fn encode(&self) -> Result<SecretBytes, EncodeError> {
         match self.hmac {
             Some(_) => self.encode_as_is(),
@@ -169,12 +169,13 @@ impl KeyVersion {
         }
     }
 
-    /// The value to store when the secret key shall be gone for good: a random one is in its place, and all else stays.
+    /// Encodes this version with a random key in place of its secret key, keeping all other fields. Storing the result
+    /// destroys the original secret key.
     ///
     /// # Errors
     ///
-    /// [`NewValueError`].
-    pub fn encode_without_key(&self) -> Result<SecretBytes, NewValueError> {
+    /// [`KeyGenerationError`] if the replacement can't be generated or encoded.
+    pub fn encode_without_key(&self) -> Result<SecretBytes, KeyGenerationError> {
         let random = Key256::new(random::array()?);
         let erased = Self {
             key: SecretKey::new(self.key.cipher(), random),
@@ -207,11 +208,11 @@ impl KeyVersion {
         Ok(SecretBytes::new(base64::encode(&encoded).into_bytes()))
     }
 
-    /// Reads a stored value, in the current or the legacy form.
+    /// Decodes a stored value in the current or the legacy form.
     ///
     /// # Errors
     ///
-    /// [`DecodeError`] if it is not a key.
+    /// [`DecodeError`] if `stored` is not a valid key.
     pub fn decode(stored: &[u8]) -> Result<Self, DecodeError> {
         if json::is_json(stored) {
             return Self::decode_legacy(stored);
@@ -289,7 +290,7 @@ fn decode_hmac_key(message: &stored::HmacKey) -> Result<HmacKey, DecodeError> {
     Ok(HmacKey::new(key))
 }
 
-/// A missing time is the zero of the message, 1970. Nanoseconds outside of a second are carried.
+/// Converts a protobuf timestamp and carries out-of-range nanoseconds into the seconds. A missing timestamp means 1970.
 fn decode_timestamp(message: prost_types::Timestamp) -> Timestamp {
     let carried = i64::from(message.nanos.div_euclid(1_000_000_000));
     Timestamp {
@@ -298,9 +299,9 @@ fn decode_timestamp(message: prost_types::Timestamp) -> Timestamp {
     }
 }
 
-/// A stored key that differs from others by who made it.
+/// Returns the stored form of a fixed test key with the creator `created_by`.
 #[cfg(test)]
-pub(crate) fn stored_by(created_by: &str) -> SecretBytes {
+pub(crate) fn encoded_test_key(created_by: &str) -> SecretBytes {
     let bytes = base64::encode(&[7; 32]);
     let text = format!(r#"{{"bytes":"{bytes}","created_by":"{created_by}"}}"#);
     SecretBytes::new(text.into_bytes())

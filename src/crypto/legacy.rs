@@ -1,7 +1,7 @@
-//! Ciphertexts of former versions: MessagePack (2022 to 2024) and JSON (2020 to 2022). Read only.
+//! Parses the legacy ciphertext formats: MessagePack (2022 to 2024) and JSON (2020 to 2022). They are never written.
 //!
-//! Their first byte tells them apart, but a current ciphertext may begin with the same one: what
-//! does not parse is not refused here, it is simply no legacy ciphertext.
+//! The first byte identifies the format, but a current ciphertext may start with the same byte. Input that fails to
+//! parse is therefore not an error. It is treated as a current ciphertext.
 
 use std::borrow::Cow;
 
@@ -9,16 +9,16 @@ use super::cipher::{Cipher, IV_BYTES, NONCE_BYTES, RANDOM_BYTES};
 use super::json;
 use crate::base::base64;
 
-/// First byte of a MessagePack array of five.
+/// First byte of a MessagePack array with five elements.
 const ARRAY_OF_FIVE: u8 = 0x95;
 
 /// The parts of a legacy ciphertext.
 pub(super) struct LegacyCiphertext<'a> {
     /// The algorithm that the ciphertext names.
     pub(super) cipher: Cipher,
-    /// The iv, then the nonce.
+    /// The IV, followed by the nonce.
     pub(super) random: [u8; RANDOM_BYTES],
-    /// The sealed plaintext, then the tag.
+    /// The encrypted plaintext, followed by the tag.
     pub(super) sealed: Cow<'a, [u8]>,
 }
 
@@ -37,7 +37,7 @@ impl<'a> LegacyCiphertext<'a> {
     }
 }
 
-/// Parses a legacy ciphertext; `None` if it is none.
+/// Parses a legacy ciphertext. Returns `None` if the input has no legacy format.
 pub(super) fn parse(ciphertext: &[u8]) -> Option<LegacyCiphertext<'_>> {
     match ciphertext.split_first()? {
         (&ARRAY_OF_FIVE, elements) => parse_message_pack(elements),
@@ -46,9 +46,9 @@ pub(super) fn parse(ciphertext: &[u8]) -> Option<LegacyCiphertext<'_>> {
     }
 }
 
-/// Parses algorithm, key id, iv, nonce and sealed bytes. The key id is not compared.
+/// Parses the algorithm, key ID, IV, nonce and encrypted bytes. The key ID is not checked.
 fn parse_message_pack(elements: &[u8]) -> Option<LegacyCiphertext<'_>> {
-    let mut elements = MessagePack(elements);
+    let mut elements = MessagePackReader(elements);
     let cipher = Cipher::parse(std::str::from_utf8(elements.text()?).ok()?)?;
     elements.text()?;
     let iv = elements.binary()?;
@@ -74,11 +74,11 @@ fn parse_json(ciphertext: &[u8]) -> Option<LegacyCiphertext<'_>> {
     LegacyCiphertext::new(cipher, &iv, &nonce, sealed.into())
 }
 
-/// The rest of a MessagePack document.
-struct MessagePack<'a>(&'a [u8]);
+/// The unread part of a MessagePack document.
+struct MessagePackReader<'a>(&'a [u8]);
 
-impl<'a> MessagePack<'a> {
-    /// Takes a string: fixstr, str 8, str 16 or str 32.
+impl<'a> MessagePackReader<'a> {
+    /// Reads a string: fixstr, str 8, str 16 or str 32.
     fn text(&mut self) -> Option<&'a [u8]> {
         let length = match self.byte()? {
             marker @ 0xa0..=0xbf => u32::from(marker & 0x1f),
@@ -90,7 +90,7 @@ impl<'a> MessagePack<'a> {
         self.take(length)
     }
 
-    /// Takes bytes: bin 8, bin 16 or bin 32.
+    /// Reads a byte array: bin 8, bin 16 or bin 32.
     fn binary(&mut self) -> Option<&'a [u8]> {
         let length = match self.byte()? {
             0xc4 => self.length::<1>()?,
@@ -105,7 +105,7 @@ impl<'a> MessagePack<'a> {
         self.length::<1>().and_then(|byte| byte.try_into().ok())
     }
 
-    /// Takes a big-endian number of `N` bytes, at most four.
+    /// Reads a big-endian integer of `N` bytes. `N` is at most four.
     fn length<const N: usize>(&mut self) -> Option<u32> {
         let (digits, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;

@@ -1,5 +1,7 @@
-//! Cryptography as pure functions over bytes. No I/O but the random number generator and the
-//! trusted certificates of the operating system, no async; nothing here logs, and no error carries a secret.
+//! Cryptography as pure, synchronous functions over bytes.
+//!
+//! The only I/O is access to the system's random number generator and trusted certificates. This module never logs, and
+//! its errors contain no secrets.
 
 pub mod api_key;
 pub mod at_rest;
@@ -10,11 +12,11 @@ mod der;
 pub mod hmac;
 mod json;
 pub mod key_version;
-pub mod known_server;
 mod legacy;
 pub mod pem;
 pub mod random;
 mod secret_sharing;
+pub mod server_verifier;
 pub mod signature;
 pub mod signing_secret;
 pub mod system_roots;

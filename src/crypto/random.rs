@@ -1,24 +1,24 @@
-//! Random bytes of the operating system: the only source of keys, nonces and serial numbers.
+//! The operating system's random number generator, which is the only source of keys, nonces and serial numbers.
 
-/// The operating system has no random bytes to give.
+/// The operating system's random number generator failed.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error("the random number generator of the operating system failed: {0}")]
 pub struct RandomError(getrandom::Error);
 
-/// Fills `bytes` with random ones, fit for keys.
+/// Fills `bytes` with cryptographically secure random bytes.
 ///
 /// # Errors
 ///
-/// [`RandomError`] if the operating system refuses; `bytes` are then undefined.
+/// [`RandomError`] if the system's random number generator fails. The content of `bytes` is undefined in that case.
 pub fn fill(bytes: &mut [u8]) -> Result<(), RandomError> {
     getrandom::fill(bytes).map_err(RandomError)
 }
 
-/// `N` random bytes, fit for keys.
+/// Returns `N` cryptographically secure random bytes.
 ///
 /// # Errors
 ///
-/// [`RandomError`] if the operating system refuses.
+/// [`RandomError`] if the system's random number generator fails.
 pub fn array<const N: usize>() -> Result<[u8; N], RandomError> {
     let mut bytes = [0; N];
     fill(&mut bytes)?;

@@ -1,30 +1,31 @@
-//! Threshold secret sharing by Shamir, as draft-mcgrew-tss-03 describes it: for each byte of the secret a polynomial over
-//! GF(256) whose value at 0 is that byte. So many shares as the polynomials have coefficients give the secret back, and
-//! fewer say nothing about it.
+//! Shamir's threshold secret sharing, as described in draft-mcgrew-tss-03.
 //!
-//! Takes the same time for all secrets: there are no tables and no branches on what is secret.
+//! Each byte of the secret is the value at 0 of a polynomial over GF(256). Recovering the secret takes as many shares
+//! as a polynomial has coefficients. Fewer shares reveal nothing about it.
+//!
+//! The code runs in constant time: it has no table lookups or branches that depend on secrets.
 
 use zeroize::Zeroizing;
 
 use super::random::{self, RandomError};
 use crate::base::secret::Key256;
 
-/// The values of the polynomials at one place.
+/// One share: the values of all polynomials at one x-coordinate.
 #[derive(Clone)]
 pub(super) struct Point {
-    /// Where; never 0, where the secret is.
+    /// The x-coordinate. Never 0, because the value at 0 is the secret.
     pub(super) at: u8,
     /// One value for each byte of the secret.
     pub(super) values: Key256,
 }
 
-/// `count` points, of which any `threshold` give `secret` back.
+/// Splits `secret` into `count` points, any `threshold` of which recover it.
 ///
 /// # Errors
 ///
-/// [`RandomError`] if the operating system has no random bytes.
+/// [`RandomError`] if the system's random number generator fails.
 pub(super) fn split(secret: &Key256, threshold: u8, count: u8) -> Result<Vec<Point>, RandomError> {
-    // Reserved at once: a list that grows leaves copies behind.
+    // Allocate only once, because a growing vector would leave unwiped copies in memory.
     let mut coefficients = Vec::with_capacity(threshold.into());
     coefficients.push(secret.clone());
     for _ in 1..threshold {
@@ -45,11 +46,11 @@ pub(super) fn split(secret: &Key256, threshold: u8, count: u8) -> Result<Vec<Poi
     Ok(points.collect())
 }
 
-/// What the polynomials through `points` are at 0. The places of the points must differ.
+/// Recovers the secret by interpolating `points` at 0. The x-coordinates must be distinct.
 pub(super) fn combine(points: &[Point]) -> Key256 {
     let mut secret = Zeroizing::new([0; 32]);
     for point in points {
-        let weight = weight(point.at, points.iter().map(|other| other.at));
+        let weight = lagrange_coefficient(point.at, points.iter().map(|other| other.at));
         for (byte, value) in secret.iter_mut().zip(point.values.iter()) {
             *byte ^= product(weight, *value);
         }
@@ -57,8 +58,8 @@ pub(super) fn combine(points: &[Point]) -> Key256 {
     Key256::new(*secret)
 }
 
-/// How much the value at `at` counts for that at 0, if the values at `all` places are known: the Lagrange polynomial.
-fn weight(at: u8, all: impl Iterator<Item = u8>) -> u8 {
+/// Evaluates the Lagrange basis polynomial for the x-coordinate `at` at x = 0. `all` yields every point's x-coordinate.
+fn lagrange_coefficient(at: u8, all: impl Iterator<Item = u8>) -> u8 {
     let others = all.filter(|other| *other != at);
     others.fold(1, |weight, other| {
         product(weight, product(other, inverse(other ^ at)))
@@ -76,7 +77,7 @@ fn product(mut a: u8, mut b: u8) -> u8 {
     product
 }
 
-/// a²⁵⁴, which is 1/a.
+/// Computes the multiplicative inverse in GF(256) as a²⁵⁴.
 fn inverse(a: u8) -> u8 {
     let mut inverse = 1;
     for _ in 0..254 {
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_test_vector_of_the_draft_is_met() {
+    fn combining_matches_the_test_vector_of_the_draft() {
         // draft-mcgrew-tss-03, section 9.
         let shares = [(1, *b"\xb9\xfa\x07\xe1\x85"), (2, *b"\xf5\x40\x9b\x45\x11")];
         let points = shares.map(|(at, share)| {

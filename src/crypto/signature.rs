@@ -10,51 +10,51 @@ use crate::base::secret::SecretString;
 /// Length of a signature.
 pub const SIGNATURE_BYTES: usize = 64;
 
-/// Why a file holds no signing key.
+/// Error from reading a signing key.
 #[derive(thiserror::Error, Debug)]
 pub enum SigningKeyError {
-    /// No private key in PEM, or one that needs a password.
+    /// The file has no PEM private key, or the key needs a password.
     #[error(transparent)]
     Pem(#[from] PemError),
-    /// A private key of another kind.
+    /// The private key is not an Ed25519 key.
     #[error("the private key is not an Ed25519 key")]
     Kind,
 }
 
-/// A key pair to sign with. There is no `Debug`: it is a secret.
+/// An Ed25519 key pair for signing. Doesn't implement `Debug` because it is secret.
 pub struct SigningKey(Ed25519KeyPair);
 
 impl SigningKey {
-    /// A fresh key, and the PEM (PKCS#8) that [`Self::from_pem`] reads.
+    /// Generates a random key. Also returns it as PKCS#8 PEM, which [`Self::from_pem`] accepts.
     ///
     /// # Errors
     ///
-    /// [`RandomError`] if the operating system has no random bytes.
+    /// [`RandomError`] if the system's random number generator fails.
     pub fn generate() -> Result<(Self, SecretString), RandomError> {
         let key = ApiKey::generate()?;
         let pem = pem::encode_private_key(key.to_pkcs8_der().expose());
         Ok((Self(key.key_pair()), pem))
     }
 
-    /// Reads an Ed25519 key in PKCS#8, as `openssl genpkey -algorithm ed25519` writes it.
+    /// Parses an Ed25519 key in PKCS#8 PEM, as written by `openssl genpkey -algorithm ed25519`.
     ///
     /// # Errors
     ///
-    /// [`SigningKeyError`] if `text` is no such thing.
+    /// [`SigningKeyError`] if `text` has no unencrypted Ed25519 key.
     pub fn from_pem(text: &[u8]) -> Result<Self, SigningKeyError> {
         let der = pem::private_key(text, None)?;
-        let key = pem::api_key_of_pkcs8(der.secret_der()).ok_or(SigningKeyError::Kind)?;
+        let key = pem::api_key_from_pkcs8(der.secret_der()).ok_or(SigningKeyError::Kind)?;
         Ok(Self(key.key_pair()))
     }
 
-    /// The public key.
+    /// Returns the public key.
     pub fn public_key(&self) -> [u8; 32] {
         let mut bytes = [0; 32];
         bytes.copy_from_slice(self.0.public_key().as_ref());
         bytes
     }
 
-    /// The signature of `message`.
+    /// Signs `message`.
     pub fn sign(&self, message: &[u8]) -> [u8; SIGNATURE_BYTES] {
         let mut bytes = [0; SIGNATURE_BYTES];
         bytes.copy_from_slice(self.0.sign(message).as_ref());
@@ -62,7 +62,7 @@ impl SigningKey {
     }
 }
 
-/// Whether `signature` is that of `message` by the holder of `public_key`.
+/// Returns whether `signature` is a valid signature of `message` for `public_key`.
 pub fn is_signed_by(public_key: &[u8; 32], message: &[u8], signature: &[u8]) -> bool {
     UnparsedPublicKey::new(&ED25519, public_key)
         .verify(message, signature)
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_is_of_one_message_by_one_key() {
+    fn a_signature_only_verifies_for_its_message_and_key() {
         let (key, pem) = SigningKey::generate().unwrap();
         let read = SigningKey::from_pem(pem.expose().as_bytes()).unwrap();
         assert_eq!(read.public_key(), key.public_key());

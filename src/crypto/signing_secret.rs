@@ -1,27 +1,31 @@
-//! The secrets that clients of the AWS KMS API sign with. A key of the keystore gives them, so that nothing more has to be
-//! stored: it is as durable as all other keys, and the HMACs of a key never change.
+//! Derives the secrets that AWS KMS API clients use to sign their requests.
+//!
+//! Each secret is an HMAC computed with a key from the keystore, so nothing extra has to be stored. That key is as
+//! durable as any other, and its HMACs never change.
 
 use crate::base::base64;
 use crate::base::identity::Identity;
 use crate::base::secret::SecretString;
 
-/// Creator of the keys that servers make for these secrets. A server recognises such a key by it and lets only the admin use
-/// the key. No client can be this creator, because it is not the identity of a key.
+/// Creator name that marks the key used to derive AWS KMS client secrets. Only the admin may use such a key. The name
+/// can't collide with a client identity, which is a public key hash.
 pub const CLIENTS_KEY_CREATOR: &str = "aws-kms-clients";
 
-/// Returns whether a server created a key by itself, and not for a client. Servers without an admin create predefined keys as
-/// `disabled`, or whatever else their configuration has in place of the admin's identity.
+/// Returns whether a key was created by a server itself rather than for a client.
+///
+/// Such a key has a non-empty creator that is not a public key hash. For example, a server without an admin records
+/// `disabled` for predefined keys.
 pub fn is_created_by_server(created_by: &str) -> bool {
     let creator = Identity::from(created_by);
-    !creator.is_unknown() && !creator.is_of_key()
+    !creator.is_unknown() && !creator.is_key_hash()
 }
 
-/// What a secret is the HMAC of.
+/// Returns the HMAC input for deriving a client's signing secret.
 pub fn message_for(identity: &str) -> String {
     format!("aws-kms:{identity}")
 }
 
-/// The secret access key that such an HMAC gives.
+/// Encodes an HMAC as an AWS secret access key.
 pub fn secret_of(sum: &[u8]) -> SecretString {
     SecretString::new(base64::encode(sum))
 }

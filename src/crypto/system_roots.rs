@@ -1,4 +1,4 @@
-//! The certificate authorities that the system trusts, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+//! Loads the system's trusted CA certificates. `SSL_CERT_FILE` and `SSL_CERT_DIR` override their location.
 
 use std::path::Path;
 
@@ -6,15 +6,16 @@ use rustls_pki_types::CertificateDer;
 use zeroize::Zeroizing;
 
 use super::pem;
-use crate::base::{os_error, typed};
+use crate::base::{os_error, user_input};
 
 const FILE: &str = "SSL_CERT_FILE";
 
-/// Their certificates. What cannot be read is not trusted, and no error, as with Go.
+/// Returns the system's trusted root certificates. As in Go, unreadable certificates are skipped without an error.
 pub fn system_roots() -> Vec<CertificateDer<'static>> {
     let mut roots = rustls_native_certs::load_native_certs().certs;
-    // The library takes the variable literally, and knows no byte-order marks.
-    if let Some(Ok(certificates)) = of_variable() {
+    // Read `SSL_CERT_FILE` again, because `rustls_native_certs` takes the variable literally and doesn't handle
+    // byte-order marks.
+    if let Some(Ok(certificates)) = load_ssl_cert_file() {
         roots.extend(certificates);
         roots.sort_unstable_by(|one, other| one[..].cmp(&other[..]));
         roots.dedup();
@@ -22,15 +23,15 @@ pub fn system_roots() -> Vec<CertificateDer<'static>> {
     roots
 }
 
-/// Why no certificates come from the file that `SSL_CERT_FILE` names, if that is so.
+/// Returns an error message if `SSL_CERT_FILE` is set but no certificates can be read from that file.
 pub fn file_error() -> Option<String> {
-    let error = of_variable()?.err()?;
+    let error = load_ssl_cert_file()?.err()?;
     Some(format!("failed to read {FILE}: {error}"))
 }
 
-fn of_variable() -> Option<Result<Vec<CertificateDer<'static>>, String>> {
+fn load_ssl_cert_file() -> Option<Result<Vec<CertificateDer<'static>>, String>> {
     let path = std::env::var(FILE).ok()?;
-    Some(certificates_in(Path::new(typed::meant(&path))))
+    Some(certificates_in(Path::new(user_input::trim_input(&path))))
 }
 
 fn certificates_in(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {

@@ -1,16 +1,16 @@
-//! Reads the test vectors in `testdata`, which the original server computed.
+//! Reads the test vectors in `testdata`, which were computed by MinIO KES.
 
 use serde_json::Value;
 
 use crate::base::base64;
 use crate::base::secret::Key256;
 
-/// The vectors of a file.
+/// Parses the test vectors of a JSON file.
 pub(super) fn load(json: &str) -> Vec<Value> {
     serde_json::from_str(json).unwrap()
 }
 
-/// A vector: a JSON object whose absent members are empty.
+/// Accessors for a test vector, which is a JSON object. Missing strings are empty.
 pub(super) trait Vector {
     fn text(&self, member: &str) -> &str;
 
@@ -39,7 +39,7 @@ impl Vector for Value {
     }
 }
 
-/// The bytes `first`, `first + 1` and so on.
+/// Returns `N` consecutive byte values, starting at `first`.
 pub(super) fn counting<const N: usize>(first: u8) -> [u8; N] {
     let mut bytes = first..;
     std::array::from_fn(|_| bytes.next().unwrap())

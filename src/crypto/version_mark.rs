@@ -1,23 +1,24 @@
-//! How a ciphertext names the version of its key.
+//! Embeds the key version in a ciphertext.
 //!
 //! ```text
 //! version 1     nonce = 12 random bytes
 //! version 2 on  nonce = "kes-vers" ‖ number (4, big endian)
 //! ```
 //!
-//! The nonce ends the ciphertext. It need not be random, for each ciphertext has a key of its own, derived from its random
-//! iv. A random nonce looks like a mark with a probability of 2⁻⁶⁴, so the number is a hint and no proof.
+//! The nonce is at the end of the ciphertext. It doesn't have to be random, because each ciphertext has its own key,
+//! derived from a random IV. A random nonce looks like a version mark with a probability of 2⁻⁶⁴, so the number is only
+//! a hint.
 
 use super::cipher::{IV_BYTES, NONCE_BYTES, RANDOM_BYTES};
 
-/// The version that a key begins with. Ciphertexts do not name it.
+/// Version number of a newly created key. Ciphertexts from this version don't embed a version number.
 pub const FIRST_VERSION: u32 = 1;
 
 const MARK: [u8; 8] = *b"kes-vers";
 
 const _: () = assert!(MARK.len() + size_of::<u32>() == NONCE_BYTES);
 
-/// The number of the version that made `ciphertext`, as far as that says.
+/// Returns the key version embedded in `ciphertext`. Defaults to the first version if none is embedded.
 ///
 /// Hot path.
 pub fn version_of(ciphertext: &[u8]) -> u32 {
@@ -25,14 +26,14 @@ pub fn version_of(ciphertext: &[u8]) -> u32 {
         return FIRST_VERSION;
     };
     match rest.ends_with(&MARK) {
-        // Nobody writes 0.
+        // Version 0 is never written.
         true => u32::from_be_bytes(*number).max(FIRST_VERSION),
         false => FIRST_VERSION,
     }
 }
 
-/// What to seal with in place of `random`, so that the ciphertext names the version `number`, which is not the first.
-pub(super) fn marked(random: &[u8; RANDOM_BYTES], number: u32) -> [u8; RANDOM_BYTES] {
+/// Embeds a key version in `random` by replacing its nonce. `number` must not be the first version.
+pub(super) fn with_version_mark(random: &[u8; RANDOM_BYTES], number: u32) -> [u8; RANDOM_BYTES] {
     let mut marked = *random;
     let (mark, counter) = marked[IV_BYTES..].split_at_mut(MARK.len());
     mark.copy_from_slice(&MARK);
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_no_mark_is_of_the_first_version() {
+    fn an_unmarked_ciphertext_belongs_to_the_first_version() {
         for bytes in [
             &b""[..],
             b"abc",
@@ -67,7 +68,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_mark_names_its_number_and_keeps_the_iv(random: [u8; RANDOM_BYTES], number in 2_u32..) {
-            let marked = marked(&random, number);
+            let marked = with_version_mark(&random, number);
             prop_assert_eq!(version_of(&marked), number);
             prop_assert_eq!(&marked[..IV_BYTES], &random[..IV_BYTES]);
         }

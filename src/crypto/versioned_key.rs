@@ -1,16 +1,16 @@
 //! A named key with all its versions, ready for use.
 //!
-//! New data are encrypted with the latest version that is in use. Ciphertexts name theirs ([`super::version_mark`]). HMACs,
-//! and what is told of the key as a whole, are those of the first version for ever: object stores derive credentials from
-//! such an HMAC.
+//! New data is encrypted with the latest version that is in use, and the ciphertext records that version
+//! ([`super::version_mark`]). HMACs and the key's metadata always come from the first version, because object stores
+//! derive credentials from such an HMAC.
 //!
-//! A deleted key of the same name can be added, which then decrypts what it has encrypted.
+//! A removed key of the same name can be added to the key, so that its ciphertexts can still be decrypted.
 
 use super::cipher::{NotAuthentic, RANDOM_BYTES, SealError, SecretKey};
 use super::hmac::HmacKey;
 use super::key_version::KeyVersion;
 use super::signing_secret::CLIENTS_KEY_CREATOR;
-use super::version_mark::{FIRST_VERSION, marked, version_of};
+use super::version_mark::{FIRST_VERSION, version_of, with_version_mark};
 use crate::base::secret::SecretBytes;
 
 /// All versions of a key.
@@ -18,29 +18,31 @@ use crate::base::secret::SecretBytes;
 pub struct VersionedKey {
     first: KeyVersion,
     first_is_disabled: bool,
-    /// In ascending order of their numbers.
+    /// Versions after the first, sorted by number.
     later: Vec<LaterVersion>,
-    /// How many of [`Self::later`] come up to the one that encrypts; 0 if that is the first.
+    /// Selects the version used for encryption: 0 for the first version, otherwise a one-based index into
+    /// [`Self::later`].
     used: usize,
-    /// Deleted keys that decrypt, too.
+    /// Removed keys with the same name that were merged into this key, so that their ciphertexts can still be
+    /// decrypted.
     added: Vec<Self>,
-    /// The one of [`Self::added`] that HMACs are made with.
+    /// Index into [`Self::added`] of the key that computes HMACs, or `None` to use this key's own HMAC key.
     hmac_of: Option<usize>,
     is_disabled: bool,
-    /// Whether this key, or one that was added, gives the secrets of AWS KMS clients.
+    /// Whether AWS KMS client secrets are derived from this key, or from a removed key that was merged into it.
     is_clients_key: bool,
 }
 
-/// What is needed of a later version: it has no part in HMACs.
+/// A version after the first. It has no HMAC key.
 #[derive(Clone)]
 struct LaterVersion {
     number: u32,
-    /// Absent if the version must not be used.
+    /// The secret key, or `None` if the version is disabled.
     key: Option<SecretKey>,
 }
 
 impl From<KeyVersion> for VersionedKey {
-    /// A key that was never rotated.
+    /// Creates a key that has only its first version.
     fn from(first: KeyVersion) -> Self {
         Self {
             is_clients_key: first.created_by == CLIENTS_KEY_CREATOR,
@@ -56,7 +58,8 @@ impl From<KeyVersion> for VersionedKey {
 }
 
 impl VersionedKey {
-    /// Adds the version `number`, which must be higher than all others. If it `is_used`, it encrypts from now on.
+    /// Adds a key version. `number` must be higher than all existing version numbers. If `is_used` is set, the new
+    /// version is used for encryption from now on.
     pub fn add(&mut self, number: u32, version: KeyVersion, is_used: bool) {
         let key = Some(version.key);
         self.later.push(LaterVersion { number, key });
@@ -65,17 +68,19 @@ impl VersionedKey {
         }
     }
 
-    /// Adds a version that must not be used: whoever asks for it need not look for it elsewhere.
+    /// Records that version `number` exists but is disabled, so that callers don't treat it as missing and look it up
+    /// elsewhere.
     pub fn add_disabled(&mut self, number: u32) {
         self.later.push(LaterVersion { number, key: None });
     }
 
-    /// Has the first version decrypt nothing. Its HMAC key counts as before.
+    /// Disables decryption with the first version. Its HMAC key stays in use.
     pub fn disable_first(&mut self) {
         self.first_is_disabled = true;
     }
 
-    /// Has it decrypt what the deleted key `other` encrypted. If that `gives_hmac`, HMACs are those of it from now on.
+    /// Merges the removed key `other` into this key, so that its ciphertexts can be decrypted. If `gives_hmac` is set,
+    /// HMACs are computed with `other` from now on.
     pub fn add_deleted(&mut self, other: Self, gives_hmac: bool) {
         if gives_hmac {
             self.hmac_of = Some(self.added.len());
@@ -84,26 +89,26 @@ impl VersionedKey {
         self.added.push(other);
     }
 
-    /// Nobody may use it.
+    /// Disables the whole key.
     pub fn disable(&mut self) {
         self.is_disabled = true;
     }
 
-    /// Whether nobody may use it.
+    /// Returns whether the whole key is disabled.
     ///
     /// Hot path.
     pub fn is_disabled(&self) -> bool {
         self.is_disabled
     }
 
-    /// Whether the key gives the secrets of AWS KMS clients, so that only the admin may use it.
+    /// Returns whether AWS KMS client secrets are derived from this key. Only the admin may use such a key.
     ///
     /// Hot path.
     pub fn is_clients_key(&self) -> bool {
         self.is_clients_key
     }
 
-    /// Returns who created the key that HMACs are made with.
+    /// Returns the identity that created the HMAC key in use.
     pub fn hmac_created_by(&self) -> &str {
         match self.hmac_of.and_then(|place| self.added.get(place)) {
             Some(added) => added.hmac_created_by(),
@@ -111,12 +116,12 @@ impl VersionedKey {
         }
     }
 
-    /// The first version: its cipher, date and owner are those of the key.
+    /// Returns the first version. Its cipher, creation time and creator describe the key as a whole.
     pub fn first(&self) -> &KeyVersion {
         &self.first
     }
 
-    /// What HMACs are made with. Keys of before 2024 have nothing for that.
+    /// Returns the HMAC key, or `None` for a key from before 2024.
     pub fn hmac(&self) -> Option<&HmacKey> {
         match self.hmac_of.and_then(|place| self.added.get(place)) {
             Some(added) => added.hmac(),
@@ -124,31 +129,31 @@ impl VersionedKey {
         }
     }
 
-    /// The number of the version that encrypts.
-    pub fn used_version(&self) -> u32 {
-        let used = self.encrypting();
+    /// Returns the version number that is used for encryption.
+    pub fn active_version(&self) -> u32 {
+        let used = self.active_later_version();
         used.map_or(FIRST_VERSION, |version| version.number)
     }
 
-    /// The highest number that one of its versions has.
+    /// Returns the highest version number of this key.
     pub fn highest_version(&self) -> u32 {
         let last = self.later.last();
         last.map_or(FIRST_VERSION, |version| version.number)
     }
 
-    /// Whether the version `number` is here.
+    /// Returns whether version `number` exists in this key, or in a removed key that was merged into it.
     ///
     /// Hot path.
-    pub fn has(&self, number: u32) -> bool {
-        self.has_itself(number) || self.added.iter().any(|added| added.has(number))
+    pub fn has_version(&self, number: u32) -> bool {
+        self.has_own_version(number) || self.added.iter().any(|added| added.has_version(number))
     }
 
-    /// Whether the version `number` is one of this key, and not only of a deleted one that was added.
-    pub fn has_itself(&self, number: u32) -> bool {
+    /// Returns whether version `number` exists in this key itself, ignoring removed keys that were merged into it.
+    pub fn has_own_version(&self, number: u32) -> bool {
         number == FIRST_VERSION || self.version(number).is_some()
     }
 
-    /// The version that `ciphertext` needs, if it must not be used.
+    /// Returns the key version needed to decrypt `ciphertext` if it is disabled. Returns `None` otherwise.
     pub fn disabled_version_of(&self, ciphertext: &[u8]) -> Option<u32> {
         let number = version_of(ciphertext);
         let is_disabled = match self.version(number) {
@@ -158,7 +163,7 @@ impl VersionedKey {
         is_disabled.then_some(number)
     }
 
-    /// The ciphertext of `plaintext`; see [`SecretKey::seal_into`].
+    /// Encrypts `plaintext` with the version in use. See [`SecretKey::seal_into`] for the arguments.
     ///
     /// Hot path.
     ///
@@ -171,23 +176,23 @@ impl VersionedKey {
         plaintext: &[u8],
         context: &[u8],
     ) -> Result<Vec<u8>, SealError> {
-        match self.encrypting() {
+        match self.active_later_version() {
             Some(LaterVersion {
                 number,
                 key: Some(key),
-            }) => key.seal(&marked(random, *number), plaintext, context),
+            }) => key.seal(&with_version_mark(random, *number), plaintext, context),
             _ => self.first.key.seal(random, plaintext, context),
         }
     }
 
-    /// The plaintext of `ciphertext`; see [`SecretKey::open`]. Whether the version that it names [is here](Self::has) is for
-    /// the caller to know.
+    /// Decrypts `ciphertext` with [`SecretKey::open`]. The caller must [check](Self::has_version) that the key has the
+    /// ciphertext's version.
     ///
-    /// Hot path: one attempt for what is authentic, unless a deleted key has encrypted it.
+    /// Hot path: an authentic ciphertext takes one attempt, unless a removed key encrypted it.
     ///
     /// # Errors
     ///
-    /// [`NotAuthentic`], whatever is wrong.
+    /// [`NotAuthentic`] for any kind of failure.
     pub fn open(&self, ciphertext: &[u8], context: &[u8]) -> Result<SecretBytes, NotAuthentic> {
         if let Some(version) = self.version(version_of(ciphertext))
             && let Some(key) = &version.key
@@ -195,7 +200,7 @@ impl VersionedKey {
         {
             return Ok(plaintext);
         }
-        // The mark may have been random.
+        // Try the first version, whose random nonce may look like a version mark.
         if !self.first_is_disabled
             && let Ok(plaintext) = self.first.key.open(ciphertext, context)
         {
@@ -206,7 +211,7 @@ impl VersionedKey {
         opened.ok_or(NotAuthentic)
     }
 
-    fn encrypting(&self) -> Option<&LaterVersion> {
+    fn active_later_version(&self) -> Option<&LaterVersion> {
         self.later.get(self.used.checked_sub(1)?)
     }
 

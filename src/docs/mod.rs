@@ -27,6 +27,9 @@ pub mod configuration {}
 #[doc = include_str!("getting-started.md")]
 pub mod getting_started {}
 
+#[doc = include_str!("glossary.md")]
+pub mod glossary {}
+
 #[doc = include_str!("installation.md")]
 pub mod installation {}
 

@@ -1,6 +1,6 @@
-//! Replaces the store and asks for its status.
+//! The actor that replaces the keystore and probes its status.
 //!
-//! Calls of the store do not come through here, and never wait for this actor.
+//! Ordinary keystore calls bypass this actor and never wait for it.
 
 use std::time::Duration;
 
@@ -9,25 +9,26 @@ use actix::{
 };
 use tokio::time::Instant;
 
-use super::handle::{Gateway, StoreStatus};
+use super::handle::{KeystoreHandle, StoreStatus};
 use super::messages::{ReplaceStore, Stop};
-use crate::base::exit::DeathWatch;
-use crate::base::limits::{
-    KEY_FILES_LOOK_INTERVAL, MAILBOX_CAPACITY, STORE_DOUBT_PAUSE, STORE_PROBE_INTERVAL,
-};
-use crate::cluster::error::is_start;
+use crate::base::exit::ActorExitGuard;
+use crate::base::limits::{MAILBOX_CAPACITY, STORE_PROBE_INTERVAL, STORE_REPROBE_INTERVAL_MIN};
 use crate::keystore::StoreError;
+use crate::keystore::unavailable::is_node_starting;
 
-/// The only writer of a [`Gateway`].
+/// How often a key directory is checked for changes by other processes.
+const KEY_FILES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Background actor for a [`KeystoreHandle`]. Only this actor replaces the keystore and publishes its status.
 pub(crate) struct GatewayActor {
-    gateway: Gateway,
+    gateway: KeystoreHandle,
     is_probing: bool,
-    watch: DeathWatch,
+    watch: ActorExitGuard,
 }
 
 impl GatewayActor {
-    /// The actor of `gateway`, which must have no other.
-    pub(crate) fn new(gateway: Gateway, watch: DeathWatch) -> Self {
+    /// Creates the actor for `gateway`. A gateway must have only one actor.
+    pub(crate) fn new(gateway: KeystoreHandle, watch: ActorExitGuard) -> Self {
         Self {
             gateway,
             is_probing: false,
@@ -35,7 +36,7 @@ impl GatewayActor {
         }
     }
 
-    /// Asks for the status, unless the answer to an earlier question is still due.
+    /// Probes the keystore's status, unless a probe is already in progress.
     fn probe(&mut self, context: &mut Context<Self>) {
         if self.is_probing {
             return;
@@ -51,47 +52,51 @@ impl GatewayActor {
         context.spawn(
             probe.map(|(generation, result), actor: &mut Self, _context| {
                 actor.is_probing = false;
-                actor.conclude(generation, result);
+                actor.publish_probe_result(generation, result);
             }),
         );
     }
 
-    /// Asks for the status at once when a call contradicts it, but not more often than makes sense.
-    fn watch_doubts(&self, context: &mut Context<Self>) {
+    /// Starts an extra status probe when a call fails on an online keystore or succeeds on an offline one. Runs at most
+    /// once per `STORE_REPROBE_INTERVAL_MIN`.
+    fn watch_probe_requests(&self, context: &mut Context<Self>) {
         let gateway = self.gateway.clone();
-        let doubted = async move { gateway.doubted().await }.into_actor(self);
+        let doubted = async move { gateway.wait_for_probe_request().await }.into_actor(self);
         context.spawn(doubted.map(|(), actor: &mut Self, context| {
             actor.probe(context);
-            context.run_later(STORE_DOUBT_PAUSE, |actor, context| {
-                actor.watch_doubts(context);
+            context.run_later(STORE_REPROBE_INTERVAL_MIN, |actor, context| {
+                actor.watch_probe_requests(context);
             });
         }));
     }
 
-    /// Has keys loaded anew when another process has deleted or replaced some that are kept in files.
+    /// Periodically checks whether another process has deleted or replaced key files, and invalidates cached keys if
+    /// so.
     fn watch_files(&self, context: &mut Context<Self>) {
         let gateway = self.gateway.clone();
         let looked = async move {
             let began = Instant::now();
-            gateway.look_for_lost_keys().await;
+            gateway.check_for_lost_keys().await;
             began.elapsed()
         };
         let looked = looked.into_actor(self);
         context.spawn(looked.map(|time, _actor: &mut Self, context| {
-            // A slow file system has something else to do as well.
-            let pause = KEY_FILES_LOOK_INTERVAL.max(time * 20);
+            // Check less often if the file system is slow, so that the checks don't keep it busy.
+            let pause = KEY_FILES_CHECK_INTERVAL.max(time * 20);
             context.run_later(pause, |actor, context| actor.watch_files(context));
         }));
     }
 
-    /// Publishes what the probe of the store of `generation` gave.
-    fn conclude(&self, generation: u64, result: Result<Duration, StoreError>) {
+    /// Publishes the result of a status probe. The result is discarded if the keystore was replaced or the key cache
+    /// was invalidated during the probe.
+    fn publish_probe_result(&self, generation: u64, result: Result<Duration, StoreError>) {
         if generation != self.gateway.generation() {
             return;
         }
         match (self.gateway.status(), result) {
-            // It has not been there yet; whoever asks hears so from it, and of its begin at once.
-            (StoreStatus::Online, Err(error)) if is_start(&error) => {}
+            // A keystore that is still starting doesn't count as offline. Calls fail with the keystore's own error, and
+            // succeed as soon as it is ready.
+            (StoreStatus::Online, Err(error)) if is_node_starting(&error) => {}
             (StoreStatus::Online, Err(error)) => {
                 tracing::warn!(%error, "keystore is offline");
                 self.gateway.publish_status(StoreStatus::Offline);
@@ -115,7 +120,7 @@ impl Actor for GatewayActor {
             actor.gateway.log_failures();
             actor.probe(context);
         });
-        self.watch_doubts(context);
+        self.watch_probe_requests(context);
         self.watch_files(context);
     }
 }
@@ -125,7 +130,7 @@ impl Handler<ReplaceStore> for GatewayActor {
 
     fn handle(&mut self, message: ReplaceStore, _context: &mut Self::Context) {
         self.gateway.replace(message.store);
-        // The sender may have given up waiting.
+        // Ignore the error: the sender may have stopped waiting.
         let _ = message.reply.send(());
     }
 }
@@ -139,9 +144,10 @@ impl Handler<Stop> for GatewayActor {
     }
 }
 
-/// Closes the store of `gateway` at the end of the process. What a probe by `actor` finds from here on is no news.
-pub(crate) async fn close(actor: &Addr<GatewayActor>, gateway: &Gateway) {
-    // If it does not hear this, it is gone.
+/// Closes the keystore at shutdown. Stops the gateway actor first, so that its probes don't report the closed keystore
+/// as offline.
+pub(crate) async fn close(actor: &Addr<GatewayActor>, gateway: &KeystoreHandle) {
+    // Ignore the error: the actor has already stopped.
     let _ = actor.try_send(Stop);
     gateway.close().await;
 }

@@ -1,41 +1,45 @@
-//! Keeps the error log readable while a store is away, or more is asked than there is room for: the first
-//! request that fails is told, the others are counted.
+//! Keeps the error log readable during a keystore outage or an overload. The first failed request is logged, and the
+//! rest are only counted.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// What was not told yet of requests that fail for the same reason.
+use super::handle::{KeystoreHandle, StoreStatus};
+use crate::keystore::StoreError;
+use crate::keystore::unavailable::is_node_starting;
+
+/// Counts requests that fail for the same reason, so that they can be logged as a summary.
 #[derive(Default)]
 pub(super) struct FailureLog {
-    episode: Mutex<Option<Episode>>,
+    episode: Mutex<Option<FailureSeries>>,
 }
 
-/// From the first request that fails until none does any more.
-struct Episode {
+/// A series of failed requests, which lasts until requests stop failing.
+struct FailureSeries {
     total: u64,
     untold: u64,
     last: String,
-    /// Since the last summary.
+    /// Whether a request has failed since the last summary.
     has_failed: bool,
 }
 
-/// A part of the log.
+/// Periodic summary of failed requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Summary {
-    /// There is nothing to tell.
+    /// There is nothing to log.
     Nothing,
-    /// That many requests failed since the last summary, beside what was told; the last one's cause.
+    /// Number of unlogged failures since the last summary, and the cause of the latest one.
     More(u64, String),
-    /// No request fails any more; so many had.
+    /// Requests have stopped failing. Contains the total number of failures.
     Over(u64),
 }
 
 impl FailureLog {
-    /// Counts a failed request. Whether it is to be told: it is the first.
-    pub(super) fn note(&self, cause: &str) -> bool {
-        let mut episode = self.episode();
+    /// Counts a failed request. Returns `true` if it is the first of a series and should be logged.
+    pub(super) fn record(&self, cause: &str) -> bool {
+        let mut episode = self.lock_series();
         match &mut *episode {
             None => {
-                *episode = Some(Episode {
+                *episode = Some(FailureSeries {
                     total: 1,
                     untold: 0,
                     last: String::new(),
@@ -53,10 +57,12 @@ impl FailureLog {
         }
     }
 
-    /// What happened since this was called the last time. It is over when no request has failed
-    /// meanwhile, unless the store is known to be away: then there may just have been none.
+    /// Summarizes the requests that have failed since the previous summary.
+    ///
+    /// If none have failed, the failure series ends. It continues while the keystore is offline (`is_away`), because
+    /// there may simply have been no requests.
     pub(super) fn summarize(&self, is_away: bool) -> Summary {
-        let mut current = self.episode();
+        let mut current = self.lock_series();
         let Some(episode) = &mut *current else {
             return Summary::Nothing;
         };
@@ -72,14 +78,79 @@ impl FailureLog {
         }
     }
 
-    /// Ends it: the store is back. How many requests failed.
+    /// Ends the series of failures because the keystore is online again. Returns the number of failed requests.
     pub(super) fn end(&self) -> u64 {
-        self.episode().take().map_or(0, |episode| episode.total)
+        self.lock_series().take().map_or(0, |episode| episode.total)
     }
 
-    fn episode(&self) -> MutexGuard<'_, Option<Episode>> {
-        // No change can end half-way.
+    fn lock_series(&self) -> MutexGuard<'_, Option<FailureSeries>> {
+        // Ignore poisoning: no update can be left half-done.
         self.episode.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl KeystoreHandle {
+    /// Records a request that failed with `error`, and returns whether to log it.
+    ///
+    /// During a keystore outage, only the first failure is logged and the rest are counted. Nothing is logged while
+    /// this node is waiting for its cluster.
+    pub fn record_failure(&self, error: &StoreError) -> bool {
+        match error {
+            error if is_node_starting(error) => false,
+            StoreError::Unreachable { .. } | StoreError::Unavailable { .. } => {
+                self.shared.failures.record(&error.to_string())
+            }
+            StoreError::Overloaded { .. } | StoreError::Full { .. } => {
+                self.record_refusal(&error.to_string())
+            }
+            _ => true,
+        }
+    }
+
+    /// Counts a request that timed out or hit a load limit. Returns `true` if it is the first in a series and should be
+    /// logged.
+    pub fn record_refusal(&self, cause: &str) -> bool {
+        self.shared.refusals.record(cause)
+    }
+
+    /// Logs a summary of the failed requests that weren't logged individually. Only the gateway actor calls this.
+    pub(super) fn log_failures(&self) {
+        let is_away = self.status() == StoreStatus::Offline;
+        match self.shared.failures.summarize(is_away) {
+            Summary::Nothing => {}
+            Summary::More(requests, last) => {
+                // Prefer the keystore's last error, which is more informative than "keystore is offline".
+                let failure = self.current().health.view().failure;
+                let cause = failure.map_or(last, |failure| failure.text);
+                tracing::error!(
+                    requests,
+                    "further requests failed because of keystore errors (see `requests`); last \
+                     error: {cause}"
+                );
+            }
+            Summary::Over(requests) => {
+                tracing::info!(requests, "requests no longer fail because of the keystore");
+            }
+        }
+        match self.shared.refusals.summarize(false) {
+            Summary::Nothing => {}
+            Summary::More(requests, last) => tracing::error!(
+                requests,
+                "further requests were rejected or timed out (see `requests`); last error: {last}"
+            ),
+            Summary::Over(requests) => {
+                tracing::info!(
+                    requests,
+                    "requests are no longer being rejected or timing out"
+                );
+            }
+        }
+    }
+
+    /// Ends the series of keystore failures and returns the number of failed requests. Only the gateway actor calls
+    /// this.
+    pub(super) fn end_failures(&self) -> u64 {
+        self.shared.failures.end()
     }
 }
 
@@ -88,19 +159,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_failure_is_told_and_the_others_are_counted() {
+    fn the_first_failure_is_logged_and_the_rest_are_counted() {
         let log = FailureLog::default();
         assert_eq!(log.summarize(false), Summary::Nothing);
-        assert!(log.note("a"));
+        assert!(log.record("a"));
         for _ in 0..1000 {
-            assert!(!log.note("b"));
+            assert!(!log.record("b"));
         }
         assert_eq!(log.summarize(false), Summary::More(1000, "b".to_owned()));
-        assert!(!log.note("c"));
+        assert!(!log.record("c"));
         assert_eq!(log.summarize(true), Summary::More(1, "c".to_owned()));
         assert_eq!(log.summarize(true), Summary::Nothing, "it is still away");
         assert_eq!(log.summarize(false), Summary::Over(1002));
-        assert!(log.note("d"), "another time");
+        assert!(log.record("d"), "another time");
         assert_eq!(log.summarize(false), Summary::Nothing, "a moment ago");
         assert_eq!(log.end(), 1);
         assert_eq!(log.end(), 0);

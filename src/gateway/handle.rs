@@ -1,6 +1,5 @@
-//! The gateway as others see it.
+//! Holds the keystore in use, replaces it, and tracks whether it is online.
 
-use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -8,153 +7,126 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use tracing::field::Empty;
-use tracing::{Instrument, Span};
 
-use super::failure_log::{FailureLog, Summary};
-use super::health::{CallCount, CallCounters, CallOutcome, Health, HealthView, StoreCall};
-use crate::base::limits::{STORE_CALL_TIMEOUT, STORE_STATUS_TIMEOUT};
-use crate::base::name::KeyName;
-use crate::base::redaction::without_secrets;
-use crate::base::secret::SecretBytes;
-use crate::base::snapshot::Published;
-use crate::cluster::error::is_start;
+use super::failure_log::FailureLog;
+use super::health::{CallCounters, CallOutcome, CallStatistics, Health, HealthView};
+use crate::base::limits::STORE_CALL_TIMEOUT;
+use crate::base::published::Published;
+use crate::base::redaction::redact_urls;
+use crate::base::task;
 use crate::crypto::version_mark::FIRST_VERSION;
 use crate::keystore::remote::CircuitView;
-use crate::keystore::versions::{KeyVersions, NotRotatable, StoredKey};
-use crate::keystore::{KeyStore, Page, StoreDescription, StoreError};
+use crate::keystore::{KeyStore, StoreDescription, StoreError};
 use crate::migration::{LiveMigration, MigrationView};
-use crate::telemetry::request::carried;
-use crate::telemetry::traces::child_span;
 
-/// The short name of the gateway in errors of its own, as the original has it.
-const SHORT_NAME: &str = "kes";
+/// Keystore name to use in errors that originate in the gateway. It matches MinIO KES.
+pub(super) const SHORT_NAME: &str = "kes";
 
-/// What the last probe of the store gave.
+/// Result of the last keystore probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StoreStatus {
-    /// The store answered, or was not asked yet.
+    /// The last probe succeeded, or there has been no probe yet.
     Online,
-    /// The store did not answer.
+    /// The last probe failed.
     Offline,
 }
 
-/// The store in use. Clones share it.
+/// Handle to the keystore in use. Clones share the keystore.
 ///
-/// Every call runs in a task of its own on the runtime that the gateway was made for: a caller that
-/// goes away does not stop it half-way, and a store that hangs gives an error in the end.
+/// Every call has a timeout, metrics and a span.
 #[derive(Clone)]
-pub struct Gateway {
-    shared: Arc<Shared>,
+pub struct KeystoreHandle {
+    pub(super) shared: Arc<GatewayShared>,
 }
 
-struct Shared {
-    current: Published<Current>,
-    /// The generation of `current`, for the hot path.
+pub(super) struct GatewayShared {
+    current: Published<CurrentStore>,
+    /// Copy of the current keystore's generation number, cached for the hot path.
     generation: AtomicU64,
-    /// Whether the store of `current` ignores the case of names, for the hot path.
+    /// Whether the current keystore ignores the case of key names. Cached for the hot path.
     ignores_case: AtomicBool,
-    /// Since when the store is offline; not if it is online.
+    /// When the keystore went offline, or `None` if it is online.
     offline_since: watch::Sender<Option<Instant>>,
-    /// Told when a call contradicts that.
-    doubted: Notify,
-    calls: CallCounters,
-    failures: FailureLog,
-    /// Requests that are turned away or given up, whatever the store does.
-    refusals: FailureLog,
-    /// Taken by whoever replaces `current`: writers must not overlap.
+    /// Triggers a status probe. Notified when a call suggests that the keystore has gone offline or come back.
+    pub(super) doubted: Notify,
+    pub(super) calls: CallCounters,
+    pub(super) failures: FailureLog,
+    /// Counts requests that timed out or hit a load limit, whether or not the keystore is online.
+    pub(super) refusals: FailureLog,
+    /// Serializes replacements of `current`.
     writer: Mutex<()>,
     runtime: Handle,
 }
 
-/// One store, as long as it is in use. It is closed when it is neither the current one any more nor
-/// needed by a call under way.
-pub(crate) struct Current {
-    store: Arc<dyn KeyStore>,
-    health: Arc<Health>,
+/// The keystore together with its generation number. The keystore is closed once it has been replaced and its last call
+/// has finished.
+pub(crate) struct CurrentStore {
+    pub(super) store: Arc<dyn KeyStore>,
+    pub(super) health: Arc<Health>,
     generation: u64,
     runtime: Handle,
     closed: AtomicBool,
 }
 
-/// The store and what is known of it.
+/// Description and health of the keystore at one point in time.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StoreView {
-    /// Kind and location, without passwords.
+pub struct KeystoreStatusSnapshot {
+    /// The keystore's type and location, without passwords.
     pub description: StoreDescription,
-    /// How its calls end.
+    /// Health of the keystore, based on recent calls.
     pub health: HealthView,
-    /// Whether the service behind it is left alone for a while; `None` if the store has no such rule.
+    /// State of the circuit breaker, or `None` if the keystore has no circuit breaker.
     pub circuit: Option<CircuitView>,
-    /// How far keys are on their way to another store, if they are.
+    /// Progress of the migration to another keystore, or `None` if there is no migration.
     pub migration: Option<MigrationView>,
 }
 
-impl Current {
-    /// Counts the stores that the gateway had.
+impl CurrentStore {
+    /// Returns the generation number, which increases whenever the keystore is replaced or cached keys are invalidated.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Whether the store can have several versions of a key.
+    /// Returns whether the keystore supports multiple versions of a key.
     pub(crate) fn has_versions(&self) -> bool {
-        self.store.versions().is_some()
+        self.store.has_versions()
     }
 }
 
-/// What a store may be able to do with several versions of a key.
-pub struct Versions(Arc<Current>);
-
-impl Versions {
-    /// The way to it.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Unsupported`] if the store has one version of each key.
-    pub fn of(&self) -> Result<&dyn KeyVersions, StoreError> {
-        let store = &self.0.store;
-        let versions = store.versions();
-        versions.ok_or_else(|| NotRotatable::one_version(store.describe().kind))
-    }
-}
-
-impl Drop for Current {
+impl Drop for CurrentStore {
     fn drop(&mut self) {
         if !self.closed.load(Ordering::Acquire) {
-            // Without effect if the runtime is gone; then the store's tasks are, too.
-            drop(self.runtime.spawn(close(Arc::clone(&self.store))));
+            // Does nothing if the runtime has shut down, in which case the keystore's tasks have ended too.
+            drop(task::spawn_on(
+                &self.runtime,
+                close(Arc::clone(&self.store)),
+            ));
         }
     }
 }
 
-impl StoreView {
-    /// How long the service has been left alone; `None` if it is not. A circuit that is only open because
-    /// nobody has asked since the service came back does not count.
-    pub fn left_alone_for(&self) -> Option<Duration> {
+impl KeystoreStatusSnapshot {
+    /// Returns how long the circuit breaker has been open, or `None` if it is closed. Also returns `None` if the
+    /// keystore has recovered and the breaker will let the next call through.
+    pub fn circuit_open_for(&self) -> Option<Duration> {
         let circuit = self.circuit.as_ref()?;
         let counts = circuit.refuses || self.health.failure.is_some();
         circuit.open_for.filter(|_| counts)
     }
 }
 
-/// The store did not answer in time.
-#[derive(Debug, thiserror::Error)]
-#[error("timed out after {} s", .0.as_secs())]
-struct NoAnswer(Duration);
-
-impl Gateway {
-    /// A gateway to `store`. Calls of the store run on `runtime`, which must have time and I/O
-    /// enabled.
+impl KeystoreHandle {
+    /// Creates a gateway to `store`. Keystore calls run on `runtime`, which must have time and I/O enabled.
     pub fn new(store: Arc<dyn KeyStore>, runtime: Handle) -> Self {
-        let ignores_case = AtomicBool::new(store.ignores_case());
-        let current = Current {
+        let ignores_case = AtomicBool::new(store.properties().ignores_case);
+        let current = CurrentStore {
             store,
             health: Arc::default(),
             generation: 0,
             runtime: runtime.clone(),
             closed: AtomicBool::new(false),
         };
-        let shared = Shared {
+        let shared = GatewayShared {
             current: Published::new(current),
             generation: AtomicU64::new(0),
             ignores_case,
@@ -171,32 +143,32 @@ impl Gateway {
         }
     }
 
-    /// The store that answers now. It may be closed once it was replaced: for descriptions, not for
-    /// calls.
+    /// Returns the current keystore. Use it only to describe the keystore. Don't make calls on it, because it is closed
+    /// when it is replaced.
     pub fn store(&self) -> Arc<dyn KeyStore> {
         Arc::clone(&self.shared.current.load().store)
     }
 
-    /// Changes when the store is replaced.
+    /// Returns the generation, which increases whenever the keystore is replaced or cached keys are invalidated.
     ///
     /// Hot path: one atomic load.
     pub fn generation(&self) -> u64 {
         self.shared.generation.load(Ordering::Acquire)
     }
 
-    /// Whether the store ignores the case of names; see [`KeyStore::ignores_case`].
+    /// Returns whether the keystore ignores the case of key names. See [`KeystoreGuarantees`](crate::keystore::KeystoreGuarantees).
     ///
     /// Hot path: one atomic load.
     pub fn ignores_case(&self) -> bool {
         self.shared.ignores_case.load(Ordering::Acquire)
     }
 
-    /// Whether the store can have several versions of a key.
+    /// Returns whether the keystore supports multiple versions of a key.
     pub fn has_versions(&self) -> bool {
         self.shared.current.load().has_versions()
     }
 
-    /// What the last probe gave.
+    /// Returns the result of the last probe.
     pub fn status(&self) -> StoreStatus {
         match self.offline_since() {
             Some(_) => StoreStatus::Offline,
@@ -204,191 +176,76 @@ impl Gateway {
         }
     }
 
-    /// Since when the store is offline; `None` if it is online.
+    /// Returns when the keystore went offline, or `None` if it is online.
     pub fn offline_since(&self) -> Option<Instant> {
         *self.shared.offline_since.borrow()
     }
 
-    /// To be told when that changes.
+    /// Subscribes to changes of `offline_since`.
     pub(crate) fn watch_offline(&self) -> watch::Receiver<Option<Instant>> {
         self.shared.offline_since.subscribe()
     }
 
-    /// The store and what is known of it.
-    pub fn view(&self) -> StoreView {
+    /// Returns the description and health of the keystore.
+    pub fn view(&self) -> KeystoreStatusSnapshot {
         let current = self.current();
         let description = current.store.describe();
         let migration = LiveMigration::of(&*current.store).and_then(LiveMigration::view);
-        StoreView {
+        KeystoreStatusSnapshot {
             description: StoreDescription {
-                location: without_secrets(&description.location),
+                location: redact_urls(&description.location),
                 ..description
             },
             health: current.health.view(),
             circuit: current.store.circuit(),
             migration: migration.map(|view| MigrationView {
-                to: without_secrets(&view.to),
+                to: redact_urls(&view.to),
                 ..view
             }),
         }
     }
 
-    /// How often stores were called since the start, and how that ended.
-    pub fn calls(&self) -> Vec<CallCount> {
+    /// Returns keystore call statistics since startup, grouped by operation and outcome.
+    pub fn calls(&self) -> Vec<CallStatistics> {
         self.shared.calls.view()
     }
 
-    /// Takes note of a request that failed with `error`. Whether it is to be logged: of many that fail one
-    /// after the other because the store is away only the first is, and their number; none while this
-    /// node waits for its cluster.
-    pub fn note_failure(&self, error: &StoreError) -> bool {
-        match error {
-            error if is_start(error) => false,
-            StoreError::Unreachable { .. } | StoreError::Unavailable { .. } => {
-                self.shared.failures.note(&error.to_string())
-            }
-            StoreError::Overloaded { .. } | StoreError::Full { .. } => {
-                self.note_refusal(&error.to_string())
-            }
-            _ => true,
-        }
-    }
-
-    /// The same for a request that was refused because a bound is reached, or that took too long.
-    pub fn note_refusal(&self, cause: &str) -> bool {
-        self.shared.refusals.note(cause)
-    }
-
-    /// Asks the store for its status, unless the last probe failed and nothing went well since.
+    /// Queries the keystore's status and returns the latency. Skips the query if the keystore is known to be offline.
     ///
     /// # Errors
     ///
-    /// What the store says, or [`StoreError::Unreachable`] if it does not answer in time; or
-    /// [`Self::known_failure`].
+    /// Returns the keystore's error, [`StoreError::Unreachable`] on timeout, or [`Self::known_failure`] if the query is
+    /// skipped.
     pub async fn probe_now(&self) -> Result<Duration, StoreError> {
         match self.known_failure() {
             Some(error) => Err(error),
-            None => self.ask_status(self.current()).await,
+            None => self.query_status(self.current()).await,
         }
     }
 
-    /// An error of the kind of the last failure, if the last probe failed and nothing went well since.
+    /// Returns an error if the keystore is known to be offline.
+    ///
+    /// This is the case if the last probe failed and no call has succeeded since. The error has the same kind as the
+    /// last failure.
     pub fn known_failure(&self) -> Option<StoreError> {
         match self.status() {
             StoreStatus::Online => None,
             StoreStatus::Offline => {
                 let failure = self.current().health.view().failure?;
-                Some(offline(failure.outcome))
+                Some(offline_error(failure.outcome))
             }
         }
     }
 
-    /// Somebody else has found that the store works. If that is news, it is asked at once.
-    pub fn hear_that_it_works(&self) {
+    /// Triggers a status probe if the keystore is considered offline. Other components call this when they see the
+    /// keystore respond.
+    pub fn probe_if_offline(&self) {
         if self.status() == StoreStatus::Offline {
             self.shared.doubted.notify_one();
         }
     }
 
-    /// Stores `value` under `name`; see [`KeyStore::create`].
-    ///
-    /// Whoever caches keys must hear of this: see `cache::KeyCache::create`.
-    ///
-    /// # Errors
-    ///
-    /// Those of the store, or that it does not answer in time. The key may exist then.
-    pub async fn create(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
-        let current = self.current();
-        let key = name.as_str().to_owned();
-        let health = Arc::clone(&current.health);
-        let call = async move { current.store.create(parsed(&key)?, value).await };
-        let span = keystore_span("create", Some(name));
-        self.run(StoreCall::Create, health, span, call).await
-    }
-
-    /// Removes the entry under `name`; see [`KeyStore::delete`].
-    ///
-    /// Whoever caches keys must hear of this: see `cache::KeyCache::delete`.
-    ///
-    /// # Errors
-    ///
-    /// Those of the store, or that it does not answer in time. The key may be gone then.
-    pub async fn delete(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        let current = self.current();
-        let key = name.as_str().to_owned();
-        let health = Arc::clone(&current.health);
-        let call = async move { current.store.delete(parsed(&key)?).await };
-        let span = keystore_span("delete", Some(name));
-        self.run(StoreCall::Delete, health, span, call).await
-    }
-
-    /// Adds a version with that `value` to the key `name`; see [`KeyVersions::rotate`]. Gives its number.
-    ///
-    /// Whoever caches keys must hear of this: see `cache::KeyCache::rotate`.
-    ///
-    /// # Errors
-    ///
-    /// Those of the store, which may have one version of each key only, or that it does not answer in time. The key may
-    /// be rotated then.
-    pub async fn rotate(&self, name: KeyName<'_>, value: SecretBytes) -> Result<u32, StoreError> {
-        let key = name.as_str().to_owned();
-        let rotate = move |versions: Versions| async move {
-            versions.of()?.rotate(parsed(&key)?, value).await
-        };
-        self.ask_versions(StoreCall::Rotate, "rotate", Some(name), rotate)
-            .await
-    }
-
-    /// Asks the store for what only some can do that have several versions of a key: `verb` for traces, and its kind for
-    /// metrics.
-    ///
-    /// Whoever caches keys must hear of changes: see `cache::KeyCache::change`.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::rotate`].
-    pub async fn ask_versions<T, F>(
-        &self,
-        operation: StoreCall,
-        verb: &'static str,
-        name: Option<KeyName<'_>>,
-        ask: impl FnOnce(Versions) -> F,
-    ) -> Result<T, StoreError>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, StoreError>> + Send + 'static,
-    {
-        let current = self.current();
-        let health = Arc::clone(&current.health);
-        let call = ask(Versions(current));
-        let span = keystore_span(verb, name);
-        self.run(operation, health, span, call).await
-    }
-
-    /// Lists names; see [`KeyStore::list`].
-    ///
-    /// # Errors
-    ///
-    /// Those of the store, or that it does not answer in time.
-    pub async fn list(
-        &self,
-        prefix: &str,
-        start: Option<&str>,
-        limit: usize,
-    ) -> Result<Page, StoreError> {
-        let current = self.current();
-        let span = keystore_span("list", None);
-        let prefix = prefix.to_owned();
-        let start = start.map(str::to_owned);
-        let health = Arc::clone(&current.health);
-        let call = async move {
-            let start = start.as_deref();
-            current.store.list(&prefix, start, limit).await
-        };
-        self.run(StoreCall::List, health, span, call).await
-    }
-
-    /// Closes the store at the end of the process. Later calls may fail.
+    /// Closes the keystore at shutdown. Later calls may fail.
     pub async fn close(&self) {
         let current = self.current();
         if !current.closed.swap(true, Ordering::AcqRel) {
@@ -396,162 +253,101 @@ impl Gateway {
         }
     }
 
-    /// The store and its generation, to call [`Self::get_from`].
-    pub(crate) fn current(&self) -> Arc<Current> {
+    /// Returns the current keystore and its generation, for use with [`Self::get_from`].
+    pub(crate) fn current(&self) -> Arc<CurrentStore> {
         self.shared.current.load_full()
     }
 
-    /// All that a store that was current a moment ago has of the key `name`, with the version `wanted` if there is one.
-    pub(crate) async fn get_from(
+    /// Checks that the keystore serves requests, by querying its status and rereading a recently used key.
+    ///
+    /// The status alone is not enough, because many services report it even to clients whose other requests they
+    /// reject.
+    pub(crate) async fn check_serves_requests(
         &self,
-        current: Arc<Current>,
-        name: KeyName<'_>,
-        wanted: u32,
-    ) -> Result<StoredKey, StoreError> {
-        let key = name.as_str().to_owned();
-        let health = Arc::clone(&current.health);
-        let call = async move {
-            let key = parsed(&key)?;
-            match current.store.versions() {
-                Some(versions) => versions.get_all(key, wanted).await,
-                None => current.store.get(key).await.map(StoredKey::from),
-            }
-        };
-        let span = keystore_span("get", Some(name));
-        let result = self.run(StoreCall::Get, Arc::clone(&health), span, call);
-        let result = result.await;
-        health.note_key(name.as_str(), &result);
-        result
-    }
-
-    /// Asks `current` whether it serves: for its status, and for a key that it had the last time. Many services
-    /// say that they work, and refuse whatever they are asked: their status needs no permission.
-    pub(crate) async fn ask_whether_it_serves(
-        &self,
-        current: Arc<Current>,
+        current: Arc<CurrentStore>,
     ) -> Result<Duration, StoreError> {
-        let latency = self.ask_status(Arc::clone(&current)).await?;
-        let Some(sample) = current.health.sample() else {
+        let latency = self.query_status(Arc::clone(&current)).await?;
+        let Some(sample) = current.health.probe_key() else {
             return Ok(latency);
         };
-        let sample = parsed(&sample)?;
-        match self.get_from(current, sample, FIRST_VERSION).await {
+        match self
+            .get_from(current, sample.borrowed(), FIRST_VERSION)
+            .await
+        {
             Err(
                 error @ (StoreError::Failed { .. }
                 | StoreError::Unreachable { .. }
                 | StoreError::Unavailable { .. }),
             ) => Err(error),
-            // Whatever became of that key, the store says so.
+            // Any other result, such as "not found", shows that the keystore serves requests.
             _ => Ok(latency),
         }
     }
 
-    /// Asks `current` for its status, and closely if calls say that it refuses.
-    pub(super) async fn probe(&self, current: Arc<Current>) -> Result<Duration, StoreError> {
+    /// Queries the given keystore's status. If the keystore has been rejecting calls, also reads a key as a test.
+    pub(super) async fn probe(&self, current: Arc<CurrentStore>) -> Result<Duration, StoreError> {
         match current.health.is_refusing() {
-            true => self.ask_whether_it_serves(current).await,
-            false => self.ask_status(current).await,
+            true => self.check_serves_requests(current).await,
+            false => self.query_status(current).await,
         }
     }
 
-    /// Asks `current` for its status, whatever the last probe gave.
-    pub(crate) async fn ask_status(&self, current: Arc<Current>) -> Result<Duration, StoreError> {
-        let health = Arc::clone(&current.health);
-        let call = async move { current.store.status().await };
-        let span = keystore_span("status", None);
-        self.run(StoreCall::Status, health, span, call).await
-    }
-
-    /// Returns when a call contradicts the status. For the actor alone.
-    pub(super) async fn doubted(&self) {
+    /// Waits until a status probe is requested, because the keystore seems to have gone offline or come back. Only the
+    /// gateway actor calls this.
+    pub(super) async fn wait_for_probe_request(&self) {
         self.shared.doubted.notified().await;
     }
 
-    /// Makes whoever keeps keys ask again if another process has deleted or replaced some. For the actor alone.
-    pub(super) async fn look_for_lost_keys(&self) {
+    /// Invalidates cached keys if another process has deleted or replaced key files. Only the gateway actor calls this.
+    pub(super) async fn check_for_lost_keys(&self) {
         let current = self.current();
         let look = async move {
             match current.store.files() {
-                Some(files) => files.has_lost_any().await,
+                Some(files) => files.has_external_removals().await,
                 None => false,
             }
         };
-        if self.shared.runtime.spawn(look).await.unwrap_or(false) {
+        if task::spawn_on(&self.shared.runtime, look)
+            .await
+            .unwrap_or(false)
+        {
             tracing::info!(
                 "keys were deleted or replaced by another process; reading all keys from the \
                  keystore again"
             );
-            self.renew();
+            self.start_new_generation();
         }
     }
 
-    /// Logs what was not logged of failed requests. For the actor alone.
-    pub(super) fn log_failures(&self) {
-        let is_away = self.status() == StoreStatus::Offline;
-        match self.shared.failures.summarize(is_away) {
-            Summary::Nothing => {}
-            Summary::More(requests, last) => {
-                // It tells more than that the store is known to be offline.
-                let failure = self.current().health.view().failure;
-                let cause = failure.map_or(last, |failure| failure.text);
-                tracing::error!(
-                    requests,
-                    "further requests failed because of keystore errors (see `requests`); last \
-                     error: {cause}"
-                );
-            }
-            Summary::Over(requests) => {
-                tracing::info!(requests, "requests no longer fail because of the keystore");
-            }
-        }
-        match self.shared.refusals.summarize(false) {
-            Summary::Nothing => {}
-            Summary::More(requests, last) => tracing::error!(
-                requests,
-                "further requests were rejected or timed out (see `requests`); last error: {last}"
-            ),
-            Summary::Over(requests) => {
-                tracing::info!(
-                    requests,
-                    "requests are no longer being rejected or timing out"
-                );
-            }
-        }
-    }
-
-    /// Ends the counting of failed requests: how many there were. For the actor alone.
-    pub(super) fn end_failures(&self) -> u64 {
-        self.shared.failures.end()
-    }
-
-    /// Publishes what a probe of the current store gave. For the actor alone.
+    /// Publishes whether the current keystore is online. Only the gateway actor calls this.
     pub(super) fn publish_status(&self, status: StoreStatus) {
         let since = (status == StoreStatus::Offline).then(Instant::now);
         self.shared.offline_since.send_replace(since);
     }
 
-    /// Makes whoever keeps something of the store ask again: it may be gone there.
-    pub fn renew(&self) {
-        let _writer = self.writer();
+    /// Increments the generation number without replacing the keystore. This makes caches reload their keys, which may
+    /// no longer exist.
+    pub fn start_new_generation(&self) {
+        let _writer = self.lock_writer();
         let current = self.current();
-        // The store goes on in the next generation, which will close it.
+        // Mark the old generation as closed, so that dropping it doesn't close the keystore, which stays in use.
         current.closed.store(true, Ordering::Release);
         self.publish_store(Arc::clone(&current.store), Arc::clone(&current.health));
     }
 
-    /// Replaces the store. For the actor alone.
+    /// Replaces the keystore. Only the gateway actor calls this.
     pub(super) fn replace(&self, store: Arc<dyn KeyStore>) {
-        let _writer = self.writer();
+        let _writer = self.lock_writer();
         if Arc::ptr_eq(&store, &self.shared.current.load().store) {
-            // It would be closed as the one that was replaced.
+            // Replacing a keystore with itself would close it.
             return;
         }
         self.publish_store(store, Arc::default());
         self.shared.offline_since.send_replace(None);
     }
 
-    fn writer(&self) -> MutexGuard<'_, ()> {
-        // It guards no data that could be left half-changed.
+    fn lock_writer(&self) -> MutexGuard<'_, ()> {
+        // Ignore poisoning: the mutex guards no data.
         self.shared
             .writer
             .lock()
@@ -560,12 +356,13 @@ impl Gateway {
 
     fn publish_store(&self, store: Arc<dyn KeyStore>, health: Arc<Health>) {
         let generation = self.generation() + 1;
-        let ignores_case = store.ignores_case();
-        // The stricter checks are in force before the store that needs them, and for as long as it is in use.
+        let ignores_case = store.properties().ignores_case;
+        // Enable the stricter name checks before publishing a case-insensitive keystore, and disable them only after it
+        // is replaced.
         if ignores_case {
             self.shared.ignores_case.store(true, Ordering::Release);
         }
-        self.shared.current.publish(Current {
+        self.shared.current.publish(CurrentStore {
             store,
             health,
             generation,
@@ -577,113 +374,27 @@ impl Gateway {
         self.shared.ignores_case.store(ignores_case, order);
     }
 
-    /// The runtime on which calls of the store run.
+    /// Returns the runtime on which keystore calls run.
     pub(crate) fn runtime(&self) -> &Handle {
         &self.shared.runtime
     }
 
-    /// What is known of the current store.
+    /// Returns the health tracker of the current keystore.
     pub(super) fn health(&self) -> Arc<Health> {
         Arc::clone(&self.shared.current.load().health)
     }
-
-    pub(super) async fn run<T: Send + 'static>(
-        &self,
-        operation: StoreCall,
-        health: Arc<Health>,
-        span: Span,
-        call: impl Future<Output = Result<T, StoreError>> + Send + 'static,
-    ) -> Result<T, StoreError> {
-        let timeout = match operation {
-            StoreCall::Status => STORE_STATUS_TIMEOUT,
-            _ => STORE_CALL_TIMEOUT,
-        };
-        let gateway = self.clone();
-        let bounded = async move {
-            let began = Instant::now();
-            let result = match tokio::time::timeout(timeout, call).await {
-                Ok(result) => result,
-                Err(_elapsed) => Err(unreachable(NoAnswer(timeout))),
-            };
-            let outcome = gateway.take_note(operation, &health, &result, began.elapsed());
-            note_outcome(&Span::current(), outcome);
-            result
-        };
-        match self
-            .shared
-            .runtime
-            .spawn(carried(bounded.instrument(span)))
-            .await
-        {
-            Ok(result) => result,
-            Err(aborted) => Err(StoreError::Failed {
-                store: SHORT_NAME,
-                source: aborted.into(),
-            }),
-        }
-    }
 }
 
-impl Gateway {
-    /// Remembers how a call ended, and doubts the status if that says otherwise.
-    fn take_note<T>(
-        &self,
-        operation: StoreCall,
-        health: &Health,
-        result: &Result<T, StoreError>,
-        time: Duration,
-    ) -> CallOutcome {
-        let outcome = health.note(operation, result, time);
-        self.shared.calls.count(operation, outcome, time);
-        let contradicts = match self.status() {
-            StoreStatus::Online => outcome.is_away() || outcome == CallOutcome::Failed,
-            StoreStatus::Offline => outcome == CallOutcome::Ok,
-        };
-        if contradicts && operation != StoreCall::Status {
-            self.shared.doubted.notify_one();
-        }
-        outcome
-    }
-}
-
-/// The span of a call of the store. Names of keys are in it, values never.
-pub(super) fn keystore_span(operation: &'static str, name: Option<KeyName<'_>>) -> Span {
-    child_span!(
-        "keystore",
-        otel.name = format!("keystore {operation}"),
-        otel.status_code = Empty,
-        error.type = Empty,
-        kes.keystore.operation = operation,
-        kes.keystore.outcome = Empty,
-        kes.key.name = name.map(KeyName::as_str),
-    )
-}
-
-fn note_outcome(span: &Span, outcome: CallOutcome) {
-    if span.is_disabled() {
-        return;
-    }
-    span.record("kes.keystore.outcome", outcome.as_str());
-    if outcome.is_away() {
-        span.record("otel.status_code", "ERROR");
-        span.record("error.type", outcome.as_str());
-    }
-}
-
-/// The name again, which travelled to another task.
-pub(crate) fn parsed(name: &str) -> Result<KeyName<'_>, StoreError> {
-    KeyName::parse(name).ok_or(StoreError::InvalidName { store: SHORT_NAME })
-}
-
-fn unreachable(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> StoreError {
+/// Returns the error for a keystore that has not responded within `timeout`.
+pub(super) fn timed_out(timeout: Duration) -> StoreError {
     StoreError::Unreachable {
         store: SHORT_NAME,
-        source: source.into(),
+        source: format!("timed out after {} s", timeout.as_secs()).into(),
     }
 }
 
-/// What is told of a store that is not asked because its last probe failed.
-fn offline(last: CallOutcome) -> StoreError {
+/// Returns the error for a call that is skipped because the keystore's last probe failed.
+fn offline_error(last: CallOutcome) -> StoreError {
     let (store, source) = (SHORT_NAME, "keystore is offline".into());
     match last {
         CallOutcome::Unavailable => StoreError::Unavailable { store, source },
@@ -698,7 +409,7 @@ async fn close(store: Arc<dyn KeyStore>) {
     let problem = match tokio::time::timeout(STORE_CALL_TIMEOUT, store.close()).await {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error,
-        Err(_elapsed) => unreachable(NoAnswer(STORE_CALL_TIMEOUT)),
+        Err(_elapsed) => timed_out(STORE_CALL_TIMEOUT),
     };
     tracing::error!("Failed to close previous keystore connections: {problem}");
 }

@@ -1,47 +1,68 @@
-//! What is known of a store: from its calls, and from the questions for its status.
+//! Tracks the health of a keystore, based on ordinary calls and status probes.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::redaction::without_secrets;
+use crate::base::name::{KeyName, OwnedKeyName};
+use crate::base::redaction::redact_urls;
 use crate::keystore::StoreError;
+use crate::keystore::command::{Change, Deleted};
 use crate::telemetry::metrics::histogram::{Histogram, HistogramView, LATENCY};
 
-/// What a store was asked. The names are labels of metrics.
+/// Kind of keystore call. Used as a metric label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StoreCall {
-    /// A key is created or imported.
+    /// Creates or imports a key.
     Create,
-    /// A value is read.
+    /// Reads a key.
     Get,
-    /// A key is deleted.
+    /// Deletes a key.
     Delete,
-    /// Keys are listed.
+    /// Lists keys.
     List,
-    /// The store is asked how it is.
+    /// Queries the keystore's status.
     Status,
-    /// A central server does something with a key, which it keeps to itself.
+    /// Performs a key operation on a central KES server, which doesn't reveal the key.
     Use,
-    /// A version is added to a key.
+    /// Adds a version to a key.
     Rotate,
-    /// It changes how a key can be used, or what becomes of a deleted one.
+    /// Any other change, such as disabling a key, or restoring or purging a removed key.
     Change,
 }
 
-/// How a call ended. The names are labels of metrics.
+impl StoreCall {
+    /// Returns the call type for `change`, and the verb that names its tracing span.
+    pub fn of(change: &Change) -> (Self, &'static str) {
+        match change {
+            Change::Create(..) => (Self::Create, "create"),
+            Change::Rotate(_) => (Self::Rotate, "rotate"),
+            Change::Delete | Change::DeleteRestorably => (Self::Delete, "delete"),
+            Change::Restore(Deleted::Key(_), _) => (Self::Change, "restore"),
+            Change::Purge(Deleted::Key(_), _) => (Self::Change, "purge"),
+            Change::Purge(Deleted::Version(_), _) => (Self::Change, "erase"),
+            Change::Schedule(_)
+            | Change::Disable(_)
+            | Change::Enable(_)
+            | Change::Remove(_)
+            | Change::Restore(Deleted::Version(_), _) => (Self::Change, "change"),
+        }
+    }
+}
+
+/// Outcome of a keystore call. Used as a metric label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CallOutcome {
-    /// The store did it, or gave an answer that is none of the following.
+    /// The call succeeded or had an ordinary negative result, such as "not found".
     Ok,
-    /// The store cannot be reached.
+    /// The keystore is unreachable.
     Unreachable,
-    /// The store says that it cannot at the moment.
+    /// The keystore reported that it is temporarily unavailable.
     Unavailable,
-    /// Too much was under way; the store was not asked.
+    /// Too many calls were in progress, so the call was not sent.
     Overloaded,
-    /// The store answered with a failure.
+    /// The keystore responded with an error.
     Failed,
 }
 
@@ -72,6 +93,7 @@ impl CallOutcome {
             | StoreError::Deleted { .. }
             | StoreError::InvalidName { .. }
             | StoreError::Refused(_)
+            | StoreError::RejectedByCentral { .. }
             | StoreError::Unsupported { .. } => Self::Ok,
             StoreError::Unreachable { .. } => Self::Unreachable,
             StoreError::Unavailable { .. } | StoreError::Full { .. } => Self::Unavailable,
@@ -80,68 +102,68 @@ impl CallOutcome {
         }
     }
 
-    /// Whether the store is away, as far as this call could tell.
-    pub(super) fn is_away(self) -> bool {
+    /// Returns whether the outcome indicates that the keystore is unreachable or unavailable.
+    pub(super) fn is_outage(self) -> bool {
         matches!(self, Self::Unreachable | Self::Unavailable)
     }
 
-    /// As it is told.
+    /// Returns the label for metrics and spans.
     pub fn as_str(self) -> &'static str {
         OUTCOMES[self as usize].1
     }
 }
 
-/// A failure that is not over yet.
+/// An ongoing keystore failure.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// How the last call ended that failed.
+    /// Outcome of the last failed call.
     pub outcome: CallOutcome,
-    /// Why, in words; without passwords and queries of addresses.
+    /// Error message, without passwords and URL query strings.
     pub text: String,
-    /// Time since that call.
+    /// Time since the last failed call.
     pub age: Duration,
-    /// Time since the first call that failed, with no success after it.
+    /// Time since the first of the consecutive failed calls.
     pub since: Duration,
 }
 
-/// A store at a moment.
+/// Health of a keystore at one point in time.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HealthView {
-    /// What is wrong, if anything is.
+    /// The ongoing failure, or `None` if the keystore is healthy.
     pub failure: Option<Failure>,
-    /// Time since the last call or question that went well.
+    /// Time since the last successful call or probe.
     pub last_success: Option<Duration>,
-    /// Time that the store took to answer the last question for its status that went well.
+    /// Latency of the last successful status call.
     pub latency: Option<Duration>,
 }
 
-/// Calls of one kind that ended in one way.
+/// Statistics for all keystore calls that share an operation and an outcome.
 #[derive(Clone, PartialEq, Debug)]
-pub struct CallCount {
-    /// Which kind.
+pub struct CallStatistics {
+    /// Label of the operation.
     pub operation: &'static str,
-    /// Which way.
+    /// Label of the outcome.
     pub outcome: &'static str,
-    /// How long they took.
+    /// Histogram of the call durations.
     pub times: HistogramView,
 }
 
-/// What is known of one store.
+/// Tracks the health of one keystore.
 #[derive(Default)]
 pub(super) struct Health {
-    state: Mutex<State>,
+    state: Mutex<HealthState>,
 }
 
 #[derive(Default)]
-struct State {
-    failure: Option<Failing>,
+struct HealthState {
+    failure: Option<OngoingFailure>,
     last_success: Option<Instant>,
     latency: Option<Duration>,
-    /// The key that was read last.
-    sample: Option<Box<str>>,
+    /// Name of the most recently read key. Probes read this key to test the keystore.
+    sample: Option<OwnedKeyName>,
 }
 
-struct Failing {
+struct OngoingFailure {
     operation: StoreCall,
     outcome: CallOutcome,
     text: String,
@@ -150,8 +172,8 @@ struct Failing {
 }
 
 impl Health {
-    /// Takes note of how a call ended.
-    pub(super) fn note<T>(
+    /// Records the result of a call and returns its outcome.
+    pub(super) fn record_call<T>(
         &self,
         operation: StoreCall,
         result: &Result<T, StoreError>,
@@ -164,39 +186,39 @@ impl Health {
         let mut state = self.state();
         match (outcome, result) {
             (CallOutcome::Overloaded, _) => {}
-            (CallOutcome::Ok, _) | (_, Ok(_)) => state.succeed(operation, time),
-            (_, Err(error)) => state.fail(operation, outcome, error),
+            (CallOutcome::Ok, _) | (_, Ok(_)) => state.record_success(operation, time),
+            (_, Err(error)) => state.record_failure(operation, outcome, error),
         }
         outcome
     }
 
-    /// Takes note of whether a key could be read.
-    pub(super) fn note_key<T>(&self, name: &str, result: &Result<T, StoreError>) {
+    /// Remembers the name of a successfully read key, so that probes can use it to test the keystore. Clears the name
+    /// if that key no longer exists.
+    pub(super) fn record_key_read<T>(&self, name: KeyName<'_>, result: &Result<T, StoreError>) {
         let mut state = self.state();
+        let is_sample = state.sample.as_ref().map(OwnedKeyName::borrowed) == Some(name);
         match result {
-            Ok(_) if state.sample.as_deref() != Some(name) => state.sample = Some(name.into()),
-            Err(StoreError::NotFound | StoreError::Deleted { .. })
-                if state.sample.as_deref() == Some(name) =>
-            {
+            Ok(_) if !is_sample => state.sample = Some(name.into()),
+            Err(StoreError::NotFound | StoreError::Deleted { .. }) if is_sample => {
                 state.sample = None;
             }
             _ => {}
         }
     }
 
-    /// The key that was read last: a store that works has it, unless it was deleted.
-    pub(super) fn sample(&self) -> Option<Box<str>> {
+    /// Returns the name of the most recently read key, which probes read to test the keystore.
+    pub(super) fn probe_key(&self) -> Option<OwnedKeyName> {
         self.state().sample.clone()
     }
 
-    /// Whether the store answered with a failure, and with nothing else since.
+    /// Returns whether the keystore is reachable but has been responding with errors.
     pub(super) fn is_refusing(&self) -> bool {
         let state = self.state();
         let failing = state.failure.as_ref();
         failing.is_some_and(|failing| failing.outcome == CallOutcome::Failed)
     }
 
-    /// How it is now.
+    /// Returns the current health.
     pub(super) fn view(&self) -> HealthView {
         let state = self.state();
         HealthView {
@@ -211,43 +233,44 @@ impl Health {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        // No change of the state can end half-way.
+    fn state(&self) -> MutexGuard<'_, HealthState> {
+        // Ignore poisoning: no update can be left half-done.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
-    fn succeed(&mut self, operation: StoreCall, time: Duration) {
+impl HealthState {
+    fn record_success(&mut self, operation: StoreCall, time: Duration) {
         self.last_success = Some(Instant::now());
         if operation == StoreCall::Status {
             self.latency = Some(time);
         }
-        // A service may say of itself that it works, and refuse what it is asked all the same.
-        let is_over = |failing: &Failing| {
+        // A successful status call doesn't clear the error of an ordinary call, because a service may report itself
+        // healthy and still reject requests.
+        let is_over = |failing: &OngoingFailure| {
             operation != StoreCall::Status
                 || failing.operation == StoreCall::Status
-                || failing.outcome.is_away()
+                || failing.outcome.is_outage()
         };
         if self.failure.as_ref().is_some_and(is_over) {
             self.failure = None;
         }
     }
 
-    fn fail(&mut self, operation: StoreCall, outcome: CallOutcome, error: &StoreError) {
+    fn record_failure(&mut self, operation: StoreCall, outcome: CallOutcome, error: &StoreError) {
         let now = Instant::now();
         let since = self.failure.as_ref().map_or(now, |failing| failing.since);
-        self.failure = Some(Failing {
+        self.failure = Some(OngoingFailure {
             operation,
             outcome,
-            text: without_secrets(&error.to_string()),
+            text: redact_urls(&error.to_string()),
             at: now,
             since,
         });
     }
 }
 
-/// Counts the calls of all stores that there were.
+/// Counts keystore calls. The counts are kept when the keystore is replaced.
 pub(super) struct CallCounters {
     cells: [[Histogram; OUTCOMES.len()]; OPERATIONS.len()],
 }
@@ -266,12 +289,12 @@ impl CallCounters {
         self.cells[operation as usize][outcome as usize].observe_time(time);
     }
 
-    /// All that happened at least once.
-    pub(super) fn view(&self) -> Vec<CallCount> {
+    /// Returns the statistics for each operation and outcome that has occurred at least once.
+    pub(super) fn view(&self) -> Vec<CallStatistics> {
         let rows = OPERATIONS.iter().zip(&self.cells);
         let cells = rows.flat_map(|((_, operation), row)| {
             let row = OUTCOMES.iter().zip(row);
-            row.map(move |((_, outcome), cell)| CallCount {
+            row.map(move |((_, outcome), cell)| CallStatistics {
                 operation,
                 outcome,
                 times: cell.view(),
@@ -299,7 +322,7 @@ mod tests {
         })
     }
 
-    /// A key that was written under another master key.
+    /// Returns the error for a key that was encrypted with a different master key.
     fn not_authentic() -> Result<(), StoreError> {
         Err(StoreError::NotAuthentic {
             store: "test",
@@ -318,12 +341,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_failure_lasts_until_something_goes_well() {
+    async fn a_failure_lasts_until_a_call_succeeds() {
         let health = Health::default();
         let second = Duration::from_secs(1);
-        health.note(StoreCall::Get, &unreachable(), second);
+        health.record_call(StoreCall::Get, &unreachable(), second);
         tokio::time::advance(second * 5).await;
-        health.note(StoreCall::List, &unreachable(), second);
+        health.record_call(StoreCall::List, &unreachable(), second);
         tokio::time::advance(second).await;
         let failure = health.view().failure.expect("a failure");
         assert_eq!((failure.since, failure.age), (second * 6, second));
@@ -332,30 +355,30 @@ mod tests {
         assert!(failure.text.contains("refused"), "{}", failure.text);
         assert_eq!(health.view().last_success, None);
         let absent: Result<(), _> = Err(StoreError::NotFound);
-        health.note(StoreCall::Get, &absent, second);
+        health.record_call(StoreCall::Get, &absent, second);
         assert_eq!(health.view().failure, None);
         assert_eq!(health.view().last_success, Some(Duration::ZERO));
     }
 
     #[test]
-    fn a_service_that_calls_itself_well_may_still_refuse() {
+    fn a_healthy_status_does_not_clear_the_failure_of_other_calls() {
         for failed in [refused(), not_authentic()] {
             let health = Health::default();
-            health.note(StoreCall::Get, &failed, Duration::ZERO);
-            health.note(StoreCall::Status, &Ok(()), Duration::from_millis(3));
+            health.record_call(StoreCall::Get, &failed, Duration::ZERO);
+            health.record_call(StoreCall::Status, &Ok(()), Duration::from_millis(3));
             let view = health.view();
             assert_eq!(
                 view.failure.map(|failure| failure.outcome),
                 Some(CallOutcome::Failed)
             );
             assert_eq!(view.latency, Some(Duration::from_millis(3)));
-            health.note(StoreCall::Get, &Ok(()), Duration::ZERO);
+            health.record_call(StoreCall::Get, &Ok(()), Duration::ZERO);
             assert_eq!(health.view().failure, None);
         }
     }
 
     #[test]
-    fn calls_are_counted_by_kind_and_end() {
+    fn calls_are_counted_by_operation_and_outcome() {
         let counters = CallCounters::default();
         for _ in 0..2 {
             counters.count(
@@ -366,7 +389,7 @@ mod tests {
         }
         let times = Histogram::new(&LATENCY);
         (0..2).for_each(|_| times.observe_time(Duration::from_millis(2)));
-        let expected = CallCount {
+        let expected = CallStatistics {
             operation: "get",
             outcome: "unreachable",
             times: times.view(),

@@ -1,4 +1,4 @@
-//! What the gateway's actor is told.
+//! Messages to the gateway actor.
 
 use std::sync::Arc;
 
@@ -7,11 +7,11 @@ use tokio::sync::oneshot;
 
 use crate::keystore::KeyStore;
 
-/// Use another store from now on. The old one is closed when its last call is done.
+/// Replaces the keystore. The old keystore is closed after its last call has finished.
 pub(crate) struct ReplaceStore {
-    /// The new store, open.
+    /// The new keystore, already opened.
     pub(crate) store: Arc<dyn KeyStore>,
-    /// Answered when the new store is in use.
+    /// Notified once the new keystore is in use.
     pub(crate) reply: oneshot::Sender<()>,
 }
 
@@ -19,7 +19,7 @@ impl Message for ReplaceStore {
     type Result = ();
 }
 
-/// End the actor. The gateway goes on with the store and the status it has.
+/// Stops the actor. The gateway keeps its current keystore and status.
 pub(crate) struct Stop;
 
 impl Message for Stop {

@@ -1,20 +1,19 @@
-//! Which store answers, and whether it does.
+//! Provides access to the current keystore and tracks whether it is online.
 //!
-//! [`Gateway`] is what others hold: it bounds every call of the store in time and lets no client
-//! that disconnects interrupt one. The actor replaces the store and asks for its status.
+//! Other modules use [`KeystoreHandle`], which adds a timeout, metrics and a span to every keystore call. The gateway actor
+//! replaces the keystore and probes its status.
 
 pub(crate) mod actor;
-mod central;
+mod calls;
 mod failure_log;
 mod handle;
 mod health;
 pub(crate) mod messages;
 mod predefined_keys;
 
-pub use central::Central;
-pub(crate) use handle::{Current, parsed};
-pub use handle::{Gateway, StoreStatus, StoreView, Versions};
-pub use health::{CallCount, CallOutcome, Failure, HealthView, StoreCall};
+pub(crate) use handle::CurrentStore;
+pub use handle::{KeystoreHandle, KeystoreStatusSnapshot, StoreStatus};
+pub use health::{CallOutcome, CallStatistics, Failure, HealthView, StoreCall};
 pub use predefined_keys::{
-    EnsureKeyCause, EnsureKeysError, KeyCreator, clients_key_warning, ensure_keys,
+    EnsureKeyCause, EnsureKeysError, KeyCreationSettings, clients_key_warning, ensure_keys,
 };

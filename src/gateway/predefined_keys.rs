@@ -1,14 +1,14 @@
-//! Keys that the configuration wants to exist.
+//! Creates the predefined keys, which are listed in the configuration.
 
 use crate::base::limits::STORE_CALL_TIMEOUT;
 use crate::base::name::KeyName;
-use crate::base::redaction::without_secrets;
-use crate::crypto::key_version::{KeyVersion, NewValueError};
+use crate::base::redaction::redact_urls;
+use crate::crypto::key_version::{KeyGenerationError, KeyVersion};
 use crate::crypto::signing_secret::{CLIENTS_KEY_CREATOR, is_created_by_server};
 use crate::crypto::version_mark::FIRST_VERSION;
-use crate::keystore::kes::{CentralError, KesStore};
+use crate::keystore::command::{Change, KeyCommand, KeyOrigin};
+use crate::keystore::kes::KesStore;
 use crate::keystore::replacement::is_empty;
-use crate::keystore::versions::StoredKey;
 use crate::keystore::{KeyStore, StoreError};
 
 /// A predefined key does not exist and could not be created.
@@ -17,7 +17,7 @@ use crate::keystore::{KeyStore, StoreError};
 pub struct EnsureKeysError {
     /// The name of the key.
     pub name: String,
-    /// Why it could not be created.
+    /// Cause of the failure.
     #[source]
     pub cause: EnsureKeyCause,
 }
@@ -25,43 +25,31 @@ pub struct EnsureKeysError {
 /// Why a predefined key could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum EnsureKeyCause {
-    /// There is nothing to store.
+    /// Generating the key failed.
     #[error(transparent)]
-    NewValue(#[from] NewValueError),
-    /// The store refuses it.
+    NewValue(#[from] KeyGenerationError),
+    /// The keystore returned an error.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The central server, which keeps the keys, refuses it.
-    #[error("rejected by the central server: {0}")]
-    Refused(String),
-    /// The store does not answer.
+    /// The keystore timed out.
     #[error("keystore timed out after {} s", STORE_CALL_TIMEOUT.as_secs())]
     NoAnswer,
 }
 
-impl From<CentralError> for EnsureKeyCause {
-    fn from(error: CentralError) -> Self {
-        match error {
-            CentralError::Store(error) => Self::Store(error),
-            CentralError::Refused { message, .. } => Self::Refused(message),
-        }
-    }
-}
-
-/// Has what is needed to create predefined keys, and to judge the one that gives the secrets of AWS KMS clients.
+/// Settings for creating predefined keys and for checking the key used to derive AWS KMS client secrets.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct KeyCreator {
-    /// `admin.identity` of the configuration.
+pub struct KeyCreationSettings {
+    /// Value of the `admin.identity` setting.
     pub admin: String,
-    /// `aws_kms.clients_key` of the configuration, or its default.
+    /// Value of the `aws_kms.clients_key` setting, or its default.
     pub clients_key: String,
-    /// Whether clients sign their requests with secrets of that key: whether the AWS KMS API is enabled.
+    /// Whether the AWS KMS API is enabled. Its clients sign requests with secrets derived from `clients_key`.
     pub has_aws_clients: bool,
 }
 
-impl KeyCreator {
-    /// Returns the creator that a new key gets. The key that gives the secrets of AWS KMS clients gets one that all servers
-    /// recognise.
+impl KeyCreationSettings {
+    /// Returns the creator to record for a new key. The key used to derive AWS KMS client secrets gets a fixed creator
+    /// name, so that all servers recognize it.
     fn creator_of(&self, name: KeyName<'_>, ignores_case: bool) -> &str {
         match self.is_clients_key(name, ignores_case) {
             true => CLIENTS_KEY_CREATOR,
@@ -75,16 +63,21 @@ impl KeyCreator {
     }
 }
 
-/// Returns a warning for the operator if AWS KMS clients have secrets that another client may know: the key that gives them
-/// was not created by the admin or a server. Returns `None` also if the keystore does not say who created it.
-pub async fn clients_key_warning(store: &dyn KeyStore, creator: &KeyCreator) -> Option<String> {
+/// Returns a warning if an ordinary client created the key used to derive AWS KMS client secrets. That client may know
+/// all the secrets.
+///
+/// Returns `None` if the admin or a server created the key, or if the key can't be read.
+pub async fn clients_key_warning(
+    store: &dyn KeyStore,
+    creator: &KeyCreationSettings,
+) -> Option<String> {
     let name = KeyName::parse(&creator.clients_key).filter(|_| creator.has_aws_clients)?;
     let created_by = tokio::time::timeout(STORE_CALL_TIMEOUT, hmac_creator(store, name));
     let created_by = created_by.await.ok()??;
     if created_by == creator.admin || is_created_by_server(&created_by) {
         return None;
     }
-    let (creator, hint) = match (created_by.as_str(), KesStore::of(store)) {
+    let (creator, hint) = match (created_by.as_str(), KesStore::downcast(store)) {
         ("", _) => ("an unknown client", REPLACEMENT),
         (creator, None) => (creator, REPLACEMENT),
         (creator, Some(_)) => (creator, REPLACEMENT_AT_CENTRAL_SERVER),
@@ -99,41 +92,40 @@ pub async fn clients_key_warning(store: &dyn KeyStore, creator: &KeyCreator) -> 
 const REPLACEMENT: &str = "To replace the key, run 'kes key rm NAME && kes key create NAME' as the admin, and then \
                            'kes identity aws' for each client";
 
-/// A server cannot tell the keys that it has created at a central server from those of its clients.
+/// Advice on replacing the key used to derive AWS KMS client secrets, when the keystore is a central KES server. That
+/// server records this server as the creator of every key, even of keys that clients requested.
 const REPLACEMENT_AT_CENTRAL_SERVER: &str = "To replace the key, make the identity of this server the admin of the central server, set \
      'aws_kms.clients_key: NAME' there, and run 'kes key rm NAME && kes key create NAME' at the central server; then run \
      'kes identity aws' for each client";
 
-/// Returns who created the key that the HMACs of `name` are made with.
+/// Returns the creator of the named key's HMAC key, or `None` if the key can't be read.
 async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String> {
-    if let Some(central) = KesStore::of(store) {
+    if let Some(central) = KesStore::downcast(store) {
         let known = central.describe_key(name.as_str(), false).await;
         return known.ok().map(|known| known.created_by);
     }
-    let stored = match store.versions() {
-        Some(versions) => versions.get_all(name, FIRST_VERSION).await,
-        None => store.get(name).await.map(StoredKey::from),
-    };
+    let stored = store.get_all(name, FIRST_VERSION).await;
     let key = stored.ok()?.decode().ok()?;
     Some(key.hmac_created_by().to_owned())
 }
 
-/// Creates each of the keys `names` in `store`, in this order, unless it exists. The log names the
-/// created keys, because an operator who configured the wrong keystore would otherwise take it for the right one.
+/// Creates the keys in `names` that don't exist yet, in order. Logs each created key, so that an operator notices a
+/// misconfigured keystore.
 ///
 /// # Errors
 ///
-/// The first failure, with the name of the key. Keys before it exist then.
+/// Stops at the first key that can't be created, and returns an error with its name.
 pub async fn ensure_keys(
     store: &dyn KeyStore,
     names: &[KeyName<'_>],
-    creator: &KeyCreator,
+    creator: &KeyCreationSettings,
 ) -> Result<(), EnsureKeysError> {
     let was_empty = is_empty(store, names).await;
-    // In a cluster another node may have been first, and tell of it.
+    // Warn about a new keystore only if this node created a key. If another cluster node created the keys first, that
+    // node logs the warning.
     let mut is_first = names.is_empty();
     for name in names {
-        let created_by = creator.creator_of(*name, store.ignores_case());
+        let created_by = creator.creator_of(*name, store.properties().ignores_case);
         match ensure_key(store, *name, created_by).await {
             Ok(()) => {
                 is_first = true;
@@ -150,9 +142,9 @@ pub async fn ensure_keys(
         tracing::warn!("{warning}");
     }
     let description = store.describe();
-    // What is kept in memory is new each time.
+    // Skip the warning for an in-memory keystore, which is always new.
     if was_empty && is_first && !description.location.is_empty() {
-        let keystore = without_secrets(&description.to_string());
+        let keystore = redact_urls(&description.to_string());
         tracing::warn!(
             "the keystore is new: there were no keys in {keystore}. If the keystore should contain \
              keys, stop the server before it is used, and check that the volume is mounted and the \
@@ -167,23 +159,17 @@ async fn ensure_key(
     name: KeyName<'_>,
     created_by: &str,
 ) -> Result<(), EnsureKeyCause> {
-    let create = async {
-        match KesStore::of(store) {
-            Some(central) => Ok(central.create_key(name.as_str()).await?),
-            None => {
-                let key = KeyVersion::new_value(created_by)?;
-                Ok(store.create(name, key).await?)
-            }
-        }
-    };
-    let created = tokio::time::timeout(STORE_CALL_TIMEOUT, create).await;
-    created.unwrap_or(Err(EnsureKeyCause::NoAnswer))
+    let value = KeyVersion::generate_encoded(created_by)?;
+    let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Generated));
+    let created = tokio::time::timeout(STORE_CALL_TIMEOUT, store.change(&command)).await;
+    created.map_err(|_elapsed| EnsureKeyCause::NoAnswer)??;
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keystore::fault::{FaultStore, Operation};
+    use crate::keystore::fault_store::{FaultStore, Operation};
     use crate::keystore::memory::MemoryStore;
 
     fn names<'a>(names: &[&'a str]) -> Vec<KeyName<'a>> {
@@ -191,8 +177,8 @@ mod tests {
         parsed.collect::<Option<_>>().expect("valid names")
     }
 
-    fn creator(admin: &str) -> KeyCreator {
-        KeyCreator {
+    fn creator(admin: &str) -> KeyCreationSettings {
+        KeyCreationSettings {
             admin: admin.to_owned(),
             clients_key: "clients".to_owned(),
             has_aws_clients: true,
@@ -200,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_key_of_aws_clients_is_judged_by_its_creator() {
+    async fn the_warning_about_the_aws_clients_key_depends_on_its_creator() {
         let store = MemoryStore::new();
         let name = KeyName::parse("clients").expect("a name");
         let client = "c".repeat(64);
@@ -211,19 +197,19 @@ mod tests {
             (client.as_str(), false),
             ("", false),
         ] {
-            let value = KeyVersion::new_value(created_by).expect("a value");
+            let value = KeyVersion::generate_encoded(created_by).expect("a value");
             store.create(name, value).await.expect("created");
             let warning = clients_key_warning(&store, &creator("admin")).await;
             assert_eq!(warning.is_none(), is_trusted, "{created_by}: {warning:?}");
             let command = "kes key rm clients && kes key create clients";
             assert!(warning.is_none_or(|warning| warning.contains(command)));
-            let unused = KeyCreator {
+            let unused = KeyCreationSettings {
                 has_aws_clients: false,
                 ..creator("admin")
             };
             assert_eq!(clients_key_warning(&store, &unused).await, None);
             store.delete(name).await.expect("deleted");
-            // What a server creates in its place is in order.
+            // There is no warning after a server has recreated the key.
             ensure_keys(&store, &[name], &creator(&client))
                 .await
                 .expect("created");
@@ -252,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_failure_ends_it_and_is_named() {
+    async fn creation_stops_at_the_first_failure_and_names_the_key() {
         let store = FaultStore::new();
         store.set_failing(true);
         let failed = ensure_keys(&*store, &names(&["a", "b"]), &creator("admin")).await;

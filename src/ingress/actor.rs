@@ -1,30 +1,34 @@
-//! The ingress actor: owns the listening server and the TLS settings.
+//! The ingress actor, which owns the HTTPS server and the TLS settings.
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, WrapFuture};
 use actix_server::{Server, ServerHandle};
 
-use super::expiry::ExpiryNotice;
+use super::expiry::ExpiryWarningTracker;
 use super::listener::{Listeners, server};
 use super::messages::{Drain, ReplaceTls};
 use super::tls::TlsState;
 use crate::api::Api;
-use crate::base::exit::DeathWatch;
-use crate::base::limits::{DRAIN_LOOK_INTERVAL, MAILBOX_CAPACITY};
-use crate::base::snapshot::Published;
+use crate::base::exit::ActorExitGuard;
+use crate::base::limits::MAILBOX_CAPACITY;
+use crate::base::published::Published;
 use crate::telemetry::metrics::Metrics;
 
-/// The one writer of the TLS settings.
+/// How often a server that is shutting down checks whether clients are still connected.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Actor that owns the HTTPS server and is the only writer of the TLS settings.
 pub(crate) struct IngressActor {
     server: Option<Server>,
     handle: ServerHandle,
     tls: Published<TlsState>,
-    expiry: ExpiryNotice,
+    expiry: ExpiryWarningTracker,
     metrics: Arc<Metrics>,
     is_draining: bool,
-    watch: DeathWatch,
+    watch: ActorExitGuard,
 }
 
 impl IngressActor {
@@ -32,17 +36,17 @@ impl IngressActor {
     ///
     /// # Errors
     ///
-    /// The system's, if the socket cannot be used.
+    /// Returns the OS error if a socket can't be used.
     pub(crate) fn start_with(
         listeners: Listeners,
         workers: usize,
         api: Api,
         tls: TlsState,
-        watch: DeathWatch,
+        watch: ActorExitGuard,
     ) -> io::Result<Addr<Self>> {
         let metrics = Arc::clone(&api.metrics);
-        let mut expiry = ExpiryNotice::default();
-        expiry.note(tls.valid_times(), &metrics);
+        let mut expiry = ExpiryWarningTracker::default();
+        expiry.check_expiry(tls.validity_seconds(), &metrics);
         let tls = Published::new(tls);
         let server = server(listeners, workers, api, tls.clone())?;
         let handle = server.handle();
@@ -79,18 +83,19 @@ impl Handler<ReplaceTls> for IngressActor {
     type Result = ();
 
     fn handle(&mut self, message: ReplaceTls, _: &mut Self::Context) {
-        self.expiry.note(message.tls.valid_times(), &self.metrics);
+        self.expiry
+            .check_expiry(message.tls.validity_seconds(), &self.metrics);
         self.tls.publish(message.tls);
-        // Nobody waits any more: the settings hold all the same.
+        // Ignore the error: the sender stopped waiting, but the new settings still apply.
         let _ = message.reply.send(());
     }
 }
 
 /// Waits until no client is connected.
-async fn without_connections(metrics: &Metrics) {
+async fn wait_for_no_connections(metrics: &Metrics) {
     loop {
-        // First, for what was accepted last may not be counted yet.
-        tokio::time::sleep(DRAIN_LOOK_INTERVAL).await;
+        // Sleep first, because the most recently accepted connection may not be counted yet.
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         if metrics.connections() == 0 {
             return;
         }
@@ -107,8 +112,8 @@ impl Handler<Drain> for IngressActor {
         let drained = async move {
             tokio::select! {
                 () = stopped => {}
-                // The server itself looks only once a second.
-                () = without_connections(&metrics) => {}
+                // Finish early, because actix-server only checks for open connections once per second.
+                () = wait_for_no_connections(&metrics) => {}
             }
         };
         context.spawn(drained.into_actor(self).map(|(), _, _| {

@@ -1,5 +1,5 @@
-//! Receiving request bodies: every body is drained before anything else is awaited, whatever
-//! becomes of the request, under a limit of size, of time, and of memory for all of them together.
+//! Receives request bodies. Every body is read to its end before anything else is awaited, even if the request fails.
+//! Each body has a size limit and a timeout, and all bodies share a memory budget.
 
 use std::future::Future;
 use std::pin::pin;
@@ -9,115 +9,119 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::api::Body;
-use crate::api::deadline::within;
-use crate::base::limits::{BODY_MEMORY_BYTES_MAX, IGNORED_BODY_BYTES_MAX, INLINE_BODY_BYTES_MAX};
+use crate::api::deadline::with_lazy_timeout;
+use crate::api::{Body, BodyReceiver};
+use crate::base::limits::{BODY_MEMORY_BYTES_MAX, INLINE_BODY_BYTES_MAX};
+
+/// Maximum number of bytes that are read and discarded for a route that takes no body.
+const IGNORED_BODY_BYTES_MAX: usize = 1_000_000;
 
 /// A body that arrives in chunks.
 pub(super) trait BodySource {
-    /// The next chunk; `None` at the end, an error if the rest will not come.
-    fn next_chunk(&mut self) -> impl Future<Output = Option<Result<Bytes, Broken>>>;
+    /// Returns the next chunk, `None` at the end of the body, or an error if the rest won't arrive.
+    fn next_chunk(&mut self) -> impl Future<Output = Option<Result<Bytes, BodyAborted>>>;
 }
 
-/// The rest of a body will not come, or must not be read.
+/// Error for a request body whose remainder won't arrive or must not be read.
 #[derive(Debug)]
-pub(super) struct Broken;
+pub(super) struct BodyAborted;
 
-/// Memory for large bodies, shared by all connections.
+/// Memory budget for large bodies, shared by all connections.
 #[derive(Clone)]
-pub(super) struct BodyMemory(Arc<Semaphore>);
+pub(super) struct BodyMemoryBudget(Arc<Semaphore>);
 
-impl BodyMemory {
+impl BodyMemoryBudget {
     pub(super) fn new() -> Self {
         Self(Arc::new(Semaphore::new(
             BODY_MEMORY_BYTES_MAX / INLINE_BODY_BYTES_MAX,
         )))
     }
 
-    /// Room for one more body of up to `bytes`; `None` if there is none.
+    /// Reserves memory for a body of up to `bytes`. Returns `None` if the budget is exhausted.
     fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let units = u32::try_from(bytes.div_ceil(INLINE_BODY_BYTES_MAX)).ok()?;
         Arc::clone(&self.0).try_acquire_many_owned(units).ok()
     }
 }
 
-/// A received body, and what stands for its memory.
-pub(super) struct Received {
-    pub(super) body: Body,
-    /// Whether the body was read to its end. If not, an HTTP/1 connection cannot go on.
-    pub(super) is_finished: bool,
-    memory: Option<OwnedSemaphorePermit>,
+/// A request body that is yet to be read. Its memory reservation is held until the request ends.
+pub(super) struct UnreadBody<'a, S> {
+    source: &'a mut S,
+    memory: &'a BodyMemoryBudget,
+    reserved: Option<OwnedSemaphorePermit>,
+    /// Whether the body was read to its end, or `None` if reading hasn't been attempted. An HTTP/1 connection can't be
+    /// reused after an incomplete read.
+    pub(super) is_finished: Option<bool>,
 }
 
-impl Received {
-    fn new(body: Body, is_finished: bool) -> Self {
+impl<'a, S> UnreadBody<'a, S> {
+    pub(super) fn new(source: &'a mut S, memory: &'a BodyMemoryBudget) -> Self {
         Self {
-            body,
-            is_finished,
-            memory: None,
+            source,
+            memory,
+            reserved: None,
+            is_finished: None,
         }
     }
+}
 
-    /// The body, and what must be held for as long as the body is.
-    pub(super) fn into_parts(self) -> (Body, Option<OwnedSemaphorePermit>) {
-        (self.body, self.memory)
+impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
+    async fn receive(&mut self, keep: usize, timeout: Duration) -> Body {
+        let all = pin!(receive_all(
+            self.source,
+            keep,
+            self.memory,
+            &mut self.reserved
+        ));
+        let body = with_lazy_timeout(timeout, all)
+            .await
+            .unwrap_or(Body::TimedOut);
+        self.is_finished = Some(matches!(body, Body::Complete(_)));
+        body
     }
 }
 
-/// Receives a body within `timeout` and keeps at most `keep` bytes of it.
-pub(super) async fn receive(
+async fn receive_all(
     source: &mut impl BodySource,
     keep: usize,
-    timeout: Duration,
-    memory: &BodyMemory,
-) -> Received {
-    match within(timeout, pin!(receive_all(source, keep, memory))).await {
-        Some(received) => received,
-        None => Received::new(Body::TimedOut, false),
-    }
-}
-
-async fn receive_all(source: &mut impl BodySource, keep: usize, memory: &BodyMemory) -> Received {
-    let mut kept = Kept::Nothing;
-    let mut permit = None;
+    memory: &BodyMemoryBudget,
+    permit: &mut Option<OwnedSemaphorePermit>,
+) -> Body {
+    let mut kept = BufferedChunks::Nothing;
     let mut total = 0_usize;
     while let Some(chunk) = source.next_chunk().await {
         let Ok(chunk) = chunk else {
-            return Received::new(Body::TooLarge, false);
+            return Body::TooLarge;
         };
         total = total.saturating_add(chunk.len());
         if keep == 0 {
             if total > IGNORED_BODY_BYTES_MAX {
-                return Received::new(Body::TooLarge, false);
+                return Body::TooLarge;
             }
             continue;
         }
         if total > keep {
-            return Received::new(Body::TooLarge, false);
+            return Body::TooLarge;
         }
         if total > INLINE_BODY_BYTES_MAX && permit.is_none() {
-            permit = memory.reserve(keep);
+            *permit = memory.reserve(keep);
             if permit.is_none() {
-                return Received::new(Body::Overloaded, false);
+                return Body::Overloaded;
             }
         }
         kept.push(chunk);
     }
-    Received {
-        body: Body::Complete(kept.into_bytes()),
-        is_finished: true,
-        memory: permit,
-    }
+    Body::Complete(kept.into_bytes())
 }
 
-/// Chunks so far; a body of one chunk is not copied.
-enum Kept {
+/// The chunks received so far. A body with a single chunk is not copied.
+enum BufferedChunks {
     Nothing,
     One(Bytes),
     Many(BytesMut),
 }
 
-impl Kept {
+impl BufferedChunks {
     fn push(&mut self, chunk: Bytes) {
         if chunk.is_empty() {
             return;
@@ -155,14 +159,34 @@ mod tests {
     struct Chunks(Vec<&'static [u8]>);
 
     impl BodySource for Chunks {
-        async fn next_chunk(&mut self) -> Option<Result<Bytes, Broken>> {
+        async fn next_chunk(&mut self) -> Option<Result<Bytes, BodyAborted>> {
             (!self.0.is_empty()).then(|| Ok(Bytes::from_static(self.0.remove(0))))
+        }
+    }
+
+    struct Received {
+        body: Body,
+        is_finished: bool,
+        _reserved: Option<OwnedSemaphorePermit>,
+    }
+
+    async fn receive(
+        chunks: &mut Chunks,
+        keep: usize,
+        timeout: Duration,
+        memory: &BodyMemoryBudget,
+    ) -> Received {
+        let mut unread = UnreadBody::new(chunks, memory);
+        Received {
+            body: unread.receive(keep, timeout).await,
+            is_finished: unread.is_finished.expect("an attempt"),
+            _reserved: unread.reserved,
         }
     }
 
     #[tokio::test]
     async fn bodies_are_kept_up_to_the_limit() {
-        let memory = BodyMemory::new();
+        let memory = BodyMemoryBudget::new();
         let received = receive(
             &mut Chunks(vec![b"ab", b"", b"cd", b"e"]),
             5,
@@ -178,9 +202,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_nobody_wants_is_drained() {
+    async fn an_unused_body_is_drained() {
         let mut chunks = Chunks(vec![b"ab", b"cd"]);
-        let received = receive(&mut chunks, 0, TIMEOUT, &BodyMemory::new()).await;
+        let received = receive(&mut chunks, 0, TIMEOUT, &BodyMemoryBudget::new()).await;
         assert!(received.is_finished && chunks.0.is_empty());
         assert!(matches!(received.body, Body::Complete(body) if body.is_empty()));
     }
@@ -188,7 +212,7 @@ mod tests {
     #[tokio::test]
     async fn large_bodies_share_a_budget() {
         static LARGE: [u8; INLINE_BODY_BYTES_MAX + 1] = [0; INLINE_BODY_BYTES_MAX + 1];
-        let memory = BodyMemory::new();
+        let memory = BodyMemoryBudget::new();
         let mut held = Vec::new();
         loop {
             let received = receive(&mut Chunks(vec![&LARGE]), 1_000_000, TIMEOUT, &memory).await;

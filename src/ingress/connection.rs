@@ -1,4 +1,4 @@
-//! Who is at the other end: once per connection, from the handshake.
+//! Identifies the client once per connection, from the TLS handshake.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -8,7 +8,7 @@ use crate::access::{AuthenticationError, Peer};
 use crate::base::identity::Identity;
 use crate::crypto::certificate::{identity_of, is_ca};
 
-/// The peer that presented `certificates`, its own first.
+/// Creates a `Peer` from a connection's remote address and certificate chain. The peer's own certificate comes first.
 pub(super) fn peer(address: Option<SocketAddr>, certificates: &[CertificateDer<'_>]) -> Peer {
     Peer {
         ip: address.map(|address| canonical(address.ip())),
@@ -16,18 +16,18 @@ pub(super) fn peer(address: Option<SocketAddr>, certificates: &[CertificateDer<'
     }
 }
 
-/// An IPv4 client of a dual-stack socket is shown as IPv4.
+/// Converts the IPv4-mapped address of a dual-stack socket to IPv4.
 fn canonical(ip: IpAddr) -> IpAddr {
     ip.to_canonical()
 }
 
-/// The identity of the end entity. TLS proves possession of the first certificate's key only, so no
-/// other certificate of the chain is ever looked at for an identity.
+/// Returns the identity of the end-entity certificate. TLS only proves possession of the first certificate's key, so
+/// the rest of the chain never determines the identity.
 fn identity(certificates: &[CertificateDer<'_>]) -> Result<Identity, AuthenticationError> {
     let Some((end_entity, others)) = certificates.split_first() else {
         return Err(AuthenticationError::NoCertificate);
     };
-    // What cannot be parsed is no CA certificate: it counts as one of a client.
+    // An unparsable certificate counts as a client certificate, not as a CA.
     let is_ca = |certificate: &CertificateDer<'_>| is_ca(certificate).unwrap_or(false);
     if is_ca(end_entity) {
         return Err(AuthenticationError::CaCertificate);

@@ -1,4 +1,4 @@
-//! The `Date` header, made once a second per thread.
+//! Caches the `Date` header, so that each thread formats it at most once per second.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -11,19 +11,19 @@ thread_local! {
     static CACHED: RefCell<Option<(Instant, HeaderValue)>> = const { RefCell::new(None) };
 }
 
-/// The current time in the form of RFC 9110, 5.6.7, at most a second old.
+/// Returns the current time in the format of RFC 9110, 5.6.7. The value is at most one second old.
 pub(super) fn header_value() -> HeaderValue {
     CACHED.with_borrow_mut(|cached| match cached {
         Some((made, value)) if made.elapsed() < Duration::from_secs(1) => value.clone(),
         _ => {
-            let value = make();
+            let value = format_now();
             *cached = Some((Instant::now(), value.clone()));
             value
         }
     })
 }
 
-fn make() -> HeaderValue {
+fn format_now() -> HeaderValue {
     let now = Timestamp::now().to_zoned(TimeZone::UTC);
     let text = now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
     HeaderValue::from_str(&text).unwrap_or(HeaderValue::from_static(""))
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_form_is_that_of_http() {
+    fn the_date_has_the_http_format() {
         let value = header_value();
         let text = value.to_str().expect("text");
         assert!(text.ends_with(" GMT") && text.len() == 29, "{text}");

@@ -1,50 +1,48 @@
-//! One request, whatever protocol brought it: who asks, may it go on, its body, its answer.
+//! Handles one request independently of the HTTP version: identifies the client, receives the body and produces the
+//! response.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use subtle::ConstantTimeEq as _;
 use tokio::sync::Notify;
 
-use super::body::{BodyMemory, BodySource, receive};
-use super::proxy::{Headers, forwarded_peer};
+use super::body::{BodyMemoryBudget, BodySource, UnreadBody};
+use super::proxy::forwarded_peer;
 use super::tls::TlsState;
-use crate::access::{AuthenticationError, Peer};
-use crate::api::{Admission, Api, Reply, RequestHead, VaultHeaders, identity_of_token};
+use crate::access::Peer;
+use crate::api::{Api, BodyReceiver as _, Client, Reply, RequestHead, TokenIdentityCache};
 use crate::base::identity::Identity;
-use crate::base::limits::{KEEP_ALIVE, REQUEST_BODY_TIMEOUT, STRANGER_KEEP_ALIVE};
-use crate::base::secret::SecretBytes;
-use crate::base::snapshot::Published;
+use crate::base::limits::{KEEP_ALIVE, REQUEST_BODY_TIMEOUT};
+use crate::base::published::Published;
 
-/// What all connections of a worker share.
+/// Idle timeout for unknown clients, which appear in neither a policy nor the configuration. It is short in order to
+/// free connection slots for known clients.
+const UNKNOWN_CLIENT_KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+/// Handles requests for all connections on one worker thread.
 #[derive(Clone)]
-pub(super) struct Exchange {
+pub(super) struct RequestHandler {
     pub(super) api: Api,
-    /// The settings in force: a peer that was a proxy when it connected may be none any more.
+    /// Current TLS settings. They are read per request, because a peer may stop being a trusted proxy while it is
+    /// connected.
     pub(super) tls: Published<TlsState>,
-    pub(super) memory: BodyMemory,
-    /// Whether clients need no certificate where they connect.
+    pub(super) memory: BodyMemoryBudget,
+    /// Whether this port accepts clients without a certificate.
     pub(super) is_open_port: bool,
 }
 
-/// A token, and whose it is.
-struct KnownToken {
-    token: SecretBytes,
-    identity: Identity,
-}
-
-/// A connection's side of an exchange.
+/// State shared by all requests of one connection.
 pub(super) struct Connection {
     pub(super) peer: Peer,
-    /// The token that was sent last, if that is how the client says who it is.
-    token: RefCell<Option<KnownToken>>,
-    /// Told when the rest of a body will not be read: the connection ends after the answer.
+    /// The client's most recent authentication token, if it uses tokens.
+    last_token: TokenIdentityCache,
+    /// Signals that the connection must be closed after the response, because a request body was not fully read.
     pub(super) ending: Notify,
-    /// Requests under way.
+    /// Number of requests in progress.
     active: Cell<usize>,
     /// When the last request began.
     last_request: Cell<Option<Instant>>,
-    /// Nothing has happened since somebody looked last.
+    /// Whether the connection has been idle since the last call of `was_idle_since_last_check`.
     is_quiet: Cell<bool>,
 }
 
@@ -52,7 +50,7 @@ impl Connection {
     pub(super) fn new(peer: Peer) -> Self {
         Self {
             peer,
-            token: RefCell::new(None),
+            last_token: TokenIdentityCache::default(),
             ending: Notify::new(),
             active: Cell::new(0),
             last_request: Cell::new(None),
@@ -60,38 +58,19 @@ impl Connection {
         }
     }
 
-    /// Who owns `token`; `None` if that stands for a certificate. Connections are kept, and working out whose key it is
-    /// costs more than a request.
-    fn identity_of(&self, token: &str) -> Option<Result<Identity, AuthenticationError>> {
-        let mut known = self.token.borrow_mut();
-        if let Some(known) = &*known
-            && known.token.expose().ct_eq(token.as_bytes()).into()
-        {
-            return Some(Ok(known.identity.clone()));
-        }
-        let identity = identity_of_token(token)?;
-        if let Ok(identity) = &identity {
-            *known = Some(KnownToken {
-                token: SecretBytes::new(token.as_bytes().to_vec()),
-                identity: identity.clone(),
-            });
-        }
-        Some(identity)
+    /// Returns whether the client is known, by applying `is_known` to its certificate identity and its latest token
+    /// identity.
+    fn has_known_identity(&self, is_known: impl Fn(&Identity) -> bool) -> bool {
+        let by_token = self.last_token.identity();
+        self.peer.identity.iter().chain(&by_token).any(is_known)
     }
 
-    /// Whether `is_known` of who is at the other end, or of who was last taken for the client by a token.
-    fn is_of(&self, is_known: impl Fn(&Identity) -> bool) -> bool {
-        let token = self.token.borrow();
-        let by_token = token.as_ref().map(|known| &known.identity);
-        self.peer.identity.iter().chain(by_token).any(is_known)
-    }
-
-    /// Whether a request is under way.
+    /// Returns whether a request is in progress.
     pub(super) fn is_active(&self) -> bool {
         self.active.get() > 0
     }
 
-    /// When the last request began; `None` if there was none.
+    /// Returns when the last request began, or `None` if there was no request.
     pub(super) fn last_request(&self) -> Option<Instant> {
         self.last_request.get()
     }
@@ -102,13 +81,13 @@ impl Connection {
         ActiveRequest(self)
     }
 
-    /// Notes that the connection is in use.
+    /// Records activity on the connection.
     pub(super) fn touch(&self) {
         self.is_quiet.set(false);
     }
 
-    /// Whether the connection was not in use since this was asked last.
-    pub(super) fn has_been_quiet(&self) -> bool {
+    /// Returns whether the connection has been idle since the previous call.
+    pub(super) fn was_idle_since_last_check(&self) -> bool {
         !self.is_active() && self.is_quiet.replace(true)
     }
 }
@@ -122,117 +101,52 @@ impl Drop for ActiveRequest<'_> {
     }
 }
 
-/// An answer, and whether the request's body was read to its end.
-pub(super) struct Answered {
+/// A response, and whether the request body was read to its end.
+pub(super) struct HandledRequest {
     pub(super) reply: Reply,
     pub(super) body_is_finished: bool,
 }
 
-impl Exchange {
-    /// How long `connection` is kept if it is idle.
+impl RequestHandler {
+    /// Returns the idle timeout of `connection`.
     pub(super) fn keep_alive(&self, connection: &Connection) -> Duration {
-        let is_known = connection.is_of(|identity| {
-            self.api.authorizer.knows(identity)
+        let is_known = connection.has_known_identity(|identity| {
+            self.api.authorizer.is_known_identity(identity)
                 || self.tls.load().proxy.identities.contains(identity)
         });
         match is_known {
             true => KEEP_ALIVE,
-            false => STRANGER_KEEP_ALIVE,
+            false => UNKNOWN_CLIENT_KEEP_ALIVE,
         }
     }
 
-    /// Answers one request. The body is drained first, whatever the outcome.
-    pub(super) async fn answer(
+    /// Handles one request. The body is always drained before the response is sent.
+    pub(super) async fn handle_request(
         &self,
         connection: &Connection,
-        head: RequestHead<'_>,
-        headers: &impl Headers,
+        head: &RequestHead<'_>,
         source: &mut impl BodySource,
-    ) -> Answered {
+    ) -> HandledRequest {
         let _active = connection.begin_request(head.received);
-        let head = match self.api.takes_tokens(head.path) {
-            true => RequestHead {
-                vault: vault_headers(headers),
-                ..head
-            },
-            false => head,
+        let forwarded = forwarded_peer(&self.tls.load(), &connection.peer, head.headers);
+        let (peer, proxy_error) = match &forwarded {
+            Ok(None) => (&connection.peer, None),
+            Ok(Some(client)) => (client, None),
+            Err(error) => (&connection.peer, Some(error)),
         };
-        let forwarded = match forwarded_peer(&self.tls.load(), &connection.peer, headers) {
-            Ok(forwarded) => forwarded,
-            // Nobody need be known. The proxy must not stand in for its client.
-            Err(_) if self.api.is_open(&head) => Some(Peer {
-                ip: connection.peer.ip,
-                identity: Err(AuthenticationError::NoCertificate),
-            }),
-            Err(error) => {
-                let reply = self.api.refuse(&head, &connection.peer, &error);
-                return self.refuse(reply, source).await;
-            }
+        let client = Client {
+            peer,
+            proxy_error,
+            last_token: &connection.last_token,
         };
-        let peer = forwarded.as_ref().unwrap_or(&connection.peer);
-        let by_token = head
-            .vault
-            .token
-            .and_then(|token| connection.identity_of(token));
-        let by_token = by_token.map(|identity| Peer {
-            ip: peer.ip,
-            identity,
-        });
-        let peer = by_token.as_ref().unwrap_or(peer);
-        if let Some(keep) = self.api.takes_signatures(&head) {
-            let received = receive(source, keep, REQUEST_BODY_TIMEOUT, &self.memory).await;
-            let body_is_finished = received.is_finished;
-            let (body, _memory) = received.into_parts();
-            let header = |name: &str| text(headers.last(name));
-            let reply = Box::pin(self.api.serve_signed(&head, &header, peer, body)).await;
-            return Answered {
-                reply,
-                body_is_finished,
-            };
+        let mut body = UnreadBody::new(source, &self.memory);
+        let reply = self.api.respond(head, &client, &mut body).await;
+        if body.is_finished.is_none() {
+            body.receive(0, REQUEST_BODY_TIMEOUT).await;
         }
-        let admitted = match self.api.admit(&head, peer) {
-            Admission::Answer(reply) => return self.refuse(reply, source).await,
-            Admission::Admitted(admitted) => admitted,
-            Admission::Undecided(undecided) => {
-                match Box::pin(self.api.admit_after_barrier(undecided)).await {
-                    Ok(admitted) => admitted,
-                    Err(reply) => return self.refuse(reply, source).await,
-                }
-            }
-        };
-        let keep = admitted.body_bytes_max();
-        let timeout = admitted.body_timeout();
-        let received = receive(source, keep, timeout, &self.memory).await;
-        let body_is_finished = received.is_finished;
-        let (body, _memory) = received.into_parts();
-        let reply = self.api.serve(admitted, body).await;
-        Answered {
+        HandledRequest {
             reply,
-            body_is_finished,
+            body_is_finished: body.is_finished == Some(true),
         }
-    }
-
-    /// Answers without looking at the body, which is read and thrown away.
-    async fn refuse(&self, reply: Reply, source: &mut impl BodySource) -> Answered {
-        let received = receive(source, 0, REQUEST_BODY_TIMEOUT, &self.memory).await;
-        Answered {
-            reply,
-            body_is_finished: received.is_finished,
-        }
-    }
-}
-
-fn text(value: Option<&[u8]>) -> Option<&str> {
-    value.and_then(|value| std::str::from_utf8(value).ok())
-}
-
-/// Some clients send an empty token beside the right one, or what browsers would send.
-fn vault_headers(headers: &impl Headers) -> VaultHeaders<'_> {
-    let mut tokens = headers.values("x-vault-token").into_iter();
-    let token = tokens.find_map(|token| text(token).filter(|token| !token.is_empty()));
-    let bearer = || text(headers.last("authorization"))?.strip_prefix("Bearer ");
-    VaultHeaders {
-        token: token.or_else(bearer),
-        namespace: text(headers.last("x-vault-namespace")),
     }
 }

@@ -1,4 +1,4 @@
-//! Tells operators that the certificate of this server ends, or has not begun to count.
+//! Warns operators if the server certificate expires soon, has expired or is not valid yet.
 
 use std::ops::RangeInclusive;
 
@@ -7,30 +7,31 @@ use crate::telemetry::metrics::Metrics;
 
 const DAY: i64 = 24 * 3600;
 
-/// From how many days on it is told, once a day.
-const DAYS_TOLD: i64 = 7;
+/// Number of days before expiry at which the daily warnings start.
+const WARNING_DAYS: i64 = 7;
 
-/// In the place of the days that are left, of a certificate that is not valid yet.
-const NOT_YET: i64 = i64::MAX;
+/// Sentinel value for the days until expiry, meaning that the certificate is not valid yet.
+const NOT_YET_VALID: i64 = i64::MAX;
 
-/// Knows what was told of the validity of the certificate.
+/// Remembers the last warning about the certificate's validity, to avoid repeating it.
 #[derive(Default)]
-pub(super) struct ExpiryNotice {
-    /// Whole days that were left when it was told last.
+pub(super) struct ExpiryWarningTracker {
+    /// Number of whole days that remained at the last warning.
     told: Option<i64>,
 }
 
-/// What there is to tell.
+/// A log message about the certificate's validity.
 #[derive(PartialEq, Eq, Debug)]
 enum Notice {
     EndsSoon(String),
-    /// Clients reject the server.
+    /// The certificate has expired or is not valid yet, so clients reject the server.
     NotValid(String),
 }
 
-impl ExpiryNotice {
-    /// Notes that a certificate is in use that is valid at these times, in seconds since 1970, if it says so.
-    pub(super) fn note(&mut self, valid: Option<&RangeInclusive<i64>>, metrics: &Metrics) {
+impl ExpiryWarningTracker {
+    /// Updates the certificate expiry metric and logs a warning if one is due. `valid` is the certificate's validity
+    /// period in Unix time, if known.
+    pub(super) fn check_expiry(&mut self, valid: Option<&RangeInclusive<i64>>, metrics: &Metrics) {
         metrics.set_certificate_expiry(valid.map(|valid| *valid.end()));
         let now = Timestamp::now().seconds;
         match valid.and_then(|valid| notice(valid, now, &mut self.told)) {
@@ -41,7 +42,8 @@ impl ExpiryNotice {
     }
 }
 
-/// What a server with a certificate that is valid at these times would tell now.
+/// Returns the warning for a certificate that is about to expire or is not currently valid. Returns `None` if no
+/// warning is needed.
 pub(crate) fn warning(valid: &RangeInclusive<i64>) -> Option<String> {
     let (Notice::EndsSoon(text) | Notice::NotValid(text)) =
         notice(valid, Timestamp::now().seconds, &mut None)?;
@@ -50,16 +52,16 @@ pub(crate) fn warning(valid: &RangeInclusive<i64>) -> Option<String> {
 
 fn notice(valid: &RangeInclusive<i64>, now: i64, told: &mut Option<i64>) -> Option<Notice> {
     let days = match now < *valid.start() {
-        true => NOT_YET,
+        true => NOT_YET_VALID,
         false => valid.end().saturating_sub(now).div_euclid(DAY),
     };
-    let is_to_be_told = days < DAYS_TOLD || days == NOT_YET;
+    let is_to_be_told = days < WARNING_DAYS || days == NOT_YET_VALID;
     let last = std::mem::replace(told, is_to_be_told.then_some(days));
     if told.is_none() || *told == last {
         return None;
     }
     let text_of = |seconds| Timestamp { seconds, nanos: 0 }.to_rfc3339();
-    if days == NOT_YET {
+    if days == NOT_YET_VALID {
         let (start, now) = (text_of(*valid.start()), text_of(now));
         let text = format!(
             "the certificate in 'tls.cert' is not valid before {start}; clients reject this server \
@@ -90,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_certificate_is_told_once_a_day_from_a_week_before() {
+    fn expiry_is_logged_daily_during_the_last_week() {
         const END: i64 = 1_798_009_059;
         let mut told = None;
         let valid = END - 400 * DAY..=END;
@@ -112,13 +114,13 @@ mod tests {
             matches!(tell(-1), Some(Notice::NotValid(text)) if text.contains("expired at 2026"))
         );
         assert_eq!(tell(-900), None);
-        // It was replaced, and the next one ends, too.
+        // The certificate was replaced, and the new one also approaches its expiry.
         assert_eq!(tell(30 * DAY), None);
         assert_eq!(tell(DAY - 1), soon("within a day"));
     }
 
     #[test]
-    fn a_certificate_that_is_not_valid_yet_is_told_once() {
+    fn a_certificate_that_is_not_valid_yet_is_logged_once() {
         const START: i64 = 1_798_009_059;
         let mut told = None;
         let valid = START..=START + 30 * DAY;

@@ -1,4 +1,4 @@
-//! HTTP/1.1, by actix-web.
+//! Serves HTTP/1.1 with actix-web.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -11,40 +11,39 @@ use actix_http::{Extensions, HttpService, Protocol};
 use actix_service::{IntoServiceFactory, Service, ServiceFactory, fn_service, map_config};
 use actix_web::dev::{AppConfig, Payload, ServiceRequest, ServiceResponse};
 use actix_web::http::KeepAlive;
-use actix_web::http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
+use actix_web::http::header::{CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
 use actix_web::{App, HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::time::Sleep;
 
-use super::body::{BodySource, Broken};
-use super::exchange::{Answered, Connection, Exchange};
+use super::body::{BodyAborted, BodySource};
+use super::exchange::{Connection, HandledRequest, RequestHandler};
 use super::listener::LocalFuture;
-use super::proxy::Headers;
 use super::stream::IdentifiedStream;
-use crate::api::{Draining, ReplyBody, RequestHead, VaultHeaders};
+use crate::api::{Draining, Headers, ReplyBody, RequestHead};
 use crate::base::limits::{IDLE_GRACE, KEEP_ALIVE, REQUEST_HEAD_TIMEOUT, SHUTDOWN_GRACE};
 use crate::base::trace::TRACEPARENT;
 
-/// A connection, with what the handshake told about it.
+/// A TLS stream together with the peer's identity from the handshake.
 pub(super) type Stream = IdentifiedStream;
 
-/// Serves HTTP/1.1 connections; hides the type of the actix-web service.
+/// Serves HTTP/1.1 connections. Erases the type of the actix-web service.
 pub(super) struct Connections(Box<ServeConnection>);
 
 type ServeConnection = dyn Fn(Stream, Option<SocketAddr>) -> LocalFuture<()>;
 
 impl Connections {
-    /// The HTTP/1.1 side of a worker thread: an actix-web application with one service for all
-    /// paths, because the API routes by its own table.
-    pub(super) fn new(exchange: Exchange) -> LocalFuture<Result<Self, ()>> {
+    /// Creates the HTTP/1.1 service of a worker thread. The actix-web application has a single handler for all paths,
+    /// because the API does its own routing.
+    pub(super) fn new(exchange: RequestHandler) -> LocalFuture<Result<Self, ()>> {
         let draining = exchange.api.draining.clone();
         let exchange = Rc::new(exchange);
         let app = App::new().default_service(fn_service(move |request: ServiceRequest| {
             let exchange = Rc::clone(&exchange);
             async move {
                 let (request, payload) = request.into_parts();
-                let response = answer(&exchange, &request, payload).await;
+                let response = serve_request(&exchange, &request, payload).await;
                 Ok(ServiceResponse::new(request, response))
             }
         }));
@@ -53,8 +52,8 @@ impl Connections {
             .client_request_timeout(REQUEST_HEAD_TIMEOUT)
             .client_disconnect_timeout(SHUTDOWN_GRACE)
             .h1_allow_half_closed(false)
-            // Not in its documentation: actix-web's own server, which this one is not, sets it.
-            .graceful_shutdown_signal(move || idle_end(draining.clone()))
+            // This option is undocumented. actix-web's `HttpServer` normally sets it, but that server isn't used here.
+            .graceful_shutdown_signal(move || idle_shutdown_signal(draining.clone()))
             .on_connect_ext(|stream: &Stream, extensions: &mut Extensions| {
                 extensions.insert(Rc::clone(&stream.connection));
             })
@@ -65,17 +64,17 @@ impl Connections {
             Ok(Self(Box::new(move |stream, address| {
                 let served = service.call((stream, Protocol::Http1, address));
                 Box::pin(async move {
-                    // How a connection ends is the client's affair.
+                    // Ignore the error: a broken connection only concerns its client.
                     let _ = served.await;
                 })
             })))
         })
     }
 
-    /// Serves one connection to its end.
+    /// Serves one connection until it is closed.
     pub(super) async fn serve(
         &self,
-        exchange: &Exchange,
+        exchange: &RequestHandler,
         stream: Stream,
         address: Option<SocketAddr>,
     ) {
@@ -83,30 +82,31 @@ impl Connections {
         tokio::select! {
             biased;
             () = (self.0)(stream, address) => {}
-            // actix-web would wait for the rest of a chunked body without an end.
-            () = after_last_answer(&connection) => {}
-            // It has one time for all idle connections.
-            () = silence_of_stranger(exchange, &connection) => {}
+            // Close the connection if a request body was left unread. actix-web would wait forever for the rest of a
+            // chunked body.
+            () = after_final_response(&connection) => {}
+            // Enforce the shorter idle timeout for unknown clients, because actix-web has only one for all connections.
+            () = unknown_client_idle_timeout(exchange, &connection) => {}
         }
     }
 }
 
-/// Waits until a client whom nobody knows has not used the connection for longer than such a one may keep it, and at
-/// most for twice as long.
-async fn silence_of_stranger(exchange: &Exchange, connection: &Connection) {
+/// Completes when an unknown client has been idle for its idle timeout. Detection can take up to twice that timeout.
+async fn unknown_client_idle_timeout(exchange: &RequestHandler, connection: &Connection) {
     loop {
         let pause = tokio::time::sleep(exchange.keep_alive(connection));
-        seldom_asked(pause, Sleep::is_elapsed).await;
-        let is_stranger = exchange.keep_alive(connection) < KEEP_ALIVE;
-        if connection.has_been_quiet() && is_stranger {
+        poll_only_when_due(pause, Sleep::is_elapsed).await;
+        let is_unknown_client = exchange.keep_alive(connection) < KEEP_ALIVE;
+        if connection.was_idle_since_last_check() && is_unknown_client {
             return;
         }
     }
 }
 
-/// `future`, for a connection that asks whenever it does anything: while it is not `is_due`, only the first time takes
-/// more than that look.
-async fn seldom_asked<F: Future<Output = ()>>(future: F, is_due: impl Fn(&F) -> bool) {
+/// Awaits `future` without polling it on every I/O event of the connection.
+///
+/// After the first poll, `future` is only polled if `is_due` returns `true` or the waker has changed.
+async fn poll_only_when_due<F: Future<Output = ()>>(future: F, is_due: impl Fn(&F) -> bool) {
     let mut future = pin!(future);
     let mut asked: Option<Waker> = None;
     poll_fn(|context| {
@@ -122,23 +122,30 @@ async fn seldom_asked<F: Future<Output = ()>>(future: F, is_due: impl Fn(&F) -> 
     .await;
 }
 
-/// Waits until idle connections end because the node is going down.
-async fn idle_end(draining: Draining) {
-    seldom_asked(draining.clone().begun(), |_| draining.has_begun()).await;
+/// Completes when idle connections should be closed because the node is shutting down.
+async fn idle_shutdown_signal(draining: Draining) {
+    poll_only_when_due(draining.clone().wait_until_begun(), |_| {
+        draining.has_begun()
+    })
+    .await;
     tokio::time::sleep(IDLE_GRACE).await;
-    // A request that has arrived by now is read in this turn, and answered.
+    // Yield once, so that a request that has already arrived is still read and handled.
     tokio::task::yield_now().await;
 }
 
-/// Waits until the connection has given its last answer, and the client had time to read it.
-async fn after_last_answer(connection: &Connection) {
+/// Completes once the connection has sent its final response and the client has had time to read it.
+async fn after_final_response(connection: &Connection) {
     connection.ending.notified().await;
     tokio::time::sleep(SHUTDOWN_GRACE).await;
 }
 
-async fn answer(exchange: &Exchange, request: &HttpRequest, payload: Payload) -> HttpResponse {
+async fn serve_request(
+    exchange: &RequestHandler,
+    request: &HttpRequest,
+    payload: Payload,
+) -> HttpResponse {
     let Some(connection) = request.conn_data::<Rc<Connection>>() else {
-        // Every connection gets its data before its first request.
+        // Unreachable: the connection data is set before the first request.
         return HttpResponse::InternalServerError().force_close().finish();
     };
     let head = RequestHead {
@@ -151,23 +158,19 @@ async fn answer(exchange: &Exchange, request: &HttpRequest, payload: Payload) ->
             .headers()
             .get(TRACEPARENT)
             .and_then(|value| value.to_str().ok()),
-        accept: request
-            .headers()
-            .get(ACCEPT)
-            .and_then(|value| value.to_str().ok()),
-        vault: VaultHeaders::default(),
+        headers: request,
         authority: None,
         received: Instant::now(),
     };
     let mut body = Http1Body(payload);
-    let answer = exchange.answer(connection, head, request, &mut body).await;
+    let answer = exchange.handle_request(connection, &head, &mut body).await;
     if !answer.body_is_finished {
         connection.ending.notify_one();
     }
     to_response(answer, exchange.api.draining.has_begun())
 }
 
-/// The body's length as the head declares it; `None` if it is chunked.
+/// Returns the body length that the headers declare, or `None` if the body is chunked.
 fn declared_length(request: &HttpRequest, payload: &Payload) -> Option<u64> {
     if request.headers().contains_key(TRANSFER_ENCODING) {
         return None;
@@ -179,7 +182,7 @@ fn declared_length(request: &HttpRequest, payload: &Payload) -> Option<u64> {
     }
 }
 
-fn to_response(answer: Answered, is_draining: bool) -> HttpResponse {
+fn to_response(answer: HandledRequest, is_draining: bool) -> HttpResponse {
     let reply = answer.reply;
     let status = actix_web::http::StatusCode::from_u16(reply.status)
         .unwrap_or(actix_web::http::StatusCode::INTERNAL_SERVER_ERROR);
@@ -197,7 +200,7 @@ fn to_response(answer: Answered, is_draining: bool) -> HttpResponse {
     match reply.body {
         ReplyBody::Empty => response.finish(),
         ReplyBody::Bytes(bytes) => response.body(bytes),
-        // An error ends the connection without the last chunk.
+        // If the stream fails, the connection is closed without the terminating chunk.
         ReplyBody::Stream(stream) => response.streaming(stream),
     }
 }
@@ -205,10 +208,10 @@ fn to_response(answer: Answered, is_draining: bool) -> HttpResponse {
 struct Http1Body(Payload);
 
 impl BodySource for Http1Body {
-    async fn next_chunk(&mut self) -> Option<Result<Bytes, Broken>> {
+    async fn next_chunk(&mut self) -> Option<Result<Bytes, BodyAborted>> {
         match self.0.next().await? {
             Ok(chunk) => Some(Ok(chunk)),
-            Err(_) => Some(Err(Broken)),
+            Err(_) => Some(Err(BodyAborted)),
         }
     }
 }
@@ -231,17 +234,17 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
     use super::*;
-    use crate::api::{CutOff, Reply, StreamBody};
+    use crate::api::{Reply, StreamAborted, StreamBody};
 
-    /// What a client gets of an answer with these pieces, as bytes.
-    async fn received(pieces: Vec<Result<Bytes, CutOff>>) -> String {
+    /// Returns the raw response that a client receives for a body made of `pieces`.
+    async fn received(pieces: Vec<Result<Bytes, StreamAborted>>) -> String {
         let service = HttpService::build().finish(fn_service(move |_request| {
             let body = StreamBody::new(stream::iter(pieces.clone()));
             let reply = Reply {
                 body: ReplyBody::Stream(body),
                 ..Reply::empty()
             };
-            let answer = Answered {
+            let answer = HandledRequest {
                 reply,
                 body_is_finished: true,
             };
@@ -260,14 +263,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_that_is_cut_off_has_no_end() {
+    async fn an_aborted_stream_has_no_terminating_chunk() {
         let part = || Ok(Bytes::from_static(b"part"));
         let local = tokio::task::LocalSet::new();
         let whole = local.run_until(received(vec![part(), part()])).await;
         assert!(whole.ends_with("4\r\npart\r\n0\r\n\r\n"), "{whole}");
-        let pieces = vec![part(), part(), Err(CutOff)];
+        let pieces = vec![part(), part(), Err(StreamAborted)];
         let cut = local.run_until(received(pieces)).await;
-        // Where nothing was sent yet there is not even a head.
+        // If the stream fails before anything was sent, even the response head is missing.
         assert!(!cut.contains("\r\n0\r\n"), "{cut}");
     }
 }

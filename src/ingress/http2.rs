@@ -1,5 +1,7 @@
-//! HTTP/2, by h2 directly: the HTTP/2 of actix-web builds on h2 0.3, which has a known hole
-//! (RUSTSEC-2026-0258) and neither caps streams nor says goodbye. See the ADR on HTTP/2.
+//! Serves HTTP/2 directly with the h2 crate.
+//!
+//! The HTTP/2 support of actix-web is built on h2 0.3, which has a known vulnerability (RUSTSEC-2026-0258), and it
+//! neither limits streams nor sends GOAWAY. See the ADR on HTTP/2.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -11,35 +13,42 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use h2::server::{Connection as H2Connection, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
-use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, DATE};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, DATE};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use tokio::time::{sleep_until, timeout};
 
-use super::body::{BodySource, Broken};
-use super::exchange::{Answered, Connection, Exchange};
-use super::proxy::Headers;
+use super::body::{BodyAborted, BodySource};
+use super::exchange::{Connection, HandledRequest, RequestHandler};
 use super::stream::IdentifiedStream;
-use crate::api::deadline::within;
-use crate::api::{CutOff, ReplyBody, RequestHead, StreamBody, VaultHeaders};
+use crate::api::deadline::with_lazy_timeout;
+use crate::api::{Headers, ReplyBody, RequestHead, StreamAborted, StreamBody};
 use crate::base::limits::{
-    BODY_BYTES_MAX, H2_EMPTY_FRAMES_MAX, H2_HEADER_LIST_BYTES_MAX, H2_SEND_BUFFER_BYTES_MAX,
-    H2_STREAMS_MAX, REQUEST_BODY_TIMEOUT, REQUEST_HEAD_TIMEOUT, WRITE_STALL_TIMEOUT,
+    BODY_BYTES_MAX, H2_STREAMS_MAX, REQUEST_BODY_TIMEOUT, REQUEST_HEAD_TIMEOUT, WRITE_STALL_TIMEOUT,
 };
 use crate::base::trace::TRACEPARENT;
 
-/// Bytes of one body that a client may send ahead.
+/// Maximum size of a decoded HTTP/2 header list.
+const H2_HEADER_LIST_BYTES_MAX: u32 = 64 << 10;
+
+/// Maximum number of empty DATA frames in one request body.
+const H2_EMPTY_FRAMES_MAX: usize = 1000;
+
+/// Maximum number of bytes that an HTTP/2 connection buffers for sending.
+const H2_SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
+
+/// Flow control window for one request body, in bytes.
 const STREAM_WINDOW: u32 = 256 << 10;
 
-/// Bytes of all bodies of a connection that a client may send ahead.
+/// Flow control window for all request bodies of a connection, in bytes.
 const CONNECTION_WINDOW: u32 = 2 << 20;
 
-/// Reset streams that are remembered or waited for; a client that makes more is cut off.
+/// Maximum number of reset streams that are tracked or pending. A client that exceeds it is disconnected.
 const RESET_STREAMS_MAX: usize = 32;
 
-/// Serves a connection until the client, an idle time-out or the node's shutdown ends it.
+/// Serves a connection until the client closes it, it times out or the node shuts down.
 pub(super) async fn serve(
-    exchange: Rc<Exchange>,
+    exchange: Rc<RequestHandler>,
     connection: Rc<Connection>,
     stream: IdentifiedStream,
 ) {
@@ -62,13 +71,13 @@ pub(super) async fn serve(
 
 async fn accept_requests(
     mut h2: H2Connection<IdentifiedStream, Bytes>,
-    exchange: &Rc<Exchange>,
+    exchange: &Rc<RequestHandler>,
     connection: &Rc<Connection>,
     activity: &Rc<Activity>,
 ) {
-    // Made once: a request arms no timer and takes no lock here.
-    let mut draining = pin!(exchange.api.draining.clone().begun());
-    let mut idle = pin!(activity.quiet_for(|| exchange.keep_alive(connection)));
+    // Create these futures once per connection, so that the loop doesn't set a timer or take a lock for each request.
+    let mut draining = pin!(exchange.api.draining.clone().wait_until_begun());
+    let mut idle = pin!(activity.wait_until_idle_for(|| exchange.keep_alive(connection)));
     loop {
         tokio::select! {
             accepted = h2.accept() => match accepted {
@@ -86,21 +95,21 @@ async fn accept_requests(
     loop {
         tokio::select! {
             accepted = h2.accept() => match accepted {
-                // Sent before the client read our goodbye.
+                // The client sent this request before it received the GOAWAY.
                 Some(Ok((request, respond))) => {
                     start(exchange, connection, activity, request, respond);
                 }
                 Some(Err(_)) | None => return,
             },
-            () = activity.quiet_for(|| WRITE_STALL_TIMEOUT) => return,
+            () = activity.wait_until_idle_for(|| WRITE_STALL_TIMEOUT) => return,
         }
     }
 }
 
-/// Starts answering a request, unless as many are under way as a connection may have. The library
-/// counts a stream that was reset as gone, although its request may still be worked on.
+/// Spawns a task for a request, or refuses the stream if the connection has too many requests in progress. h2's own
+/// limit isn't enough, because it doesn't count a reset stream whose request is still being processed.
 fn start(
-    exchange: &Rc<Exchange>,
+    exchange: &Rc<RequestHandler>,
     connection: &Rc<Connection>,
     activity: &Rc<Activity>,
     request: Request<RecvStream>,
@@ -114,14 +123,14 @@ fn start(
     let connection = Rc::clone(connection);
     let active = ActiveStream::start(activity);
     let answered = async move {
-        answer(&exchange, &connection, request, respond).await;
+        serve_request(&exchange, &connection, request, respond).await;
         drop(active);
     };
-    // In a box: the runtime moves a task several times.
+    // Box the future, because the runtime moves it several times.
     tokio::task::spawn_local(Box::pin(answered));
 }
 
-/// How many streams of a connection are active, and since when there is none.
+/// Tracks the number of active streams of a connection and when it became idle.
 struct Activity {
     streams: Cell<usize>,
     quiet_since: Cell<Instant>,
@@ -135,13 +144,14 @@ impl Activity {
         }
     }
 
-    /// Lets the quiet time begin anew.
+    /// Resets the idle timer.
     fn touch(&self) {
         self.quiet_since.set(Instant::now());
     }
 
-    /// Waits until there has been no active stream for `limit`, which may change meanwhile.
-    async fn quiet_for(&self, limit: impl Fn() -> Duration) {
+    /// Waits until the connection has had no active stream for the duration that `limit` returns. That duration may
+    /// change during the wait.
+    async fn wait_until_idle_for(&self, limit: impl Fn() -> Duration) {
         loop {
             let now = Instant::now();
             let since = match self.streams.get() {
@@ -173,8 +183,8 @@ impl Drop for ActiveStream {
     }
 }
 
-async fn answer(
-    exchange: &Exchange,
+async fn serve_request(
+    exchange: &RequestHandler,
     connection: &Connection,
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
@@ -191,11 +201,7 @@ async fn answer(
             .headers
             .get(TRACEPARENT)
             .and_then(|value| value.to_str().ok()),
-        accept: parts
-            .headers
-            .get(ACCEPT)
-            .and_then(|value| value.to_str().ok()),
-        vault: VaultHeaders::default(),
+        headers: &parts.headers,
         authority: parts.uri.authority().map(Authority::as_str),
         received,
     };
@@ -204,23 +210,23 @@ async fn answer(
         empty_frames: 0,
     };
     let answer = {
-        let answering = pin!(exchange.answer(connection, head, &parts.headers, &mut body));
+        let answering = pin!(exchange.handle_request(connection, &head, &mut body));
         tokio::select! {
             biased;
             answer = answering => answer,
-            // The client has reset the stream: nobody waits for the answer. A change that has begun goes
-            // on in a task of its own.
+            // The client has reset the stream, so drop the request. A key change that has already started continues in
+            // its own task.
             _ = poll_fn(|context| respond.poll_reset(context)) => return,
         }
     };
     let is_head = parts.method == Method::HEAD;
-    // Where the client is still sending, h2 tells it to stop once the answer is out and all handles
-    // of the stream are gone. A reset by hand would overtake the answer.
+    // If the client is still sending, h2 resets the stream once the response is sent and all stream handles are
+    // dropped. An explicit reset would overtake the response.
     drop(body);
     send(answer, is_head, &mut respond).await;
 }
 
-/// The body's length as the head declares it; `None` if it is not known.
+/// Returns the body length that the request declares, or `None` if it is unknown.
 fn declared_length(headers: &HeaderMap, body: &RecvStream) -> Option<u64> {
     if body.is_end_stream() {
         return Some(0);
@@ -234,7 +240,7 @@ fn declared_length(headers: &HeaderMap, body: &RecvStream) -> Option<u64> {
         .ok()
 }
 
-async fn send(answer: Answered, is_head: bool, respond: &mut SendResponse<Bytes>) {
+async fn send(answer: HandledRequest, is_head: bool, respond: &mut SendResponse<Bytes>) {
     let reply = answer.reply;
     let mut response = Response::new(());
     *response.status_mut() =
@@ -258,7 +264,7 @@ async fn send(answer: Answered, is_head: bool, respond: &mut SendResponse<Bytes>
         ReplyBody::Bytes(bytes) => {
             headers.insert(CONTENT_LENGTH, HeaderValue::from(bytes.len()));
             let is_end = is_head || bytes.is_empty();
-            // A failure means that the client has reset the stream: nobody waits for the answer.
+            // An error means that the client has reset the stream and doesn't want the response.
             let Ok(mut stream) = respond.send_response(response, is_end) else {
                 return;
             };
@@ -275,19 +281,26 @@ async fn send(answer: Answered, is_head: bool, respond: &mut SendResponse<Bytes>
     }
 }
 
-/// Sends a whole body at the client's pace, for a limited time, so that a client that opens no
-/// window holds no memory. Where the window is open, nothing is waited for.
+/// Sends a complete response body, waiting for flow control if necessary. The wait has a timeout, so that a client
+/// can't tie up memory by never opening its window.
 async fn send_bytes(stream: &mut SendStream<Bytes>, bytes: Bytes) {
-    if within(REQUEST_BODY_TIMEOUT, send_paced(stream, bytes, true))
-        .await
-        .is_none()
+    if with_lazy_timeout(
+        REQUEST_BODY_TIMEOUT,
+        send_with_flow_control(stream, bytes, true),
+    )
+    .await
+    .is_none()
     {
         stream.send_reset(Reason::CANCEL);
     }
 }
 
-/// Sends `bytes` as the window allows; false if the client is gone.
-async fn send_paced(stream: &mut SendStream<Bytes>, mut bytes: Bytes, is_last: bool) -> bool {
+/// Sends `bytes` as flow control allows. Returns `false` if the client is gone.
+async fn send_with_flow_control(
+    stream: &mut SendStream<Bytes>,
+    mut bytes: Bytes,
+    is_last: bool,
+) -> bool {
     while !bytes.is_empty() {
         stream.reserve_capacity(bytes.len());
         let capacity = poll_fn(|context| stream.poll_capacity(context)).await;
@@ -303,7 +316,8 @@ async fn send_paced(stream: &mut SendStream<Bytes>, mut bytes: Bytes, is_last: b
     true
 }
 
-/// Sends chunks until their end, or until the client goes. A stream that is cut off is reset.
+/// Sends a streaming response body until it ends or the client resets the stream. If the body fails partway, the stream
+/// is reset.
 async fn send_stream(stream: &mut SendStream<Bytes>, mut body: StreamBody) {
     loop {
         let chunk = tokio::select! {
@@ -312,11 +326,11 @@ async fn send_stream(stream: &mut SendStream<Bytes>, mut body: StreamBody) {
         };
         match chunk {
             Some(Ok(chunk)) => {
-                if !send_paced(stream, chunk, false).await {
+                if !send_with_flow_control(stream, chunk, false).await {
                     return;
                 }
             }
-            Some(Err(CutOff)) => {
+            Some(Err(StreamAborted)) => {
                 stream.send_reset(Reason::INTERNAL_ERROR);
                 return;
             }
@@ -334,17 +348,17 @@ struct Http2Body {
 }
 
 impl BodySource for Http2Body {
-    async fn next_chunk(&mut self) -> Option<Result<Bytes, Broken>> {
+    async fn next_chunk(&mut self) -> Option<Result<Bytes, BodyAborted>> {
         let Ok(chunk) = self.stream.data().await? else {
-            return Some(Err(Broken));
+            return Some(Err(BodyAborted));
         };
         if chunk.is_empty() {
             self.empty_frames += 1;
             if self.empty_frames > H2_EMPTY_FRAMES_MAX {
-                return Some(Err(Broken));
+                return Some(Err(BodyAborted));
             }
         }
-        // Fails only if the stream is gone, which the next call tells.
+        // Ignore the error: it means that the stream is gone, which the next call reports.
         let _ = self.stream.flow_control().release_capacity(chunk.len());
         Some(Ok(chunk))
     }
@@ -364,7 +378,7 @@ impl Headers for HeaderMap {
     }
 }
 
-/// Bodies up to the API's limit must fit into a connection's window.
+/// The largest body that the API accepts must fit into the connection's flow control window.
 const _: () = assert!(CONNECTION_WINDOW as usize >= BODY_BYTES_MAX);
 
 #[cfg(test)]
@@ -374,9 +388,10 @@ mod tests {
 
     use super::*;
     use crate::api::Reply;
+    use crate::base::task;
 
-    /// What a client gets of an answer with these pieces, and how it ends.
-    async fn received(pieces: Vec<Result<Bytes, CutOff>>) -> (Vec<u8>, Option<Reason>) {
+    /// Returns the bytes that a client receives for a body made of `pieces`, and the reset reason if there is one.
+    async fn received(pieces: Vec<Result<Bytes, StreamAborted>>) -> (Vec<u8>, Option<Reason>) {
         let (client, server) = duplex(1 << 16);
         let served = async move {
             let mut connection = h2::server::handshake(server).await.expect("a handshake");
@@ -386,7 +401,7 @@ mod tests {
                 body: ReplyBody::Stream(StreamBody::new(stream::iter(pieces))),
                 ..Reply::empty()
             };
-            let answer = Answered {
+            let answer = HandledRequest {
                 reply,
                 body_is_finished: true,
             };
@@ -395,12 +410,12 @@ mod tests {
         };
         let received = async move {
             let (mut send, connection) = h2::client::handshake(client).await.expect("HTTP/2");
-            drop(tokio::spawn(connection));
+            drop(task::spawn(connection));
             let (answer, _) = send.send_request(Request::new(()), true).expect("a stream");
             let mut content = Vec::new();
             let mut body = match answer.await {
                 Ok(answer) => answer.into_body(),
-                // The reset may overtake what was sent before.
+                // The reset may overtake the data that was sent before it.
                 Err(error) => return (content, error.reason()),
             };
             while let Some(chunk) = body.data().await {
@@ -422,7 +437,7 @@ mod tests {
         let part = || Ok(Bytes::from_static(b"part"));
         let (whole, end) = received(vec![part(), part()]).await;
         assert_eq!((&whole[..], end), (&b"partpart"[..], None));
-        let (_, end) = received(vec![part(), Err(CutOff)]).await;
+        let (_, end) = received(vec![part(), Err(StreamAborted)]).await;
         assert_eq!(end, Some(Reason::INTERNAL_ERROR));
     }
 }

@@ -1,4 +1,4 @@
-//! Listening: binds the address, and on every worker thread makes TLS of what is accepted.
+//! Binds the listen addresses and performs the TLS handshake for accepted connections on the worker threads.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -17,29 +17,33 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::body::BodyMemory;
+use super::body::BodyMemoryBudget;
 use super::connection::peer;
-use super::exchange::{Connection, Exchange};
+use super::exchange::{Connection, RequestHandler};
 use super::stream::IdentifiedStream;
 use super::tls::TlsState;
 use super::{http1, http2, plain_http};
 use crate::api::Api;
-use crate::api::deadline::within;
-use crate::base::limits::{
-    CONNECTIONS_PER_WORKER_MAX, KEEP_ALIVE, OTHER_FILES_MAX, SHUTDOWN_GRACE, TLS_HANDSHAKE_TIMEOUT,
-};
-use crate::base::snapshot::Published;
-use crate::telemetry::metrics::{Handshake, Metrics};
+use crate::api::deadline::with_lazy_timeout;
+use crate::base::limits::{KEEP_ALIVE, SHUTDOWN_GRACE, TLS_HANDSHAKE_TIMEOUT};
+use crate::base::published::Published;
+use crate::telemetry::metrics::{HandshakeOutcome, Metrics};
 
-/// Connections that wait to be accepted.
+/// Maximum number of connections per worker thread.
+const CONNECTIONS_PER_WORKER_MAX: usize = 10_000;
+
+/// Number of file descriptors reserved for key files, logs, the database and outgoing connections.
+const RESERVED_DESCRIPTORS: usize = 1024;
+
+/// Length of the queue of connections that wait to be accepted.
 const BACKLOG: i32 = 2048;
 
-/// Reserves `address`, where nobody can connect before [`listen`]. An unspecified IPv6 address takes IPv4
-/// connections too.
+/// Binds `address`. Clients can't connect until [`listen`] is called. An unspecified IPv6 address also accepts IPv4
+/// connections.
 ///
 /// # Errors
 ///
-/// The system's, if the address cannot be bound.
+/// Returns the OS error if the address can't be bound.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
@@ -51,20 +55,20 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Lets clients connect to a bound socket.
+/// Starts listening on a bound socket.
 ///
 /// # Errors
 ///
-/// The system's, also if somebody else listens there since.
+/// Returns the OS error, for example if another process has started listening on the address since it was bound.
 pub fn listen(listener: &TcpListener) -> io::Result<()> {
     SockRef::from(listener).listen(BACKLOG)
 }
 
 /// The bound sockets of a server.
 pub struct Listeners {
-    /// Where all clients can connect.
+    /// The main socket, which is for all clients.
     pub main: TcpListener,
-    /// Where clients need no certificate.
+    /// Additional sockets that don't require a client certificate.
     pub open: Vec<TcpListener>,
 }
 
@@ -77,15 +81,17 @@ impl From<TcpListener> for Listeners {
     }
 }
 
-/// Prepares the server over bound sockets, to which clients can connect from now on: whoever is refused asks another
-/// server, but whoever is accepted waits. It runs when it is polled, on `workers` threads of its own.
+/// Starts listening on the bound sockets and returns the server. Once polled, the server runs on `workers` dedicated
+/// threads.
+///
+/// Listening starts this late so that clients are refused during startup and try another server instead of waiting.
 pub(super) fn server(
     listeners: Listeners,
     workers: usize,
     api: Api,
     tls: Published<TlsState>,
 ) -> io::Result<Server> {
-    let memory = BodyMemory::new();
+    let memory = BodyMemoryBudget::new();
     let files = getrlimit(Resource::Nofile).current;
     let mut server = Server::build()
         .workers(workers)
@@ -95,7 +101,7 @@ pub(super) fn server(
     let open = listeners.open.into_iter().map(|listener| (listener, true));
     for (listener, is_open_port) in [(listeners.main, false)].into_iter().chain(open) {
         listen(&listener)?;
-        let exchange = Exchange {
+        let exchange = RequestHandler {
             api: api.clone(),
             tls: tls.clone(),
             memory: memory.clone(),
@@ -108,27 +114,28 @@ pub(super) fn server(
     Ok(server.run())
 }
 
-/// Connections that each of `workers` takes where so many `files` may be open, `None` standing for any number: a log
-/// or a key that cannot be opened would keep the clients that are there from being served.
+/// Computes the per-worker connection limit from the file descriptor limit (`None` means unlimited).
+///
+/// Some descriptors are held back, because serving clients also requires opening log and key files.
 fn connections_per_worker(workers: usize, files: Option<u64>) -> usize {
     let files = files.and_then(|files| usize::try_from(files).ok());
     let files = files.unwrap_or(usize::MAX);
-    let for_clients = files - (files / 2).min(OTHER_FILES_MAX);
+    let for_clients = files - (files / 2).min(RESERVED_DESCRIPTORS);
     (for_clients / workers.max(1)).clamp(1, CONNECTIONS_PER_WORKER_MAX)
 }
 
-/// Makes the service of one worker thread.
+/// Creates the service of one worker thread.
 struct WorkerFactory {
-    exchange: Exchange,
+    exchange: RequestHandler,
 }
 
-/// One worker thread's service: a TCP connection in, nothing out.
+/// Service of one worker thread, which serves accepted TCP connections.
 struct Worker {
     shared: Rc<WorkerShared>,
 }
 
 struct WorkerShared {
-    exchange: Rc<Exchange>,
+    exchange: Rc<RequestHandler>,
     http1: http1::Connections,
 }
 
@@ -165,8 +172,8 @@ impl Service<TcpStream> for Worker {
 
     fn call(&self, stream: TcpStream) -> Self::Future {
         let shared = Rc::clone(&self.shared);
-        // Not only when its task begins: a server that stops waits for it.
-        let open = OpenConnection::count(&shared.exchange.api.metrics);
+        // Count the connection here, not in its task, because shutdown waits for all counted connections.
+        let open = OpenConnectionGuard::count(&shared.exchange.api.metrics);
         Box::pin(async move {
             serve_connection(shared, stream).await;
             drop(open);
@@ -197,25 +204,25 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream) {
     }
 }
 
-/// A connection that counts as open.
-struct OpenConnection(Arc<Metrics>);
+/// Guard that counts a connection as open until it is dropped.
+struct OpenConnectionGuard(Arc<Metrics>);
 
-impl OpenConnection {
+impl OpenConnectionGuard {
     fn count(metrics: &Arc<Metrics>) -> Self {
         metrics.connection_opened();
         Self(Arc::clone(metrics))
     }
 }
 
-impl Drop for OpenConnection {
+impl Drop for OpenConnectionGuard {
     fn drop(&mut self) {
         self.0.connection_closed();
     }
 }
 
-/// Answers leave at once, and peers that vanished are noticed.
+/// Sets `TCP_NODELAY` to send responses immediately, and TCP keepalive to detect dead peers.
 fn configure(stream: &TcpStream) {
-    // Both are a matter of speed and tidiness: a socket that refuses them still works.
+    // Ignore errors: the socket also works without these options.
     let _ = stream.set_nodelay(true);
     let _ = SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE));
 }
@@ -232,16 +239,16 @@ async fn handshake(
         let acceptor = TlsAcceptor::from(Arc::clone(config));
         acceptor.accept(stream).await
     };
-    let accepted = within(TLS_HANDSHAKE_TIMEOUT, accept);
+    let accepted = with_lazy_timeout(TLS_HANDSHAKE_TIMEOUT, accept);
     let (how, reason) = match accepted.await {
         Some(Ok(stream)) => {
-            metrics.handshake(Handshake::Ok, started.elapsed());
+            metrics.record_handshake(HandshakeOutcome::Ok, started.elapsed());
             return Some(stream);
         }
-        Some(Err(error)) => (handshake_end(&error), handshake_error(&error)),
-        None => (Handshake::TimedOut, "i/o timeout".to_owned()),
+        Some(Err(error)) => (classify_handshake_error(&error), handshake_error(&error)),
+        None => (HandshakeOutcome::TimedOut, "i/o timeout".to_owned()),
     };
-    metrics.handshake(how, started.elapsed());
+    metrics.record_handshake(how, started.elapsed());
     let from = address.map_or_else(|| "unknown".to_owned(), |address| address.to_string());
     tracing::info!("http: TLS handshake error from {from}: {reason}");
     None
@@ -251,18 +258,18 @@ fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref().and_then(|inner| inner.downcast_ref())
 }
 
-/// What went wrong in a handshake, as metrics tell it.
-fn handshake_end(error: &io::Error) -> Handshake {
+/// Classifies a handshake error for metrics.
+fn classify_handshake_error(error: &io::Error) -> HandshakeOutcome {
     match tls_error(error) {
-        Some(rustls::Error::NoCertificatesPresented) => Handshake::NoCertificate,
-        Some(rustls::Error::InvalidCertificate(_)) => Handshake::BadCertificate,
-        Some(rustls::Error::AlertReceived(_)) => Handshake::Alert,
-        Some(_) => Handshake::Protocol,
-        None => Handshake::Disconnected,
+        Some(rustls::Error::NoCertificatesPresented) => HandshakeOutcome::NoCertificate,
+        Some(rustls::Error::InvalidCertificate(_)) => HandshakeOutcome::BadCertificate,
+        Some(rustls::Error::AlertReceived(_)) => HandshakeOutcome::Alert,
+        Some(_) => HandshakeOutcome::Protocol,
+        None => HandshakeOutcome::Disconnected,
     }
 }
 
-/// What went wrong in a handshake, in the words operators know.
+/// Formats a handshake error for the log. Common errors use the wording of Go's TLS library.
 fn handshake_error(error: &io::Error) -> String {
     match tls_error(error) {
         Some(rustls::Error::NoCertificatesPresented) => {
@@ -285,7 +292,7 @@ fn handshake_error(error: &io::Error) -> String {
 mod tests {
     use super::*;
 
-    /// Whoever is refused asks another server.
+    /// Refusing connections during startup lets clients try another server.
     #[test]
     fn a_server_that_is_starting_refuses_connections() {
         let listener = bind(([127, 0, 0, 1], 0).into()).expect("a socket");
@@ -297,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_leave_room_for_other_files() {
+    fn the_connection_limit_reserves_descriptors_for_other_files() {
         for (workers, files, expected) in [
             (2, None, CONNECTIONS_PER_WORKER_MAX),
             (2, Some(1 << 20), CONNECTIONS_PER_WORKER_MAX),

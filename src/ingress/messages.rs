@@ -1,23 +1,23 @@
-//! What the ingress actor is told.
+//! Messages to the ingress actor.
 
 use actix::Message;
 use tokio::sync::oneshot;
 
 use super::tls::TlsState;
 
-/// New handshakes use these settings; connections that are there go on.
+/// Replaces the TLS settings for new handshakes. Existing connections stay open.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct ReplaceTls {
     pub(crate) tls: TlsState,
-    /// Told when the settings are published.
+    /// Notified once the settings are published.
     pub(crate) reply: oneshot::Sender<()>,
 }
 
-/// Stop accepting, let active requests end, then cut connections.
+/// Stops accepting connections, lets active requests finish, and then closes all connections.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Drain {
-    /// Told when no connection is left.
+    /// Notified when no connection is left.
     pub(crate) reply: oneshot::Sender<()>,
 }

@@ -1,8 +1,8 @@
-//! Sockets. Accepts connections, makes TLS of them, tells who is at the other end, and
-//! carries requests to the API and answers back, over HTTP/1.1 (actix-web) and HTTP/2 (h2).
+//! Accepts connections, terminates TLS and identifies the client. Passes requests to the API and sends back its
+//! responses, over HTTP/1.1 (actix-web) and HTTP/2 (h2).
 //!
-//! It must never decide what a client may do, and never take an identity from anything but the end-entity certificate whose
-//! key the client has proven to hold, or, in the APIs that have them, a token that is the key itself.
+//! This module must never decide what a client may do. An identity may only come from the end-entity certificate whose
+//! key the client has proven to hold or, in APIs with tokens, from a token that is the key itself.
 
 pub(crate) mod actor;
 mod body;
@@ -10,7 +10,7 @@ mod connection;
 mod date;
 mod exchange;
 pub(crate) mod expiry;
-mod head_watch;
+mod head_timeout;
 mod http1;
 mod http2;
 pub mod listener;

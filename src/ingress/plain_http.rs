@@ -1,4 +1,4 @@
-//! Clients that speak HTTP without TLS: an address that begins with `http://`. They are told, in HTTP.
+//! Detects clients that send plain HTTP because their URL starts with `http://`, and responds with an HTTP error.
 
 use std::io;
 
@@ -7,29 +7,30 @@ use tokio::net::TcpStream;
 
 use crate::base::limits::SHUTDOWN_GRACE;
 
-/// What the log says of them.
+/// Error message that is logged for a plain HTTP client.
 pub(super) const REASON: &str = "client sent an HTTP request to an HTTPS server";
 
-const ANSWER: &[u8] =
+const PLAIN_HTTP_RESPONSE: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
-/// How requests begin. TLS begins with a byte that is no letter.
-const BEGINNINGS: [&[u8; 5]; 6] = [b"GET /", b"HEAD ", b"POST ", b"PUT /", b"DELET", b"OPTIO"];
+/// Five-byte prefixes that identify a plain HTTP request. A TLS connection never starts with a letter.
+const REQUEST_PREFIXES: [&[u8; 5]; 6] =
+    [b"GET /", b"HEAD ", b"POST ", b"PUT /", b"DELET", b"OPTIO"];
 
-/// Gives `stream` back, of which nothing was read, unless it begins with an HTTP request.
+/// Rejects a connection that starts with a plain HTTP request. Any other connection is returned unread.
 ///
 /// # Errors
 ///
-/// [`REASON`] as an error of TLS, after the client was answered; or what the system says.
+/// For plain HTTP, responds to the client and returns a TLS error with [`REASON`]. Also returns I/O errors.
 pub(super) async fn refuse(mut stream: TcpStream) -> io::Result<TcpStream> {
     let mut first = [0; 5];
     stream.peek(&mut first).await?;
-    if !BEGINNINGS.contains(&&first) {
+    if !REQUEST_PREFIXES.contains(&&first) {
         return Ok(stream);
     }
-    // What is left unread would have the system discard the answer.
+    // Read the request, because the OS would discard the response when closing a socket with unread data.
     let _ = stream.read_buf(&mut Vec::with_capacity(4096)).await?;
-    stream.write_all(ANSWER).await?;
+    stream.write_all(PLAIN_HTTP_RESPONSE).await?;
     stream.shutdown().await?;
     let mut rest = Vec::with_capacity(4096);
     let until_closed = async {

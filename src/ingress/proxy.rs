@@ -1,7 +1,6 @@
-//! TLS proxies: a trusted proxy forwards its client's certificate in a header.
+//! Support for TLS proxies. A trusted proxy forwards its client's certificate in a header.
 //!
-//! Only the peers that the configuration names are proxies; from anybody else the header means
-//! nothing.
+//! Only the peers listed in the configuration are proxies. The header is ignored for all other peers.
 
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -12,27 +11,18 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use super::connection::peer;
 use super::tls::TlsState;
 use crate::access::{AuthenticationError, Peer};
-use crate::api::ApiError;
+use crate::api::{ApiError, Headers};
 use crate::crypto::pem;
 
-/// Access to the headers of a request.
-pub(super) trait Headers {
-    /// Values of all header lines of that name, at most two of them.
-    fn values(&self, name: &str) -> [Option<&[u8]>; 2];
-
-    /// Value of the last header line of that name.
-    fn last(&self, name: &str) -> Option<&[u8]>;
-}
-
-/// Who asks: the peer itself, or whom it stands for. `None`: the peer itself.
+/// Returns the original client of a request that a trusted proxy has forwarded, or `None` if the peer is not a proxy.
 ///
 /// # Errors
 ///
-/// [`ApiError`] if proxies are configured and the client cannot be told, whatever the route.
+/// [`ApiError`] if proxies are configured and the client can't be identified. This applies to all routes.
 pub(super) fn forwarded_peer(
     tls: &TlsState,
     proxy: &Peer,
-    headers: &impl Headers,
+    headers: &dyn Headers,
 ) -> Result<Option<Peer>, ApiError> {
     if tls.proxy.identities.is_empty() {
         return Ok(None);
@@ -63,7 +53,7 @@ pub(super) fn forwarded_peer(
     Ok(Some(client))
 }
 
-/// The first certificate of a URL-escaped PEM text, in which `+` stands for a space.
+/// Parses the first certificate of a URL-encoded PEM text, in which `+` stands for a space.
 fn parse_certificate(value: &[u8]) -> Result<CertificateDer<'static>, ApiError> {
     if !has_valid_escapes(value) {
         return Err(ApiError::InvalidForwardedCertificate);
@@ -98,8 +88,8 @@ fn has_valid_escapes(value: &[u8]) -> bool {
         })
 }
 
-/// The address that the proxy itself has added to an `X-Forwarded-For` header. What stands before it is the word
-/// of the client, and need not even be text.
+/// Parses the last address of an `X-Forwarded-For` header, which the proxy itself has added. Earlier entries come from
+/// the client, so they are untrusted and may not even be text.
 fn parse_address(value: &[u8]) -> Option<IpAddr> {
     let last = value.rsplit(|byte| *byte == b',').next()?;
     let last = std::str::from_utf8(last).ok()?.trim();
@@ -135,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_header_lines_the_last_counts() {
+    fn the_last_of_several_header_lines_is_used() {
         let mut headers = http::HeaderMap::new();
         assert_eq!(headers.last("x-forwarded-for"), None);
         for value in ["203.0.113.66", "203.0.113.67", "192.0.2.7"] {
@@ -146,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_certificate_is_refused() {
+    fn an_invalid_forwarded_certificate_is_rejected() {
         for bad in ["%A-", "%", "bm90IGEgY2VydA==", ""] {
             assert!(parse_certificate(bad.as_bytes()).is_err(), "{bad}");
         }

@@ -1,8 +1,7 @@
-//! A TLS stream with what the handshake told about the peer, and the time-outs that the HTTP
-//! libraries do not have: a peer that takes no answer, and a peer that begins a request head and
-//! does not end it, lose the connection.
+//! A TLS stream that carries the peer's identity and adds two timeouts that the HTTP libraries lack. The connection is
+//! closed if the peer stops reading a response or doesn't complete a request head.
 //!
-//! Hot path: a timer is made only when there is something to wait for.
+//! Hot path: a timer is only created when there is something to wait for.
 
 use std::future::Future;
 use std::io;
@@ -16,17 +15,17 @@ use tokio::time::{Sleep, sleep};
 use tokio_rustls::server::TlsStream;
 
 use super::exchange::Connection;
-use super::head_watch::HeadWatch;
+use super::head_timeout::RequestHeadTimer;
 use crate::base::limits::WRITE_STALL_TIMEOUT;
 
-/// A connection, with what the handshake told about it.
+/// A TLS stream together with the peer's identity from the handshake.
 pub(super) struct IdentifiedStream {
     stream: TlsStream<TcpStream>,
     pub(super) connection: Rc<Connection>,
-    /// Runs while the peer takes nothing of what we write.
+    /// Timer that runs while writes are blocked because the peer isn't reading.
     write_stall: Option<Pin<Box<Sleep>>>,
-    /// Of HTTP/1.1 only.
-    head: Option<HeadWatch>,
+    /// Timeout for incomplete request heads. Only set for HTTP/1.1.
+    head: Option<RequestHeadTimer>,
 }
 
 impl IdentifiedStream {
@@ -39,11 +38,11 @@ impl IdentifiedStream {
             stream,
             connection,
             write_stall: None,
-            head: watches_heads.then(HeadWatch::default),
+            head: watches_heads.then(RequestHeadTimer::default),
         }
     }
 
-    /// Passes the result of a write on, unless nothing could be written for too long.
+    /// Passes on the result of a write, or returns a timeout error if writing has been blocked for too long.
     fn watch_write<T>(
         &mut self,
         written: Poll<io::Result<T>>,
@@ -82,7 +81,7 @@ impl AsyncRead for IdentifiedStream {
             return read;
         };
         if buffer.filled().len() > before {
-            head.note_read(connection);
+            head.record_read(connection);
         } else if read.is_pending() && head.is_overdue(connection, context) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }

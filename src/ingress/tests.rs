@@ -1,4 +1,4 @@
-//! Tests of the ingress over real sockets, with a keystore that hangs when it is told to.
+//! Tests of the ingress over real sockets, with a keystore that can be made to hang.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -14,30 +14,31 @@ use tokio_rustls::TlsConnector;
 use super::listener::{bind, server};
 use super::tls::{ClientAuth, ProxySettings, TlsFiles, TlsState};
 use crate::api::{
-    Api, AwsSettings, Context, DrainSignal, RouteTable, drain_signal, measured_routes,
+    Api, AwsSettings, Context, DrainSignal, RouteSettingsTable, drain_signal, measured_routes,
 };
-use crate::audit::actor::{AuditActor, AuditSettings};
+use crate::audit::actor::{AuditActor, AuditConsoleSettings};
 use crate::authz::actor::AuthzActor;
 use crate::authz::policy_set::PolicySet;
 use crate::base::clock::Timestamp;
-use crate::base::exit::DeathWatch;
+use crate::base::exit::ActorExitGuard;
 use crate::base::limits::H2_STREAMS_MAX;
 use crate::base::polling;
-use crate::base::snapshot::Published;
+use crate::base::published::Published;
+use crate::base::task;
 use crate::cache::KeyCache;
 use crate::crypto::certificate::identity_of;
-use crate::gateway::Gateway;
-use crate::keystore::fault::{FaultStore, Operation};
+use crate::gateway::KeystoreHandle;
+use crate::keystore::fault_store::{FaultStore, Operation};
 use crate::telemetry::console::Console;
 use crate::telemetry::error_log::ErrorLog;
-use crate::telemetry::metrics::{Figures, Format, Metrics};
+use crate::telemetry::metrics::{Format, Metrics, NodeStats};
 use crate::telemetry::process::Uptime;
-use crate::telemetry::traces::Traces;
+use crate::telemetry::traces::TracingState;
 
 type Bytes = bytes::Bytes;
 
-/// A served API, whose admin has the certificate that the server has, too.
-struct Served {
+/// A running API server. The admin uses the same certificate as the server.
+struct RunningServer {
     address: SocketAddr,
     store: Arc<FaultStore>,
     metrics: Arc<Metrics>,
@@ -46,7 +47,7 @@ struct Served {
     _drain: DrainSignal,
 }
 
-impl Served {
+impl RunningServer {
     fn start() -> Self {
         let pair = KeyPair::generate().expect("a key");
         let params = CertificateParams::new(vec!["localhost".to_owned()]).expect("parameters");
@@ -54,13 +55,13 @@ impl Served {
         let certificate = certificate.der().clone();
         let key = pair.serialize_der();
         let store = FaultStore::new();
-        let gateway = Gateway::new(store.clone(), Handle::current());
+        let gateway = KeystoreHandle::new(store.clone(), Handle::current());
         let uptime = Uptime::start();
         let metrics = Arc::new(Metrics::new(uptime, measured_routes()).expect("metrics"));
         let console = Console::start("test", std::io::sink()).expect("a thread");
         let admin = identity_of(&certificate).expect("an identity");
         let policies = PolicySet::new(admin, Timestamp::ZERO, std::iter::empty());
-        let watch = |name| DeathWatch::new(name, |_| {});
+        let watch = |name| ActorExitGuard::new(name, |_| {});
         let (_actor, authorizer) =
             AuthzActor::start_with(policies.expect("policies"), watch("authorization"));
         let (drain, draining) = drain_signal();
@@ -74,14 +75,14 @@ impl Served {
             policies: None,
             audit: AuditActor::start_with(
                 console.clone(),
-                AuditSettings::new(),
+                AuditConsoleSettings::new(),
                 Arc::clone(&metrics),
                 watch("audit"),
             ),
             error_log: ErrorLog::new(console),
             metrics: Arc::clone(&metrics),
-            traces: Traces::default(),
-            routes: Published::new(RouteTable::new(&[], None, AwsSettings::default())),
+            traces: TracingState::default(),
+            routes: Published::new(RouteSettingsTable::new(&[], None, AwsSettings::default())),
             uptime,
             draining,
         });
@@ -101,7 +102,7 @@ impl Served {
         }
     }
 
-    /// An HTTP/2 connection of the admin.
+    /// Opens an HTTP/2 connection as the admin.
     async fn connect(&self) -> SendRequest<Bytes> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(self.certificate.clone()).expect("a root");
@@ -120,15 +121,15 @@ impl Served {
         let (send, connection) = h2::client::handshake(stream.await.expect("a handshake"))
             .await
             .expect("HTTP/2");
-        drop(tokio::spawn(connection));
+        drop(task::spawn(connection));
         send
     }
 
-    /// Requests under way, as the metrics count them.
+    /// Returns the number of active requests according to the metrics.
     fn active(&self) -> i64 {
         let text = self
             .metrics
-            .snapshot(&Figures::default())
+            .snapshot(&NodeStats::default())
             .render(Format::Text)
             .expect("metrics");
         let line = text
@@ -137,7 +138,7 @@ impl Served {
         line.and_then(|value| value.parse().ok()).expect("a gauge")
     }
 
-    async fn until(&self, what: &str, is_so: impl Fn(&Self) -> bool) {
+    async fn wait_until(&self, what: &str, is_so: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(30);
         while !is_so(self) {
             assert!(Instant::now() < deadline, "in vain waited for: {what}");
@@ -152,9 +153,9 @@ fn describe(name: usize) -> http::Request<()> {
         .expect("a request")
 }
 
-/// A client that resets its streams makes room for others; what was done for it must end, too.
+/// Resetting a stream frees its slot, so the work for that stream must end too.
 #[test]
-fn work_for_a_stream_that_was_reset_ends() {
+fn resetting_a_stream_cancels_its_request() {
     actix::System::with_tokio_rt(|| {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -163,7 +164,7 @@ fn work_for_a_stream_that_was_reset_ends() {
         runtime.expect("a runtime")
     })
     .block_on(async {
-        let served = Served::start();
+        let served = RunningServer::start();
         served.store.hold(true);
         let mut client = served.connect().await;
         for round in 0..4 {
@@ -175,31 +176,32 @@ fn work_for_a_stream_that_was_reset_ends() {
                 .collect();
             let all = i64::from(H2_STREAMS_MAX);
             served
-                .until("all are active", |served| served.active() == all)
+                .wait_until("all are active", |served| served.active() == all)
                 .await;
-            // Loads run on tasks of their own, a moment after their requests.
+            // Keys are loaded in separate tasks, shortly after their requests start.
             let asked = (round + 1) * H2_STREAMS_MAX as usize;
             served
-                .until("the store was asked for each", |served| {
+                .wait_until("the store was asked for each", |served| {
                     served.store.calls(Operation::Get) == asked
                 })
                 .await;
             drop(streams);
             served
-                .until("none is active", |served| served.active() == 0)
+                .wait_until("none is active", |served| served.active() == 0)
                 .await;
             client = client.ready().await.expect("an open connection");
         }
-        // The answers come to nobody.
+        // Unblock the key loads. The requests that started them have been cancelled.
         served.store.hold(false);
         let (answer, _) = client.send_request(describe(0), true).expect("a stream");
         assert_eq!(answer.await.expect("an answer").status(), 404);
     });
 }
 
-/// A route that is open to everybody ends the duty to show a certificate, and not the check of one.
+/// A route without authentication makes the client certificate optional, but a certificate that is presented is still
+/// verified.
 #[test]
-fn forwarded_certificates_are_checked_wherever_chains_are() {
+fn forwarded_certificates_are_verified_if_chain_verification_is_on() {
     let directory = tempfile::tempdir().expect("a directory");
     let pair = KeyPair::generate().expect("a key");
     let params = CertificateParams::new(vec!["localhost".to_owned()]).expect("parameters");

@@ -1,6 +1,6 @@
-//! TLS settings: certificate, key and client authentication, as one value that is replaced as a whole.
+//! TLS settings: certificate, key and client authentication. They are always replaced together.
 
-mod known_client;
+mod client_verifier;
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -14,71 +14,70 @@ use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, version};
 use zeroize::Zeroizing;
 
-use self::known_client::KnownClient;
-use super::verifier::AnyCertificate;
+use self::client_verifier::TrustedClientVerifier;
+use super::verifier::AnyIssuerVerifier;
 use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
 use crate::base::os_error;
 use crate::base::secret::SecretString;
 use crate::crypto::certificate::{has_dns_or_ip_san, validity};
-use crate::crypto::chain::Issuers;
+use crate::crypto::chain::FallbackVerifier;
 use crate::crypto::pem::{self, PemError};
 use crate::crypto::system_roots::system_roots;
 
-/// Where the TLS material is, and how clients are checked.
+/// Locations of the TLS key and certificates.
 #[derive(Clone)]
 pub struct TlsFiles {
-    /// Private key, PEM.
+    /// PEM file with the private key.
     pub key: PathBuf,
-    /// Certificate chain, PEM, the server's own first.
+    /// PEM file with the certificate chain, starting with the server's certificate.
     pub certificate: PathBuf,
     /// Password of an encrypted key.
     pub password: Option<SecretString>,
-    /// Certificates of client CAs, a file or a directory, beside those of the system.
+    /// File or directory with client CA certificates to trust in addition to the system roots.
     pub client_ca: Option<PathBuf>,
 }
 
 /// How the handshake treats client certificates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClientAuth {
-    /// No certificate, no connection.
+    /// Whether the handshake fails without a client certificate.
     pub required: bool,
-    /// The chain must lead to a trusted CA.
+    /// Whether the certificate chain must lead to a trusted CA.
     pub verified: bool,
-    /// There are ports where no certificate is required, whatever holds elsewhere.
+    /// Whether some ports accept clients without a certificate, regardless of `required`.
     pub has_open_ports: bool,
 }
 
 /// TLS proxies in front of this server.
 #[derive(Clone, Default, Debug)]
 pub struct ProxySettings {
-    /// Identities of the proxies. Empty: there are none.
+    /// Identities of the trusted proxies. Empty if there are none.
     pub identities: Vec<Identity>,
-    /// Header in which they forward the client's certificate.
+    /// Header in which proxies forward the client's certificate.
     pub certificate_header: String,
 }
 
-/// A new certificate may be so many seconds too young: the clock of the CA may be ahead, and this one is taken over as
-/// a whole with what else has changed.
-const CLOCK_DIFFERENCE_MAX: i64 = 5 * 60;
+/// How many seconds in the future a new certificate's validity may start. The CA's clock may be ahead, and rejecting
+/// the certificate would fail the whole reload.
+const CLOCK_SKEW_MAX: i64 = 5 * 60;
 
-/// When clients accept the certificate of a server, as far as that is a matter of time.
+/// Validity period of the server certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Validity(Option<RangeInclusive<i64>>);
 
 impl Validity {
-    /// Whether a certificate of this validity may be taken in the place of one that is valid as `current` says. One
-    /// that clients refuse may be taken only if they refuse the other as well.
+    /// Checks that a new certificate with this validity period may replace the current certificate.
     ///
     /// # Errors
     ///
-    /// [`TlsError::NotValidNow`] otherwise.
-    pub fn check_in_place_of(&self, current: &Self, now: Timestamp) -> Result<(), TlsError> {
+    /// [`TlsError::NotValidNow`] if the new certificate is not valid at `now` but the current one is.
+    pub fn check_can_replace(&self, current: &Self, now: Timestamp) -> Result<(), TlsError> {
         let is_refused = |validity: &Self| {
             let times = validity.0.as_ref();
             times.is_some_and(|times| {
                 now.seconds > *times.end()
-                    || now.seconds < times.start().saturating_sub(CLOCK_DIFFERENCE_MAX)
+                    || now.seconds < times.start().saturating_sub(CLOCK_SKEW_MAX)
             })
         };
         let Some(times) = self.0.as_ref().filter(|_| is_refused(self)) else {
@@ -99,72 +98,72 @@ impl Validity {
 #[derive(Clone)]
 pub struct TlsState {
     config: Arc<ServerConfig>,
-    /// For ports where no certificate is required.
+    /// Configuration for ports that don't require a client certificate.
     open: Option<Arc<ServerConfig>>,
     pub(super) proxy: ProxySettings,
     validity: Validity,
-    /// Checks forwarded certificates, where chains are verified.
+    /// Verifier for certificates that a proxy forwards. `None` if certificate chains are not verified.
     pub(super) forwarded: Option<Arc<dyn ClientCertVerifier>>,
 }
 
-/// Why TLS cannot be set up.
+/// Error from setting up TLS.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
     #[error("failed to read TLS {what}: {reason}")]
     Read {
-        /// Which of them.
+        /// Kind of file, such as "certificate".
         what: &'static str,
-        /// Operation, path and the system's text.
+        /// The operation, the path and the OS error message.
         reason: String,
     },
-    /// A file is not what it should be.
+    /// A file has invalid content.
     #[error("failed to read TLS {what}: '{}': {source}", path.display())]
     Pem {
-        /// Which of them.
+        /// Kind of file, such as "certificate".
         what: &'static str,
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Why the content is invalid.
         source: PemError,
     },
-    /// A file of the CA directory is no certificate.
+    /// A file in the CA directory is not a certificate.
     #[error("failed to read TLS CA certificates: https: failed to add '{path}' as CA certificate")]
     InvalidCa {
-        /// The file.
+        /// Path of the file.
         path: String,
     },
-    /// The key is not the certificate's.
+    /// The private key doesn't match the certificate.
     #[error("failed to read TLS certificate: tls: private key does not match public key")]
     Mismatch,
-    /// No client could verify this certificate.
+    /// The certificate has no DNS name or IP address, so no client could verify it.
     #[error("invalid TLS certificate: certificate does not contain any DNS or IP address as SAN")]
     NoName,
-    /// Clients would refuse the certificate now, and accept the one in use.
+    /// The new certificate has expired or is not valid yet, whereas the current one is valid.
     #[error(
         "the new TLS certificate is valid only from {from} to {until}; keeping the current \
          certificate"
     )]
     NotValidNow {
-        /// Its first second.
+        /// Start of the validity period.
         from: String,
-        /// Its last second.
+        /// End of the validity period.
         until: String,
     },
-    /// The library refuses the settings.
+    /// rustls rejected the settings.
     #[error("invalid TLS configuration: {0}")]
     Rustls(#[from] rustls::Error),
-    /// The verifier of client certificates cannot be made.
+    /// Building the client certificate verifier failed.
     #[error("invalid TLS configuration: {0}")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
 }
 
 impl TlsState {
-    /// Reads the files and prepares handshakes.
+    /// Reads the TLS files and builds the server configuration.
     ///
     /// # Errors
     ///
-    /// [`TlsError`] names the file and what is wrong with it.
+    /// [`TlsError`] if a file is unreadable or invalid.
     pub fn load(
         files: &TlsFiles,
         clients: ClientAuth,
@@ -176,7 +175,7 @@ impl TlsState {
         Self::new(&provider, key, roots, clients, proxy)
     }
 
-    /// Handshakes with a certificate that is already there, for development servers.
+    /// Builds the TLS settings of a development server from an in-memory certificate and key.
     ///
     /// # Errors
     ///
@@ -210,7 +209,7 @@ impl TlsState {
     ) -> Result<Self, TlsError> {
         let certificate = key.end_entity_cert().ok();
         let validity = certificate.and_then(|certificate| validity(certificate).ok());
-        let key = Arc::new(OneKey(Arc::new(key)));
+        let key = Arc::new(SingleCertResolver(Arc::new(key)));
         let open = match clients.has_open_ports {
             true => {
                 let anybody = ClientAuth {
@@ -234,18 +233,18 @@ impl TlsState {
         })
     }
 
-    /// What a handshake needs, where no certificate is required or elsewhere.
+    /// Returns the rustls configuration for a port. If `is_open_port` is set, a client certificate is not required.
     pub(super) fn config(&self, is_open_port: bool) -> &Arc<ServerConfig> {
         let open = self.open.as_ref().filter(|_| is_open_port);
         open.unwrap_or(&self.config)
     }
 
-    /// From when until when the certificate is valid, in seconds since 1970, if it says so.
-    pub(crate) fn valid_times(&self) -> Option<&RangeInclusive<i64>> {
+    /// Returns the certificate's validity period in seconds since 1970, or `None` if it can't be parsed.
+    pub(crate) fn validity_seconds(&self) -> Option<&RangeInclusive<i64>> {
         self.validity.0.as_ref()
     }
 
-    /// When the certificate is valid.
+    /// Returns the certificate's validity period.
     pub fn validity(&self) -> &Validity {
         &self.validity
     }
@@ -253,7 +252,7 @@ impl TlsState {
 
 fn server_config(
     provider: &Arc<CryptoProvider>,
-    key: Arc<OneKey>,
+    key: Arc<SingleCertResolver>,
     verifier: Arc<dyn ClientCertVerifier>,
 ) -> Result<ServerConfig, TlsError> {
     let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
@@ -261,31 +260,31 @@ fn server_config(
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(key);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // A resumed session saves nothing here (a full handshake is as cheap), would skip the client
-    // verifier, and would hide a renewed certificate.
+    // Disable session resumption. It would skip the client verifier and hide a renewed certificate, and a full
+    // handshake is just as cheap here.
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     Ok(config)
 }
 
-/// Always the same certificate.
+/// Certificate resolver that always returns the same certificate.
 #[derive(Debug)]
-struct OneKey(Arc<CertifiedKey>);
+struct SingleCertResolver(Arc<CertifiedKey>);
 
-impl rustls::server::ResolvesServerCert for OneKey {
+impl rustls::server::ResolvesServerCert for SingleCertResolver {
     fn resolve(&self, _: rustls::server::ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0))
     }
 }
 
-/// The one cryptography provider of the process.
+/// Returns the process-wide crypto provider.
 pub fn provider() -> Arc<CryptoProvider> {
     CryptoProvider::get_default()
         .cloned()
         .unwrap_or_else(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
 }
 
-/// Any of these files may hold a private key, too.
+/// Reads a file into a buffer that is wiped on drop, because any TLS file may contain a private key.
 fn read(what: &'static str, path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
     let content = std::fs::read(path).map(Zeroizing::new);
     content.map_err(|error| TlsError::Read {
@@ -294,7 +293,7 @@ fn read(what: &'static str, path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError>
     })
 }
 
-fn no_pem(what: &'static str, path: &Path) -> impl Fn(PemError) -> TlsError {
+fn to_pem_error(what: &'static str, path: &Path) -> impl Fn(PemError) -> TlsError {
     move |source| TlsError::Pem {
         what,
         path: path.to_owned(),
@@ -305,15 +304,17 @@ fn no_pem(what: &'static str, path: &Path) -> impl Fn(PemError) -> TlsError {
 fn load_key(files: &TlsFiles, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
     const WHAT: &str = "certificate";
     let chain = pem::certificates(&read(WHAT, &files.certificate)?);
-    let chain = chain.map_err(no_pem(WHAT, &files.certificate))?;
+    let chain = chain.map_err(to_pem_error(WHAT, &files.certificate))?;
     let password = files.password.as_ref().map(SecretString::expose);
     let key = pem::private_key(&read(WHAT, &files.key)?, password);
-    let key = key.map_err(no_pem(WHAT, &files.key))?;
+    let key = key.map_err(to_pem_error(WHAT, &files.key))?;
     let leaf = chain.first().ok_or(TlsError::NoName)?.clone();
     let key = CertifiedKey::from_der(chain, key, provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => TlsError::Mismatch,
-        // That is all the library says of a key that it does not support.
-        rustls::Error::General(_) => no_pem(WHAT, &files.key)(PemError::UnsupportedPrivateKey),
+        // rustls reports an unsupported key only as a general error.
+        rustls::Error::General(_) => {
+            to_pem_error(WHAT, &files.key)(PemError::UnsupportedPrivateKey)
+        }
         error => TlsError::Rustls(error),
     })?;
     match has_dns_or_ip_san(&leaf) {
@@ -322,7 +323,7 @@ fn load_key(files: &TlsFiles, provider: &CryptoProvider) -> Result<CertifiedKey,
     }
 }
 
-/// The CAs that clients are verified against: the system's and the configured ones.
+/// Returns the root CAs for verifying clients, which are the system roots plus the configured CAs.
 fn client_roots(ca: Option<&Path>, verified: bool) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     if verified {
@@ -336,7 +337,7 @@ fn client_roots(ca: Option<&Path>, verified: bool) -> Result<RootCertStore, TlsE
     })?;
     if !metadata.is_dir() {
         let certificates = pem::certificates(&read(WHAT, path)?);
-        add_certificates(&mut roots, &certificates.map_err(no_pem(WHAT, path))?);
+        add_certificates(&mut roots, &certificates.map_err(to_pem_error(WHAT, path))?);
         return Ok(roots);
     }
     let directory_error = |error: std::io::Error| TlsError::Read {
@@ -366,11 +367,11 @@ fn client_verifier(
     roots: RootCertStore,
     clients: ClientAuth,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let signatures = AnyCertificate::new(provider, clients.required);
+    let signatures = AnyIssuerVerifier::new(provider, clients.required);
     if !clients.verified {
         return Ok(signatures);
     }
-    let issuers = Issuers::new(&roots, provider);
+    let issuers = FallbackVerifier::new(&roots, provider);
     let builder =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
             .clear_root_hint_subjects();
@@ -379,7 +380,7 @@ fn client_verifier(
     } else {
         builder.allow_unauthenticated()
     };
-    Ok(Arc::new(KnownClient {
+    Ok(Arc::new(TrustedClientVerifier {
         by_roots: builder.build()?,
         issuers,
         signatures,
@@ -391,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_that_clients_refuse_takes_the_place_of_no_better_one() {
+    fn an_invalid_certificate_does_not_replace_a_valid_one() {
         let now = Timestamp {
             seconds: 1_800_000_000,
             nanos: 0,
@@ -399,14 +400,14 @@ mod tests {
         let valid = |from, until| Validity(Some(now.seconds + from..=now.seconds + until));
         let (good, expired, early) = (valid(-9, 0), valid(-9, -1), valid(301, 309));
         for refused in [&expired, &early] {
-            let error = refused.check_in_place_of(&good, now);
+            let error = refused.check_can_replace(&good, now);
             assert!(error.is_err(), "{refused:?}");
             for bad in [&expired, &early] {
-                assert!(refused.check_in_place_of(bad, now).is_ok(), "{refused:?}");
+                assert!(refused.check_can_replace(bad, now).is_ok(), "{refused:?}");
             }
-            assert!(good.check_in_place_of(refused, now).is_ok());
+            assert!(good.check_can_replace(refused, now).is_ok());
         }
-        let error = expired.check_in_place_of(&good, now).expect_err("refused");
+        let error = expired.check_can_replace(&good, now).expect_err("refused");
         assert_eq!(
             error.to_string(),
             "the new TLS certificate is valid only from 2027-01-15T07:59:51Z to \

@@ -1,8 +1,8 @@
-//! Client certificates of any issuer: the handshake proves possession of the key, nothing more.
+//! Accepts client certificates from any issuer. The handshake only proves possession of the key.
 //!
-//! The identity of a client is its public key, so neither issuer, validity nor purpose of the
-//! certificate matter, and even X.509 version 1 will do. What matters is that the signature of the
-//! handshake is checked against the key inside the first certificate.
+//! A client's identity is derived from its public key, so the certificate's issuer, validity and purpose don't matter,
+//! and even X.509 version 1 is accepted. What matters is that the handshake signature is verified against the key in
+//! the first certificate.
 
 use std::sync::Arc;
 
@@ -18,13 +18,13 @@ use crate::crypto::certificate::spki_of;
 
 /// Accepts any client certificate whose key the client holds.
 #[derive(Debug)]
-pub(super) struct AnyCertificate {
+pub(super) struct AnyIssuerVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     required: bool,
 }
 
-impl AnyCertificate {
-    /// `required`: a client without a certificate is turned away in the handshake.
+impl AnyIssuerVerifier {
+    /// Creates the verifier. If `required` is set, the handshake fails for a client without a certificate.
     pub(super) fn new(provider: &Arc<CryptoProvider>, required: bool) -> Arc<Self> {
         Arc::new(Self {
             algorithms: provider.signature_verification_algorithms,
@@ -33,13 +33,13 @@ impl AnyCertificate {
     }
 }
 
-impl ClientCertVerifier for AnyCertificate {
+impl ClientCertVerifier for AnyIssuerVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.required
     }
 
-    /// Empty: a Go client with a static certificate sends it only if its issuer is among the hints,
-    /// or if there are none.
+    /// Returns an empty list of CA hints. A Go client doesn't send its static certificate if there are hints that omit
+    /// its issuer.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -94,7 +94,7 @@ impl ClientCertVerifier for AnyCertificate {
     }
 }
 
-/// The public key info of a certificate.
+/// Returns the SubjectPublicKeyInfo of a certificate.
 fn spki<'a>(certificate: &'a CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'a>, Error> {
     spki_of(certificate)
         .map(SubjectPublicKeyInfoDer::from)

@@ -1,25 +1,26 @@
-//! Where data is worked on: large data would hold up a connection's thread.
+//! Processes small data inline and large data on the blocking pool, so that it doesn't block a connection's thread.
 
 use crate::audit::Overloaded;
 use crate::base::limits::INLINE_BODY_BYTES_MAX;
+use crate::base::task;
 
-/// Whether so many bytes are worked on at once.
+/// Returns whether data of this size is processed inline.
 pub(super) fn is_small(bytes: usize) -> bool {
     bytes <= INLINE_BODY_BYTES_MAX
 }
 
-/// Does `work` with so many bytes of data: at once, or on the blocking pool if it takes too long for that.
+/// Runs `work` inline for small inputs, and on the blocking pool for large ones. `bytes` is the input size.
 ///
 /// # Errors
 ///
-/// [`Overloaded`] if the pool did not do it.
-pub async fn by_size<T: Send + 'static>(
+/// [`Overloaded`] if the blocking pool didn't complete the work.
+pub async fn offload_if_large<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Overloaded> {
     match is_small(bytes) {
         true => Ok(work()),
-        // In a box: small data has to make no room for it.
+        // Box the offloading future, so that small inputs don't pay for its size.
         false => Box::pin(on_blocking_pool(work)).await,
     }
 }
@@ -27,6 +28,6 @@ pub async fn by_size<T: Send + 'static>(
 pub(super) async fn on_blocking_pool<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Overloaded> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = task::spawn_blocking(work).await;
     done.map_err(|_| Overloaded)
 }

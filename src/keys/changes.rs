@@ -1,247 +1,198 @@
-//! Operations that change which keys there are, and what is known of one. Changes go on if the client goes away.
+//! The code path for all key changes: checks the permission, sends the command to the keystore, updates the cache and
+//! writes the audit record.
 
-use super::central;
-use super::error::{KeyError, Verb};
+use super::error::KeyError;
 use super::handle::Keys;
-use super::operation::{Create, Delete, Describe, Description, Import, Rotate};
+use super::operation::{
+    Create, Delete, Disable, Enable, Import, KeyRequest, Operation, Purge, Remove, Restore,
+    RestoreHow, Rotate, Schedule,
+};
 use super::permission::Permission;
-use crate::access::Request;
 use crate::base::clock::Timestamp;
 use crate::base::name::KeyName;
-use crate::base::secret::{Key256, SecretBytes};
-use crate::cache::CachedKey;
+use crate::base::secret::Key256;
+use crate::cache::KeyCache;
 use crate::crypto::cipher::Cipher;
 use crate::crypto::key_version::KeyVersion;
 use crate::crypto::signing_secret::CLIENTS_KEY_CREATOR;
+use crate::gateway::StoreCall;
+use crate::keystore::StoreError;
+use crate::keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand, KeyOrigin};
+
+/// A request that changes one key.
+pub trait ChangeRequest: KeyRequest {
+    /// Converts this request into a keystore change. `creator` is recorded for any new key material.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the request is invalid or no key material can be generated.
+    fn into_change(self, creator: &str) -> Result<Change, KeyError>;
+}
 
 impl Keys {
-    /// Creates a key.
+    /// Changes a key. The change completes and is audited even if the client disconnects.
     ///
     /// # Errors
     ///
-    /// [`KeyError`]; it is not known then whether the key exists if the keystore gave no answer.
-    pub async fn create(&self, permission: Permission<'_, Create>) -> Result<(), KeyError> {
-        let created_by = permission.identity().as_str();
-        self.create_as(permission, created_by).await
-    }
-
-    /// Creates a key that gives the secrets of AWS KMS clients. From then on, only the admin can use it.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::create`].
-    pub async fn create_clients_key(
+    /// [`KeyError`] if the change is rejected or fails. If the keystore didn't respond, the key may have changed
+    /// anyway.
+    pub async fn change<'r, R: ChangeRequest<Target<'r> = KeyName<'r>>>(
         &self,
-        permission: Permission<'_, Create>,
-    ) -> Result<(), KeyError> {
-        self.create_as(permission, CLIENTS_KEY_CREATOR).await
-    }
-
-    /// Creates a key that has `created_by` as its creator. A central server decides that itself.
-    async fn create_as(
-        &self,
-        permission: Permission<'_, Create>,
-        created_by: &str,
-    ) -> Result<(), KeyError> {
-        let (request, name) = (permission.request, permission.target);
-        if let Some(central) = self.gateway().central() {
-            let create = central::create(central, name);
-            return self.add(request, name, create).await;
+        permission: Permission<'r, R>,
+        request: R,
+    ) -> Result<ChangeOutcome, KeyError> {
+        let (name, client) = (permission.target, permission.identity());
+        let is_new = matches!(R::OPERATION, Operation::Create | Operation::Import);
+        // Record a fixed creator for the key used to derive AWS KMS client secrets. Every server then recognizes the
+        // key, regardless of its own configuration.
+        let creator = match is_new && self.guard.is_reserved(name.as_str()) {
+            true => CLIENTS_KEY_CREATOR,
+            false => client.as_str(),
+        };
+        let command = KeyCommand::new(name, request.into_change(creator)?);
+        let (call, _) = StoreCall::of(&command.change);
+        if !is_new {
+            self.check_change(client, name, call).await?;
         }
-        let value = KeyVersion::new_value(created_by).map_err(|_| KeyError::CreateFailed)?;
-        self.store(request, name, value).await
-    }
-
-    /// Creates a key from key material of somebody else.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError::UnsupportedAlgorithm`], [`KeyError::InvalidKeySize`]; otherwise as [`Self::create`].
-    pub async fn import(
-        &self,
-        permission: Permission<'_, Import>,
-        import: Import,
-    ) -> Result<(), KeyError> {
-        let created_by = permission.identity().as_str();
-        self.import_as(permission, import, created_by).await
-    }
-
-    /// Creates a key that gives the secrets of AWS KMS clients, with imported key material. The HMAC key, from which the
-    /// secrets are derived, is random, so the owner of the key material can't compute them.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::import`].
-    pub async fn import_clients_key(
-        &self,
-        permission: Permission<'_, Import>,
-        import: Import,
-    ) -> Result<(), KeyError> {
-        self.import_as(permission, import, CLIENTS_KEY_CREATOR)
-            .await
-    }
-
-    async fn import_as(
-        &self,
-        permission: Permission<'_, Import>,
-        import: Import,
-        created_by: &str,
-    ) -> Result<(), KeyError> {
-        let (request, name) = (permission.request, permission.target);
-        let Some(cipher) = Cipher::parse(&import.algorithm) else {
-            return Err(KeyError::UnsupportedAlgorithm(import.algorithm));
-        };
-        let Some(key) = Key256::from_slice(import.key.expose()) else {
-            return Err(KeyError::InvalidKeySize(import.algorithm));
-        };
-        if let Some(central) = self.gateway().central() {
-            let import = central::import(central, name, cipher, key);
-            return self.add(request, name, import).await;
+        if let Change::Restore(_, RestoreHow::As(other)) = &command.change {
+            self.guard
+                .check_second_key(permission.request, R::OPERATION.path(), other)
+                .await?;
         }
-        let key = KeyVersion::import(cipher, key, Timestamp::now(), created_by);
-        let key = key.map_err(|_| KeyError::CreateFailed)?;
-        let value = key.encode().map_err(|_| KeyError::CreateFailed)?;
-        self.store(request, name, value).await
-    }
-
-    async fn store(
-        &self,
-        request: &Request<'_>,
-        name: KeyName<'_>,
-        value: SecretBytes,
-    ) -> Result<(), KeyError> {
-        let (cache, key) = (self.cache.clone(), name.as_str().to_owned());
-        let create = async move {
-            let created = cache.create(again(&key)?, value).await;
-            created.map_err(|error| KeyError::store(Verb::Create, error))
+        let cache = self.cache.clone();
+        let work = async move {
+            match execute(&cache, &command).await {
+                Ok(changed) => Ok((command, changed)),
+                Err(error) => Err(KeyError::store(call, error)),
+            }
         };
-        self.add(request, name, create).await
-    }
-
-    /// Has `create` add a key, and its records tell of it.
-    async fn add(
-        &self,
-        request: &Request<'_>,
-        name: KeyName<'_>,
-        create: impl Future<Output = Result<(), KeyError>> + Send + 'static,
-    ) -> Result<(), KeyError> {
-        let message = format!("secret key '{name}' created");
-        self.guard.audited(request, |()| message, create).await
-    }
-
-    /// Deletes a key for ever.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`]; it is not known then whether the key still exists if the keystore gave no answer.
-    pub async fn delete(&self, permission: Permission<'_, Delete>) -> Result<(), KeyError> {
-        let name = permission.target;
-        self.check_change(permission.identity(), name, Verb::Delete)
-            .await?;
-        let (cache, key) = (self.cache.clone(), name.as_str().to_owned());
-        let delete = async move {
-            let deleted = cache.delete(again(&key)?).await;
-            deleted.map_err(|error| KeyError::store(Verb::Delete, error))
-        };
-        let message = format!("secret key '{name}' deleted");
-        let deleted = self.guard.audited(permission.request, |()| message, delete);
-        deleted.await
-    }
-
-    /// Deletes a key if it can be restored afterwards. Returns for how many hours.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::delete`], and if the key could not be restored: it stays as it is then.
-    pub async fn delete_restorable(
-        &self,
-        permission: Permission<'_, Delete>,
-    ) -> Result<u32, KeyError> {
-        let name = permission.target;
-        let (cache, key) = (self.cache.clone(), name.as_str().to_owned());
-        let delete = async move {
-            let deleted = cache.delete_restorable(again(&key)?).await;
-            deleted.map_err(|error| KeyError::store(Verb::Delete, error))
-        };
-        let message = format!("secret key '{name}' deleted");
-        let deleted = self
+        let audited = self
             .guard
-            .audited(permission.request, |_: &u32| message, delete);
-        deleted.await
-    }
-
-    /// Rotates a key: makes a version of it that encrypts from now on. Gives its number.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`], among others if the keystore has one version of each key. If it gave no answer, it is not known
-    /// whether the key was rotated.
-    pub async fn rotate(&self, permission: Permission<'_, Rotate>) -> Result<u32, KeyError> {
-        let (request, name) = (permission.request, permission.target);
-        self.check_change(permission.identity(), name, Verb::Rotate)
-            .await?;
-        if let Some(central) = self.gateway().central() {
-            let rotate = central::rotate(central, name);
-            return self.add_version(request, name, rotate).await;
-        }
-        let created_by = permission.identity().as_str();
-        let value = KeyVersion::new_value(created_by).map_err(|_| KeyError::RotateFailed)?;
-        let (cache, key) = (self.cache.clone(), name.as_str().to_owned());
-        let rotate = async move {
-            let rotated = cache.rotate(again(&key)?, value).await;
-            rotated.map_err(|error| KeyError::store(Verb::Rotate, error))
-        };
-        self.add_version(request, name, rotate).await
-    }
-
-    /// Has `rotate` add a version, and its records tell of it.
-    async fn add_version(
-        &self,
-        request: &Request<'_>,
-        name: KeyName<'_>,
-        rotate: impl Future<Output = Result<u32, KeyError>> + Send + 'static,
-    ) -> Result<u32, KeyError> {
-        let name = name.as_str().to_owned();
-        let message =
-            move |version: &u32| format!("secret key '{name}' rotated to version {version}");
-        self.guard.audited(request, message, rotate).await
-    }
-
-    /// Tells what is known of a key, and of each of its versions if `with_versions`.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`] if there is no such key, or it cannot be had.
-    pub async fn describe(
-        &self,
-        permission: Permission<'_, Describe>,
-        with_versions: bool,
-    ) -> Result<Description, KeyError> {
-        let known = self.described(permission.target, with_versions).await?;
-        self.check_creator(&known.created_by, permission.identity())?;
-        Ok(known)
-    }
-
-    async fn described(
-        &self,
-        name: KeyName<'_>,
-        with_versions: bool,
-    ) -> Result<Description, KeyError> {
-        let describe = |cached: &CachedKey| Description::of(name, cached.key().first());
-        if with_versions && self.gateway().has_versions() {
-            return self.describe_all(name).await;
-        }
-        if let Some(described) = self.cache.with_cached(name, describe) {
-            return Ok(described);
-        }
-        match self.gateway().central() {
-            Some(central) => central::describe(central, name, with_versions).await,
-            None => Ok(describe(&*self.cache.load(name).await?)),
-        }
+            .run_audited(permission.request, event_message, work);
+        Ok(audited.await?.1)
     }
 }
 
-/// The name again, which travelled to another task.
-pub(super) fn again(name: &str) -> Result<KeyName<'_>, KeyError> {
-    KeyName::parse(name).ok_or_else(|| KeyError::InvalidName(name.to_owned()))
+async fn execute(cache: &KeyCache, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
+    let name = command.name();
+    if matches!(command.change, Change::Create(..)) && cache.has_last_copy(name).await {
+        tracing::warn!(
+            key = %name,
+            "failed to create the key: this server has the key in use, but the keystore no \
+             longer contains the key. Check whether the keystore was restored to an \
+             earlier state. If the key was deleted on purpose, delete the key on this \
+             server as well: kes key rm {name}"
+        );
+        return Err(StoreError::Exists);
+    }
+    let result = cache.gateway().change(command).await;
+    cache.invalidate_after(command, &result);
+    result
+}
+
+/// Returns the message of the audit event for a command that succeeded.
+fn event_message((command, changed): &(KeyCommand, ChangeOutcome)) -> String {
+    let key = format!("secret key '{}'", command.name());
+    let subject = |version: &Option<u32>| match version {
+        Some(version) => format!("version {version} of {key}"),
+        None => key.clone(),
+    };
+    match &command.change {
+        Change::Create(..) => format!("{key} created"),
+        Change::Rotate(_) => format!("{key} rotated to version {}", changed.version),
+        Change::Delete | Change::DeleteRestorably => format!("{key} deleted"),
+        Change::Schedule(0) => format!("scheduled rotation of {key} ended"),
+        Change::Schedule(every) => format!("{key} is rotated every {every} hours"),
+        Change::Disable(version) => format!("{} disabled", subject(version)),
+        Change::Enable(version) => format!("{} enabled", subject(version)),
+        Change::Remove(version) => format!("version {version} of {key} removed"),
+        Change::Restore(Deleted::Version(version), _) => {
+            format!("version {version} of {key} restored")
+        }
+        Change::Restore(_, RestoreHow::OriginalName) => format!("{key} restored"),
+        Change::Restore(_, RestoreHow::As(other)) => format!("{key} restored as '{other}'"),
+        Change::Restore(_, RestoreHow::AddToKey { .. }) => {
+            format!("deleted {key} added to the current one")
+        }
+        Change::Purge(Deleted::Version(version), _) => format!("version {version} of {key} purged"),
+        Change::Purge(Deleted::Key(_), _) => format!("deleted {key} purged"),
+    }
+}
+
+impl ChangeRequest for Create {
+    fn into_change(self, creator: &str) -> Result<Change, KeyError> {
+        let value = KeyVersion::generate_encoded(creator).map_err(|_| KeyError::CreateFailed)?;
+        Ok(Change::Create(value, KeyOrigin::Generated))
+    }
+}
+
+impl ChangeRequest for Import {
+    /// Imports the secret key but generates a random HMAC key, so that the importer can't compute AWS KMS client
+    /// secrets.
+    fn into_change(self, creator: &str) -> Result<Change, KeyError> {
+        let Some(cipher) = Cipher::parse(&self.algorithm) else {
+            return Err(KeyError::UnsupportedAlgorithm(self.algorithm));
+        };
+        let Some(key) = Key256::from_slice(self.key.expose()) else {
+            return Err(KeyError::InvalidKeySize(self.algorithm));
+        };
+        let key = KeyVersion::import(cipher, key, Timestamp::now(), creator);
+        let value = key.ok().and_then(|key| key.encode().ok());
+        Ok(Change::Create(
+            value.ok_or(KeyError::CreateFailed)?,
+            KeyOrigin::Imported,
+        ))
+    }
+}
+
+impl ChangeRequest for Rotate {
+    fn into_change(self, creator: &str) -> Result<Change, KeyError> {
+        let value = KeyVersion::generate_encoded(creator).map_err(|_| KeyError::RotateFailed)?;
+        Ok(Change::Rotate(value))
+    }
+}
+
+impl ChangeRequest for Delete {
+    fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
+        Ok(match self.only_if_restorable {
+            true => Change::DeleteRestorably,
+            false => Change::Delete,
+        })
+    }
+}
+
+impl ChangeRequest for Schedule {
+    fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
+        Ok(Change::Schedule(self.every))
+    }
+}
+
+impl ChangeRequest for Disable {
+    fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
+        Ok(Change::Disable(self.version))
+    }
+}
+
+impl ChangeRequest for Enable {
+    fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
+        Ok(Change::Enable(self.version))
+    }
+}
+
+impl ChangeRequest for Remove {
+    fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
+        Ok(Change::Remove(self.version))
+    }
+}
+
+impl ChangeRequest for Restore {
+    fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
+        Ok(Change::Restore(self.deleted, self.how))
+    }
+}
+
+impl ChangeRequest for Purge {
+    fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
+        Ok(Change::Purge(self.deleted, self.check))
+    }
 }

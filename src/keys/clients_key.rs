@@ -1,9 +1,10 @@
-//! Keys that give the secrets of AWS KMS clients. A client that can use such a key can sign as everybody, so only the admin
-//! may use or change it. Servers recognise the key by its creator, whatever its name and their configuration are.
+//! Restricts access to the keys used to derive AWS KMS client secrets.
+//!
+//! A client that can use such a key can sign requests as any client, so only the admin may use or change it. Servers
+//! recognize the key by its creator, regardless of its name and their configuration.
 
-use super::central;
-use super::encryption::Work;
-use super::error::{KeyError, Verb};
+use super::encryption::UseRequest;
+use super::error::KeyError;
 use super::handle::Keys;
 use super::operation::{Hmac, Mac};
 use crate::base::identity::Identity;
@@ -11,10 +12,15 @@ use crate::base::name::KeyName;
 use crate::cache::LoadError;
 use crate::crypto::signing_secret::CLIENTS_KEY_CREATOR;
 use crate::crypto::versioned_key::VersionedKey;
+use crate::gateway::StoreCall;
 use crate::keystore::StoreError;
+use crate::keystore::kes::KesStore;
 
-/// An HMAC, and who created the key that it was computed with.
-pub struct AttributedMac {
+/// An HMAC request whose result also includes the key's creator.
+pub struct HmacWithCreator(pub Hmac);
+
+/// An HMAC together with the creator of the key that computed it.
+pub struct MacWithCreator {
     /// The HMAC.
     pub mac: Mac,
     /// Identity of the creator; empty if it is not known.
@@ -22,13 +28,13 @@ pub struct AttributedMac {
 }
 
 impl Keys {
-    /// Checks that `client` may use `key`; `None` is this server itself.
+    /// Checks that `client` may use `key`. A `client` of `None` stands for this server itself.
     ///
     /// Hot path: one comparison for most keys.
     ///
     /// # Errors
     ///
-    /// [`KeyError::ClientsKey`] if only the admin may use the key.
+    /// [`KeyError::ClientsKey`] if only the admin may use the key; [`KeyError::Disabled`] if the key is disabled.
     pub(super) fn check_use(
         &self,
         key: &VersionedKey,
@@ -38,47 +44,48 @@ impl Keys {
             Some(client) if key.is_clients_key() && !self.guard.is_admin(client) => {
                 Err(KeyError::ClientsKey)
             }
+            _ if key.is_disabled() => Err(KeyError::Disabled),
             _ => Ok(()),
         }
     }
 
-    /// Checks that `client` may change the key `name`, before `verb` is done. Reads the key if it is not cached.
+    /// Checks that `client` may change the key named `name`. Reads the key if it is not cached.
     ///
     /// # Errors
     ///
-    /// [`KeyError::ClientsKey`] if only the admin may change the key; [`KeyError::Store`] if the keystore does not respond.
-    /// A key that cannot be read for another reason can be changed: it must be possible to delete it.
+    /// [`KeyError::ClientsKey`] if only the admin may change the key; [`KeyError::Store`] if the keystore doesn't
+    /// respond. A key that is unreadable for any other reason passes the check, so that it can be deleted.
     pub(super) async fn check_change(
         &self,
         client: &Identity,
         name: KeyName<'_>,
-        verb: Verb,
+        call: StoreCall,
     ) -> Result<(), KeyError> {
         if self.guard.is_admin(client) {
             return Ok(());
         }
         let unreadable = match self.gateway().central() {
-            Some(central) => match central::describe(central, name, false).await {
+            Some(central) => match self.describe_on_central(central, name, false).await {
                 Ok(known) => return self.check_creator(&known.created_by, client),
                 Err(error) => error,
             },
             None => match self.cache.load(name).await {
-                Ok(key) => return self.check_use(key.key(), Some(client)),
-                Err(LoadError::NotFound) => return Ok(()),
+                Ok(key) if key.key().is_clients_key() => return Err(KeyError::ClientsKey),
+                Ok(_) | Err(LoadError::NotFound) => return Ok(()),
                 Err(error) => error.into(),
             },
         };
         match unreadable {
-            KeyError::Store(_, error) if is_passing(&error) => Err(KeyError::Store(verb, error)),
+            KeyError::Store(_, error) if is_transient(&error) => Err(KeyError::Store(call, error)),
             _ => Ok(()),
         }
     }
 
-    /// Checks that `client` may learn about a key that `created_by` created.
+    /// Checks that `client` may describe a key whose creator is `created_by`.
     ///
     /// # Errors
     ///
-    /// [`KeyError::ClientsKey`] if only the admin may.
+    /// [`KeyError::ClientsKey`] if the key is restricted to the admin.
     pub(super) fn check_creator(
         &self,
         created_by: &str,
@@ -89,30 +96,36 @@ impl Keys {
             false => Ok(()),
         }
     }
+}
 
-    /// As [`Self::hmac_for_server`], but also returns who created the key.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::hmac_for_server`].
-    pub fn attributed_hmac_for_server<'a>(
-        &'a self,
-        name: KeyName<'a>,
-        request: Hmac,
-    ) -> Work<'a, AttributedMac> {
-        self.hmac_by(name, request, attributed_sum, central::attributed_hmac)
+impl UseRequest for HmacWithCreator {
+    type Output = MacWithCreator;
+
+    fn bytes(&self) -> usize {
+        self.0.bytes()
+    }
+
+    fn run(&self, key: &VersionedKey) -> Result<MacWithCreator, KeyError> {
+        let (mac, created_by) = (self.0.run(key)?, key.hmac_created_by().to_owned());
+        Ok(MacWithCreator { mac, created_by })
+    }
+
+    async fn run_on_central(
+        &self,
+        central: &KesStore,
+        name: &str,
+    ) -> Result<MacWithCreator, StoreError> {
+        let mac = self.0.run_on_central(central, name).await?;
+        let created_by = match central.describe_key(name, false).await {
+            Err(StoreError::RejectedByCentral { .. }) => String::new(),
+            described => described?.created_by,
+        };
+        Ok(MacWithCreator { mac, created_by })
     }
 }
 
-fn attributed_sum(key: &VersionedKey, request: &Hmac) -> Result<AttributedMac, KeyError> {
-    Ok(AttributedMac {
-        mac: super::encryption::sum(key, request)?,
-        created_by: key.hmac_created_by().to_owned(),
-    })
-}
-
-/// Whether the keystore may respond again soon. Then it is not known whose key it is.
-fn is_passing(error: &StoreError) -> bool {
+/// Returns whether `error` is transient, so that the key may be readable later.
+fn is_transient(error: &StoreError) -> bool {
     matches!(
         error,
         StoreError::Unreachable { .. }

@@ -1,9 +1,8 @@
 //! Operations that use a key: encrypt, decrypt, rewrap, generate and HMAC.
 //!
-//! Hot path: with a cached key they ask no actor and wait for nothing. They are done when they are called, so that
-//! the future that a caller has to keep has room for the result and nothing else.
+//! Hot path: with a cached key, these operations involve no actor and never wait. They run as soon as they are called,
+//! so the returned future only needs space for the result.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -11,10 +10,8 @@ use futures_util::future::{Either, Ready, ready};
 use zeroize::Zeroize as _;
 
 use super::by_size::{is_small, on_blocking_pool};
-use super::central;
-use super::error::{KeyError, Verb};
+use super::error::KeyError;
 use super::handle::Keys;
-use super::lifecycle::use_bit;
 use super::operation::{
     DataKey, Decrypt, Decrypted, Encrypt, Encrypted, Generate, Hmac, KeyRequest, Mac, Operation,
     Rewrap,
@@ -22,277 +19,373 @@ use super::operation::{
 use super::permission::Permission;
 use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
-use crate::base::name::KeyName;
+use crate::base::name::{KeyName, OwnedKeyName};
 use crate::base::secret::Key256;
 use crate::cache::CachedKey;
 use crate::crypto::cipher::RANDOM_BYTES;
 use crate::crypto::random;
 use crate::crypto::version_mark::{FIRST_VERSION, version_of};
 use crate::crypto::versioned_key::VersionedKey;
-use crate::gateway::Central;
-use crate::machine::LastUse;
+use crate::gateway::StoreCall;
+use crate::keystore::StoreError;
+use crate::keystore::kes::KesStore;
 
-/// No key has this version: the store looks for it, and so proves what the key is by now.
+/// A version number that no key has. Requesting it bypasses the cache and reloads the key from the keystore.
 const NO_VERSION: u32 = u32::MAX;
 
 /// Length of a data key.
 const DATA_KEY_BYTES: usize = 32;
 
-/// An operation that waits, in a box: no other request has to make room for it.
-pub type Waiting<'a, T> = Pin<Box<dyn Future<Output = Result<T, KeyError>> + Send + 'a>>;
+/// Operations that count as using a key. Each operation's index is its bit position in the key's last-use record.
+pub(super) const USES: [Operation; 5] = [
+    Operation::Encrypt,
+    Operation::Decrypt,
+    Operation::Generate,
+    Operation::Hmac,
+    Operation::Rewrap,
+];
 
-/// An operation that is done already if the key was cached.
-pub type Work<'a, T> = Either<Ready<Result<T, KeyError>>, Waiting<'a, T>>;
+/// Future of an operation that uses a key. It is immediately ready if the key was cached, and boxed otherwise.
+pub type KeyUseFuture<'a, T> = Either<
+    Ready<Result<T, KeyError>>,
+    Pin<Box<dyn Future<Output = Result<T, KeyError>> + Send + 'a>>,
+>;
+
+/// A request that uses a key without changing it.
+pub trait UseRequest: Send + Sync + 'static {
+    /// Result of the request.
+    type Output: Send + 'static;
+
+    /// Returns the size of the request's data. Large requests run on the blocking pool.
+    fn bytes(&self) -> usize;
+
+    /// Returns the key version that the request needs.
+    fn version(&self) -> u32 {
+        FIRST_VERSION
+    }
+
+    /// Runs the request with `key`.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if `key` can't handle the request or the random number generator fails.
+    fn run(&self, key: &VersionedKey) -> Result<Self::Output, KeyError>;
+
+    /// Forwards the request to the central KES server that holds the key.
+    fn run_on_central(
+        &self,
+        central: &KesStore,
+        name: &str,
+    ) -> impl Future<Output = Result<Self::Output, StoreError>> + Send;
+}
+
+/// Describes one use of a key, without the request's data.
+#[derive(Clone, Copy)]
+struct KeyUse<'a> {
+    operation: Operation,
+    name: KeyName<'a>,
+    version: u32,
+    /// Identity of the client, or `None` if this server uses the key for itself.
+    client: Option<&'a Identity>,
+}
 
 impl Keys {
-    /// Encrypts.
+    /// Runs `request` with the key named in `permission`.
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if there is no such key, or it cannot be had.
-    pub fn encrypt<'a, 'p: 'a>(
+    /// [`KeyError`] if the key doesn't exist, can't be read or is disabled, or if [`UseRequest::run`] fails.
+    pub fn use_key<'a, 'p: 'a, R>(
         &'a self,
-        permission: Permission<'p, Encrypt>,
-        request: Encrypt,
-    ) -> Work<'a, Encrypted> {
-        let bytes = request.plaintext.expose().len() + request.context.len();
-        let version = FIRST_VERSION;
-        self.with_key(
-            permission.target,
-            Some(permission.identity()),
-            version,
-            bytes,
-            request,
-            |key, request| seal(key, request.plaintext.expose(), &request.context),
-            central::encrypt,
-        )
-    }
-
-    /// Decrypts.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError::NotAuthentic`] if the ciphertext is not of this key and context; otherwise as
-    /// [`Self::encrypt`].
-    pub fn decrypt<'a, 'p: 'a>(
-        &'a self,
-        permission: Permission<'p, Decrypt>,
-        request: Decrypt,
-    ) -> Work<'a, Decrypted> {
-        let bytes = request.ciphertext.len() + request.context.len();
-        let version = version_of(&request.ciphertext);
-        self.with_key(
-            permission.target,
-            Some(permission.identity()),
-            version,
-            bytes,
-            request,
-            |key, request| open(key, &request.ciphertext, &request.context),
-            central::decrypt,
-        )
-    }
-
-    /// Encrypts what is in a ciphertext again, with the latest version of the key and the same context.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::decrypt`].
-    pub fn rewrap<'a, 'p: 'a>(
-        &'a self,
-        permission: Permission<'p, Rewrap>,
-        request: Rewrap,
-    ) -> Work<'a, Encrypted> {
-        let bytes = request.ciphertext.len() + request.context.len();
-        let version = version_of(&request.ciphertext);
-        self.with_key(
-            permission.target,
-            Some(permission.identity()),
-            version,
-            bytes,
-            request,
-            seal_again,
-            central::rewrap,
-        )
-    }
-
-    /// Makes a data key.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::encrypt`].
-    pub fn generate<'a, 'p: 'a>(
-        &'a self,
-        permission: Permission<'p, Generate>,
-        request: Generate,
-    ) -> Work<'a, DataKey> {
-        let bytes = request.context.len();
-        self.with_key(
-            permission.target,
-            Some(permission.identity()),
-            FIRST_VERSION,
-            bytes,
-            request,
-            data_key,
-            central::generate,
-        )
-    }
-
-    /// Computes an HMAC.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError::NoHmacKey`] if the key is too old for it; otherwise as [`Self::encrypt`].
-    pub fn hmac<'a, 'p: 'a>(
-        &'a self,
-        permission: Permission<'p, Hmac>,
-        request: Hmac,
-    ) -> Work<'a, Mac> {
-        let bytes = request.message.len();
-        self.with_key(
-            permission.target,
-            Some(permission.identity()),
-            FIRST_VERSION,
-            bytes,
-            request,
-            sum,
-            central::hmac,
-        )
-    }
-
-    /// Computes an HMAC for this server itself, which asks for nobody and so needs no permission.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::hmac`].
-    pub fn hmac_for_server<'a>(&'a self, name: KeyName<'a>, request: Hmac) -> Work<'a, Mac> {
-        self.hmac_by(name, request, sum, central::hmac)
-    }
-
-    /// Computes an HMAC for this server by `work`, or by `elsewhere` if a central server keeps the keys.
-    pub(super) fn hmac_by<'a, T: Send + 'static>(
-        &'a self,
-        name: KeyName<'a>,
-        request: Hmac,
-        work: fn(&VersionedKey, &Hmac) -> Result<T, KeyError>,
-        elsewhere: fn(Central, KeyName<'a>, Hmac) -> Waiting<'a, T>,
-    ) -> Work<'a, T> {
-        let bytes = request.message.len();
-        self.with_key(name, None, FIRST_VERSION, bytes, request, work, elsewhere)
-    }
-
-    /// Does `work` with `request`, which has so many bytes of data, and the key of that name: here and at once if
-    /// the key is cached with the `version` that is needed, on the blocking pool if there is much data. If a central
-    /// server keeps the keys, none is ever cached, and `elsewhere` has it do the work. `client` asks for it, or this server
-    /// itself if that is `None`.
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "each operation passes them once, and a struct would have the same fields"
-    )]
-    fn with_key<'a, R: KeyRequest + Send + Sync + 'static, T: Send + 'static>(
-        &'a self,
-        name: KeyName<'a>,
-        client: Option<&'a Identity>,
-        version: u32,
-        bytes: usize,
+        permission: Permission<'p, R>,
         request: R,
-        work: fn(&VersionedKey, &R) -> Result<T, KeyError>,
-        elsewhere: fn(Central, KeyName<'a>, R) -> Waiting<'a, T>,
-    ) -> Work<'a, T> {
-        let is_small = is_small(bytes);
-        let work_here = |cached: &CachedKey| {
-            if !cached.key().has(version) {
-                return None;
-            }
-            let may_use = self.check_use(cached.key(), client);
-            let done = may_use.and_then(|()| checked(cached.key(), &request, work));
-            is_certain(cached.key(), version, &done)
-                .then(|| self.counted::<R, T>(name, version, Some(cached), done))
+    ) -> KeyUseFuture<'a, R::Output>
+    where
+        R: UseRequest + KeyRequest<Target<'p> = KeyName<'p>>,
+    {
+        let used = KeyUse {
+            operation: R::OPERATION,
+            name: permission.target,
+            version: request.version(),
+            client: Some(permission.identity()),
         };
-        if is_small && let Some(Some(done)) = self.cache.with_cached(name, work_here) {
-            return Either::Left(ready(done));
-        }
-        Either::Right(Box::pin(async move {
-            if let Some(central) = self.gateway().central() {
-                // Other operations with the key give no secrets away.
-                if let (Some(client), Operation::Hmac) = (client, R::OPERATION) {
-                    self.check_change(client, name, Verb::Read).await?;
-                }
-                let done = elsewhere(central, name, request).await;
-                return self.counted::<R, T>(name, version, None, done);
-            }
-            let request = Arc::new(request);
-            let mut wanted = version;
-            loop {
-                let key = self.cache.load_version(name, wanted).await?;
-                self.check_use(key.key(), client)?;
-                let done = match is_small {
-                    true => checked(key.key(), &*request, work),
-                    false => {
-                        let (key, request) = (Arc::clone(&key), Arc::clone(&request));
-                        on_blocking_pool(move || checked(key.key(), &*request, work)).await?
-                    }
-                };
-                if wanted == NO_VERSION || is_certain(key.key(), version, &done) {
-                    return self.counted::<R, T>(name, version, Some(&key), done);
-                }
-                wanted = NO_VERSION;
-            }
-        }))
+        self.use_cached_or_load(used, request)
     }
 
-    /// Counts a use of the key if it was one, and notes when it was.
-    fn counted<R: KeyRequest, T>(
+    /// Computes an HMAC for the server's own use, without a permission check.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the key doesn't exist, can't be read or can't be used, as for [`Self::use_key`].
+    pub async fn hmac_for_server<R: UseRequest>(
         &self,
         name: KeyName<'_>,
-        version: u32,
-        key: Option<&CachedKey>,
-        done: Result<T, KeyError>,
-    ) -> Result<T, KeyError> {
-        if done.is_ok() {
-            self.metrics.key_used(name.as_str());
-            if let Some(key) = key {
-                self.note_use(name, version, key, R::OPERATION);
+        request: R,
+    ) -> Result<R::Output, KeyError> {
+        let used = KeyUse {
+            operation: Operation::Hmac,
+            name,
+            version: FIRST_VERSION,
+            client: None,
+        };
+        self.use_cached_or_load(used, request).await
+    }
+
+    fn use_cached_or_load<'a, R: UseRequest>(
+        &'a self,
+        used: KeyUse<'a>,
+        request: R,
+    ) -> KeyUseFuture<'a, R::Output> {
+        let run_cached = |cached: &CachedKey| {
+            let key = cached.key();
+            if !key.has_version(used.version) {
+                return None;
+            }
+            let done = match self.check_use(key, used.client) {
+                Ok(()) => request.run(key),
+                Err(error) => Err(error),
+            };
+            match &done {
+                Ok(_) => self.record_use(used, Some(cached)),
+                Err(error) if !is_definitive_error(key, used.version, error) => return None,
+                Err(_) => {}
+            }
+            Some(done)
+        };
+        if is_small(request.bytes())
+            && let Some(Some(done)) = self.cache.with_cached(used.name, run_cached)
+        {
+            return Either::Left(ready(done));
+        }
+        Either::Right(Box::pin(self.load_and_use(used, request)))
+    }
+
+    /// Loads the key if necessary and runs `request`. If the keystore is a central KES server, the request is forwarded
+    /// instead, because its keys are never cached.
+    async fn load_and_use<R: UseRequest>(
+        &self,
+        used: KeyUse<'_>,
+        request: R,
+    ) -> Result<R::Output, KeyError> {
+        if let Some(central) = self.gateway().central() {
+            // Check the client's access only for HMACs, because no other operation can reveal AWS KMS client secrets.
+            if let (Some(client), Operation::Hmac) = (used.client, used.operation) {
+                self.check_change(client, used.name, StoreCall::Use).await?;
+            }
+            let (verb, key) = (used.operation.name(), OwnedKeyName::from(used.name));
+            let call = async move { request.run_on_central(&central, key.as_str()).await };
+            let done = self
+                .gateway()
+                .read(StoreCall::Use, verb, Some(used.name), call);
+            let done = done
+                .await
+                .map_err(|error| KeyError::store(StoreCall::Use, error))?;
+            self.record_use(used, None);
+            return Ok(done);
+        }
+        let request = Arc::new(request);
+        let mut wanted = used.version;
+        loop {
+            let cached = self.cache.load_version(used.name, wanted).await?;
+            let done = match self.check_use(cached.key(), used.client) {
+                Ok(()) if is_small(request.bytes()) => request.run(cached.key()),
+                Ok(()) => {
+                    let (cached, request) = (Arc::clone(&cached), Arc::clone(&request));
+                    on_blocking_pool(move || request.run(cached.key())).await?
+                }
+                Err(error) => Err(error),
+            };
+            match done {
+                Err(error)
+                    if wanted != NO_VERSION
+                        && !is_definitive_error(cached.key(), used.version, &error) =>
+                {
+                    wanted = NO_VERSION;
+                }
+                done => return done.inspect(|_| self.record_use(used, Some(&cached))),
             }
         }
-        done
     }
 
-    /// Notes that the key was used in this hour, once for each operation.
-    fn note_use(&self, name: KeyName<'_>, version: u32, key: &CachedKey, operation: Operation) {
-        let number = match operation {
-            Operation::Encrypt | Operation::Generate => key.key().used_version(),
-            // A deleted key that was added has it: a use of this key all the same.
-            _ if !key.key().has_itself(version) => FIRST_VERSION,
-            _ => version,
+    /// Counts a successful key operation in the metrics. Also updates the key's last-use record, at most once per hour
+    /// for each operation.
+    fn record_use(&self, used: KeyUse<'_>, cached: Option<&CachedKey>) {
+        let name = used.name.as_str();
+        self.metrics.key_used(name);
+        let Some(cached) = cached else { return };
+        let number = match used.operation {
+            Operation::Encrypt | Operation::Generate => cached.key().active_version(),
+            // The version belongs to a removed key that was merged into this key. Count it as a use of the first
+            // version.
+            _ if !cached.key().has_own_version(used.version) => FIRST_VERSION,
+            _ => used.version,
         };
         let hour = u32::try_from(Timestamp::now().seconds / 3600).unwrap_or_default();
-        let operations = use_bit(operation);
-        if key.note_use(number, hour, operations) && self.gateway().has_versions() {
-            let last = LastUse { hour, operations };
-            self.cache.uses().note(name.as_str(), number, last);
+        let operations = use_bit(used.operation);
+        if cached.record_use(number, hour, operations) && self.gateway().has_versions() {
+            self.cache.uses().record_use(name, number, hour, operations);
         }
     }
 }
 
-/// Does `work` if the key may be used.
-fn checked<R, T>(
-    key: &VersionedKey,
-    request: &R,
-    work: fn(&VersionedKey, &R) -> Result<T, KeyError>,
-) -> Result<T, KeyError> {
-    match key.is_disabled() {
-        true => Err(KeyError::Disabled),
-        false => work(key, request),
+/// Returns the bit that represents `operation` in a key's last-use record, or 0 if the operation is not in [`USES`].
+pub(super) fn use_bit(operation: Operation) -> u8 {
+    let mut place = 0;
+    while place < USES.len() {
+        if USES[place] as u8 == operation as u8 {
+            return 1 << place;
+        }
+        place += 1;
+    }
+    0
+}
+
+/// Returns whether `error` would also occur with a fresh copy of the cached key. Clients don't retry, so they must not
+/// get errors caused by a stale cache.
+///
+/// A stale key can cause two errors. First, a disabled key or version may have been enabled on another node. Second,
+/// decryption may fail if `version` is only known from a removed key that was merged into `key`. Another node may since
+/// have rotated `key` to that version number.
+fn is_definitive_error(key: &VersionedKey, version: u32, error: &KeyError) -> bool {
+    match error {
+        KeyError::Disabled | KeyError::VersionDisabled(_) => false,
+        KeyError::NotAuthentic => key.has_own_version(version) || !key.has_version(version),
+        _ => true,
     }
 }
 
-/// Whether a refusal holds, even if this node has not heard of the last changes: clients take it for final. The key or the
-/// version may be enabled again elsewhere, and a version that only an added key has here may be one of the key itself.
-fn is_certain<T>(key: &VersionedKey, version: u32, done: &Result<T, KeyError>) -> bool {
-    match done {
-        Err(KeyError::Disabled | KeyError::VersionDisabled(_)) => false,
-        Err(KeyError::NotAuthentic) => key.has_itself(version) || !key.has(version),
-        _ => true,
+impl UseRequest for Encrypt {
+    type Output = Encrypted;
+
+    fn bytes(&self) -> usize {
+        self.plaintext.expose().len() + self.context.len()
+    }
+
+    fn run(&self, key: &VersionedKey) -> Result<Encrypted, KeyError> {
+        seal(key, self.plaintext.expose(), &self.context)
+    }
+
+    async fn run_on_central(
+        &self,
+        central: &KesStore,
+        name: &str,
+    ) -> Result<Encrypted, StoreError> {
+        let ciphertext = central
+            .encrypt(name, self.plaintext.expose(), &self.context)
+            .await?;
+        Ok(Encrypted { ciphertext })
+    }
+}
+
+impl UseRequest for Decrypt {
+    type Output = Decrypted;
+
+    fn bytes(&self) -> usize {
+        self.ciphertext.len() + self.context.len()
+    }
+
+    fn version(&self) -> u32 {
+        version_of(&self.ciphertext)
+    }
+
+    fn run(&self, key: &VersionedKey) -> Result<Decrypted, KeyError> {
+        open(key, &self.ciphertext, &self.context)
+    }
+
+    async fn run_on_central(
+        &self,
+        central: &KesStore,
+        name: &str,
+    ) -> Result<Decrypted, StoreError> {
+        let plaintext = central
+            .decrypt(name, &self.ciphertext, &self.context)
+            .await?;
+        Ok(Decrypted { plaintext })
+    }
+}
+
+impl UseRequest for Rewrap {
+    type Output = Encrypted;
+
+    fn bytes(&self) -> usize {
+        self.ciphertext.len() + self.context.len()
+    }
+
+    fn version(&self) -> u32 {
+        version_of(&self.ciphertext)
+    }
+
+    fn run(&self, key: &VersionedKey) -> Result<Encrypted, KeyError> {
+        let opened = open(key, &self.ciphertext, &self.context)?;
+        seal(key, opened.plaintext.expose(), &self.context)
+    }
+
+    async fn run_on_central(
+        &self,
+        central: &KesStore,
+        name: &str,
+    ) -> Result<Encrypted, StoreError> {
+        let ciphertext = central
+            .rewrap(name, &self.ciphertext, &self.context)
+            .await?;
+        Ok(Encrypted { ciphertext })
+    }
+}
+
+impl UseRequest for Generate {
+    type Output = DataKey;
+
+    fn bytes(&self) -> usize {
+        self.context.len()
+    }
+
+    fn run(&self, key: &VersionedKey) -> Result<DataKey, KeyError> {
+        // Get the data key and the randomness for encrypting it with one system call.
+        let mut random = random::array::<{ DATA_KEY_BYTES + RANDOM_BYTES }>()
+            .map_err(|_| KeyError::GenerateFailed)?;
+        let (plaintext, seal_random) = random
+            .split_first_chunk::<DATA_KEY_BYTES>()
+            .ok_or(KeyError::GenerateFailed)?;
+        let seal_random = seal_random
+            .first_chunk::<RANDOM_BYTES>()
+            .ok_or(KeyError::GenerateFailed)?;
+        let sealed = key.seal(seal_random, plaintext, &self.context);
+        let ciphertext = sealed.map_err(|_| KeyError::GenerateFailed)?;
+        let plaintext = Key256::new(*plaintext);
+        random.zeroize();
+        Ok(DataKey {
+            plaintext,
+            ciphertext,
+        })
+    }
+
+    async fn run_on_central(&self, central: &KesStore, name: &str) -> Result<DataKey, StoreError> {
+        let key = central.generate(name, &self.context).await?;
+        let plaintext = Key256::from_slice(key.plaintext.expose());
+        Ok(DataKey {
+            plaintext: plaintext.ok_or_else(wrong_length)?,
+            ciphertext: key.ciphertext,
+        })
+    }
+}
+
+impl UseRequest for Hmac {
+    type Output = Mac;
+
+    fn bytes(&self) -> usize {
+        self.message.len()
+    }
+
+    fn run(&self, key: &VersionedKey) -> Result<Mac, KeyError> {
+        // The HMAC key stays the same after a rotation, because object stores derive credentials from it.
+        let sum = key.hmac().ok_or(KeyError::NoHmacKey)?.sum(&self.message);
+        Ok(Mac { sum })
+    }
+
+    async fn run_on_central(&self, central: &KesStore, name: &str) -> Result<Mac, StoreError> {
+        let sum = central.hmac(name, &self.message).await?;
+        let sum = sum.try_into().map_err(|_| wrong_length())?;
+        Ok(Mac { sum })
     }
 }
 
@@ -312,34 +405,9 @@ fn open(key: &VersionedKey, ciphertext: &[u8], context: &[u8]) -> Result<Decrypt
     Ok(Decrypted { plaintext })
 }
 
-fn seal_again(key: &VersionedKey, request: &Rewrap) -> Result<Encrypted, KeyError> {
-    let opened = open(key, &request.ciphertext, &request.context)?;
-    seal(key, opened.plaintext.expose(), &request.context)
-}
-
-fn data_key(key: &VersionedKey, request: &Generate) -> Result<DataKey, KeyError> {
-    // One call of the system for both.
-    let mut random = random::array::<{ DATA_KEY_BYTES + RANDOM_BYTES }>()
-        .map_err(|_| KeyError::GenerateFailed)?;
-    let (plaintext, seal_random) = random
-        .split_first_chunk::<DATA_KEY_BYTES>()
-        .ok_or(KeyError::GenerateFailed)?;
-    let seal_random = seal_random
-        .first_chunk::<RANDOM_BYTES>()
-        .ok_or(KeyError::GenerateFailed)?;
-    let sealed = key.seal(seal_random, plaintext, &request.context);
-    let ciphertext = sealed.map_err(|_| KeyError::GenerateFailed)?;
-    let plaintext = Key256::new(*plaintext);
-    random.zeroize();
-    Ok(DataKey {
-        plaintext,
-        ciphertext,
-    })
-}
-
-/// Of the first version for ever, or of a deleted key that was added for that: object stores derive credentials from it.
-pub(super) fn sum(key: &VersionedKey, request: &Hmac) -> Result<Mac, KeyError> {
-    let hmac = key.hmac().ok_or(KeyError::NoHmacKey)?;
-    let sum = hmac.sum(&request.message);
-    Ok(Mac { sum })
+fn wrong_length() -> StoreError {
+    StoreError::Failed {
+        store: "keystore.kes",
+        source: "unexpected length of data in the central server's response".into(),
+    }
 }

@@ -1,130 +1,100 @@
-//! Why an operation was not done: what the client is told, what the operator is, and what the audit record shows.
+//! Errors of key operations, and how they appear in responses, the error log and audit records.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::access::{Failure, Refusal};
-use crate::audit::{Overloaded, Unwritable};
+use crate::audit::{AuditLogUnwritable, Overloaded};
 use crate::cache::LoadError;
+use crate::gateway::StoreCall;
 use crate::keystore::StoreError;
-use crate::keystore::kes::CentralError;
-use crate::keystore::unavailable::{CLUSTER_STORE, Outdated};
+use crate::keystore::unavailable::{CLUSTER_STORE, NodeOutdated};
 use crate::raft::ClusterError;
 use crate::telemetry::metrics::Rejection;
 use crate::wire::error::{
     DECRYPT_FAILED, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, invalid_name, invalid_pattern,
 };
 
-/// Status and text of a refusal, as the KES API has them. Audit records show that status, and clients compare the
-/// text.
-pub type Told = (u16, Cow<'static, str>);
+/// HTTP status and error message for a KES API response. Audit records show the status, and clients match on the
+/// message.
+pub type StatusAndMessage = (u16, Cow<'static, str>);
 
-/// A bound is reached.
-pub const OVERLOADED: Told = (503, Cow::Borrowed("server is overloaded"));
+/// Response when a load limit is reached.
+pub const OVERLOADED: StatusAndMessage = (503, Cow::Borrowed("server is overloaded"));
 
-/// No room for changes.
-pub const DISK_FULL: Told = (
+/// Response when there is no disk space for changes.
+pub const DISK_FULL: StatusAndMessage = (
     503,
     Cow::Borrowed("the disk of this node or of the cluster's leader is nearly full"),
 );
 
-/// No quorum, no leader, or not in time.
-const NO_ANSWER: Told = (503, Cow::Borrowed("cluster is temporarily unavailable"));
+/// Response when the cluster has no quorum or leader, or times out.
+const CLUSTER_UNAVAILABLE: StatusAndMessage =
+    (503, Cow::Borrowed("cluster is temporarily unavailable"));
 
-/// What is told when the cluster does not do what it is asked.
-pub fn no_answer(error: &ClusterError) -> Told {
+/// Returns the status and message for a request that the cluster couldn't process.
+pub fn cluster_error_response(error: &ClusterError) -> StatusAndMessage {
     match error {
         ClusterError::LostQuorum(_) | ClusterError::Duplicated(_) => (
             503,
             format!("cluster is temporarily unavailable: {error}").into(),
         ),
-        _ => NO_ANSWER,
+        _ => CLUSTER_UNAVAILABLE,
     }
 }
 
-/// An external keystore that says so: sealed, overloaded.
-const STORE_CANNOT: Told = (503, Cow::Borrowed("key store is temporarily unavailable"));
+/// Response when an external keystore reports that it is unavailable, for example sealed or overloaded.
+const KEYSTORE_UNAVAILABLE: StatusAndMessage =
+    (503, Cow::Borrowed("key store is temporarily unavailable"));
 
-/// What was being done when a keystore failed; the texts differ by it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verb {
-    /// Creating or importing a key.
-    Create,
-    /// Reading a key.
-    Read,
-    /// Deleting a key.
-    Delete,
-    /// Listing keys.
-    List,
-    /// Rotating a key.
-    Rotate,
-    /// Changing how a key can be used, or what becomes of a deleted one.
-    Change,
-}
-
-/// Why an operation was not done.
+/// Error from a key operation.
 #[derive(Clone, Debug)]
 pub enum KeyError {
-    /// The request may not do this, whatever it is about; or its record cannot be written.
+    /// The request is not authorized, or its audit record can't be written.
     Refused(Refusal),
-    /// Not a valid name for a key.
+    /// The key name is invalid.
     InvalidName(String),
-    /// Not a valid pattern of a listing.
+    /// The pattern of a listing is invalid.
     InvalidPattern(String),
-    /// The algorithm of an import is not known.
+    /// The algorithm of an imported key is unknown.
     UnsupportedAlgorithm(String),
-    /// The key of an import has the wrong length for this algorithm.
+    /// The imported key has the wrong length for this algorithm.
     InvalidKeySize(String),
     /// The key has no HMAC key.
     NoHmacKey,
-    /// The ciphertext cannot be opened.
+    /// The ciphertext can't be decrypted.
     NotAuthentic,
-    /// Nobody can use the key until it is enabled again.
+    /// The key is disabled.
     Disabled,
-    /// The ciphertext needs a version that is disabled, removed or erased. The client is told no more than that it cannot
-    /// be opened.
+    /// The ciphertext needs a version that is disabled, removed or erased. The client only learns that decryption
+    /// failed.
     VersionDisabled(u32),
-    /// Only the admin may use the key, which gives the secrets of AWS KMS clients.
+    /// Only the admin may use the key, because AWS KMS client secrets are derived from it.
     ClientsKey,
-    /// A plaintext cannot be encrypted.
+    /// Encrypting the plaintext failed.
     EncryptFailed,
-    /// A data key cannot be made.
+    /// Generating a data key failed.
     GenerateFailed,
-    /// A key cannot be made.
+    /// Generating a new key failed.
     CreateFailed,
-    /// A version of a key cannot be made.
+    /// Generating a new key version failed.
     RotateFailed,
     /// The keystore failed.
-    Store(Verb, Arc<StoreError>),
-    /// The server that keeps the keys refuses what the client sent.
-    Central {
-        /// Its status.
-        status: u16,
-        /// Its text.
-        message: String,
-    },
-    /// The stored key cannot be understood.
+    Store(StoreCall, Arc<StoreError>),
+    /// The stored key can't be decoded.
     Corrupt(String),
-    /// A bound is reached; the client may try again.
+    /// A load limit is reached. The client may retry.
     Overloaded,
 }
 
 impl KeyError {
-    /// A failed call of the keystore.
-    pub fn store(verb: Verb, error: StoreError) -> Self {
-        Self::Store(verb, Arc::new(error))
+    /// Creates the error for a failed keystore call.
+    pub fn store(call: StoreCall, error: StoreError) -> Self {
+        Self::Store(call, Arc::new(error))
     }
 
-    /// A failed call of the server that keeps the keys.
-    pub(super) fn central(verb: Verb, error: CentralError) -> Self {
-        match error {
-            CentralError::Store(error) => Self::store(verb, error),
-            CentralError::Refused { status, message } => Self::Central { status, message },
-        }
-    }
-
-    /// What the client is told.
-    pub fn told(&self) -> Told {
+    /// Returns the status and message for the client.
+    pub fn status_and_message(&self) -> StatusAndMessage {
         let fixed = |status: u16, message: &'static str| (status, Cow::Borrowed(message));
         match self {
             Self::Refused(refusal) => (refusal.status(), refusal.to_string().into()),
@@ -137,25 +107,25 @@ impl KeyError {
             Self::NoHmacKey => fixed(409, "key does not support HMAC"),
             Self::NotAuthentic | Self::VersionDisabled(_) => fixed(400, DECRYPT_FAILED),
             Self::Disabled => fixed(403, KEY_DISABLED),
-            Self::ClientsKey => Self::from(Refusal::NotAllowed).told(),
+            Self::ClientsKey => Self::from(Refusal::NotAllowed).status_and_message(),
             Self::EncryptFailed => fixed(500, "failed to encrypt plaintext"),
             Self::GenerateFailed => fixed(500, "failed to generate encryption key"),
             Self::CreateFailed => fixed(500, "failed to create key"),
             Self::RotateFailed => fixed(500, "failed to rotate key"),
-            Self::Store(verb, error) => store_error(*verb, error),
-            Self::Central { status, message } => (*status, message.clone().into()),
+            Self::Store(call, error) => store_error_response(*call, error),
             Self::Corrupt(_) => fixed(502, "failed to read key"),
             Self::Overloaded => OVERLOADED,
         }
     }
 
-    /// The cause that goes to the error log: what the client is not told.
+    /// Returns error details for the server log, or `None` if there is nothing to log. The client never sees them.
     pub fn cause(&self) -> Option<String> {
         match self {
             Self::Store(_, error) => match &**error {
                 StoreError::NotFound
                 | StoreError::Exists
                 | StoreError::Refused(_)
+                | StoreError::RejectedByCentral { .. }
                 | StoreError::Unsupported { .. } => None,
                 error => Some(error.to_string()),
             },
@@ -176,7 +146,7 @@ impl KeyError {
         }
     }
 
-    /// What it counts as in metrics, if the request was turned away.
+    /// Returns the rejection reason for metrics, or `None` if the error is not a rejection.
     pub fn rejection(&self) -> Option<Rejection> {
         match self {
             Self::Refused(refusal) => Some(refusal.rejection()),
@@ -190,45 +160,57 @@ impl KeyError {
     }
 }
 
-fn store_error(verb: Verb, error: &StoreError) -> Told {
-    let message = match (error, verb) {
+fn store_error_response(call: StoreCall, error: &StoreError) -> StatusAndMessage {
+    let message = match (error, call) {
         (StoreError::Exists, _) => return (400, Cow::Borrowed(KEY_EXISTS)),
         (StoreError::NotFound, _)
-        | (StoreError::Deleted { .. }, Verb::Read | Verb::Delete | Verb::Rotate | Verb::Change) => {
+        | (
+            StoreError::Deleted { .. },
+            StoreCall::Get
+            | StoreCall::Use
+            | StoreCall::Delete
+            | StoreCall::Rotate
+            | StoreCall::Change,
+        ) => {
             return (404, Cow::Borrowed(KEY_NOT_FOUND));
         }
         (StoreError::Unavailable { store, source }, _) if *store == CLUSTER_STORE => {
-            if let Some(outdated) = source.downcast_ref::<Outdated>() {
+            if let Some(outdated) = source.downcast_ref::<NodeOutdated>() {
                 return (503, outdated.to_string().into());
             }
-            return source.downcast_ref().map_or(NO_ANSWER, no_answer);
+            return source
+                .downcast_ref()
+                .map_or(CLUSTER_UNAVAILABLE, cluster_error_response);
         }
-        (StoreError::Unavailable { .. }, _) => return STORE_CANNOT,
-        // Not the store's failure: the client may try again, here or at another node.
+        (StoreError::Unavailable { .. }, _) => return KEYSTORE_UNAVAILABLE,
+        // The keystore hasn't failed, so the client may retry on this or another node.
         (StoreError::Overloaded { .. }, _) => return OVERLOADED,
         (StoreError::Full { .. }, _) => return DISK_FULL,
         (StoreError::Unsupported { source, .. }, _) => return (501, source.to_string().into()),
         (StoreError::Refused(reason), _) => return (409, reason.clone().into()),
-        (_, Verb::Create) => "failed to create key",
-        (_, Verb::Read) => "failed to read key",
-        (_, Verb::Delete) => "failed to delete key",
-        (_, Verb::List) => "failed to list keys",
-        (_, Verb::Rotate) => "failed to rotate key",
-        (_, Verb::Change) => "failed to change key",
+        (StoreError::RejectedByCentral { status, message }, _) => {
+            return (*status, message.clone().into());
+        }
+        (_, StoreCall::Create) => "failed to create key",
+        (_, StoreCall::Get | StoreCall::Use | StoreCall::Status) => "failed to read key",
+        (_, StoreCall::Delete) => "failed to delete key",
+        (_, StoreCall::List) => "failed to list keys",
+        (_, StoreCall::Rotate) => "failed to rotate key",
+        (_, StoreCall::Change) => "failed to change key",
     };
     (502, Cow::Borrowed(message))
 }
 
 impl Failure for KeyError {
     fn status(&self) -> u16 {
-        self.told().0
+        self.status_and_message().0
     }
 
     fn is_denied(&self) -> bool {
         match self {
             Self::Refused(refusal) => refusal.is_denied(),
             Self::ClientsKey => true,
-            // What a central server forbids is told as a failure of the keystore.
+            // If a central server denies this server's request, the client sees a keystore failure.
             _ => false,
         }
     }
@@ -243,8 +225,8 @@ impl From<Refusal> for KeyError {
 impl From<LoadError> for KeyError {
     fn from(error: LoadError) -> Self {
         match error {
-            LoadError::NotFound => Self::store(Verb::Read, StoreError::NotFound),
-            LoadError::Store(error) => Self::Store(Verb::Read, error),
+            LoadError::NotFound => Self::store(StoreCall::Get, StoreError::NotFound),
+            LoadError::Store(error) => Self::Store(StoreCall::Get, error),
             LoadError::Corrupt(reason) => Self::Corrupt(reason.to_string()),
         }
     }
@@ -256,8 +238,8 @@ impl From<Overloaded> for KeyError {
     }
 }
 
-impl From<Unwritable> for KeyError {
-    fn from(error: Unwritable) -> Self {
+impl From<AuditLogUnwritable> for KeyError {
+    fn from(error: AuditLogUnwritable) -> Self {
         Self::Refused(error.into())
     }
 }

@@ -1,24 +1,24 @@
-//! The operations as front ends hold them.
+//! The handle through which the APIs perform key operations.
 
 use std::sync::Arc;
 
 use super::error::KeyError;
 use crate::access::{Guard, Request};
 use crate::cache::KeyCache;
-use crate::gateway::Gateway;
+use crate::gateway::KeystoreHandle;
 use crate::telemetry::metrics::Metrics;
 
-/// What can be done with keys. Clones share them.
+/// Performs operations on keys. Clones share their state.
 #[derive(Clone)]
 pub struct Keys {
     pub(super) cache: KeyCache,
-    /// Has changes leave their records.
+    /// Checks permissions and writes the audit records of changes.
     pub(super) guard: Guard,
     pub(super) metrics: Arc<Metrics>,
 }
 
 impl Keys {
-    /// Operations on the keys behind `cache`.
+    /// Creates a handle that accesses keys through `cache`.
     pub fn new(cache: KeyCache, guard: Guard, metrics: Arc<Metrics>) -> Self {
         Self {
             cache,
@@ -27,24 +27,24 @@ impl Keys {
         }
     }
 
-    pub(super) fn gateway(&self) -> &Gateway {
+    pub(super) fn gateway(&self) -> &KeystoreHandle {
         self.cache.gateway()
     }
 
-    /// Tells operators why an operation failed, if that is not the client's fault. While the store is away, or too
-    /// much is asked, so many fail that nothing else could be seen: then a few are told for all.
+    /// Logs a failed key operation. Errors caused by the client are skipped. During a keystore outage or an overload,
+    /// only a few failures are logged, to avoid flooding the log.
     pub fn log_failure(&self, request: &Request<'_>, error: &KeyError) {
         let Some(cause) = error.cause() else { return };
-        let is_told = match error {
-            KeyError::Store(_, error) => self.gateway().note_failure(error),
-            KeyError::Overloaded => self.gateway().note_refusal(&cause),
-            // Each client that still needs the version, and each key.
+        let is_logged = match error {
+            KeyError::Store(_, error) => self.gateway().record_failure(error),
+            KeyError::Overloaded => self.gateway().record_refusal(&cause),
+            // Log the first such error for each client and key, so that operators see which clients are affected.
             KeyError::VersionDisabled(_) | KeyError::ClientsKey => {
-                return self.guard.tell_cause(request, &cause);
+                return self.guard.log_hidden_cause(request, &cause);
             }
             _ => true,
         };
-        if is_told {
+        if is_logged {
             request.log_failure(&cause);
         }
     }

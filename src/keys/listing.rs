@@ -1,21 +1,31 @@
-//! The names of keys.
+//! Lists keys, and removed keys that can still be restored.
 
-use super::error::{KeyError, Verb};
+use super::error::KeyError;
 use super::handle::Keys;
-use super::operation::{List, Listing};
+use super::operation::{
+    Deleted, List, ListDeleted, Listing, Operation, RemovedKeyPage, Restore, RestoreHow,
+};
 use super::permission::Permission;
+use crate::base::clock::Timestamp;
 use crate::base::limits::LIST_RESPONSE_BYTES_MAX;
+use crate::base::name::ListPattern;
+use crate::gateway::StoreCall;
+use crate::keystore::StoreError;
+use crate::keystore::versions::DeletedKey;
 
-/// Names asked of the keystore at once while a listing is put together: for most answers all of them. Stores that
-/// cannot continue a listing look through all their names each time.
+/// Number of key names to request per keystore call. It is large enough that most listings need one call, because some
+/// keystores scan all their names for every page.
 const LIST_PAGE: usize = LIST_RESPONSE_BYTES_MAX / 16;
 
+/// Maximum number of removed keys in one response.
+const DELETED_PAGE: usize = 2000;
+
 impl Keys {
-    /// Lists the names that the pattern is for, as many as clients take at a time.
+    /// Lists the key names that match the pattern, up to the response size that clients accept.
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if the keystore does not list them.
+    /// [`KeyError`] if the keystore fails to list the keys.
     pub async fn list(&self, permission: Permission<'_, List>) -> Result<Listing, KeyError> {
         let pattern = permission.target;
         let mut names: Vec<String> = Vec::new();
@@ -24,9 +34,9 @@ impl Keys {
         loop {
             let page = self
                 .gateway()
-                .list(pattern.prefix, start.as_deref(), LIST_PAGE)
+                .list(pattern.prefix, start, LIST_PAGE)
                 .await
-                .map_err(|error| KeyError::store(Verb::List, error))?;
+                .map_err(|error| KeyError::store(StoreCall::List, error))?;
             for name in page.names {
                 bytes += name.len() + 3; // quotes and comma
                 if bytes > LIST_RESPONSE_BYTES_MAX {
@@ -43,5 +53,72 @@ impl Keys {
                 }
             }
         }
+    }
+
+    /// Lists the removed keys that can still be restored.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the keystore doesn't keep removed keys or doesn't respond.
+    pub async fn list_deleted(
+        &self,
+        permission: Permission<'_, ListDeleted>,
+    ) -> Result<RemovedKeyPage, KeyError> {
+        self.list_deleted_matching(&permission.request.path, permission.target)
+            .await
+    }
+
+    /// Restores the most recently removed key that has the name given in `permission`.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if there is no such key, or if listing or [`Self::change`] fails.
+    pub async fn restore_last(&self, permission: Permission<'_, Restore>) -> Result<(), KeyError> {
+        let name = permission.target;
+        let path = Operation::ListDeleted.path_of(name.as_str());
+        let deleted = self
+            .list_deleted_matching(&path, name.into())
+            .await?
+            .keys
+            .into_iter();
+        let deleted = deleted.filter(|deleted| deleted.name == name.as_str());
+        let last = deleted.max_by_key(|deleted| deleted.deleted_at);
+        let last = last.ok_or_else(|| KeyError::store(StoreCall::Change, StoreError::NotFound))?;
+        let restore = Restore {
+            deleted: Deleted::Key(last.id),
+            how: RestoreHow::OriginalName,
+        };
+        self.change(permission, restore).await.map(drop)
+    }
+
+    /// Lists the removed keys that match `pattern`. If the keystore is a central KES server, it is queried with the
+    /// request path `path`, which already includes the pattern.
+    async fn list_deleted_matching(
+        &self,
+        path: &str,
+        pattern: ListPattern<'_>,
+    ) -> Result<RemovedKeyPage, KeyError> {
+        let gateway = self.gateway();
+        let failed = |error| KeyError::store(StoreCall::List, error);
+        let Some(central) = gateway.central() else {
+            let page = gateway.list_deleted(pattern.prefix, pattern.start(), DELETED_PAGE);
+            let (keys, next) = page.await.map_err(failed)?;
+            let continue_at = next.map_or_else(String::new, |next| pattern.token(&next));
+            return Ok(RemovedKeyPage { keys, continue_at });
+        };
+        let path = path.to_owned();
+        let call = async move { central.deleted_keys(&path).await };
+        let page = gateway.read(StoreCall::List, "list", None, call);
+        let page = page.await.map_err(failed)?;
+        let keys = page.keys.into_iter().map(|deleted| DeletedKey {
+            name: deleted.name,
+            id: u128::from_str_radix(&deleted.id, 16).unwrap_or_default(),
+            deleted_at: Timestamp::parse_rfc3339(&deleted.deleted_at).unwrap_or(Timestamp::ZERO),
+            hours: deleted.purge_in_hours,
+        });
+        Ok(RemovedKeyPage {
+            keys: keys.collect(),
+            continue_at: page.continue_at,
+        })
     }
 }

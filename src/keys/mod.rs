@@ -1,39 +1,40 @@
-//! What can be done with keys, whatever front end asks for it. No HTTP and no JSON.
+//! Key operations, independent of the API front end. This module contains no HTTP or JSON.
 //!
-//! An operation is a type, [`Encrypt`] for instance, which holds what is sent with it. It takes a [`Permission`] for
-//! just that operation, and there is one only for an [authorized request](crate::access): policies match the path
-//! that [`Operation::path_of`] gives, and the audit record shows it.
+//! Each operation is a type, such as [`Encrypt`], that holds the request's arguments. Running it requires a
+//! [`Permission`] for that operation, which only an [authorized request](crate::access) can obtain. Policies match the
+//! path that [`Operation::path_of`] returns, and the audit record shows that path.
 //!
-//! A front end does this:
+//! A front end takes these steps:
 //!
-//! 1. As soon as operation and name are known: `Guard::receive` and `Guard::check`, then [`Permission::of`].
-//! 2. It parses what was sent, large data by [`by_size`], and calls the operation of [`Keys`].
-//! 3. It leaves the record with `Request::succeeded` or `Request::failed`, and answers. A failure is logged by
-//!    [`Keys::log_failure`], and [`KeyError`] has the text for the client.
+//! 1. As soon as the operation and key name are known, call `Guard::receive`, `Guard::check` and [`Permission::of`].
+//! 2. Parse the request body, using [`offload_if_large`] for large data. Call [`Keys::use_key`], [`Keys::change`] or a read-only
+//!    method.
+//! 3. Write the audit record with `Request::succeeded` or `Request::failed`, then respond. [`Keys::log_failure`] logs a
+//!    failure, and [`KeyError`] provides the message for the client.
 
 mod by_size;
-mod central;
 mod changes;
 mod clients_key;
+mod description;
 mod encryption;
 mod error;
 mod handle;
-mod lifecycle;
 mod listing;
 mod operation;
 mod permission;
 #[cfg(test)]
 mod tests;
 
-pub use by_size::by_size;
-pub use clients_key::AttributedMac;
-pub use encryption::{Waiting, Work};
-pub use error::{DISK_FULL, KeyError, OVERLOADED, Told, Verb, no_answer};
+pub use by_size::offload_if_large;
+pub use changes::ChangeRequest;
+pub use clients_key::{HmacWithCreator, MacWithCreator};
+pub use encryption::{KeyUseFuture, UseRequest};
+pub use error::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
 pub use handle::Keys;
 pub use operation::{
-    Create, DataKey, Decrypt, Decrypted, Delete, Deleted, DeletedKey, DeletedListing, Describe,
-    Description, Disable, Enable, Encrypt, Encrypted, Generate, Hmac, Import, KeyRequest, LastUse,
-    List, ListDeleted, Listing, Mac, MemberCheck, Operation, Purge, Remove, Restore, RestoreHow,
-    Rewrap, Rotate, Schedule, ScheduledRotation, VersionDescription,
+    Create, DataKey, Decrypt, Decrypted, Delete, Deleted, Describe, Disable, Enable, Encrypt,
+    Encrypted, Generate, Hmac, Import, KeyRequest, List, ListDeleted, Listing, Mac, Operation,
+    Purge, PurgePrecondition, Remove, RemovedKeyPage, Restore, RestoreHow, Rewrap, Rotate,
+    Schedule,
 };
 pub use permission::Permission;

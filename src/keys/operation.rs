@@ -1,59 +1,55 @@
-//! What can be done with keys: the operations, what is sent with them, and what they give.
-//!
-//! A name stands for all versions of a key. What is known of each is in a type of its own.
+//! The key operations with their request and result types.
 
 use super::error::KeyError;
 use crate::base::name::{KeyName, ListPattern};
 use crate::base::secret::{Key256, SecretBytes};
-use crate::crypto::key_version::KeyVersion;
-pub use crate::keystore::versions::{
-    DeletedKey, MemberCheck, Restore as RestoreHow, ScheduledRotation,
-};
+pub use crate::keystore::command::{Deleted, PurgePrecondition, RestoreMode as RestoreHow};
+use crate::keystore::versions::DeletedKey;
 
-/// One of the operations.
+/// Kind of key operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation {
-    /// [`Create`]
+    /// Creates a key ([`Create`]).
     Create,
-    /// [`Import`]
+    /// Imports a key ([`Import`]).
     Import,
-    /// [`Describe`]
+    /// Describes a key ([`Describe`]).
     Describe,
-    /// [`List`]
+    /// Lists key names ([`List`]).
     List,
-    /// [`Delete`]
+    /// Deletes a key ([`Delete`]).
     Delete,
-    /// [`Generate`]
+    /// Generates a data key ([`Generate`]).
     Generate,
-    /// [`Encrypt`]
+    /// Encrypts a plaintext ([`Encrypt`]).
     Encrypt,
-    /// [`Decrypt`]
+    /// Decrypts a ciphertext ([`Decrypt`]).
     Decrypt,
-    /// [`Hmac`]
+    /// Computes an HMAC ([`Hmac`]).
     Hmac,
-    /// [`Rotate`]
+    /// Adds a key version ([`Rotate`]).
     Rotate,
-    /// [`Rewrap`]
+    /// Re-encrypts a ciphertext ([`Rewrap`]).
     Rewrap,
-    /// [`Schedule`]
+    /// Sets the rotation interval ([`Schedule`]).
     Schedule,
-    /// [`Disable`]
+    /// Disables a key or version ([`Disable`]).
     Disable,
-    /// [`Enable`]
+    /// Enables a key or version ([`Enable`]).
     Enable,
-    /// [`Remove`]
+    /// Removes a key version ([`Remove`]).
     Remove,
-    /// [`Restore`]
+    /// Restores a removed key or version ([`Restore`]).
     Restore,
-    /// [`Purge`]
+    /// Permanently deletes a removed key or version ([`Purge`]).
     Purge,
-    /// [`ListDeleted`]
+    /// Lists removed keys ([`ListDeleted`]).
     ListDeleted,
 }
 
 impl Operation {
-    /// What stands before the name in the path that policies match and audit records show. It is the path of the
-    /// KES API, whatever front end is asked.
+    /// Returns the operation's path without the key name. Policies and audit records always use this KES API path,
+    /// regardless of the front end.
     pub const fn path(self) -> &'static str {
         match self {
             Self::Create => "/v1/key/create/",
@@ -77,144 +73,145 @@ impl Operation {
         }
     }
 
-    /// The path for the key `name`, or for the pattern of a listing.
+    /// Returns the name of the operation, as it appears in its path.
+    pub fn name(self) -> &'static str {
+        let path = self.path().trim_end_matches('/');
+        path.rsplit('/').next().unwrap_or(path)
+    }
+
+    /// Builds this operation's API path for the given key name or listing pattern.
     pub fn path_of(self, name: &str) -> String {
         format!("{}{name}", self.path())
     }
 
-    /// Where in `path`, which is one of this operation, the name of a key begins; `None` if there is none.
-    pub fn key_at(self, path: &str) -> Option<usize> {
+    /// Returns the offset of the key name in `path`, which must be a path of this operation. Returns `None` for
+    /// listings and for an empty name.
+    pub fn key_name_offset(self, path: &str) -> Option<usize> {
         let name_at = self.path().len();
         let is_pattern = matches!(self, Self::List | Self::ListDeleted);
         (!is_pattern && path.len() > name_at).then_some(name_at)
     }
 }
 
-/// What is sent with an operation. The type stands for the operation.
+/// The arguments of a key operation. The implementing type identifies the operation.
 pub trait KeyRequest {
-    /// Which one it is.
+    /// The operation that this request performs.
     const OPERATION: Operation;
 
-    /// What it is about.
+    /// Target of the operation: a key name or a listing pattern.
     type Target<'a>;
 
-    /// Reads what follows [`Operation::path`].
+    /// Parses the part of the path that follows [`Operation::path`].
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if nothing can have that name.
+    /// [`KeyError`] if `name` is not a valid key name or pattern.
     fn target(name: &str) -> Result<Self::Target<'_>, KeyError>;
 }
 
-/// Creates a key, for the best cipher here.
+/// Creates a key, using the cipher that best suits this server's CPU.
 pub struct Create;
 
-/// Creates a key from key material of somebody else.
+/// Creates a key from key material that the client supplies.
 pub struct Import {
-    /// The name of the cipher, in whatever spelling is known.
+    /// Name of the cipher, in any supported spelling.
     pub algorithm: String,
-    /// The key, of whatever length was sent.
+    /// The key material. Its length is not validated yet.
     pub key: SecretBytes,
 }
 
-/// Tells what is known of a key.
+/// Returns the metadata of a key.
 pub struct Describe;
 
-/// Lists names of keys.
+/// Lists key names.
 pub struct List;
 
-/// Deletes a key, for ever unless the keystore can [restore](Restore) it.
-pub struct Delete;
+/// Deletes a key. The deletion is permanent unless the keystore can [restore](Restore) keys.
+pub struct Delete {
+    /// Whether to refuse the deletion if the keystore can't restore the key later.
+    pub only_if_restorable: bool,
+}
 
-/// Makes a data key.
+/// Generates a data key.
 pub struct Generate {
-    /// Bound to the ciphertext of the data key, but not part of it.
+    /// Associated data, which is bound to the data key's ciphertext but not stored in it.
     pub context: Vec<u8>,
 }
 
-/// Encrypts.
+/// Encrypts a plaintext.
 pub struct Encrypt {
-    /// What to encrypt; may be empty.
+    /// Data to encrypt. May be empty.
     pub plaintext: SecretBytes,
-    /// Bound to the ciphertext, but not part of it.
+    /// Associated data, which is bound to the ciphertext but not stored in it.
     pub context: Vec<u8>,
 }
 
-/// Decrypts.
+/// Decrypts a ciphertext.
 pub struct Decrypt {
-    /// What to decrypt.
+    /// Data to decrypt.
     pub ciphertext: Vec<u8>,
-    /// What it was encrypted with.
+    /// Associated data that was used for encryption.
     pub context: Vec<u8>,
 }
 
 /// Computes an HMAC-SHA-256.
 pub struct Hmac {
-    /// What to authenticate.
+    /// Message to authenticate.
     pub message: Vec<u8>,
 }
 
-/// Adds a version to a key, which encrypts from then on.
+/// Adds a version to a key. The new version is used for encryption from then on.
 pub struct Rotate;
 
-/// Encrypts what is in a ciphertext again, with the latest version of the key.
+/// Re-encrypts a ciphertext with the latest version of the key.
 pub struct Rewrap {
-    /// What to encrypt again.
+    /// Ciphertext to re-encrypt.
     pub ciphertext: Vec<u8>,
-    /// What it was encrypted with, and will be.
+    /// Associated data of both the old and the new ciphertext.
     pub context: Vec<u8>,
 }
 
-/// Has a key rotated again and again.
+/// Schedules periodic rotation of a key.
 pub struct Schedule {
-    /// Hours between two rotations; with 0 it is rotated by hand only.
+    /// Hours between rotations. 0 disables scheduled rotation.
     pub every: u32,
 }
 
-/// Has nobody use a key, or one version of it.
+/// Disables a key or one of its versions.
 pub struct Disable {
-    /// The version; `None` for the key as a whole.
+    /// Version to disable, or `None` for the whole key.
     pub version: Option<u32>,
 }
 
-/// Undoes [`Disable`].
+/// Enables a key or version again after [`Disable`].
 pub struct Enable {
-    /// The version; `None` for the key as a whole.
+    /// Version to enable, or `None` for the whole key.
     pub version: Option<u32>,
 }
 
 /// Removes a disabled version of a key. It can be restored for some time.
 pub struct Remove {
-    /// The version.
+    /// Version to remove.
     pub version: u32,
 }
 
-/// Something that was deleted, and is still there.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Deleted {
-    /// A version of a key.
-    Version(u32),
-    /// A key of that name, by the id that [`ListDeleted`] tells.
-    Key(u128),
-}
-
-/// Brings back what was deleted.
+/// Restores a removed key or version.
 pub struct Restore {
-    /// What.
+    /// The key or version to restore.
     pub deleted: Deleted,
-    /// How, if it is a key.
+    /// How to restore a removed key. Ignored when restoring a single version.
     pub how: RestoreHow,
 }
 
-/// Forgets for good what was deleted.
+/// Permanently deletes a removed key or version.
 pub struct Purge {
-    /// What.
+    /// The key or version to purge.
     pub deleted: Deleted,
-    /// Whether every member of the cluster must have applied the removal.
-    pub check: MemberCheck,
+    /// Whether the purge requires that all cluster members have already applied the removal.
+    pub check: PurgePrecondition,
 }
 
-/// Lists deleted keys that can be restored.
+/// Lists removed keys that can still be restored.
 pub struct ListDeleted;
 
 macro_rules! about_one_key {
@@ -253,109 +250,45 @@ macro_rules! about_several_keys {
 
 about_several_keys!(List, ListDeleted);
 
-/// What is known of a key, as text: a central server may use other words.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Description {
-    /// Only central servers from before 2023-10 have one; empty otherwise.
-    pub id: String,
-    /// Name of the key.
-    pub name: String,
-    /// Name of its cipher.
-    pub algorithm: String,
-    /// When it was made, by RFC 3339.
-    pub created_at: String,
-    /// Identity of who made it; empty if nobody knows.
-    pub created_by: String,
-    /// The rest is told only if somebody asks for versions, of a keystore that has them.
-    pub is_disabled: bool,
-    /// When it is rotated.
-    pub schedule: Option<ScheduledRotation>,
-    /// When it was used last.
-    pub last_use: Option<LastUse>,
-    /// Its versions, the first one included. Empty if there is only that, in use.
-    pub versions: Vec<VersionDescription>,
-}
-
-impl Description {
-    /// What a stored key tells of itself.
-    pub(super) fn of(name: KeyName<'_>, key: &KeyVersion) -> Self {
-        Self {
-            name: name.as_str().to_owned(),
-            algorithm: key.key.cipher().as_str().to_owned(),
-            created_at: key.created_at.to_rfc3339(),
-            created_by: key.created_by.clone(),
-            ..Self::default()
-        }
-    }
-}
-
-/// When something was used last.
+/// A page of removed keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LastUse {
-    /// The beginning of the hour that it was in, by RFC 3339.
-    pub at: String,
-    /// What for in that hour, as in paths.
-    pub operations: Vec<String>,
-}
-
-/// What is known of one version of a key, as text.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct VersionDescription {
-    /// Its number.
-    pub version: u32,
-    /// Name of its cipher.
-    pub algorithm: String,
-    /// When it was made, by RFC 3339.
-    pub created_at: String,
-    /// Identity of who made it; empty if nobody knows.
-    pub created_by: String,
-    /// `added`, `enabled`, `disabled`, `removed` or `erased`.
-    pub state: String,
-    /// For how many hours a removed one can be restored.
-    pub hours: Option<u64>,
-    /// When it was used last.
-    pub last_use: Option<LastUse>,
-}
-
-/// A page of deleted keys.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DeletedListing {
-    /// The keys, sorted by names.
+pub struct RemovedKeyPage {
+    /// The keys, sorted by name.
     pub keys: Vec<DeletedKey>,
-    /// The pattern that continues the listing; empty on the last page.
+    /// Pattern to request for the next page. Empty on the last page.
     pub continue_at: String,
 }
 
-/// A page of names.
+/// A page of key names.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listing {
     /// The names, sorted bytewise.
     pub names: Vec<String>,
-    /// The pattern that continues the listing; empty on the last page.
+    /// Pattern to request for the next page. Empty on the last page.
     pub continue_at: String,
 }
 
-/// A data key.
+/// A generated data key.
 pub struct DataKey {
-    /// The key in the clear. Never stored.
+    /// The plaintext key, which must never be stored.
     pub plaintext: Key256,
-    /// The key encrypted, to be stored.
+    /// The encrypted key, which the client stores.
     pub ciphertext: Vec<u8>,
 }
 
-/// What [`Encrypt`] and [`Rewrap`] give.
+/// Result of [`Encrypt`] and [`Rewrap`].
 pub struct Encrypted {
     /// The ciphertext.
     pub ciphertext: Vec<u8>,
 }
 
-/// What [`Decrypt`] gives.
+/// Result of [`Decrypt`].
 pub struct Decrypted {
     /// The plaintext.
     pub plaintext: SecretBytes,
 }
 
-/// What [`Hmac`] gives.
+/// Result of [`Hmac`].
 pub struct Mac {
     /// The HMAC.
     pub sum: [u8; 32],

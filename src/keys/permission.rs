@@ -1,4 +1,4 @@
-//! Proof that somebody may do one thing with one key.
+//! Proof that a client may perform one operation on one key.
 
 use super::error::KeyError;
 use super::operation::{Encrypt, Generate, KeyRequest};
@@ -6,21 +6,21 @@ use crate::access::{Guard, Refusal, Request};
 use crate::base::identity::Identity;
 use crate::base::name::KeyName;
 
-/// Permission for the operation that `R` stands for, with the key that the request is about.
+/// Permission to perform the operation `R` on the key that a request names.
 ///
-/// It is made from the very path that the policies allowed, so that it can be for nothing else.
+/// It is built from the exact path that the policies allowed, so it can't be used for anything else.
 pub struct Permission<'r, R: KeyRequest> {
     pub(super) request: &'r Request<'r>,
     pub(super) target: R::Target<'r>,
 }
 
 impl<'r, R: KeyRequest> Permission<'r, R> {
-    /// The permission that `request` has.
+    /// Returns the permission that `request` was granted.
     ///
     /// # Errors
     ///
-    /// [`Refusal::NotAllowed`] if it has none for this operation; [`KeyError::InvalidName`] or
-    /// [`KeyError::InvalidPattern`] if it is about something that cannot be.
+    /// [`Refusal::NotAllowed`] if the request is not authorized for this operation. [`KeyError::InvalidName`] or
+    /// [`KeyError::InvalidPattern`] if its target is invalid.
     pub fn of(request: &'r Request<'r>) -> Result<Self, KeyError> {
         match request.path.strip_prefix(R::OPERATION.path()) {
             Some(name) if request.is_authorized() => {
@@ -31,12 +31,12 @@ impl<'r, R: KeyRequest> Permission<'r, R> {
         }
     }
 
-    /// Permission for another operation with the key `name`, if the policies allow that, too.
+    /// Authorizes a second operation, `S`, on the key named `name`.
     ///
     /// # Errors
     ///
-    /// [`Refusal`], if they do not.
-    pub async fn also<'s, S>(
+    /// [`Refusal`] if the policies don't allow that operation.
+    pub async fn authorize_additional<'s, S>(
         &self,
         guard: &Guard,
         name: KeyName<'s>,
@@ -45,24 +45,25 @@ impl<'r, R: KeyRequest> Permission<'r, R> {
         'r: 's,
         S: KeyRequest<Target<'s> = KeyName<'s>>,
     {
-        let path = S::OPERATION.path_of(name.as_str());
-        guard.check_also(self.request, &path).await?;
+        guard
+            .check_second_key(self.request, S::OPERATION.path(), name.as_str())
+            .await?;
         Ok(Permission {
             request: self.request,
             target: name,
         })
     }
 
-    /// Who has it.
+    /// Returns the identity of the client that holds the permission.
     pub(super) fn identity(&self) -> &'r Identity {
         self.request.identity()
     }
 }
 
 impl<'r, R: KeyRequest<Target<'r> = KeyName<'r>>> Permission<'r, R> {
-    /// Permission for another operation with the same key, if the policies allow that, too. Nobody has asked for it, so a
-    /// refusal is no news.
-    pub fn also_if_allowed<S: KeyRequest<Target<'r> = KeyName<'r>>>(
+    /// Returns a permission for the additional operation `S` on the same key, or `None` if the policies don't allow it.
+    /// A denial isn't logged, because the client didn't request that operation.
+    pub fn additional_if_allowed<S: KeyRequest<Target<'r> = KeyName<'r>>>(
         &self,
         guard: &Guard,
     ) -> Option<Permission<'r, S>> {
@@ -74,15 +75,16 @@ impl<'r, R: KeyRequest<Target<'r> = KeyName<'r>>> Permission<'r, R> {
         guard.allows(self.request, &path).then(permission)
     }
 
-    /// The key that it is for.
+    /// Returns the name of the key that the permission is for.
     pub fn name(&self) -> KeyName<'r> {
         self.target
     }
 }
 
 impl<'r> Permission<'r, Generate> {
-    /// Permission to encrypt a data key that was drawn here, of whatever length.
-    pub fn for_drawn_key(self) -> Permission<'r, Encrypt> {
+    /// Converts a permission to generate a data key into a permission to encrypt. Some front ends generate the data key
+    /// themselves, in order to support other key lengths.
+    pub fn for_generated_key(self) -> Permission<'r, Encrypt> {
         Permission {
             request: self.request,
             target: self.target,

@@ -1,5 +1,4 @@
-//! Tests of the operations on a store in memory: what they give, what refuses them, and the one record of each
-//! request.
+//! Tests of the key operations on an in-memory keystore: results, errors, and the single audit record of each request.
 
 mod by_size;
 mod central;
@@ -17,58 +16,59 @@ use tokio::runtime::Handle;
 use tracing::Span;
 
 use super::{
-    Create, Decrypt, Delete, Describe, Description, Encrypt, Generate, Hmac, Import, KeyError,
-    KeyRequest, Keys, List, Listing, Permission, Rewrap, Rotate,
+    Create, Decrypt, Delete, Describe, Encrypt, Generate, Hmac, Import, KeyError, KeyRequest, Keys,
+    List, Listing, Permission, Rewrap, Rotate,
 };
-use crate::access::{Access, Asked, AuthenticationError, Failure as _, Guard, Peer, Request};
-use crate::audit::recorder::Recorder;
+use crate::access::{Access, AuthenticationError, Failure as _, Guard, Peer, Request, RequestInfo};
+use crate::audit::recorder::CapturingAuditSink;
 use crate::authz::Authorizer;
 use crate::authz::policy_set::PolicySet;
 use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
 use crate::base::name::KeyName;
+use crate::base::published::Published;
 use crate::base::secret::SecretBytes;
-use crate::base::snapshot::Published;
 use crate::base::trace::RequestTrace;
 use crate::cache::KeyCache;
 use crate::crypto::key_version::KeyVersion;
-use crate::gateway::Gateway;
+use crate::gateway::KeystoreHandle;
 use crate::keystore::KeyStore;
-use crate::keystore::fault::FaultStore;
-use crate::telemetry::metrics::{Figures, Format, Metrics};
+use crate::keystore::fault_store::FaultStore;
+use crate::telemetry::metrics::{Format, Metrics, NodeStats};
 use crate::telemetry::process::Uptime;
+use crate::wire::key::KeyDescription;
 
-/// The status and the text that the client is told.
-type Told = (u16, String);
+/// The status and message that the client receives.
+type ClientResponse = (u16, String);
 
-/// A front end with nothing but the operations. `root` is the admin, and `app` may encrypt with `key-…`.
-struct Bench {
+/// A minimal front end for the operations. `root` is the admin, and `app` may encrypt with `key-…`.
+struct TestFrontEnd {
     keys: Keys,
     guard: Guard,
     cache: KeyCache,
     metrics: Arc<Metrics>,
-    recorder: Recorder,
+    recorder: CapturingAuditSink,
 }
 
-impl Bench {
-    /// An empty store that fails when it is told to.
+impl TestFrontEnd {
+    /// Creates a front end with an empty keystore that can be made to fail.
     fn new() -> (Arc<FaultStore>, Self) {
         let store = FaultStore::new();
-        (Arc::clone(&store), Self::on(store, 10))
+        (Arc::clone(&store), Self::with_store(store, 10))
     }
 
-    /// The operations on `store`, with room for so many audit events.
-    fn on(store: Arc<dyn KeyStore>, room: usize) -> Self {
-        let recorder = Recorder::start(room);
+    /// Creates a front end for `store` with capacity for `room` audit events.
+    fn with_store(store: Arc<dyn KeyStore>, room: usize) -> Self {
+        let recorder = CapturingAuditSink::start(room);
         let allow = vec!["/v1/key/encrypt/key-*".to_owned()];
         let app = ("app".to_owned(), allow, Vec::new(), vec!["app".into()]);
         let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
         let policies = Published::new(policies.expect("policies"));
-        let gateway = Gateway::new(store, Handle::current());
+        let gateway = KeystoreHandle::new(store, Handle::current());
         let authorizer = Authorizer::new(policies);
         let guard = Guard::new(authorizer, recorder.sink(), Handle::current());
         let metrics = Metrics::new(Uptime::start(), std::iter::empty()).expect("metrics");
-        metrics.count_keys(10);
+        metrics.set_max_counted_keys(10);
         let (cache, metrics) = (KeyCache::new(gateway), Arc::new(metrics));
         Self {
             keys: Keys::new(cache.clone(), guard.clone(), Arc::clone(&metrics)),
@@ -79,7 +79,7 @@ impl Bench {
         }
     }
 
-    /// With the key `key` of `root`.
+    /// Creates a front end whose keystore has the key `key`, created by `root`.
     async fn with_key() -> (Arc<FaultStore>, Self) {
         let (store, mut bench) = Self::new();
         bench.create("key").await.expect("created");
@@ -88,14 +88,14 @@ impl Bench {
         (store, bench)
     }
 
-    /// A request about which nothing is decided.
+    /// Creates a request that has not been authorized yet.
     fn receive<'a, R: KeyRequest>(&'a self, peer: &'a Peer, name: &str) -> Request<'a> {
         let path = R::OPERATION.path_of(name);
-        self.guard.receive(Asked {
+        self.guard.receive(RequestInfo {
             method: "PUT",
-            key_at: R::OPERATION.key_at(&path),
+            key_at: R::OPERATION.key_name_offset(&path),
             path: path.into(),
-            only_observes: false,
+            is_status_only: false,
             peer,
             trace: RequestTrace::begin(None),
             span: Span::none(),
@@ -103,13 +103,13 @@ impl Bench {
         })
     }
 
-    /// What a front end does with a request of `who`.
-    async fn ask<R: KeyRequest, T>(
+    /// Processes a request from the identity `who` the way a front end does.
+    async fn send_request<R: KeyRequest, T>(
         &self,
         who: &str,
         name: &str,
         call: impl AsyncFnOnce(Permission<'_, R>) -> Result<T, KeyError>,
-    ) -> Result<T, Told> {
+    ) -> Result<T, ClientResponse> {
         let peer = peer(who);
         let mut request = self.receive::<R>(&peer, name);
         let done = match self.guard.check(&mut request, Access::Authorized) {
@@ -127,57 +127,78 @@ impl Bench {
             Err(error) => error,
         };
         request.failed(&error);
-        assert_eq!(error.status(), error.told().0);
-        Err(told(&error))
+        assert_eq!(error.status(), error.status_and_message().0);
+        Err(client_response(&error))
     }
 
-    async fn create(&self, name: &str) -> Result<(), Told> {
-        let create = async |permission: Permission<'_, Create>| self.keys.create(permission).await;
-        self.ask("root", name, create).await
+    async fn create(&self, name: &str) -> Result<(), ClientResponse> {
+        let create =
+            async |permission: Permission<'_, Create>| self.keys.change(permission, Create).await;
+        self.send_request("root", name, create).await.map(drop)
     }
 
-    async fn import(&self, name: &str, algorithm: &str, key: &[u8]) -> Result<(), Told> {
+    async fn import(&self, name: &str, algorithm: &str, key: &[u8]) -> Result<(), ClientResponse> {
         let import = Import {
             algorithm: algorithm.to_owned(),
             key: SecretBytes::new(key.to_vec()),
         };
         let call =
-            async |permission: Permission<'_, Import>| self.keys.import(permission, import).await;
-        self.ask("root", name, call).await
+            async |permission: Permission<'_, Import>| self.keys.change(permission, import).await;
+        self.send_request("root", name, call).await.map(drop)
     }
 
-    async fn delete(&self, name: &str) -> Result<(), Told> {
-        let delete = async |permission: Permission<'_, Delete>| self.keys.delete(permission).await;
-        self.ask("root", name, delete).await
+    async fn delete(&self, name: &str) -> Result<(), ClientResponse> {
+        let delete = async |permission: Permission<'_, Delete>| {
+            self.keys
+                .change(
+                    permission,
+                    Delete {
+                        only_if_restorable: false,
+                    },
+                )
+                .await
+        };
+        self.send_request("root", name, delete).await.map(drop)
     }
 
-    async fn describe(&self, name: &str) -> Result<Description, Told> {
+    async fn describe(&self, name: &str) -> Result<KeyDescription, ClientResponse> {
         let describe =
             async |permission: Permission<'_, Describe>| self.keys.describe(permission, true).await;
-        self.ask("root", name, describe).await
+        self.send_request("root", name, describe).await
     }
 
-    async fn rotate(&self, name: &str) -> Result<u32, Told> {
-        let rotate = async |permission: Permission<'_, Rotate>| self.keys.rotate(permission).await;
-        self.ask("root", name, rotate).await
+    async fn rotate(&self, name: &str) -> Result<u32, ClientResponse> {
+        let rotate =
+            async |permission: Permission<'_, Rotate>| self.keys.change(permission, Rotate).await;
+        Ok(self.send_request("root", name, rotate).await?.version)
     }
 
-    async fn rewrap(&self, name: &str, sealed: &[u8], context: &[u8]) -> Result<Vec<u8>, Told> {
+    async fn rewrap(
+        &self,
+        name: &str,
+        sealed: &[u8],
+        context: &[u8],
+    ) -> Result<Vec<u8>, ClientResponse> {
         let rewrap = Rewrap {
             ciphertext: sealed.to_vec(),
             context: context.to_vec(),
         };
         let call =
-            async |permission: Permission<'_, Rewrap>| self.keys.rewrap(permission, rewrap).await;
-        Ok(self.ask("root", name, call).await?.ciphertext)
+            async |permission: Permission<'_, Rewrap>| self.keys.use_key(permission, rewrap).await;
+        Ok(self.send_request("root", name, call).await?.ciphertext)
     }
 
-    async fn list(&self, pattern: &str) -> Result<Listing, Told> {
+    async fn list(&self, pattern: &str) -> Result<Listing, ClientResponse> {
         let list = async |permission: Permission<'_, List>| self.keys.list(permission).await;
-        self.ask("root", pattern, list).await
+        self.send_request("root", pattern, list).await
     }
 
-    async fn encrypt(&self, name: &str, text: &[u8], context: &[u8]) -> Result<Vec<u8>, Told> {
+    async fn encrypt(
+        &self,
+        name: &str,
+        text: &[u8],
+        context: &[u8],
+    ) -> Result<Vec<u8>, ClientResponse> {
         self.encrypt_as("root", name, text, context).await
     }
 
@@ -187,52 +208,62 @@ impl Bench {
         name: &str,
         text: &[u8],
         context: &[u8],
-    ) -> Result<Vec<u8>, Told> {
+    ) -> Result<Vec<u8>, ClientResponse> {
         let encrypt = Encrypt {
             plaintext: SecretBytes::new(text.to_vec()),
             context: context.to_vec(),
         };
         let call = async |permission: Permission<'_, Encrypt>| {
-            self.keys.encrypt(permission, encrypt).await
+            self.keys.use_key(permission, encrypt).await
         };
-        Ok(self.ask(who, name, call).await?.ciphertext)
+        Ok(self.send_request(who, name, call).await?.ciphertext)
     }
 
-    async fn decrypt(&self, name: &str, sealed: &[u8], context: &[u8]) -> Result<Vec<u8>, Told> {
+    async fn decrypt(
+        &self,
+        name: &str,
+        sealed: &[u8],
+        context: &[u8],
+    ) -> Result<Vec<u8>, ClientResponse> {
         let decrypt = Decrypt {
             ciphertext: sealed.to_vec(),
             context: context.to_vec(),
         };
         let call = async |permission: Permission<'_, Decrypt>| {
-            self.keys.decrypt(permission, decrypt).await
+            self.keys.use_key(permission, decrypt).await
         };
-        let decrypted = self.ask("root", name, call).await?;
+        let decrypted = self.send_request("root", name, call).await?;
         Ok(decrypted.plaintext.expose().to_vec())
     }
 
-    /// A data key: in the clear, and encrypted.
-    async fn generate(&self, name: &str, context: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Told> {
+    /// Generates a data key and returns its plaintext and ciphertext.
+    async fn generate(
+        &self,
+        name: &str,
+        context: &[u8],
+    ) -> Result<(Vec<u8>, Vec<u8>), ClientResponse> {
         let generate = Generate {
             context: context.to_vec(),
         };
         let call = async |permission: Permission<'_, Generate>| {
-            self.keys.generate(permission, generate).await
+            self.keys.use_key(permission, generate).await
         };
-        let key = self.ask("root", name, call).await?;
+        let key = self.send_request("root", name, call).await?;
         Ok((key.plaintext.to_vec(), key.ciphertext))
     }
 
-    async fn hmac(&self, name: &str, message: &[u8]) -> Result<[u8; 32], Told> {
+    async fn hmac(&self, name: &str, message: &[u8]) -> Result<[u8; 32], ClientResponse> {
         let hmac = Hmac {
             message: message.to_vec(),
         };
-        let call = async |permission: Permission<'_, Hmac>| self.keys.hmac(permission, hmac).await;
-        Ok(self.ask("root", name, call).await?.sum)
+        let call =
+            async |permission: Permission<'_, Hmac>| self.keys.use_key(permission, hmac).await;
+        Ok(self.send_request("root", name, call).await?.sum)
     }
 
-    /// How often the key `name` was used, as metrics tell it.
+    /// Returns how often the key `name` was used according to the metrics.
     fn uses(&self, name: &str) -> Option<String> {
-        let metrics = self.metrics.snapshot(&Figures::default());
+        let metrics = self.metrics.snapshot(&NodeStats::default());
         let text = metrics.render(Format::Text).expect("metrics");
         let start = format!("kes_key_uses_total{{key=\"{name}\"}} ");
         let mut lines = text.lines();
@@ -250,12 +281,12 @@ fn peer(who: &str) -> Peer {
     }
 }
 
-fn told(error: &KeyError) -> Told {
-    let (status, text) = error.told();
+fn client_response(error: &KeyError) -> ClientResponse {
+    let (status, text) = error.status_and_message();
     (status, text.into_owned())
 }
 
-fn refused(status: u16, text: &str) -> Told {
+fn refused(status: u16, text: &str) -> ClientResponse {
     (status, text.to_owned())
 }
 
@@ -263,7 +294,7 @@ fn name(name: &str) -> KeyName<'_> {
     KeyName::parse(name).expect("a name")
 }
 
-/// The key `key` as it is stored.
+/// Reads and decodes `key` directly from the keystore.
 async fn stored(store: &FaultStore, key: &str) -> KeyVersion {
     let value = store.get(name(key)).await.expect("a value");
     KeyVersion::decode(value.expose()).expect("a key")

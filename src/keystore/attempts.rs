@@ -1,4 +1,4 @@
-//! When background work is tried again that a keystore, or the cluster, did not let end.
+//! Schedules retries for background work after a keystore or cluster failure.
 
 use std::time::Duration;
 
@@ -6,15 +6,15 @@ use tokio::time::Instant;
 
 use crate::base::limits::CLAIMS_INTERVAL;
 
-/// Attempts at one piece of work. After a failure they pause, each time twice as long.
-pub(crate) struct Attempts {
+/// Retry schedule with exponential backoff for one piece of work.
+pub(crate) struct RetrySchedule {
     pause: Duration,
     pause_max: Duration,
     next_at: Instant,
 }
 
-impl Attempts {
-    /// The first is due at `first_at`; no pause is longer than `pause_max`.
+impl RetrySchedule {
+    /// Creates a schedule whose first attempt is due at `first_at`. The backoff never exceeds `pause_max`.
     pub(crate) fn new(first_at: Instant, pause_max: Duration) -> Self {
         Self {
             pause: Duration::ZERO,
@@ -23,25 +23,25 @@ impl Attempts {
         }
     }
 
-    /// Whether the next one may begin.
+    /// Returns whether the next attempt may start.
     pub(crate) fn is_due(&self) -> bool {
         Instant::now() >= self.next_at
     }
 
-    /// It failed.
-    pub(crate) fn failed(&mut self) {
-        self.wait((self.pause * 2).clamp(CLAIMS_INTERVAL, self.pause_max));
+    /// Records a failed attempt and doubles the backoff.
+    pub(crate) fn record_failure(&mut self) {
+        self.postpone((self.pause * 2).clamp(CLAIMS_INTERVAL, self.pause_max));
     }
 
-    /// The next one is due after `pause`, for there is nothing to do before.
-    pub(crate) fn wait(&mut self, pause: Duration) {
+    /// Delays the next attempt by `pause`. Used when there is no work to do yet.
+    pub(crate) fn postpone(&mut self, pause: Duration) {
         self.pause = pause;
         self.next_at = Instant::now() + pause;
     }
 
-    /// Nothing is left of what was tried.
-    pub(crate) fn done(&mut self) {
-        self.wait(Duration::ZERO);
+    /// Records that the work is complete and resets the backoff.
+    pub(crate) fn record_success(&mut self) {
+        self.postpone(Duration::ZERO);
     }
 }
 
@@ -50,21 +50,21 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn pauses_double_up_to_the_longest_until_the_work_is_done() {
+    async fn the_backoff_doubles_up_to_its_maximum_and_resets_on_success() {
         let pause_max = CLAIMS_INTERVAL * 5;
-        let mut attempts = Attempts::new(Instant::now(), pause_max);
+        let mut attempts = RetrySchedule::new(Instant::now(), pause_max);
         for factor in [1, 2, 4, 5, 5] {
             assert!(attempts.is_due());
-            attempts.failed();
+            attempts.record_failure();
             let pause = CLAIMS_INTERVAL * factor;
             tokio::time::advance(pause - Duration::from_millis(1)).await;
             assert!(!attempts.is_due(), "{pause:?}");
             tokio::time::advance(Duration::from_millis(1)).await;
         }
-        attempts.failed();
-        attempts.done();
+        attempts.record_failure();
+        attempts.record_success();
         assert!(attempts.is_due());
-        attempts.failed();
+        attempts.record_failure();
         tokio::time::advance(CLAIMS_INTERVAL).await;
         assert!(attempts.is_due());
     }

@@ -1,89 +1,93 @@
-//! The suite that every store must pass.
+//! The test suite that every keystore must pass.
 
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use super::{KeyStore, StoreError, StoreFuture};
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
+use crate::base::{polling, task};
 
-/// Length of the largest value that most stores must take. The values of keys have some 500 bytes.
+/// Maximum value size that most keystores must accept. A real key takes about 500 bytes.
 pub(crate) const LARGE: usize = 64 << 10;
 
-/// What values a store must take.
+/// The values that a keystore must accept.
 #[derive(Clone, Copy)]
-pub(crate) struct Values {
-    /// Length of the largest.
+pub(crate) struct AcceptedValues {
+    /// Size of the largest value in bytes.
     pub(crate) large: usize,
-    /// Whether it takes texts only. The values of keys are texts.
+    /// Whether the keystore only accepts text. Real keys are stored as text.
     pub(crate) text_only: bool,
 }
 
-/// Checks the whole contract, with values of up to `large` bytes. Each call of `make` gives an empty
-/// store.
+/// Runs all contract tests with values of up to `large` bytes. `make` must return an empty keystore on each call.
 pub(crate) async fn check<S: KeyStore>(large: usize, make: impl Fn() -> Arc<S>) {
-    let values = Values {
+    let values = AcceptedValues {
         large,
         text_only: false,
     };
     check_with(values, async || make()).await;
 }
 
-/// Which names a store must take.
+/// The key names that a keystore must accept.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Names {
+pub(crate) enum AcceptedNames {
     All,
-    /// It refuses those with a `_`.
+    /// The keystore rejects names that contain `_`.
     WithoutUnderscore,
 }
 
-impl Names {
+impl AcceptedNames {
     fn allow(self, name: &str) -> bool {
         self == Self::All || !name.contains('_')
     }
 }
 
-/// The same for a store that has to be waited for.
-pub(crate) async fn check_with<S: KeyStore>(values: Values, make: impl AsyncFn() -> Arc<S>) {
-    check_names(values, Names::All, make).await;
+/// Runs all contract tests on a keystore that is opened asynchronously.
+pub(crate) async fn check_with<S: KeyStore>(
+    values: AcceptedValues,
+    make: impl AsyncFn() -> Arc<S>,
+) {
+    check_names(values, AcceptedNames::All, make).await;
 }
 
-/// The same for a store that `open` opens at a server that `start` starts.
-pub(crate) async fn check_at<F: 'static, S: KeyStore>(
-    values: Values,
-    names: Names,
+/// Runs all contract tests on a remote keystore. `start` starts a server, and `open` connects to it.
+pub(crate) async fn check_remote<F: 'static, S: KeyStore>(
+    values: AcceptedValues,
+    names: AcceptedNames,
     start: impl Fn() -> F,
     open: impl AsyncFn(&'static F) -> S,
 ) {
     check_names(values, names, async || {
-        // The server must live as long as the store.
+        // Leak the server, because it must outlive the keystore.
         Arc::new(open(Box::leak(Box::new(start()))).await)
     })
     .await;
 }
 
-/// The same for a store that does not take all names.
+/// Runs all contract tests, using only key names that the keystore accepts.
 pub(crate) async fn check_names<S: KeyStore>(
-    values: Values,
-    names: Names,
+    values: AcceptedValues,
+    names: AcceptedNames,
     make: impl AsyncFn() -> Arc<S>,
 ) {
-    an_entry_is_what_was_stored(&*make().await, values).await;
+    get_returns_the_stored_value(&*make().await, values).await;
     an_entry_is_never_replaced(&*make().await).await;
     absent_entries_are_not_found(&*make().await).await;
     a_deleted_name_can_be_used_again(&*make().await).await;
     listings_are_sorted_and_complete(&*make().await, names).await;
     pages_continue_where_they_ended(&*make().await).await;
-    of_concurrent_creates_one_succeeds(make().await).await;
-    a_dropped_create_leaves_all_or_nothing(&*make().await).await;
+    exactly_one_concurrent_create_succeeds(make().await).await;
+    a_cancelled_create_is_atomic(&*make().await).await;
     let store = make().await;
     store.status().await.expect("the store is up");
     store.close().await.expect("closed");
 }
 
-/// Checks a store that outlives the process. Each call of `open` opens the same one, which is
-/// empty at first.
+/// Checks that keys survive reopening the keystore. Each call of `open` must open the same keystore, which is initially
+/// empty.
 pub(crate) async fn check_durable<S: KeyStore>(open: impl Fn() -> Arc<S>) {
     let store = open();
     store
@@ -104,7 +108,7 @@ pub(crate) async fn check_durable<S: KeyStore>(open: impl Fn() -> Arc<S>) {
     assert!(matches!(created, Err(StoreError::Exists)));
 }
 
-async fn an_entry_is_what_was_stored(store: &impl KeyStore, values: Values) {
+async fn get_returns_the_stored_value(store: &impl KeyStore, values: AcceptedValues) {
     let every_byte: Vec<u8> = match values.text_only {
         true => (0..=127).collect(),
         false => (0..=255).collect(),
@@ -150,7 +154,7 @@ async fn absent_entries_are_not_found(store: &impl KeyStore) {
             continue;
         };
         assert_absent(store, key.as_str()).await;
-        // A store that cannot tell may say that it deleted what was not there.
+        // A keystore that can't detect a missing key may report a successful delete.
         let deleted = store.delete(key).await;
         assert!(matches!(deleted, Ok(()) | Err(StoreError::NotFound)));
     }
@@ -177,7 +181,7 @@ async fn a_deleted_name_can_be_used_again(store: &impl KeyStore) {
     assert_eq!(get(store, "key2").await, b"other");
 }
 
-async fn listings_are_sorted_and_complete(store: &impl KeyStore, names: Names) {
+async fn listings_are_sorted_and_complete(store: &impl KeyStore, names: AcceptedNames) {
     assert_eq!(list(store, "", None, 10).await, (vec![], None));
     for key in [
         "my-key", "b", "_a", "my", "B", "my_key", "a", "zz", "my-key2",
@@ -207,7 +211,7 @@ async fn listings_are_sorted_and_complete(store: &impl KeyStore, names: Names) {
     assert_eq!(from, allowed(&all[5..]));
     let from = list(store, "my", Some("my-key1"), 100).await.0;
     assert_eq!(from, allowed(&all[6..8]));
-    // Neither the start nor the name after it need exist.
+    // The start name doesn't have to exist, and may sort after all existing names.
     let from = list(store, "my", Some("a"), 100).await.0;
     assert_eq!(from, allowed(&all[4..8]));
     assert_eq!(list(store, "my", Some("x"), 100).await, (vec![], None));
@@ -239,18 +243,22 @@ async fn pages_continue_where_they_ended(store: &impl KeyStore) {
     }
 }
 
-/// Within one process that holds for all stores, whether [`KeyStore::has_atomic_create`] or not.
-async fn of_concurrent_creates_one_succeeds<S: KeyStore>(store: Arc<S>) {
+/// Within one process, exactly one create succeeds, even without [`KeystoreGuarantees::has_atomic_create`].
+async fn exactly_one_concurrent_create_succeeds<S: KeyStore>(store: Arc<S>) {
     let mut tasks = Vec::new();
     for writer in 0..64_u8 {
         let store = Arc::clone(&store);
-        tasks.push(tokio::spawn(async move {
-            let mut attempts = 0;
+        tasks.push(task::spawn(async move {
+            let (mut attempts, deadline) = (0, Instant::now() + Duration::from_secs(120));
             loop {
                 attempts += 1;
                 match store.create(name("key"), value(&[writer; 1000])).await {
-                    // A real server on a busy machine is slower than a store waits for it.
-                    Err(StoreError::Unreachable { .. }) if attempts < 10 => {}
+                    // A real server on a busy machine can time out. The circuit breaker then rejects calls for a while.
+                    Err(StoreError::Unreachable { .. }) if Instant::now() < deadline => {
+                        for _ in 0..50 {
+                            polling::pause().await;
+                        }
+                    }
                     created => return (writer, created, attempts > 1),
                 }
             }
@@ -260,7 +268,7 @@ async fn of_concurrent_creates_one_succeeds<S: KeyStore>(store: Arc<S>) {
     for task in tasks {
         match task.await.expect("no panic") {
             (writer, Ok(()), _) => winners.push(writer),
-            // It may exist because of the attempt whose answer was lost.
+            // The key may exist because of this writer's earlier attempt, whose response was lost.
             (writer, Err(StoreError::Exists), true) => unsure.push(writer),
             (_, Err(StoreError::Exists), false) => {}
             (writer, Err(error), _) => panic!("writer {writer}: {error}"),
@@ -276,7 +284,7 @@ async fn of_concurrent_creates_one_succeeds<S: KeyStore>(store: Arc<S>) {
     assert_eq!(list(&*store, "", None, 10).await.0, ["key"]);
 }
 
-async fn a_dropped_create_leaves_all_or_nothing(store: &impl KeyStore) {
+async fn a_cancelled_create_is_atomic(store: &impl KeyStore) {
     let content = vec![9; 32 << 10];
     for polls in 0..4 {
         let key = format!("key-{polls}");
@@ -296,7 +304,7 @@ async fn a_dropped_create_leaves_all_or_nothing(store: &impl KeyStore) {
     }
 }
 
-/// Polls `future` once.
+/// Polls `future` once and returns whether it is ready.
 pub(crate) async fn is_ready<T>(future: &mut StoreFuture<'_, T>) -> bool {
     poll_fn(|context| Poll::Ready(future.as_mut().poll(context).is_ready())).await
 }

@@ -1,28 +1,27 @@
-//! One file a key in one directory: what the file keystores share.
+//! A directory with one file per key, used by both file keystores.
 //!
-//! Every function blocks. A file appears under a key's name only as a whole, and is never changed
-//! afterwards. A failing operation removes nothing but what it created itself.
+//! Every function blocks. A file only appears under a key's name once it is complete, and it is never modified
+//! afterwards. A failed operation only removes files that it created itself.
 //!
-//! An entry is in the directory a moment before it is durable there. What is answered must outlive
-//! a power cut, though, whoever asks:
+//! A directory entry becomes visible shortly before it is durable, but every result must survive a power failure, no
+//! matter which caller gets it:
 //!
-//! * A create or delete answers after an fsync of the directory, and so do a create that finds the
-//!   name taken and a delete that finds nothing: the other one's entry may still be on its way.
-//! * A file has a second link, its temporary name, until its creator has synced the directory.
-//!   A reader that sees two links syncs the directory itself. That holds for creators in whatever
-//!   process, dead ones included, and costs a reader of any other key nothing but a look at what
-//!   it asks for anyway. (A key with a link for good, in a backup say, costs each read an fsync.)
-//! * A reader that finds nothing while this process deletes something syncs the directory, too.
-//! * The directory is synced when it is opened, for what a dead process or a copy left.
+//! * A create or delete returns after an fsync of the directory. So do a create that finds the name taken and a delete
+//!   that finds nothing, because a concurrent change may not be durable yet.
+//! * A new file has a second hard link, its temporary name, until its creator has synced the directory. A reader that
+//!   sees two links syncs the directory itself. This covers creators in any process, including crashed ones. Other
+//!   reads only pay for checking metadata that they fetch anyway. (A key with a permanent second link, for example in a
+//!   backup, costs an fsync per read.)
+//! * A reader that finds nothing while this process is deleting a key also syncs the directory.
+//! * The directory is synced when it is opened, to cover changes left by a crashed process or a copy.
 //!
-//! All of them share fsyncs. After one that failed the store is unreachable until it is opened
-//! again, see [`Syncs`]. Without hard links, only readers in this process are safe: they do not
-//! overlap with a creation.
+//! These operations share their fsyncs. After a failed fsync, the keystore is unreachable until it is opened again (see
+//! [`DirectorySyncer`]). Without hard links, only readers in this process are safe, because a lock keeps them from overlapping
+//! with a create.
 //!
-//! The directory is opened once, and all work is done relative to that descriptor: whatever is
-//! mounted, unmounted, renamed or put at the path meanwhile, no file of another directory is ever
-//! read, written or removed. That the path still leads to the opened directory is checked before
-//! and after each operation, see [`Directory::checked`].
+//! The directory is opened once, and all operations are relative to that descriptor. No file in another directory is
+//! ever read, written or removed, even if the path is mounted over, unmounted, renamed or replaced.
+//! [`Directory::with_path_check`] verifies before and after each operation that the path still leads to the opened directory.
 
 mod case;
 mod error;
@@ -46,38 +45,38 @@ use rustix::io::Errno;
 pub(super) use self::error::FileError;
 pub use self::error::OpenError;
 use self::stamps::Stamps;
-use self::sync::Syncs;
+use self::sync::DirectorySyncer;
 use super::{Page, StoreError, listing};
 use crate::base::limits::{KEY_FILES_TRIED_MAX, STORED_VALUE_BYTES_MAX};
 use crate::base::name::is_valid_name;
 use crate::base::secret::SecretBytes;
 use crate::crypto::cipher::OVERHEAD;
 
-/// A directory that a store has for itself.
+/// The key directory of a file keystore.
 pub(crate) struct Directory {
     path: PathBuf,
-    /// What was at the path when the store was opened. While it is held, its device and inode
-    /// belong to no other directory, and its volume can be unmounted by force only.
+    /// Open directory handle. Holding it prevents reuse of the device and inode numbers, and blocks a normal unmount of
+    /// the volume.
     opened: File,
     store: &'static str,
-    /// Whether the file system can make changes durable at all.
+    /// Whether the file system supports syncing a directory.
     is_syncable: bool,
-    /// Whether names that differ only in upper and lower case are names of the same file.
+    /// Whether the file system ignores the case of file names.
     ignores_case: bool,
-    syncs: Syncs,
-    /// Those under way.
+    syncs: DirectorySyncer,
+    /// Number of deletes in progress.
     deletes: AtomicUsize,
-    /// Held by a creation without hard links, which readers would see half-written, and shared by
-    /// readers.
+    /// Keeps readers from seeing a half-written file on file systems without hard links. Creates take the write lock,
+    /// and reads take the read lock.
     in_place: RwLock<()>,
     stamps: Stamps,
 }
 
 impl Directory {
-    /// Opens the directory at `path` and creates it and its parents if need be. `store` is the
-    /// short name for messages.
+    /// Opens the directory at `path`, creating it and its parents if necessary. `store` is the keystore's short name
+    /// for messages.
     pub(crate) fn open(path: &Path, store: &'static str) -> Result<Self, OpenError> {
-        // What a relative path means depends on where the server was started: messages must tell.
+        // Use the absolute path in messages, because a relative path depends on the working directory.
         let path = &std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let failed = |source| OpenError::Directory {
             store,
@@ -94,7 +93,7 @@ impl Directory {
             }
             Err(source) => return Err(failed(created.err().unwrap_or(source))),
         }
-        // A key would be lost with the directory that it is in.
+        // Sync the parents of new directories, because losing a directory would lose its keys.
         for parent in parents {
             sync::sync_parent(&parent).map_err(failed)?;
         }
@@ -106,7 +105,7 @@ impl Directory {
             Err(error) if sync::is_unsupported(error) => false,
             Err(error) => return Err(failed(error.into())),
         };
-        // Not before the sync: they mark files that are not durable.
+        // Remove stale temporary files only after the sync, because they mark files that are not durable yet.
         stale::remove_stale(opened.as_fd(), path).map_err(failed)?;
         let ignores_case = case::ignores_case(opened.as_fd());
         Ok(Self {
@@ -115,31 +114,31 @@ impl Directory {
             store,
             is_syncable,
             ignores_case: ignores_case.map_err(|source| failed(source.into()))?,
-            syncs: Syncs::default(),
+            syncs: DirectorySyncer::default(),
             deletes: AtomicUsize::new(0),
             in_place: RwLock::new(()),
             stamps: Stamps::default(),
         })
     }
 
-    /// Short name of the store.
+    /// Returns the short name of the keystore.
     pub(crate) fn store(&self) -> &'static str {
         self.store
     }
 
-    /// Whether names that differ only in upper and lower case are names of the same file.
+    /// Returns whether the file system ignores the case of file names.
     pub(crate) fn ignores_case(&self) -> bool {
         self.ignores_case
     }
 
-    /// The path, from the root on.
+    /// Returns the absolute path of the directory.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether there are values, and `opens` none of them. Tries [`KEY_FILES_TRIED_MAX`] at most; what cannot be
-    /// read at all tells nothing.
-    pub(crate) fn has_only_others(&self, opens: impl Fn(&str, &[u8]) -> bool) -> bool {
+    /// Returns whether the directory contains key files, but the `opens` callback rejects all of them. Tries at most
+    /// [`KEY_FILES_TRIED_MAX`] files and ignores unreadable ones.
+    pub(crate) fn has_only_unrecognized_keys(&self, opens: impl Fn(&str, &[u8]) -> bool) -> bool {
         let Ok(page) = self.list("", None, KEY_FILES_TRIED_MAX) else {
             return false;
         };
@@ -147,7 +146,7 @@ impl Directory {
         for name in &page.names {
             match self.get(name) {
                 Ok(value) if opens(name, value.expose()) => return false,
-                // No key is that short, sealed or not.
+                // Ignore files that are too short to hold a key.
                 Ok(value) if value.expose().len() > OVERHEAD => has_any = true,
                 Ok(_) | Err(_) => {}
             }
@@ -155,7 +154,7 @@ impl Directory {
         has_any
     }
 
-    /// The time that the file system takes to find the directory.
+    /// Checks that the directory is usable and returns how long the check took.
     pub(crate) fn status(&self) -> Result<Duration, StoreError> {
         let asked = Instant::now();
         self.ensure_usable()?;
@@ -170,52 +169,50 @@ impl Directory {
             return Err(self.failed(FileError::TooLarge { path }));
         }
         self.ensure_syncable()?;
-        self.checked(|| self.link_new(name, content))
+        self.with_path_check(|| self.link_new(name, content))
     }
 
     /// Reads a file.
     pub(crate) fn get(&self, name: &str) -> Result<SecretBytes, StoreError> {
         self.ensure_name(name)?;
-        self.checked(|| self.read(name))
+        self.with_path_check(|| self.read(name))
     }
 
     /// Removes a file durably.
     pub(crate) fn delete(&self, name: &str) -> Result<(), StoreError> {
         self.ensure_name(name)?;
         self.ensure_syncable()?;
-        self.checked(|| {
-            // Counted until it is durable; an answer to a reader waits for that.
+        self.with_path_check(|| {
+            // Track the delete as in progress until it is durable. A reader that misses the file then syncs the
+            // directory before it returns.
             self.deletes.fetch_add(1, Ordering::SeqCst);
-            self.stamps.forget(name);
+            self.stamps.untrack(name);
             let removed = self.remove(name);
             self.deletes.fetch_sub(1, Ordering::SeqCst);
             removed
         })
     }
 
-    /// Lists the files that are keys: regular ones under a valid name.
+    /// Lists the keys, which are the regular files with a valid key name.
     pub(crate) fn list(
         &self,
         prefix: &str,
         start: Option<&str>,
         limit: usize,
     ) -> Result<Page, StoreError> {
-        let names = self.checked(|| {
+        let names = self.with_path_check(|| {
             self.names(prefix, start)
                 .map_err(|source| self.io_failed("list", self.path.clone(), source.into()))
         })?;
         Ok(listing::page(names, prefix, start, limit))
     }
 
-    /// Runs `operation`, which works on the opened directory, if the path leads there before and
-    /// still does so afterwards.
+    /// Runs `operation`, checking before and afterwards that the path still leads to the opened directory.
     ///
-    /// The check before keeps changes out of a directory that is known to be out of use. The one
-    /// after it closes the window between check and operation: what is answered was true of the
-    /// opened directory at a moment before that check, which found it in use. So no answer comes
-    /// from a directory that was out of use all the while. A change that was made, but whose second
-    /// check fails, is answered with an error, as after any failure that leaves the outcome open.
-    fn checked<T>(
+    /// The first check prevents changes to a directory that has been replaced. The second detects a replacement just
+    /// after the first check, so results never come from an outdated directory. If the second check fails, the caller
+    /// gets an error even though the change may have been made.
+    fn with_path_check<T>(
         &self,
         operation: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
@@ -227,7 +224,7 @@ impl Directory {
 
     fn link_new(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
         if statat(&self.opened, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
-            return Err(self.synced_or(StoreError::Exists));
+            return Err(self.sync_then_return(StoreError::Exists));
         }
         let temporary = self.temporary_name()?;
         self.write_exclusive(&temporary, content)?;
@@ -239,14 +236,14 @@ impl Directory {
             AtFlags::empty(),
         );
         if linked.is_ok() {
-            // On failure the temporary file stays: it marks the other one as not durable.
+            // If the sync fails, keep the temporary link, because it marks the key file as not durable.
             self.sync()?;
         }
-        // If this fails the file stays, invisible to every operation, until it is stale.
+        // Ignore the error: a leftover temporary file is harmless, and is removed once it is stale.
         let _ = unlinkat(&self.opened, &temporary, AtFlags::empty());
         match linked {
             Ok(()) => Ok(()),
-            Err(Errno::EXIST) => Err(self.synced_or(StoreError::Exists)),
+            Err(Errno::EXIST) => Err(self.sync_then_return(StoreError::Exists)),
             Err(source) if is_link_unsupported(source) => self.create_in_place(name, content),
             Err(source) => Err(self.io_failed("create", self.path.join(name), source.into())),
         }
@@ -255,11 +252,11 @@ impl Directory {
     fn read(&self, name: &str) -> Result<SecretBytes, StoreError> {
         let path = || self.path.join(name);
         let _whole = self.in_place.read().unwrap_or_else(PoisonError::into_inner);
-        // Without NONBLOCK a named pipe at that place would hold the thread for ever.
+        // Without NONBLOCK, a named pipe with this name would block the thread forever.
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let file = match openat(&self.opened, name, flags, Mode::empty()) {
             Ok(descriptor) => File::from(descriptor),
-            Err(Errno::NOENT) => return Err(self.absent()),
+            Err(Errno::NOENT) => return Err(self.not_found_after_sync()),
             Err(source) => return Err(self.io_failed("open", path(), source.into())),
         };
         let found = match file.metadata() {
@@ -274,7 +271,7 @@ impl Directory {
         }
         match read_bounded(file, &found) {
             Ok(Some(content)) => {
-                self.stamps.note(name, &found);
+                self.stamps.record_read(name, &found);
                 Ok(content)
             }
             Ok(None) => Err(self.failed(FileError::TooLarge { path: path() })),
@@ -285,12 +282,12 @@ impl Directory {
     fn remove(&self, name: &str) -> Result<(), StoreError> {
         match unlinkat(&self.opened, name, AtFlags::empty()) {
             Ok(()) => self.sync(),
-            Err(Errno::NOENT) => Err(self.synced_or(StoreError::NotFound)),
+            Err(Errno::NOENT) => Err(self.sync_then_return(StoreError::NotFound)),
             Err(source) => Err(self.io_failed("delete", self.path.join(name), source.into())),
         }
     }
 
-    /// The names of keys that a listing is about, in no order.
+    /// Returns the key names that match `prefix` and `start`, unsorted.
     fn names(&self, prefix: &str, start: Option<&str>) -> Result<Vec<String>, Errno> {
         let mut names = Vec::new();
         for entry in Dir::read_from(&self.opened)? {
@@ -299,7 +296,7 @@ impl Directory {
                 continue;
             };
             if is_valid_name(name)
-                && listing::belongs(name, prefix, start)
+                && listing::belongs_to_listing(name, prefix, start)
                 && self.is_key_file(name, entry.file_type())?
             {
                 names.push(name.to_owned());
@@ -308,23 +305,23 @@ impl Directory {
         Ok(names)
     }
 
-    /// Whether a directory entry is a regular file, or a symbolic link to one: mounted secrets are.
+    /// Returns whether a directory entry is a regular file or a symbolic link to one. Mounted secrets are such links.
     fn is_key_file(&self, name: &str, kind: FileType) -> Result<bool, Errno> {
-        // Not every file system tells the kind with the name.
+        // Some file systems don't report the file type in directory entries.
         if !matches!(kind, FileType::Symlink | FileType::Unknown) {
             return Ok(kind.is_file());
         }
         match statat(&self.opened, name, AtFlags::empty()) {
             Ok(found) => Ok(FileType::from_raw_mode(found.st_mode).is_file()),
-            // Deleted since the directory was read, or a link to nowhere.
+            // The file was deleted after the directory was read, or the link is dangling.
             Err(Errno::NOENT) => Ok(false),
             Err(_) if kind.is_symlink() => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    /// A key name has none of these. They are what a path must not get from outside, though, and
-    /// this is the last place that can tell.
+    /// Rejects names that are unsafe in a path. Valid key names always pass; this is a last defense against untrusted
+    /// input.
     fn ensure_name(&self, name: &str) -> Result<(), StoreError> {
         match name.is_empty() || name.contains(['/', '\\', '.']) {
             true => Err(StoreError::InvalidName { store: self.store }),
@@ -332,17 +329,17 @@ impl Directory {
         }
     }
 
-    /// What to tell a reader who found nothing. A delete that it saw the effect of is either still
-    /// counted here, or durable.
-    fn absent(&self) -> StoreError {
+    /// Returns the error for a read that found no file. Syncs first if a delete is in progress, because the read may
+    /// have seen a deletion that is not durable yet.
+    fn not_found_after_sync(&self) -> StoreError {
         match self.deletes.load(Ordering::SeqCst) {
             0 => StoreError::NotFound,
-            _ => self.synced_or(StoreError::NotFound),
+            _ => self.sync_then_return(StoreError::NotFound),
         }
     }
 
-    /// Writes a new file under its final name, for file systems without hard links. A crash can
-    /// leave a part of it behind.
+    /// Writes a new file directly under its final name, for file systems without hard links. A crash can leave a
+    /// partial file behind.
     fn create_in_place(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
         let _alone = self
             .in_place
@@ -350,13 +347,13 @@ impl Directory {
             .unwrap_or_else(PoisonError::into_inner);
         match self.write_exclusive(name, content) {
             Ok(()) => self.sync(),
-            Err(StoreError::Exists) => Err(self.synced_or(StoreError::Exists)),
+            Err(StoreError::Exists) => Err(self.sync_then_return(StoreError::Exists)),
             Err(error) => Err(error),
         }
     }
 
-    /// Creates the file `name`, and writes and syncs it. If that fails there is no such file,
-    /// unless there was one before.
+    /// Creates, writes and syncs the file `name`. On failure, removes the new file but leaves an existing one
+    /// untouched.
     fn write_exclusive(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mut file = match openat(&self.opened, name, flags, Mode::RUSR | Mode::WUSR) {
@@ -373,7 +370,7 @@ impl Directory {
         })
     }
 
-    /// Removes the file `name`, if it still is `file`.
+    /// Removes `name` if it still refers to `file`.
     fn remove_if_same(&self, name: &str, file: &File) {
         let found = statat(&self.opened, name, AtFlags::SYMLINK_NOFOLLOW);
         let same = match (fstat(file), found) {
@@ -381,27 +378,28 @@ impl Directory {
             _ => false,
         };
         if same {
-            // Nothing more can be done about it; the failure that led here is what is reported.
+            // Ignore the error: the caller reports the write failure that led here.
             let _ = unlinkat(&self.opened, name, AtFlags::empty());
         }
     }
 
-    /// Makes what happened to the directory's entries durable.
+    /// Makes changes to the directory's entries durable.
     fn sync(&self) -> Result<(), StoreError> {
-        // Then nothing was changed by this store, and nothing more can be done about others.
+        // If the file system can't sync directories, all changes are rejected, so there is nothing to sync.
         if !self.is_syncable {
             return Ok(());
         }
         let synced = self.syncs.sync(|| sync::sync_directory(&self.opened));
-        synced.map_err(|source| self.not_synced(source))
+        synced.map_err(|source| self.sync_error(source))
     }
 
-    /// `answer`, once the entries that it tells of are durable.
-    fn synced_or(&self, answer: StoreError) -> StoreError {
+    /// Syncs the directory before returning the error `answer`, so that the reported condition survives a power
+    /// failure. If the sync fails, returns the sync error instead.
+    fn sync_then_return(&self, answer: StoreError) -> StoreError {
         self.sync().err().unwrap_or(answer)
     }
 
-    /// Refuses a change that could not be made durable, before anything is written.
+    /// Fails if the file system can't make changes durable. Called before anything is written.
     fn ensure_syncable(&self) -> Result<(), StoreError> {
         if self.is_syncable {
             return Ok(());
@@ -410,23 +408,23 @@ impl Directory {
         Err(self.failed(FileError::CannotSync { path }))
     }
 
-    /// Fails if nothing can be answered from the directory, for now or until it is opened again.
+    /// Fails if an fsync has failed since the directory was opened, or if the path no longer leads to the directory.
     fn ensure_usable(&self) -> Result<(), StoreError> {
         match self.syncs.failure() {
-            Some(failure) => Err(self.not_synced(failure)),
-            None => self.ensure_in_place(),
+            Some(failure) => Err(self.sync_error(failure)),
+            None => self.ensure_path_unchanged(),
         }
     }
 
-    /// Fails unless the path leads to the directory that was opened. A volume that was unmounted
-    /// leaves its empty mount point, which must not be taken for a store without keys.
-    fn ensure_in_place(&self) -> Result<(), StoreError> {
+    /// Checks that the path still leads to the opened directory. An unmounted volume leaves an empty mount point, which
+    /// must not be mistaken for an empty keystore.
+    fn ensure_path_unchanged(&self) -> Result<(), StoreError> {
         let path = || self.path.clone();
         let found = std::fs::metadata(&self.path);
-        // Not remembered from the open: some file systems number a directory anew now and then,
-        // but never differently for a path and a descriptor at the same time.
+        // Query the descriptor each time instead of caching its inode number, because some file systems renumber
+        // directories.
         let problem = match (found, self.opened.metadata()) {
-            (Ok(found), Ok(opened)) if is_same(&found, &opened) => return Ok(()),
+            (Ok(found), Ok(opened)) if is_same_file(&found, &opened) => return Ok(()),
             (Ok(_), Ok(_)) => FileError::Replaced { path: path() },
             (Err(source), _) | (_, Err(source)) => FileError::Io {
                 action: "find directory",
@@ -452,7 +450,7 @@ impl Directory {
         })
     }
 
-    fn not_synced(&self, source: Errno) -> StoreError {
+    fn sync_error(&self, source: Errno) -> StoreError {
         let path = self.path.clone();
         self.unreachable(FileError::NotSynced { path, source })
     }
@@ -472,11 +470,11 @@ impl Directory {
     }
 }
 
-fn is_same(one: &Metadata, other: &Metadata) -> bool {
+fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
     (one.dev(), one.ino()) == (other.dev(), other.ino())
 }
 
-/// Whether the file system has no hard links at all, in contrast to a link that failed.
+/// Returns whether `error` means that the file system doesn't support hard links, as opposed to a single link failing.
 fn is_link_unsupported(error: Errno) -> bool {
     matches!(
         error,
@@ -484,14 +482,14 @@ fn is_link_unsupported(error: Errno) -> bool {
     )
 }
 
-/// Reads all of `file`; `None` if it is larger than a stored value may be.
+/// Reads all of `file`. Returns `None` if it exceeds the maximum size of a stored value.
 fn read_bounded(file: File, found: &Metadata) -> io::Result<Option<SecretBytes>> {
     let expected = usize::try_from(found.len()).unwrap_or(usize::MAX);
     if expected > STORED_VALUE_BYTES_MAX {
         return Ok(None);
     }
-    // Large enough from the start: a buffer that grows leaves copies of the secret behind. If the
-    // file grows meanwhile, the rest is detected by one more byte than expected.
+    // Allocate only once, because a growing buffer would leave copies of the secret in memory. The extra byte detects a
+    // file that grows during the read.
     let mut content = Vec::with_capacity(expected + 1);
     let limit = u64::try_from(expected)
         .unwrap_or(u64::MAX)

@@ -1,39 +1,41 @@
-//! Keys as files under a master key, interchangeable with the original's `encryptedfs` keystore.
+//! Keystore that stores each key in a file, encrypted with a master key. Compatible with the `encryptedfs` keystore of
+//! MinIO KES.
 //!
-//! A file is the raw sealed stored text. Its associated data is `name=<key name>`, so that a file
-//! that was renamed or copied does not open.
+//! A file contains the raw ciphertext of the stored value. The associated data is `name=<key name>`, so a renamed or
+//! copied file fails to decrypt.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::command::{ChangeOutcome, KeyCommand};
 pub use super::directory::OpenError;
 use super::directory::{Directory, FileError};
-use super::fs::Files;
-use super::{KeyStore, Page, StoreDescription, StoreError, StoreFuture};
+use super::fs::AsyncDirectory;
+use super::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 use crate::base::name::KeyName;
 use crate::base::secret::{Key256, SecretBytes};
 use crate::crypto::cipher::{Cipher, SecretKey};
 use crate::crypto::key_version::KeyVersion;
 use crate::crypto::random;
 
-/// A store of sealed files.
+/// Keystore of encrypted files.
 pub struct EncryptedFsStore {
-    files: Files,
+    files: AsyncDirectory,
     master_key: SecretKey,
-    /// For messages.
+    /// Path of the master key file, for error messages.
     master_key_path: PathBuf,
 }
 
 impl EncryptedFsStore {
-    /// Opens the store in the directory `path`, and creates that with its parents if need be.
-    /// The file at `master_key_path` holds exactly 32 raw bytes. Blocks.
+    /// Opens the keystore in the directory `path`, creating it and its parents if necessary. The master key file must
+    /// contain exactly 32 raw bytes. This function blocks.
     ///
     /// # Errors
     ///
-    /// [`OpenError`] if the directory cannot be had, or the cipher or the master key is invalid, or is not the one
-    /// that the keys there were written with: new ones would be lost with the next right start.
+    /// [`OpenError`] if the directory can't be opened, or if the cipher or master key is invalid or doesn't match the
+    /// existing keys. Keys written with the wrong master key would be unreadable after a restart with the right one.
     pub fn open(path: &Path, master_key_path: &Path, cipher: &str) -> Result<Self, OpenError> {
         let directory = Directory::open(path, "efs")?;
         let Some(parsed) = Cipher::parse(cipher) else {
@@ -45,13 +47,13 @@ impl EncryptedFsStore {
         let store = Self {
             master_key: SecretKey::new(parsed, key),
             master_key_path: master_key_path.unwrap_or_default(),
-            files: Files::new(directory),
+            files: AsyncDirectory::new(directory),
         };
-        store.ensure_opens()?;
+        store.ensure_keys_decrypt()?;
         Ok(store)
     }
 
-    /// Checks what [`Self::open`] needs beside the directory. Blocks.
+    /// Validates the cipher and master key without opening the key directory. This function blocks.
     ///
     /// # Errors
     ///
@@ -64,11 +66,11 @@ impl EncryptedFsStore {
         read_master_key(path, cipher).map(drop)
     }
 
-    /// Fails if there are keys, and none of them opens.
-    fn ensure_opens(&self) -> Result<(), OpenError> {
+    /// Fails if the directory contains keys and none of them can be decrypted.
+    fn ensure_keys_decrypt(&self) -> Result<(), OpenError> {
         let directory = self.files.directory();
         let is_closed_to = |key: &SecretKey| {
-            directory.has_only_others(|name, value| {
+            directory.has_only_unrecognized_keys(|name, value| {
                 let data = format!("name={name}");
                 key.open(value, data.as_bytes()).is_ok()
             })
@@ -90,7 +92,7 @@ impl EncryptedFsStore {
                 written: other.as_str(),
             });
         }
-        if !directory.has_only_others(|_, value| KeyVersion::decode(value).is_ok()) {
+        if !directory.has_only_unrecognized_keys(|_, value| KeyVersion::decode(value).is_ok()) {
             return Err(OpenError::NotEncrypted { path });
         }
         Err(OpenError::OtherMasterKey {
@@ -138,15 +140,14 @@ impl KeyStore for EncryptedFsStore {
         }
     }
 
-    fn has_atomic_create(&self) -> bool {
-        true
+    fn properties(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            ignores_case: self.files.ignores_case(),
+            ..KeystoreGuarantees::STRICT
+        }
     }
 
-    fn ignores_case(&self) -> bool {
-        self.files.ignores_case()
-    }
-
-    fn files(&self) -> Option<&Files> {
+    fn files(&self) -> Option<&AsyncDirectory> {
         Some(&self.files)
     }
 
@@ -154,11 +155,10 @@ impl KeyStore for EncryptedFsStore {
         Box::pin(self.files.status())
     }
 
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        Box::pin(async move {
-            let sealed = self.seal(name, &value)?;
-            self.files.create(name, sealed).await
-        })
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        let create =
+            |name, value| async move { self.files.create(name, self.seal(name, &value)?).await };
+        command.create_or_delete(self, create, |name| self.files.delete(name))
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
@@ -168,10 +168,6 @@ impl KeyStore for EncryptedFsStore {
                 .open(sealed.expose(), &associated_data(name))
                 .map_err(|_| self.not_authentic(name))
         })
-    }
-
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        Box::pin(self.files.delete(name))
     }
 
     fn list<'a>(
@@ -188,12 +184,13 @@ impl KeyStore for EncryptedFsStore {
     }
 }
 
-/// What binds a file to its name.
+/// Returns the associated data that binds a file's ciphertext to the key name.
 fn associated_data(name: KeyName<'_>) -> Vec<u8> {
     format!("name={name}").into_bytes()
 }
 
-/// Reads the master key. The file must have exactly 32 bytes, as for the original; `cipher` is for the message.
+/// Reads the master key. As in MinIO KES, the file must be exactly 32 bytes long. `cipher` is only used in the error
+/// message.
 fn read_master_key(path: &Path, cipher: &str) -> Result<Key256, OpenError> {
     let unreadable = |source| OpenError::MasterKeyUnreadable {
         path: path.to_owned(),
@@ -208,7 +205,8 @@ fn read_master_key(path: &Path, cipher: &str) -> Result<Key256, OpenError> {
         Err(source) => return Err(unreadable(source)),
     };
     let length = file.metadata().map_or(0, |metadata| metadata.len());
-    // Enough for a key in any other form. Room for more than that keeps the buffer where it is.
+    // 128 bytes are enough for a key in any encoding. The spare capacity prevents a reallocation, which would leave a
+    // copy of the key in memory.
     let mut bytes = Vec::with_capacity(256);
     let read = file.take(128).read_to_end(&mut bytes);
     let bytes = SecretBytes::new(bytes);
@@ -217,12 +215,13 @@ fn read_master_key(path: &Path, cipher: &str) -> Result<Key256, OpenError> {
         cipher: cipher.to_owned(),
         path: path.to_owned(),
         bytes: length.max(read as u64),
-        hint: conversion(bytes.expose()),
+        hint: conversion_hint(bytes.expose()),
     })
 }
 
-/// How to make a master key of what is one in another form.
-fn conversion(file: &[u8]) -> &'static str {
+/// Returns a hint for fixing a master key file that is hex-encoded, base64-encoded or has a trailing newline. Returns
+/// an empty string for any other content.
+fn conversion_hint(file: &[u8]) -> &'static str {
     let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
     let text = file.trim_ascii_end();
     let line = file.strip_suffix(b"\n").unwrap_or(file);

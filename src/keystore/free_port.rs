@@ -1,4 +1,4 @@
-//! Ports for real servers that tests start.
+//! Reserves ports for the real servers that tests start.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -6,13 +6,16 @@ use tokio::net::TcpSocket;
 
 use super::fakes::server::FakeServer;
 
-/// For as long as the tests run: whoever asks a server that has ended must find nobody, not that of another test.
-static HELD: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
+/// Sockets that keep ports reserved until the test process exits. Otherwise a client could reach another test's server
+/// after its own has stopped.
+static RESERVED_SOCKETS: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
 
-/// A port of this host that nobody else gets.
+/// Returns a local port that no other test will get.
 pub(super) fn free_port() -> u16 {
-    let (socket, address) = FakeServer::hold_address();
-    let mut held = HELD.lock().unwrap_or_else(PoisonError::into_inner);
+    let (socket, address) = FakeServer::reserve_address();
+    let mut held = RESERVED_SOCKETS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
     held.push(socket);
     address.port()
 }

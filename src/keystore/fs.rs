@@ -1,6 +1,6 @@
-//! Keys as plain files, interchangeable with the original's `fs` keystore.
+//! Keystore that stores each key in an unencrypted file. Compatible with the `fs` keystore of MinIO KES.
 //!
-//! The content of a file is the stored text, without a newline.
+//! A file contains the encoded key, without a trailing newline.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,35 +8,40 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::command::{ChangeOutcome, KeyCommand};
 use super::directory::Directory;
 pub use super::directory::OpenError;
-use super::{KeyStore, Page, StoreDescription, StoreError, StoreFuture};
-use crate::base::limits::{FILE_OPERATIONS_MAX, FILE_OPERATIONS_WAITING_MAX};
+use super::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
+use crate::base::limits::FILE_OPERATIONS_WAITING_MAX;
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
+use crate::base::task;
 use crate::crypto::key_version::KeyVersion;
 
-/// A store of plain files.
+/// Maximum number of concurrent file operations of each kind: reads, changes, listings and probes. The total stays well
+/// below the 512 threads of the blocking pool.
+const FILE_OPERATIONS_MAX: usize = 64;
+
+/// Keystore that stores keys in unencrypted files.
 pub struct FsStore {
-    files: Files,
+    files: AsyncDirectory,
 }
 
 impl FsStore {
-    /// Opens the store in the directory `path`, and creates that with its parents if need be.
-    /// Blocks.
+    /// Opens the keystore in the directory `path`, creating it and its parents if necessary. This function blocks.
     ///
     /// # Errors
     ///
-    /// [`OpenError`] if `path` is no directory and cannot become one, or has encrypted keys only.
+    /// [`OpenError`] if the directory can't be opened or created, or if it contains only encrypted keys.
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         let directory = Directory::open(path, "fs")?;
         let is_ours =
             |_: &str, value: &[u8]| KeyVersion::decode(value).is_ok() || !is_sealed(value);
-        if directory.has_only_others(is_ours) {
+        if directory.has_only_unrecognized_keys(is_ours) {
             let path = directory.path().to_owned();
             return Err(OpenError::Encrypted { path });
         }
-        let files = Files::new(directory);
+        let files = AsyncDirectory::new(directory);
         Ok(Self { files })
     }
 }
@@ -49,15 +54,14 @@ impl KeyStore for FsStore {
         }
     }
 
-    fn has_atomic_create(&self) -> bool {
-        true
+    fn properties(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            ignores_case: self.files.ignores_case(),
+            ..KeystoreGuarantees::STRICT
+        }
     }
 
-    fn ignores_case(&self) -> bool {
-        self.files.ignores_case()
-    }
-
-    fn files(&self) -> Option<&Files> {
+    fn files(&self) -> Option<&AsyncDirectory> {
         Some(&self.files)
     }
 
@@ -65,16 +69,13 @@ impl KeyStore for FsStore {
         Box::pin(self.files.status())
     }
 
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        Box::pin(self.files.create(name, value))
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        let create = |name, value| self.files.create(name, value);
+        command.create_or_delete(self, create, |name| self.files.delete(name))
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         Box::pin(self.files.get(name))
-    }
-
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        Box::pin(self.files.delete(name))
     }
 
     fn list<'a>(
@@ -91,41 +92,40 @@ impl KeyStore for FsStore {
     }
 }
 
-/// Whether `value` can be what `encryptedfs` writes. What this store writes is text.
+/// Returns whether `value` may have been written by `encryptedfs`. The `fs` keystore writes only ASCII.
 fn is_sealed(value: &[u8]) -> bool {
     !value.is_ascii()
 }
 
-/// A `Directory` for async callers: its work is done on the blocking pool, a bounded number of
-/// operations at a time.
+/// Async wrapper of `Directory`. Runs a bounded number of operations at a time on the blocking pool.
 ///
-/// Each kind of operation has permits and waiters of its own, so that one kind that is slow or much
-/// asked for, such as the listing of a large directory, does not keep the others from their work.
+/// Each kind of operation has its own limit and queue, so that slow or frequent operations of one kind, such as
+/// listings of a large directory, don't starve the other kinds.
 ///
-/// An operation that began runs to its end, whether or not its caller still waits.
-pub struct Files {
+/// An operation that has started runs to completion, even if its caller is cancelled.
+pub struct AsyncDirectory {
     directory: Arc<Directory>,
-    reads: Lane,
-    changes: Lane,
-    listings: Lane,
-    probes: Lane,
+    reads: OperationLimiter,
+    changes: OperationLimiter,
+    listings: OperationLimiter,
+    probes: OperationLimiter,
 }
 
-/// The operations of one kind.
-struct Lane {
-    /// Of those under way and those that wait.
+/// Concurrency limits for one kind of operation.
+struct OperationLimiter {
+    /// Limits the total number of running and queued operations.
     places: Arc<Semaphore>,
-    /// Of those under way.
+    /// Limits the number of running operations.
     permits: Arc<Semaphore>,
 }
 
-/// The right to run one operation.
-struct Turn {
+/// Permit to run one operation.
+struct OperationPermit {
     _place: OwnedSemaphorePermit,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Lane {
+impl OperationLimiter {
     fn new() -> Self {
         let places = FILE_OPERATIONS_MAX + FILE_OPERATIONS_WAITING_MAX;
         Self {
@@ -134,9 +134,9 @@ impl Lane {
         }
     }
 
-    /// Waits for a permit; refuses at once if too many wait already. Dropped while it waits, it
-    /// gives its place back.
-    async fn turn(&self, store: &'static str) -> Result<Turn, StoreError> {
+    /// Waits for a permit. Fails immediately if too many operations are already waiting. Cancelling the wait frees its
+    /// place in the queue.
+    async fn acquire_permit(&self, store: &'static str) -> Result<OperationPermit, StoreError> {
         let place = Arc::clone(&self.places)
             .try_acquire_owned()
             .map_err(|_full| StoreError::Overloaded { store })?;
@@ -145,21 +145,21 @@ impl Lane {
             store,
             source: closed.into(),
         })?;
-        Ok(Turn {
+        Ok(OperationPermit {
             _place: place,
             _permit: permit,
         })
     }
 }
 
-impl Files {
+impl AsyncDirectory {
     pub(super) fn new(directory: Directory) -> Self {
         Self {
             directory: Arc::new(directory),
-            reads: Lane::new(),
-            changes: Lane::new(),
-            listings: Lane::new(),
-            probes: Lane::new(),
+            reads: OperationLimiter::new(),
+            changes: OperationLimiter::new(),
+            listings: OperationLimiter::new(),
+            probes: OperationLimiter::new(),
         }
     }
 
@@ -167,7 +167,7 @@ impl Files {
         self.path().display().to_string()
     }
 
-    /// What is behind it, for work that may block.
+    /// Returns the underlying directory, whose methods block.
     pub(super) fn directory(&self) -> &Directory {
         &self.directory
     }
@@ -226,49 +226,52 @@ impl Files {
         .await
     }
 
-    /// Leaves a mark that only who sees the same directory can find, and tells its name; `None` where nothing can
-    /// be written.
-    pub async fn leave_mark(&self) -> Option<String> {
-        let left = self.run(&self.probes, |directory| Ok(directory.leave_mark()));
+    /// Creates a marker file, which other nodes look for to check that they see the same directory. Returns its name,
+    /// or `None` if the file can't be written.
+    pub async fn create_marker(&self) -> Option<String> {
+        let left = self.run(&self.probes, |directory| Ok(directory.create_marker()));
         left.await.ok().flatten()
     }
 
-    /// Whether that mark is here.
+    /// Returns whether the marker file `mark` exists in this directory.
     ///
     /// # Errors
     ///
-    /// [`StoreError`] if the directory cannot be asked.
-    pub async fn has_mark(&self, mark: &str) -> Result<bool, StoreError> {
+    /// [`StoreError`] if the directory can't be accessed.
+    pub async fn has_marker(&self, mark: &str) -> Result<bool, StoreError> {
         let mark = mark.to_owned();
-        self.run(&self.probes, move |directory| directory.has_mark(&mark))
+        self.run(&self.probes, move |directory| directory.has_marker(&mark))
             .await
     }
 
-    /// Removes a mark. Left where it is, it does no harm.
-    pub async fn remove_mark(&self, mark: String) {
+    /// Removes a marker file. Ignores errors, because a leftover marker file is harmless.
+    pub async fn remove_marker(&self, mark: String) {
         let removed = self.run(&self.probes, move |directory| {
-            directory.remove_mark(&mark);
+            directory.remove_marker(&mark);
             Ok(())
         });
         let _ = removed.await;
     }
 
-    /// Whether another process has removed or replaced a key that was read here since this was asked last.
-    pub async fn has_lost_any(&self) -> bool {
-        let lost = self.run(&self.probes, |directory| Ok(directory.has_lost_any()));
+    /// Returns whether another process has removed or replaced a key file since the last call. Only covers files that
+    /// this server has read.
+    pub async fn has_external_removals(&self) -> bool {
+        let lost = self.run(&self.probes, |directory| {
+            Ok(directory.has_external_removals())
+        });
         lost.await.unwrap_or(false)
     }
 
     async fn run<T: Send + 'static>(
         &self,
-        lane: &Lane,
+        lane: &OperationLimiter,
         operation: impl FnOnce(&Directory) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let store = self.store();
-        let turn = lane.turn(store).await?;
+        let turn = lane.acquire_permit(store).await?;
         let directory = Arc::clone(&self.directory);
-        let task = tokio::task::spawn_blocking(move || {
-            // The turn belongs to the work, not to the caller, who may be gone.
+        let task = task::spawn_blocking(move || {
+            // Hold the permit in the blocking task, which keeps running if the caller is cancelled.
             let _turn = turn;
             operation(&directory)
         });
@@ -302,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn shows_the_path_from_the_root_on() {
+    fn the_description_shows_the_absolute_path() {
         let root = tempfile::tempdir().expect("a directory");
         let path = root.path().join("./x/../keys");
         std::fs::create_dir(root.path().join("x")).expect("a directory");
@@ -325,27 +328,27 @@ mod tests {
         // One poll starts the work on the blocking pool.
         assert!(!contract::is_ready(&mut create).await);
         drop(create);
-        // The permits are all back as soon as the work is done.
+        // Acquiring all permits waits until the create has finished.
         drop(occupy(&store.files.changes).await);
         let value = store.get(name).await.expect("a key");
         assert_eq!(value.expose(), [7; 4096]);
     }
-    /// All permits of a kind: as many operations are under way.
-    async fn occupy(lane: &Lane) -> OwnedSemaphorePermit {
+    /// Takes all permits from the queue, as if the maximum number of operations were running.
+    async fn occupy(lane: &OperationLimiter) -> OwnedSemaphorePermit {
         let all = u32::try_from(FILE_OPERATIONS_MAX).expect("a small number");
         let permits = Arc::clone(&lane.permits).acquire_many_owned(all).await;
         permits.expect("the semaphore is open")
     }
 
     #[tokio::test]
-    async fn what_waits_is_bounded_and_the_rest_is_refused_at_once() {
+    async fn operations_beyond_the_queue_limit_are_rejected_immediately() {
         let root = tempfile::tempdir().expect("a directory");
         let store = FsStore::open(root.path()).expect("a store");
         let name = KeyName::parse("key").expect("a name");
         let busy = occupy(&store.files.reads).await;
-        // Operations under way have a place each as well.
-        let under_way = u32::try_from(FILE_OPERATIONS_MAX).expect("a small number");
-        let places = store.files.reads.places.try_acquire_many(under_way);
+        // Running operations also count toward the queue limit.
+        let in_progress = u32::try_from(FILE_OPERATIONS_MAX).expect("a small number");
+        let places = store.files.reads.places.try_acquire_many(in_progress);
         let places = places.expect("nobody waits");
         let mut waiting = Vec::new();
         for _ in 0..FILE_OPERATIONS_WAITING_MAX {
@@ -356,7 +359,7 @@ mod tests {
         let refused = store.get(name).await.err().expect("refused");
         assert!(matches!(refused, StoreError::Overloaded { .. }));
         assert_eq!(refused.to_string(), "fs: too many concurrent operations");
-        // Who gives up makes room, and who stays gets an answer.
+        // A cancelled operation frees its place in the queue, and the remaining operations complete.
         drop(waiting.pop());
         let mut last = store.get(name);
         assert!(!contract::is_ready(&mut last).await);

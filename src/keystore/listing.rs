@@ -1,26 +1,25 @@
-//! Cuts one page out of all the names that a store has. Pure.
+//! Selects one page from a keystore's complete list of names. Does no I/O.
 
 use std::collections::BTreeSet;
 
 use super::Page;
-use crate::base::name::is_note;
+use crate::base::name::is_metadata_entry;
 
-/// Sorts `names` bytewise and returns those that start with `prefix` and are not less than
-/// `start`, at most `limit` of them. [`Page::next`] is the first name that did not fit.
+/// Returns the first `limit` names, in bytewise order, that start with `prefix` and are not less than `start`.
+/// [`Page::next`] is the first name that did not fit.
 ///
-/// Unlike the original's helper it is complete: no cap besides `limit`, and the continuation works
-/// for every prefix.
+/// Unlike in MinIO KES, `limit` is the only cap, and continuation works for every prefix.
 pub fn page(
     names: impl IntoIterator<Item = String>,
     prefix: &str,
     start: Option<&str>,
     limit: usize,
 ) -> Page {
-    // The first names so far: those that fit, and one more. The rest is neither kept nor sorted.
+    // Keep only the smallest `limit + 1` names, to avoid storing and sorting all of them.
     let mut first = BTreeSet::new();
     for name in names {
         let is_beyond = first.len() > limit && first.last().is_some_and(|last| name > *last);
-        if is_beyond || !belongs(&name, prefix, start) {
+        if is_beyond || !belongs_to_listing(&name, prefix, start) {
             continue;
         }
         first.insert(name);
@@ -38,9 +37,10 @@ pub fn page(
     }
 }
 
-/// Whether `name` belongs to a listing of `prefix` that begins at `start`. Notes of the store on itself never do.
-pub fn belongs(name: &str, prefix: &str, start: Option<&str>) -> bool {
-    name.starts_with(prefix) && start.is_none_or(|start| name >= start) && !is_note(name)
+/// Returns whether `name` matches `prefix` and doesn't sort before `start`. Always false for the keystore's internal
+/// metadata entries (notes).
+pub fn belongs_to_listing(name: &str, prefix: &str, start: Option<&str>) -> bool {
+    name.starts_with(prefix) && start.is_none_or(|start| name >= start) && !is_metadata_entry(name)
 }
 
 #[cfg(test)]
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_sorted_bytewise_and_none_is_there_twice() {
+    fn names_are_sorted_bytewise_without_duplicates() {
         let page = page(owned(&["b", "_a", "a", "B", "a-1", "a"]), "", None, 100);
         assert_eq!(page.names, owned(&["B", "_a", "a", "a-1", "b"]));
         assert_eq!(page.next, None);
@@ -78,14 +78,14 @@ mod tests {
     }
 
     #[test]
-    fn notes_on_the_store_are_no_keys() {
+    fn metadata_entries_are_not_listed() {
         let note = crate::base::name::KeyName::MOVED.as_str();
         let page = page(owned(&["kes-1", note]), "kes", None, 9);
         assert_eq!(page.names, owned(&["kes-1"]));
     }
 
     #[test]
-    fn nothing_fits_into_an_empty_page() {
+    fn a_limit_of_zero_gives_an_empty_page() {
         let page = page(owned(&["b", "a"]), "", None, 0);
         assert_eq!((page.names, page.next), (vec![], Some("a".to_owned())));
     }

@@ -1,27 +1,27 @@
-//! Keys in memory, for tests of what is in front of a keystore.
+//! In-memory keystore for testing the code that uses a keystore.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::versions::{
-    DeletedKey, KeyChange, KeyVersions, MemberCheck, NotRotatable, Restore, StoredKey,
-    StoredVersion, VersionState, too_many,
+use super::command::{Change, ChangeOutcome, KeyCommand};
+use super::versions::{StoredKey, StoredVersion, VersionState, too_many_versions};
+use super::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing,
 };
-use super::{KeyStore, Page, StoreDescription, StoreError, StoreFuture, listing};
 use crate::base::clock::Timestamp;
 use crate::base::limits::KEY_VERSIONS_MAX;
-use crate::base::name::{KeyName, is_note};
+use crate::base::name::{KeyName, is_metadata_entry};
 use crate::base::secret::SecretBytes;
 use crate::crypto::version_mark::FIRST_VERSION;
 
 const KIND: &str = "In Memory";
 
-/// The latency that the status of this store names.
+/// Fixed latency that `status` reports.
 const LATENCY: Duration = Duration::from_millis(1);
 
-/// A volatile store.
+/// Keystore that keeps its keys in memory only.
 #[derive(Default)]
 pub(crate) struct MemoryStore {
     entries: Mutex<BTreeMap<String, StoredKey>>,
@@ -29,12 +29,13 @@ pub(crate) struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// An empty store.
+    /// Creates an empty keystore.
     pub(crate) fn new() -> Self {
         Self::default()
     }
 
-    /// An empty store that ignores the case of names, as Azure Key Vault does. Listings show the first spelling.
+    /// Creates an empty keystore with case-insensitive names, like Azure Key Vault. Listings show the spelling that a
+    /// key was created with.
     pub(crate) fn ignoring_case() -> Self {
         Self {
             ignores_case: true,
@@ -57,13 +58,13 @@ impl MemoryStore {
             .to_owned()
     }
 
-    /// Number of entries, including the keystore's notes on itself.
+    /// Returns the number of entries, including internal metadata entries (notes).
     pub(crate) fn entry_count(&self) -> usize {
         self.entries().len()
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<String, StoredKey>> {
-        // No operation leaves the map half-changed, so that a poisoned lock does no harm.
+        // Ignore poisoning: no operation leaves the map inconsistent.
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -85,7 +86,7 @@ impl MemoryStore {
         let latest = key.later.last().map_or(FIRST_VERSION, |last| last.number);
         let number = latest.saturating_add(1);
         if number > KEY_VERSIONS_MAX {
-            return Err(too_many(KIND));
+            return Err(too_many_versions(KIND));
         }
         key.later.push(StoredVersion {
             number,
@@ -104,7 +105,7 @@ impl MemoryStore {
             .range::<str, _>((Bound::Included(first), Bound::Unbounded))
             .map(|(name, _)| name)
             .take_while(|name| name.starts_with(prefix))
-            .filter(|name| !is_note(name))
+            .filter(|name| !is_metadata_entry(name))
             .take(limit.saturating_add(1))
             .cloned();
         listing::page(names, prefix, start, limit)
@@ -119,24 +120,46 @@ impl KeyStore for MemoryStore {
         }
     }
 
-    fn has_atomic_create(&self) -> bool {
+    fn properties(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            ignores_case: self.ignores_case,
+            ..KeystoreGuarantees::STRICT
+        }
+    }
+
+    fn has_versions(&self) -> bool {
         true
     }
 
-    fn ignores_case(&self) -> bool {
-        self.ignores_case
-    }
-
-    fn versions(&self) -> Option<&dyn KeyVersions> {
-        Some(self)
+    fn get_all<'a>(&'a self, name: KeyName<'a>, _wanted: u32) -> StoreFuture<'a, StoredKey> {
+        Box::pin(async move {
+            let name = self.spelling(name);
+            let key = self.entries().get(&name).cloned();
+            key.ok_or(StoreError::NotFound)
+        })
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {
         Box::pin(async { Ok(LATENCY) })
     }
 
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        Box::pin(async move { self.insert(name, value) })
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        if let Change::Rotate(value) = &command.change {
+            return Box::pin(async {
+                let version = self.add_version(command.name(), value.clone())?;
+                Ok(ChangeOutcome {
+                    version,
+                    ..ChangeOutcome::default()
+                })
+            });
+        }
+        let create = |name, value| async move { self.insert(name, value) };
+        let delete = |name| async move {
+            let name = self.spelling(name);
+            let removed = self.entries().remove(&name);
+            removed.map(drop).ok_or(StoreError::NotFound)
+        };
+        command.create_or_delete(self, create, delete)
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
@@ -145,14 +168,6 @@ impl KeyStore for MemoryStore {
             let entries = self.entries();
             let key = entries.get(&name);
             key.map(|key| key.value.clone()).ok_or(StoreError::NotFound)
-        })
-    }
-
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        Box::pin(async move {
-            let name = self.spelling(name);
-            let removed = self.entries().remove(&name);
-            removed.map(drop).ok_or(StoreError::NotFound)
         })
     }
 
@@ -170,58 +185,16 @@ impl KeyStore for MemoryStore {
     }
 }
 
-impl KeyVersions for MemoryStore {
-    fn get_all<'a>(&'a self, name: KeyName<'a>, _wanted: u32) -> StoreFuture<'a, StoredKey> {
-        Box::pin(async move {
-            let name = self.spelling(name);
-            let key = self.entries().get(&name).cloned();
-            key.ok_or(StoreError::NotFound)
-        })
-    }
-
-    fn rotate<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, u32> {
-        Box::pin(async move { self.add_version(name, value) })
-    }
-
-    fn change<'a>(&'a self, _name: KeyName<'a>, _change: KeyChange) -> StoreFuture<'a, ()> {
-        Box::pin(async { Err(NotRotatable::one_version(KIND)) })
-    }
-
-    fn delete_restorable<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, u32> {
-        Box::pin(async { Err(NotRotatable::one_version(KIND)) })
-    }
-
-    fn deleted<'a>(
-        &'a self,
-        _prefix: &'a str,
-        _start: Option<&'a str>,
-        _limit: usize,
-    ) -> StoreFuture<'a, (Vec<DeletedKey>, Option<String>)> {
-        Box::pin(async { Err(NotRotatable::one_version(KIND)) })
-    }
-
-    fn restore<'a>(&'a self, _name: KeyName<'a>, _id: u128, _how: Restore) -> StoreFuture<'a, ()> {
-        Box::pin(async { Err(NotRotatable::one_version(KIND)) })
-    }
-
-    fn purge<'a>(
-        &'a self,
-        _name: KeyName<'a>,
-        _id: u128,
-        _check: MemberCheck,
-    ) -> StoreFuture<'a, Vec<String>> {
-        Box::pin(async { Err(NotRotatable::one_version(KIND)) })
-    }
-
-    fn erase<'a>(
-        &'a self,
-        _name: KeyName<'a>,
-        _number: u32,
-        _check: MemberCheck,
-    ) -> StoreFuture<'a, Vec<String>> {
-        Box::pin(async { Err(NotRotatable::one_version(KIND)) })
+/// Shorthand for tests of keystores with versions.
+pub(crate) trait Rotate: KeyStore {
+    /// Adds a version with `value` to the key `name`, and returns the new version number.
+    async fn rotate(&self, name: KeyName<'_>, value: SecretBytes) -> Result<u32, StoreError> {
+        let command = KeyCommand::new(name, Change::Rotate(value));
+        Ok(self.change(&command).await?.version)
     }
 }
+
+impl<S: KeyStore> Rotate for S {}
 
 #[cfg(test)]
 mod tests {
@@ -264,6 +237,6 @@ mod tests {
         store.delete(name).await.expect("deleted");
         store.create(name, value("new")).await.expect("created");
         let key = store.get_all(name, 3).await.expect("a key");
-        assert!(key.later.is_empty() && !key.has(3));
+        assert!(key.later.is_empty() && !key.has_version(3));
     }
 }

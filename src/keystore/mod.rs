@@ -1,13 +1,13 @@
-//! Where keys are kept. The trait, the written contract, and the stores themselves.
+//! The `KeyStore` trait, its contract and its implementations.
 //!
-//! A store keeps opaque values under names. Values are what [`crate::crypto::key_version`] encodes,
-//! the same text in every store, so that stores are interchangeable with each other and with the
-//! original's.
+//! A keystore maps names to opaque values. The values are encoded by [`crate::crypto::key_version`] and are the same
+//! text in every keystore, so keystores are interchangeable with each other and with those of MinIO KES.
 
 pub(crate) mod attempts;
 #[cfg(feature = "aws")]
 pub mod aws;
 pub mod azure;
+pub mod command;
 #[cfg(test)]
 pub(crate) mod contract;
 mod directory;
@@ -16,24 +16,25 @@ pub mod entrust;
 #[cfg(test)]
 pub(crate) mod fakes;
 #[cfg(test)]
-pub(crate) mod fault;
+pub(crate) mod fault_checks;
 #[cfg(test)]
-pub(crate) mod faults;
+pub(crate) mod fault_store;
 pub mod fortanix;
 #[cfg(test)]
 mod free_port;
 pub mod fs;
 #[cfg(feature = "gcp")]
 pub mod gcp;
-#[cfg(test)]
-pub(crate) mod interchange;
 pub mod kes;
 pub mod keysecure;
 pub mod listing;
 #[cfg(test)]
 pub(crate) mod memory;
+#[cfg(test)]
+pub(crate) mod minio_compatibility;
 #[cfg(feature = "pkcs11")]
 pub mod pkcs11;
+pub mod recent_uses;
 pub mod remote;
 pub mod replacement;
 pub mod rest;
@@ -48,98 +49,106 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
+use self::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
 use self::remote::CircuitView;
-use self::versions::KeyVersions;
+use self::versions::{DeletedPage, StoredKey, versions_unsupported};
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 
-/// A future of a store. Boxed: stores are off the hot path.
+/// Future of a keystore operation. Boxing is acceptable because keystores are not on the hot path.
 pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;
 
-/// Why a store could not do what it was asked.
+/// Error from a keystore operation.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// There is an entry under that name.
+    /// An entry with this name already exists.
     #[error("key already exists")]
     Exists,
-    /// There is no entry under that name, for certain.
+    /// The keystore confirmed that no entry with this name exists.
     #[error("key does not exist")]
     NotFound,
-    /// The entry was deleted, and the store still has it: until it is brought back there by other means, or gone
-    /// for good, it has no value, and its name stays taken. It can be neither read nor created. Whoever copies keys
-    /// may skip it.
+    /// The entry is soft-deleted. The key can't be read or recreated until the entry is recovered with the keystore's
+    /// own tools, or purged. Code that copies keys may skip it.
     #[error("{store}: {source}")]
     Deleted {
-        /// Short name of the store.
+        /// Short name of the keystore.
         store: &'static str,
-        /// How to bring it back, and how to free the name.
+        /// Explains how to recover the entry and how to free its name.
         source: Box<dyn std::error::Error + Send + Sync>,
-        /// Whether the store removes it by itself, so that the name gets free.
+        /// Whether the keystore eventually purges the entry by itself, which frees the name.
         frees_itself: bool,
     },
-    /// The store refuses a name that others may allow.
+    /// This keystore doesn't allow the name, although other keystores may.
     #[error("{store}: key name contains invalid character")]
     InvalidName {
-        /// Short name of the store.
+        /// Short name of the keystore.
         store: &'static str,
     },
-    /// There is an entry, and it does not open: it was tampered with, or written under another master key.
-    /// That is the fault of the store or of its configuration, never of a request.
+    /// The entry can't be decrypted: it was tampered with or encrypted with a different master key. The cause is always
+    /// the keystore or its configuration, never the request.
     #[error("{store}: {source}")]
     NotAuthentic {
-        /// Short name of the store.
+        /// Short name of the keystore.
         store: &'static str,
-        /// Which entry, and what it was to be opened with.
+        /// Describes which entry failed to decrypt, and with which key.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The store cannot be reached.
+    /// The keystore is unreachable.
     #[error("{store}: keystore unreachable: {source}")]
     Unreachable {
-        /// Short name of the store.
+        /// Short name of the keystore.
         store: &'static str,
-        /// What happened.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// A bound is reached. Nothing was done; the caller may try again.
+    /// Too many operations are in progress. The operation was not started, and the caller may retry.
     #[error("{store}: too many concurrent operations")]
     Overloaded {
-        /// Short name of the store.
+        /// Short name of the keystore.
         store: &'static str,
     },
-    /// There is no room for changes. Nothing was done; reads go on.
+    /// The keystore is out of disk space. The change was not made. Reads still work.
     #[error("{store}: out of disk space, writes rejected: {source}")]
     Full {
-        /// Short name of the store.
+        /// Short name of the keystore.
         store: &'static str,
-        /// Whose disk it is.
+        /// Describes which disk is full.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The store cannot answer at the moment, and will again: neither that something is there nor
-    /// that it is not can be known.
+    /// The keystore is temporarily unavailable. It is unknown whether the entry exists.
     #[error("{store}: {source}")]
     Unavailable {
-        /// Short name of the store.
+        /// Short name of the keystore.
         store: &'static str,
-        /// What happened.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The entry does not allow this as it is. The client is told why.
+    /// The current state of the key doesn't allow the operation. The message is sent to the client.
     #[error("{0}")]
     Refused(String),
-    /// The store cannot do this at all, as it is. The client is told why.
+    /// The central server (the KES server used as the keystore) rejected the client's input. Its response is forwarded
+    /// to the client.
+    #[error("rejected by the central server: {message}")]
+    RejectedByCentral {
+        /// HTTP status of the central server's response.
+        status: u16,
+        /// Error message in the central server's response.
+        message: String,
+    },
+    /// The keystore doesn't support the operation. The message is sent to the client.
     #[error("{store}: {source}")]
     Unsupported {
-        /// Short name of the store.
+        /// Short name of the keystore.
         store: &'static str,
-        /// What to do instead.
+        /// Explains what to do instead.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The store answered, but not with what was asked for.
+    /// The keystore returned an error or an unexpected response.
     #[error("{store}: {source}")]
     Failed {
-        /// Short name of the store.
+        /// Short name of the keystore.
         store: &'static str,
-        /// What happened.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
 }
@@ -147,16 +156,16 @@ pub enum StoreError {
 /// One page of a listing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Page {
-    /// Names, sorted bytewise, none twice.
+    /// Names in bytewise order, without duplicates.
     pub names: Vec<String>,
-    /// The first name that did not fit, if the page was cut short.
+    /// First name of the next page, or `None` if this is the last page.
     pub next: Option<String>,
 }
 
-/// What kind of store this is, for the start-up banner and for messages.
+/// Kind and location of a keystore, for the startup banner and messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoreDescription {
-    /// `Filesystem`, `In Memory`, ...
+    /// Display name of the keystore type, such as `Filesystem` or `In Memory`.
     pub kind: &'static str,
     /// Path or endpoint; empty if there is none.
     pub location: String,
@@ -171,94 +180,130 @@ impl fmt::Display for StoreDescription {
     }
 }
 
-/// The contract that every store fulfils; the suite in
-/// `contract.rs` tests it.
+/// Guarantees that differ between keystores.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KeystoreGuarantees {
+    /// Whether creation is atomic: if several processes create the same key concurrently, exactly one succeeds.
+    pub has_atomic_create: bool,
+    /// Whether key names are case-insensitive. `deny` rules and reserved names depend on this, so a wrapper must report
+    /// true if any keystore behind it does. The value never changes while the keystore is open.
+    pub ignores_case: bool,
+    /// Maximum delay before listings reflect a created or deleted key. Reads by name don't have this delay.
+    pub listing_lag: Duration,
+}
+
+impl KeystoreGuarantees {
+    /// Properties of a keystore with atomic creation, case-sensitive names and no listing lag.
+    pub const STRICT: Self = Self {
+        has_atomic_create: true,
+        ignores_case: false,
+        listing_lag: Duration::ZERO,
+    };
+}
+
+/// Common interface of all keystores. The suite in `contract.rs` tests its contract. Keystores on a remote service
+/// implement [`remote::RemoteStore`] instead.
 ///
-/// Every operation can be dropped at any await point without leaving a half-written entry: after a
-/// dropped `create` the entry is there as a whole, or not at all.
+/// Every operation is cancel-safe: after a dropped `create`, the entry exists either completely or not at all.
 ///
-/// What only one kind of store can do is no part of it: whoever needs that looks whether it is that kind, as
-/// [`kes::KesStore::of`] does.
+/// Features specific to one keystore are not part of this trait. Callers reach them by downcasting, for example with
+/// [`kes::KesStore::downcast`].
 pub trait KeyStore: Any + Send + Sync {
-    /// Kind and location.
+    /// Returns the kind and location of the keystore.
     fn describe(&self) -> StoreDescription;
 
-    /// Whether `create` is atomic: of several concurrent ones for one name, in whatever process,
-    /// exactly one succeeds.
-    fn has_atomic_create(&self) -> bool;
+    /// Returns what the keystore guarantees.
+    fn properties(&self) -> KeystoreGuarantees;
 
-    /// Whether names that differ only in upper and lower case are names of the same key. `deny` rules and reserved names
-    /// depend on it, so a wrapper returns true if a store behind it does. The answer never changes while the store is
-    /// open.
-    fn ignores_case(&self) -> bool;
-
-    /// Whether this process hears of keys that others delete, and forgets them.
-    fn tells_of_deletions(&self) -> bool {
+    /// Returns whether this process learns when other servers delete a key, so that it can evict the key from its
+    /// cache.
+    fn notifies_of_deletions(&self) -> bool {
         false
     }
 
-    /// The directory behind it, if it keeps keys in files.
-    fn files(&self) -> Option<&fs::Files> {
+    /// Returns the key directory, or `None` if the keystore is not file-based.
+    fn files(&self) -> Option<&fs::AsyncDirectory> {
         None
     }
 
-    /// The way to several versions of a key, if it keeps them.
-    fn versions(&self) -> Option<&dyn KeyVersions> {
-        None
+    /// Returns whether the keystore supports key versions and removed (restorable) keys.
+    fn has_versions(&self) -> bool {
+        false
     }
 
-    /// The time that the store takes to answer.
+    /// Checks that the keystore responds, and returns its latency.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Unreachable`] if it does not answer at all.
+    /// [`StoreError::Unreachable`] if the keystore doesn't respond.
     fn status(&self) -> StoreFuture<'_, Duration>;
 
-    /// Whether the service behind it is left alone for a while, for stores that do that.
+    /// Returns the state of the keystore's circuit breaker, or `None` if it has none.
     fn circuit(&self) -> Option<CircuitView> {
         None
     }
 
-    /// How long a listing may lack what was created, and have what was deleted. What is read by its name is not that late.
-    fn listing_lag(&self) -> Duration {
-        Duration::ZERO
+    /// Executes `command`. On success the change is durable.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::NotFound`] if the key doesn't exist and the keystore can tell; [`StoreError::Exists`] if a new or
+    /// restored key would replace another; [`StoreError::Refused`] if the state of the key doesn't allow the change;
+    /// [`StoreError::Unsupported`] if the keystore can't make such a change.
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome>;
+
+    /// Stores exactly `value` as the new key `name`. Shorthand for [`Self::change`]; don't override it.
+    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
+        let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Copied));
+        Box::pin(async move { self.change(&command).await.map(drop) })
     }
 
-    /// Stores `value` under `name` if there is no such entry. On success the entry is durable.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Exists`] if there is one; it stays as it is. [`StoreError::Deleted`] if one that was
-    /// deleted is in the way.
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()>;
+    /// Deletes the key `name`. Shorthand for [`Self::change`]; don't override it.
+    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
+        let command = KeyCommand::new(name, Change::Delete);
+        Box::pin(async move { self.change(&command).await.map(drop) })
+    }
 
-    /// The value under `name`, as it was stored.
+    /// Reads the value of `name`, exactly as it was stored.
     ///
     /// # Errors
     ///
-    /// [`StoreError::NotFound`] only if the absence is certain; [`StoreError::Deleted`] if the store keeps what
-    /// it was.
+    /// [`StoreError::NotFound`] only if the key certainly doesn't exist. [`StoreError::Deleted`] if the key was deleted
+    /// but the keystore retains it.
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes>;
 
-    /// Reads the value under `name` from the server that accepts changes. [`Self::get`] may ask a replica, which can still
-    /// have a key that was deleted a moment ago.
+    /// Reads the value of `name` from the primary server. In contrast, [`Self::get`] may read from a replica that still
+    /// has a recently deleted key.
     ///
     /// # Errors
     ///
-    /// As [`Self::get`]. [`StoreError::Unavailable`] if only replicas respond.
+    /// [`StoreError::Unavailable`] if only replicas respond, and any error of [`Self::get`].
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         self.get(name)
     }
 
-    /// Removes the entry. On success the removal is durable.
+    /// Reads all versions of the key `name`. If the requested version exists, the result is guaranteed to include it.
     ///
     /// # Errors
     ///
-    /// [`StoreError::NotFound`] if there is none, where the store can tell.
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()>;
+    /// Any error of [`Self::get`].
+    fn get_all<'a>(&'a self, name: KeyName<'a>, _wanted: u32) -> StoreFuture<'a, StoredKey> {
+        Box::pin(async move { self.get(name).await.map(StoredKey::from) })
+    }
 
-    /// The names that start with `prefix` and are not less than `start`, at most `limit` of them.
-    /// A listing that follows [`Page::next`] to its end sees every name that existed throughout.
+    /// Lists removed keys that can still be restored, with the same paging as [`Self::list`]. Removed keys with the
+    /// same name are never split across pages, so a page can exceed `limit`.
+    fn list_deleted<'a>(
+        &'a self,
+        _prefix: &'a str,
+        _start: Option<&'a str>,
+        _limit: usize,
+    ) -> StoreFuture<'a, DeletedPage> {
+        Box::pin(async { Err(versions_unsupported(self.describe().kind)) })
+    }
+
+    /// Lists at most `limit` names that start with `prefix` and are not less than `start`. A caller that follows
+    /// [`Page::next`] to the end sees every name that existed during the whole listing.
     fn list<'a>(
         &'a self,
         prefix: &'a str,
@@ -266,6 +311,6 @@ pub trait KeyStore: Any + Send + Sync {
         limit: usize,
     ) -> StoreFuture<'a, Page>;
 
-    /// Ends background tasks and connections. Later calls may fail.
+    /// Stops background tasks and closes connections. Later calls may fail.
     fn close(&self) -> StoreFuture<'_, ()>;
 }

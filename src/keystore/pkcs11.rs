@@ -1,4 +1,4 @@
-//! A key of a hardware security module (HSM) that wraps secrets of this server, by PKCS #11.
+//! Wraps this server's secrets with a key in a hardware security module (HSM), through PKCS #11.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,27 +20,28 @@ use tokio::time::timeout;
 use super::wrapping::WrappingKey;
 use super::{StoreError, StoreFuture};
 use crate::base::secret::{SecretBytes, SecretString};
+use crate::base::task;
 use crate::crypto::random;
 
 const STORE: &str = "pkcs11";
 
-/// An HSM may be on another machine.
+/// Timeout for one wrap or unwrap. It is long because the HSM may be on the network.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 const IV_BYTES: usize = 12;
 const TAG_BITS: u64 = 128;
 
-/// PINs that a token has rejected, as hashes with module and token. A token is locked after a few wrong ones, so none is
-/// sent twice.
+/// Hashes of rejected PINs, each combined with its module and token. A rejected PIN is never sent again, because a few
+/// wrong PINs lock the token.
 static WRONG_PINS: std::sync::Mutex<BTreeSet<[u8; 32]>> = std::sync::Mutex::new(BTreeSet::new());
 
-/// A process may have initialised a module once at a time. Who uses one takes turns.
-static TURN: Mutex<()> = Mutex::const_new(());
+/// Serializes all use of PKCS #11 modules, because a process can't initialize a module twice at the same time.
+static MODULE_LOCK: Mutex<()> = Mutex::const_new(());
 
-/// Where the key is.
+/// Location of the HSM key, and the PIN to access it.
 #[derive(Clone)]
 pub struct Pkcs11Config {
-    /// The library of the HSM's vendor.
+    /// Path of the HSM vendor's PKCS #11 library.
     pub module: PathBuf,
     /// Label of the token.
     pub token: String,
@@ -50,27 +51,27 @@ pub struct Pkcs11Config {
     pub key: String,
 }
 
-/// An AES key of an HSM.
+/// An AES key in an HSM.
 #[derive(Clone)]
 pub struct Pkcs11WrappingKey {
     config: Pkcs11Config,
 }
 
 impl Pkcs11WrappingKey {
-    /// The key that `config` names. Asks nobody yet.
+    /// Creates a handle for the key in `config`, without contacting the HSM.
     pub fn new(config: Pkcs11Config) -> Self {
         Self { config }
     }
 
-    /// Does `work` with the key, on a thread that may block.
+    /// Loads the module, logs in and runs `work` with the key, all on the blocking pool.
     async fn with_key(
         &self,
         work: impl FnOnce(&Session, ObjectHandle) -> Result<Vec<u8>, Error> + Send + 'static,
     ) -> Result<Vec<u8>, StoreError> {
         let key = self.clone();
         let done = async move {
-            let turn = TURN.lock().await;
-            let done = tokio::task::spawn_blocking(move || {
+            let turn = MODULE_LOCK.lock().await;
+            let done = task::spawn_blocking(move || {
                 let done = key.in_module(work);
                 drop(turn);
                 done
@@ -98,7 +99,7 @@ impl Pkcs11WrappingKey {
         let arguments = CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK);
         module.initialize(arguments).map_err(unavailable)?;
         let done = self.in_session(&module, work);
-        // Nobody is told anything by this.
+        // Ignore the error: it doesn't affect the result of the operation.
         let _ = module.finalize();
         done
     }

@@ -1,30 +1,37 @@
-//! Whether a keystore is the one that was used before, as far as its keys tell; nothing else can. A volume that is
-//! not mounted, a mistake in a path and another prefix all look like a new keystore.
+//! Checks that a newly configured keystore holds the same keys as the previous one.
+//!
+//! Only a key comparison can show this: an unmounted volume, a mistyped path and a wrong prefix all look like a new,
+//! empty keystore.
+
+use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::base::limits::{KEYS_COMPARED_MAX, STORE_COMPARE_TIMEOUT};
+use crate::base::limits::KEYS_COMPARED_MAX;
 use crate::base::name::KeyName;
-use crate::base::redaction::without_secrets;
+use crate::base::redaction::redact_urls;
 use crate::keystore::kes::KesStore;
 use crate::keystore::{KeyStore, StoreError};
 
-/// Another keystore would take the place of the one in use, without its keys.
+/// Timeout for each request when keystores are compared. After a timeout, the result counts as unknown.
+const STORE_COMPARE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Error returned if a newly configured keystore lacks keys that the current one has.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{next} {problem}; check its settings and whether its volume is mounted, then keep the \
      keystore in use or migrate the keys; if the keys are no longer needed, set \
      `allow_missing_keys: true` in the section `keystore`"
 )]
-pub struct LosesKeys {
-    /// Kind and location of the keystore.
+pub struct KeystoreMismatch {
+    /// Kind and location of the new keystore.
     next: String,
     problem: Problem,
 }
 
-impl LosesKeys {
-    /// What is wrong, without what to do about it.
-    pub fn fact(&self) -> String {
+impl KeystoreMismatch {
+    /// Describes how the keystores differ, without the troubleshooting advice.
+    pub fn problem_description(&self) -> String {
         format!("{} {}", self.next, self.problem)
     }
 }
@@ -41,65 +48,71 @@ enum Problem {
     Differs(String),
 }
 
-/// What a store says of something.
-pub(crate) enum Seen<T> {
+/// Result of a lookup in a keystore.
+pub(crate) enum LookupResult<T> {
     There(T),
-    /// For certain.
+    /// The keystore confirmed that the item doesn't exist.
     Absent,
-    /// It does not answer, or not in time, or must not.
+    /// The lookup failed, timed out or was denied. Holds the reason.
     Unknown(String),
 }
 
-impl<T> Seen<T> {
+impl<T> LookupResult<T> {
     pub(crate) async fn of(answer: impl Future<Output = Result<T, StoreError>>) -> Self {
         match timeout(STORE_COMPARE_TIMEOUT, answer).await {
             Ok(Ok(found)) => Self::There(found),
             Ok(Err(StoreError::NotFound)) => Self::Absent,
-            Ok(Err(error)) => Self::Unknown(without_secrets(&error.to_string())),
+            Ok(Err(error)) => Self::Unknown(redact_urls(&error.to_string())),
             Err(_elapsed) => Self::Unknown("timed out".to_owned()),
         }
     }
 }
 
-/// Whether `store` certainly has no keys. `names` may be there, and are looked for first: a listing can take long.
+/// Returns whether `store` is known to be empty. First looks up `names`, which are likely to exist, because a listing
+/// can be slow.
 pub(crate) async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> bool {
     for name in names.iter().take(KEYS_COMPARED_MAX) {
-        if KesStore::of(store).is_none()
-            && !matches!(Seen::of(store.get(*name)).await, Seen::Absent)
+        if KesStore::downcast(store).is_none()
+            && !matches!(
+                LookupResult::of(store.get(*name)).await,
+                LookupResult::Absent
+            )
         {
             return false;
         }
     }
-    matches!(some_names(store).await, Seen::Absent)
+    matches!(sample_names(store).await, LookupResult::Absent)
 }
 
-/// The first names in `store`.
-pub(crate) async fn some_names(store: &dyn KeyStore) -> Seen<Vec<String>> {
-    match Seen::of(store.list("", None, KEYS_COMPARED_MAX)).await {
-        Seen::There(page) if page.names.is_empty() => Seen::Absent,
-        Seen::There(page) => Seen::There(page.names),
-        Seen::Absent => Seen::Absent,
-        Seen::Unknown(reason) => Seen::Unknown(reason),
+/// Lists the first few names in `store`. An empty keystore yields `LookupResult::Absent`.
+pub(crate) async fn sample_names(store: &dyn KeyStore) -> LookupResult<Vec<String>> {
+    match LookupResult::of(store.list("", None, KEYS_COMPARED_MAX)).await {
+        LookupResult::There(page) if page.names.is_empty() => LookupResult::Absent,
+        LookupResult::There(page) => LookupResult::There(page.names),
+        LookupResult::Absent => LookupResult::Absent,
+        LookupResult::Unknown(reason) => LookupResult::Unknown(reason),
     }
 }
 
-/// Checks that `next` can take the place of `current`: it has the same keys, as far as some of them tell, or there
-/// are none. Those of `predefined` that it lacks would be created there.
+/// Checks that the keystore `next` can safely replace `current`.
+///
+/// This is the case if a sample of their keys matches, or if `current` is empty. No mismatch is tolerated for
+/// `predefined` keys, because the server would create missing ones in `next`.
 ///
 /// # Errors
 ///
-/// [`LosesKeys`] if it is another keystore.
-pub async fn ensure_successor(
+/// [`KeystoreMismatch`] if `next` appears to be a different keystore.
+pub async fn ensure_can_replace(
     current: &dyn KeyStore,
     next: &dyn KeyStore,
     predefined: &[KeyName<'_>],
-) -> Result<(), LosesKeys> {
-    let loses = |problem| LosesKeys {
-        next: without_secrets(&next.describe().to_string()),
+) -> Result<(), KeystoreMismatch> {
+    let loses = |problem| KeystoreMismatch {
+        next: redact_urls(&next.describe().to_string()),
         problem,
     };
-    // A central server does not show values.
-    let has_values = KesStore::of(current).is_none() && KesStore::of(next).is_none();
+    // A central server doesn't export key values.
+    let has_values = KesStore::downcast(current).is_none() && KesStore::downcast(next).is_none();
     if has_values {
         let names = &predefined[..predefined.len().min(KEYS_COMPARED_MAX)];
         let compared = compare(current, next, names).await;
@@ -110,21 +123,26 @@ pub async fn ensure_successor(
             return Ok(());
         }
     }
-    let known = some_names(current).await;
-    let problem = match (some_names(next).await, known) {
-        (_, Seen::Absent) => return Ok(()),
-        (Seen::Absent, Seen::There(names)) => {
-            // It may have keys that it does not list yet.
-            if has_values && compare(current, next, &parsed(&names)).await.is_any_same {
+    let known = sample_names(current).await;
+    let problem = match (sample_names(next).await, known) {
+        (_, LookupResult::Absent) => return Ok(()),
+        (LookupResult::Absent, LookupResult::There(names)) => {
+            // `next` may have keys that its listing doesn't show yet.
+            if has_values
+                && compare(current, next, &parse_names(&names))
+                    .await
+                    .is_any_same
+            {
                 return Ok(());
             }
             Problem::Empty
         }
-        (Seen::Absent, Seen::Unknown(reason)) => Problem::Unknown(reason),
-        (_, Seen::There(names)) if has_values => {
-            let names = parsed(&names);
+        (LookupResult::Absent, LookupResult::Unknown(reason)) => Problem::Unknown(reason),
+        (_, LookupResult::There(names)) if has_values => {
+            let names = parse_names(&names);
             let compared = compare(current, next, &names).await;
-            // Some may be deleted at this moment, or have been changed by hand.
+            // Reject `next` only if every sampled key is missing or different. Individual keys may have just been
+            // deleted or edited by hand.
             let is_other = !compared.is_any_same && compared.problems.len() == names.len();
             match compared.problems.into_iter().next() {
                 Some(problem) if is_other => problem,
@@ -136,29 +154,38 @@ pub async fn ensure_successor(
     Err(loses(problem))
 }
 
-fn parsed(names: &[String]) -> Vec<KeyName<'_>> {
+fn parse_names(names: &[String]) -> Vec<KeyName<'_>> {
     let names = names.iter();
     names.filter_map(|name| KeyName::parse(name)).collect()
 }
 
 #[derive(Default)]
-struct Compared {
+struct KeyComparison {
     is_any_same: bool,
     problems: Vec<Problem>,
 }
 
-/// Compares what both have under `names`. What is not in `current`, or not known, tells nothing.
-async fn compare(current: &dyn KeyStore, next: &dyn KeyStore, names: &[KeyName<'_>]) -> Compared {
-    let mut compared = Compared::default();
+/// Compares the named keys in both keystores. Skips keys that are missing from `current` or can't be read.
+async fn compare(
+    current: &dyn KeyStore,
+    next: &dyn KeyStore,
+    names: &[KeyName<'_>],
+) -> KeyComparison {
+    let mut compared = KeyComparison::default();
     for name in names {
-        let (old, new) = tokio::join!(Seen::of(current.get(*name)), Seen::of(next.get(*name)));
+        let (old, new) = tokio::join!(
+            LookupResult::of(current.get(*name)),
+            LookupResult::of(next.get(*name))
+        );
         match (old, new) {
-            (Seen::There(old), Seen::There(new)) if old == new => compared.is_any_same = true,
-            (Seen::There(_), Seen::There(_)) => {
+            (LookupResult::There(old), LookupResult::There(new)) if old == new => {
+                compared.is_any_same = true;
+            }
+            (LookupResult::There(_), LookupResult::There(_)) => {
                 let problem = Problem::Differs(name.as_str().to_owned());
                 compared.problems.push(problem);
             }
-            (Seen::There(_), Seen::Absent) => {
+            (LookupResult::There(_), LookupResult::Absent) => {
                 let problem = Problem::Missing(name.as_str().to_owned());
                 compared.problems.push(problem);
             }
@@ -174,7 +201,7 @@ mod tests {
 
     use super::*;
     use crate::base::secret::SecretBytes;
-    use crate::keystore::fault::FaultStore;
+    use crate::keystore::fault_store::FaultStore;
     use crate::keystore::memory::MemoryStore;
 
     fn name(name: &str) -> KeyName<'_> {
@@ -191,11 +218,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_keystore_without_the_keys_takes_no_place() {
+    async fn a_replacement_without_the_current_keys_is_rejected() {
         let keys = [("a", "1"), ("b", "2"), ("c", "3")];
         let current = store(&keys).await;
         let check = async |next: &[(&str, &str)], predefined: &[KeyName<'_>]| {
-            let checked = ensure_successor(&current, &store(next).await, predefined).await;
+            let checked = ensure_can_replace(&current, &store(next).await, predefined).await;
             checked.map_err(|error| error.problem.to_string())
         };
         let refused = async |next: &[(&str, &str)], predefined: &[KeyName<'_>]| {
@@ -208,7 +235,7 @@ mod tests {
         }
         let text = refused(&[], &[]).await;
         assert_eq!(text, "is empty, and the keystore in use has keys");
-        // One that was deleted, or has another value, is no other keystore, unless it would be created.
+        // A single missing or different key is tolerated, unless it is a predefined key.
         check(&keys[1..], &[]).await.expect("nearly the same");
         let text = refused(&keys[1..], &[name("a")]).await;
         assert_eq!(text, "does not have the key 'a' of the keystore in use");
@@ -219,44 +246,44 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_lost_where_nothing_is() {
+    async fn any_keystore_can_replace_an_empty_one() {
         let (empty, full) = (store(&[]).await, store(&[("a", "1")]).await);
         for next in [&empty, &full] {
-            let checked = ensure_successor(&empty, next, &[name("a")]).await;
+            let checked = ensure_can_replace(&empty, next, &[name("a")]).await;
             checked.expect("no keys in use");
         }
         assert!(is_empty(&empty, &[name("a")]).await);
         assert!(!is_empty(&full, &[]).await && !is_empty(&full, &[name("a")]).await);
     }
 
-    /// As after a migration to AWS or GCP.
+    /// After a migration to AWS or GCP, listings may not show the new keys yet.
     #[tokio::test]
-    async fn a_keystore_that_does_not_list_its_keys_yet_takes_the_place() {
+    async fn a_replacement_with_a_lagging_listing_is_accepted() {
         let current = store(&[("a", "1")]).await;
         let next = FaultStore::new();
         let value = SecretBytes::new(b"1".to_vec());
         next.create(name("a"), value).await.expect("created");
-        next.list_late("a", Duration::from_secs(3600));
-        let checked = ensure_successor(&current, &*next, &[]).await;
+        next.hide_from_listings("a", Duration::from_secs(3600));
+        let checked = ensure_can_replace(&current, &*next, &[]).await;
         checked.expect("the same");
         next.delete(name("a")).await.expect("deleted");
-        let checked = ensure_successor(&current, &*next, &[]).await;
+        let checked = ensure_can_replace(&current, &*next, &[]).await;
         assert!(checked.is_err(), "it is empty");
     }
 
-    /// As after a volume was unmounted by force.
+    /// The current keystore is unreachable, as after its volume was forcibly unmounted.
     #[tokio::test]
-    async fn a_keystore_that_is_away_gives_way_to_one_with_keys_only() {
+    async fn only_a_keystore_with_keys_can_replace_an_unreachable_one() {
         let away = FaultStore::new();
         away.set_failing(true);
         let (empty, full) = (store(&[]).await, store(&[("a", "1")]).await);
-        let refused = ensure_successor(&*away, &empty, &[name("a")]).await;
+        let refused = ensure_can_replace(&*away, &empty, &[name("a")]).await;
         let text = refused.expect_err("refused").to_string();
         assert!(text.contains("cannot tell whether it has keys"), "{text}");
-        let checked = ensure_successor(&*away, &full, &[name("a")]).await;
+        let checked = ensure_can_replace(&*away, &full, &[name("a")]).await;
         checked.expect("it has keys");
-        // Nor does one that cannot be asked count as empty.
-        ensure_successor(&full, &*away, &[name("a")])
+        // An unreachable keystore doesn't count as empty.
+        ensure_can_replace(&full, &*away, &[name("a")])
             .await
             .expect("not known");
         assert!(!is_empty(&*away, &[]).await);

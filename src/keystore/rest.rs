@@ -1,4 +1,4 @@
-//! What the stores that are plain REST services have in common beside [`super::remote`].
+//! Helpers for keystores with a plain REST API, on top of [`super::remote`].
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +7,13 @@ use reqwest::Url;
 
 use super::StoreError;
 use super::remote::{
-    ClientSettings, HttpClient, RemoteAnswer, RemoteError, Request, Roots, SecretText, TlsOptions,
-    settle_create,
+    ClientSettings, HttpClient, RemoteError, RemoteResponse, Request, Roots, SecretText,
+    TlsOptions, resolve_uncertain_create,
 };
 use crate::base::base64;
 use crate::base::secret::SecretBytes;
 
-/// Why a store cannot be opened. Names the setting to look at.
+/// Error from opening a remote keystore. Names the setting to check.
 #[derive(Debug, thiserror::Error)]
 #[error("{section}.{setting}: {problem}")]
 pub struct RestOpenError {
@@ -23,7 +23,7 @@ pub struct RestOpenError {
 }
 
 impl RestOpenError {
-    /// `setting` is relative to `section`.
+    /// Creates an error for `setting`, whose path is relative to `section`.
     pub(super) fn new(section: &'static str, setting: &str, problem: impl Into<String>) -> Self {
         Self {
             section,
@@ -32,14 +32,14 @@ impl RestOpenError {
         }
     }
 
-    /// The same for a service that another section configures, whose path is `section`.
-    pub fn below(&self, section: &str) -> String {
+    /// Formats the error for a different config section. Used for services that are configured outside of `keystore`.
+    pub fn message_for_section(&self, section: &str) -> String {
         format!("{section}.{}: {}", self.setting, self.problem)
     }
 
-    /// A log-in that failed with `error`: refused credentials are the fault of the setting
-    /// `credentials`, all else that of the way.
-    pub(super) fn not_logged_in(
+    /// Creates the error for a failed login. It points to the credentials setting if the login was rejected, and to
+    /// `endpoint` otherwise.
+    pub(super) fn login_failed(
         section: &'static str,
         credentials: &str,
         error: &RemoteError,
@@ -52,13 +52,13 @@ impl RestOpenError {
     }
 }
 
-/// The URL of a server that the setting `endpoint` of `section` holds.
+/// Parses the `endpoint` setting of `section` as a server URL.
 pub(super) fn address(section: &'static str, endpoint: &str) -> Result<Url, RestOpenError> {
     let url = Url::parse(endpoint.trim()).ok();
     let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
     let is_plain =
         |url: &Url| url.query().is_none() && url.fragment().is_none() && url.username().is_empty();
-    // Not repeated if it may hold a password.
+    // Don't show an endpoint that may contain a password.
     let shown = match endpoint.contains('@') {
         true => "<redacted>",
         false => endpoint,
@@ -70,17 +70,17 @@ pub(super) fn address(section: &'static str, endpoint: &str) -> Result<Url, Rest
         })
 }
 
-/// The time that a service takes to answer, to a question that needs no permission. Whatever it
-/// answers, it is there; only a proxy that says so for it is not.
-pub(super) async fn reach(
+/// Checks that a service is reachable with an unauthenticated `GET /`, and returns the latency. Any status counts as
+/// reachable, except for the proxy errors 502 to 504.
+pub(super) async fn check_reachable(
     store: &'static str,
     client: &HttpClient,
 ) -> Result<Duration, StoreError> {
     let began = Instant::now();
     let request = Request::new(Method::GET, "/");
-    let answer = client.ask_each(&request, |answer| !is_of_a_proxy(answer.status));
+    let answer = client.probe_addresses(&request, |answer| !is_proxy_error(answer.status));
     let answer = answer.await.map_err(|error| error.into_store(store))?;
-    match is_of_a_proxy(answer.status) {
+    match is_proxy_error(answer.status) {
         true => {
             let refused = answer.refused("health check", |_| None);
             Err(refused.into_store(store))
@@ -89,32 +89,32 @@ pub(super) async fn reach(
     }
 }
 
-fn is_of_a_proxy(status: u16) -> bool {
+fn is_proxy_error(status: u16) -> bool {
     matches!(status, 502..=504)
 }
 
-/// How a create ended at a service that refuses what exists.
-pub(super) enum Created {
+/// Outcome of a create request at a service that refuses existing names.
+pub(super) enum CreateOutcome {
     Yes,
-    /// There is an entry; perhaps that of an earlier attempt of the same request.
+    /// The name already exists. If `may_be_ours` is true, an earlier attempt of this request may have created it.
     Exists {
         may_be_ours: bool,
     },
-    /// It failed, after an `earlier` attempt that may have been done.
+    /// The request failed. `earlier` is true if an earlier attempt may have taken effect.
     Failed {
         error: RemoteError,
         earlier: bool,
     },
 }
 
-impl Created {
-    /// What `answer` means: `success` is the status of one, `is_conflict` tells whether it says that
-    /// there is an entry, and `explain` what it says otherwise.
-    pub(super) fn of(
-        answer: Result<RemoteAnswer, RemoteError>,
+impl CreateOutcome {
+    /// Classifies the response to a create. `success` is the status of a successful create, `is_conflict` recognizes an
+    /// "already exists" response, and `explain` extracts the message of any other error.
+    pub(super) fn from_response(
+        answer: Result<RemoteResponse, RemoteError>,
         success: u16,
-        is_conflict: impl FnOnce(&RemoteAnswer) -> bool,
-        explain: impl FnOnce(&RemoteAnswer) -> Option<String>,
+        is_conflict: impl FnOnce(&RemoteResponse) -> bool,
+        explain: impl FnOnce(&RemoteResponse) -> Option<String>,
     ) -> Self {
         match answer {
             Ok(answer) if answer.status == success => Self::Yes,
@@ -132,8 +132,9 @@ impl Created {
         }
     }
 
-    /// Whether `written` is what is there now; `stored` is asked if that is not known.
-    pub(super) async fn settle(
+    /// Returns the final result of the create. If the outcome is uncertain, reads the key back through `stored` and
+    /// compares it with the written value.
+    pub(super) async fn into_final_result(
         self,
         store: &'static str,
         written: &[u8],
@@ -148,14 +149,14 @@ impl Created {
             }
         };
         match is_uncertain {
-            true => settle_create(written, outcome, stored).await,
+            true => resolve_uncertain_create(written, outcome, stored).await,
             false => Err(outcome),
         }
     }
 }
 
-/// The client of a service at `endpoint`, and who vouches for it by the settings `endpoint` and
-/// `tls.ca` of `section`.
+/// Creates the HTTP client for a service at `endpoint`. Errors point to the `endpoint` or `tls.ca` setting in the given
+/// config section.
 pub(super) fn client(
     store: &'static str,
     section: &'static str,
@@ -174,8 +175,11 @@ pub(super) fn client(
     client.map_err(|error| RestOpenError::new(section, "tls.ca", error.to_string()))
 }
 
-/// A value that the service keeps in base64.
-pub(super) fn decoded(store: &'static str, text: &SecretText) -> Result<SecretBytes, StoreError> {
+/// Decodes a value that the service stores in base64.
+pub(super) fn decode_base64_value(
+    store: &'static str,
+    text: &SecretText,
+) -> Result<SecretBytes, StoreError> {
     let bytes = base64::decode(text.0.expose().as_bytes());
     let bytes = bytes.map(SecretBytes::new);
     bytes.map_err(|_| StoreError::Failed {
@@ -184,7 +188,7 @@ pub(super) fn decoded(store: &'static str, text: &SecretText) -> Result<SecretBy
     })
 }
 
-/// A value as a text: that is what keys are, and all that some services keep.
+/// Returns `value` as UTF-8, for services that can only store text. Encoded keys are always text.
 pub(super) fn text_of<'a>(
     store: &'static str,
     value: &'a SecretBytes,
@@ -200,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_urls_of_servers_are_addresses() {
+    fn an_endpoint_must_be_a_server_url() {
         for text in [
             "https://host",
             "https://host:8443/",

@@ -1,22 +1,35 @@
-//! What is told when more than one keystore has a say, and it is not known what they agree on.
+//! Errors for a cluster that is temporarily unable to serve a keystore request.
 
 use super::StoreError;
 
 /// Short name of the cluster in messages.
 pub const CLUSTER_STORE: &str = "cluster";
 
-/// The cluster has decided what this node's program does not know.
+/// The cluster uses a feature that this node's release doesn't support.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("this node must be updated to {0}")]
-pub struct Outdated(
-    /// The release that it needs.
+pub struct NodeOutdated(
+    /// The release that this node must be updated to.
     pub String,
 );
 
-/// It is not known what is there, or what became of a change; another try will tell.
-pub(crate) fn not_now(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> StoreError {
+/// Builds a retryable error for a request that the cluster can't currently confirm or reject.
+pub(crate) fn cluster_unavailable(
+    reason: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+) -> StoreError {
     StoreError::Unavailable {
         store: CLUSTER_STORE,
         source: reason.into(),
     }
+}
+
+/// This node is not a member of its cluster yet. Holds the message for the client.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NodeStarting(pub String);
+
+/// Returns whether `error` only means that this node is still waiting for its cluster. This doesn't count as a keystore
+/// failure.
+pub fn is_node_starting(error: &StoreError) -> bool {
+    matches!(error, StoreError::Unavailable { source, .. } if source.is::<NodeStarting>())
 }

@@ -1,122 +1,114 @@
-//! Keys with several versions, for stores that can keep them.
+//! Types for keys with several versions.
 //!
-//! Most stores hold one value for each key, as the original does. Those that keep versions say so by
-//! [`KeyStore::versions`](super::KeyStore::versions).
+//! Most keystores hold one value per key, as MinIO KES does. Those that support versions report this through
+//! [`KeyStore::has_versions`](super::KeyStore::has_versions).
 
-use super::{StoreError, StoreFuture};
+use super::StoreError;
 use crate::base::clock::Timestamp;
 use crate::base::limits::KEY_VERSIONS_MAX;
-use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::crypto::key_version::{DecodeError, KeyVersion};
 use crate::crypto::version_mark::FIRST_VERSION;
 use crate::crypto::versioned_key::VersionedKey;
-use crate::machine::{SettingChange, VersionChange};
 
-/// How to have versions with another store, for the client.
-const ALTERNATIVE: &str = "this keystore has one version of each key, and deletes keys for good; to rotate, disable or \
+/// Message for a client whose request needs key versions, which this keystore doesn't support.
+const VERSIONS_UNSUPPORTED_MESSAGE: &str = "this keystore has one version of each key, and deletes keys for good; to rotate, disable or \
                            restore keys, move them into a cluster with 'kes cluster migrate into-cluster'";
 
-/// Why a store does not rotate a key. The client is told.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct NotRotatable(String);
-
-impl NotRotatable {
-    /// What a store answers that cannot rotate for this `reason`.
-    pub fn because(store: &'static str, reason: impl Into<String>) -> StoreError {
-        StoreError::Unsupported {
-            store,
-            source: Self(reason.into()).into(),
-        }
-    }
-
-    /// What is answered for a store that keeps one value for each key.
-    pub fn one_version(store: &'static str) -> StoreError {
-        Self::because(store, ALTERNATIVE)
-    }
+/// Builds the error for a change that the keystore doesn't support. `reason` is sent to the client.
+pub fn unsupported(store: &'static str, reason: impl Into<String>) -> StoreError {
+    let source = reason.into().into();
+    StoreError::Unsupported { store, source }
 }
 
-/// Returns the error for a key that was not deleted because it could not be restored afterwards, for this `reason`.
+/// Builds the error for a change that needs key versions, which the keystore doesn't support.
+pub fn versions_unsupported(store: &'static str) -> StoreError {
+    unsupported(store, VERSIONS_UNSUPPORTED_MESSAGE)
+}
+
+/// Builds the error for refusing to remove a key that couldn't be restored afterwards. `reason` explains why it
+/// couldn't.
 pub fn not_restorable(reason: &str) -> StoreError {
     StoreError::Refused(format!(
         "the key was not deleted, because it could not be restored afterwards: {reason}. 'kes key rm' deletes it for good"
     ))
 }
 
-/// What is answered for a key that has as many versions as a key can have.
-pub fn too_many(store: &'static str) -> StoreError {
+/// Returns the error for rotating a key that already has the maximum number of versions.
+pub fn too_many_versions(store: &'static str) -> StoreError {
     let reason = format!("the key has {KEY_VERSIONS_MAX} versions, which is the limit");
-    NotRotatable::because(store, reason)
+    unsupported(store, reason)
 }
 
-/// What a version of a key is for.
+/// State of a key version, which determines the operations it may be used for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VersionState {
-    /// It decrypts. Other nodes may not have it yet.
+    /// Usable for decryption only, because other nodes may not have this version yet.
     Added,
-    /// It decrypts, and encrypts unless a later one does.
+    /// Usable for decryption. The latest enabled version is also used for encryption.
     Enabled,
-    /// It does nothing until it is enabled again.
+    /// Unusable until it is enabled again.
     Disabled,
-    /// The same, and it will be erased.
+    /// Unusable, and scheduled to be erased.
     Removed {
-        /// After how many hours.
+        /// Hours until the version is erased.
         hours: u64,
     },
-    /// Its secret is gone for good.
+    /// The key material has been permanently erased.
     Erased,
 }
 
-/// When something was used last, as far as that is known.
+/// Last recorded use of a key version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LastUse {
-    /// The beginning of the hour that it was in.
+    /// Time of the last use, rounded down to the hour.
     pub at: Timestamp,
-    /// The operations in that hour: a bit for each, as [`KeyUse`](crate::machine::KeyUse) has them.
+    /// Bit mask of the operations performed in that hour, as in [`KeyUse`](crate::machine::KeyUse).
     pub operations: u8,
 }
 
-/// A version of a key, as it is stored.
+/// A stored version of a key.
 #[derive(Clone)]
 pub struct StoredVersion {
-    /// Its number.
+    /// Version number.
     pub number: u32,
-    /// What [`KeyVersion::encode`] made; `None` if that is gone.
+    /// Output of [`KeyVersion::encode`]. `None` if the key material is no longer available.
     pub value: Option<SecretBytes>,
-    /// What it is for.
+    /// State of this version.
     pub state: VersionState,
-    /// When it was added, by the clock of who did it.
+    /// When the version was added, by the clock of the node that added it.
     pub created_at: Timestamp,
-    /// When it was used last.
+    /// Last recorded use, if any.
     pub last_use: Option<LastUse>,
 }
 
-/// All that is stored of a key.
+/// A stored key with all its versions and settings.
 #[derive(Clone)]
 pub struct StoredKey {
-    /// The value of the first version, whatever that is for: some of it always counts.
+    /// Encoded first version. Always present, even if that version is unusable, because parts of it apply to the whole
+    /// key.
     pub value: SecretBytes,
-    /// What the first version is for.
+    /// State of the first version.
     pub first: VersionState,
-    /// When that was used last.
+    /// Last recorded use of the first version, if any.
     pub first_use: Option<LastUse>,
-    /// The others, in ascending order of their numbers.
+    /// Versions after the first, in ascending order.
     pub later: Vec<StoredVersion>,
-    /// Nobody can use the key.
+    /// Whether the whole key is disabled.
     pub is_disabled: bool,
-    /// When it is rotated.
+    /// Schedule for automatic rotation, if any.
     pub schedule: Option<ScheduledRotation>,
-    /// Deleted keys that are part of it, and whether they give the HMAC key.
+    /// Removed keys that were merged into this key, so that their ciphertexts can still be decrypted. The flag marks
+    /// the one that provides the HMAC key.
     pub added: Vec<(Self, bool)>,
 }
 
-/// When a key is rotated.
+/// Schedule for the automatic rotation of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScheduledRotation {
     /// Hours between two rotations.
     pub every: u32,
-    /// Hours until the next.
+    /// Hours until the next rotation.
     pub next: u64,
 }
 
@@ -135,18 +127,21 @@ impl From<SecretBytes> for StoredKey {
 }
 
 impl StoredKey {
-    /// Whether it has the version `number`.
-    pub fn has(&self, number: u32) -> bool {
+    /// Returns whether the given version exists in this key, or in a removed key that was merged into it.
+    pub fn has_version(&self, number: u32) -> bool {
         number == FIRST_VERSION
             || self.later.iter().any(|version| version.number == number)
-            || self.added.iter().any(|(added, _)| added.has(number))
+            || self
+                .added
+                .iter()
+                .any(|(added, _)| added.has_version(number))
     }
 
-    /// The key, ready for use.
+    /// Decodes all versions into a usable key.
     ///
     /// # Errors
     ///
-    /// [`DecodeError`] if a value is not a key.
+    /// [`DecodeError`] if a stored value is not a valid key.
     pub fn decode(&self) -> Result<VersionedKey, DecodeError> {
         let mut key = VersionedKey::from(KeyVersion::decode(self.value.expose())?);
         if self.first != VersionState::Enabled {
@@ -171,126 +166,18 @@ impl StoredKey {
     }
 }
 
-/// A change of how a key can be used.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum KeyChange {
-    /// Of the key as a whole.
-    Setting(SettingChange),
-    /// Of one version.
-    Version(u32, VersionChange),
-}
-
-/// A deleted key that can be brought back.
+/// A removed key, which can still be restored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DeletedKey {
-    /// Its name.
+    /// Name of the key.
     pub name: String,
-    /// Tells it from others of that name.
+    /// ID that distinguishes this key from other removed keys with the same name.
     pub id: u128,
-    /// When it was deleted.
+    /// When the key was removed.
     pub deleted_at: Timestamp,
-    /// For how many hours it is kept; `None` if it is part of the key of its name.
+    /// Hours until the key is purged. `None` if the key was merged into the current key with the same name.
     pub hours: Option<u64>,
 }
 
-/// How to bring a deleted key back.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Restore {
-    /// Under its name.
-    AsItWas,
-    /// Under another name.
-    As(String),
-    /// As a part of the key that has its name by now.
-    AddToKey {
-        /// Whether HMACs are those of the deleted key from then on.
-        gives_hmac: bool,
-    },
-}
-
-/// Whether a purge requires that every member of the cluster has applied the removal. Clients of a member that has not can
-/// still encrypt with the removed key, and a purge would make their data undecryptable.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MemberCheck {
-    /// The purge is rejected if a member has not confirmed this.
-    Required,
-    /// The operator accepts that such data is lost.
-    Skipped,
-}
-
-/// What a store can do that keeps several versions of a key.
-pub trait KeyVersions: Send + Sync {
-    /// All versions of the key `name`. If the version `wanted` is not among them, there is none: the store has asked whoever
-    /// may know it.
-    ///
-    /// # Errors
-    ///
-    /// As [`KeyStore::get`](super::KeyStore::get).
-    fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey>;
-
-    /// Adds a version with that value, which encrypts from then on; gives its number. On success it is durable.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::NotFound`] if there is no such key; [`StoreError::Unsupported`] if the store cannot do this now.
-    fn rotate<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, u32>;
-
-    /// Changes how the key `name` can be used.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::rotate`]; [`StoreError::Refused`] if the key does not allow it as it is.
-    fn change<'a>(&'a self, name: KeyName<'a>, change: KeyChange) -> StoreFuture<'a, ()>;
-
-    /// Deletes the key `name` if it can be restored afterwards. Returns for how many hours.
-    ///
-    /// # Errors
-    ///
-    /// As [`KeyStore::delete`](super::KeyStore::delete); [`StoreError::Refused`] or [`StoreError::Unsupported`] if the key
-    /// could not be restored. It stays as it is then.
-    fn delete_restorable<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, u32>;
-
-    /// The deleted keys whose names start with `prefix`, from those of the name `start` on, at most about `limit` of them: all
-    /// of a name, or none. Also the name to go on with, if there are more.
-    ///
-    /// # Errors
-    ///
-    /// As [`KeyStore::list`](super::KeyStore::list).
-    fn deleted<'a>(
-        &'a self,
-        prefix: &'a str,
-        start: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, (Vec<DeletedKey>, Option<String>)>;
-
-    /// Brings a deleted key back.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::NotFound`] if there is none, [`StoreError::Exists`] if its name is taken;
-    /// [`StoreError::Refused`] if it cannot be brought back like this.
-    fn restore<'a>(&'a self, name: KeyName<'a>, id: u128, how: Restore) -> StoreFuture<'a, ()>;
-
-    /// Forgets a deleted key for good. Gives the names of nodes whose disks may still have it.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::restore`]; [`StoreError::Refused`] if `check` fails.
-    fn purge<'a>(
-        &'a self,
-        name: KeyName<'a>,
-        id: u128,
-        check: MemberCheck,
-    ) -> StoreFuture<'a, Vec<String>>;
-
-    /// Forgets a removed version of a key for good. Gives the same.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::change`]; [`StoreError::Refused`] if `check` fails.
-    fn erase<'a>(
-        &'a self,
-        name: KeyName<'a>,
-        number: u32,
-        check: MemberCheck,
-    ) -> StoreFuture<'a, Vec<String>>;
-}
+/// One page of removed keys, and the name at which the next page starts.
+pub type DeletedPage = (Vec<DeletedKey>, Option<String>);

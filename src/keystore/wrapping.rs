@@ -1,20 +1,21 @@
-//! Keys of other services that wrap secrets of this server: what they have wrapped, only they can open.
+//! Trait for keys that are held by an external service and wrap (encrypt) this server's secrets. Only that service can
+//! unwrap the secrets.
 
 use super::StoreFuture;
 use crate::base::secret::SecretBytes;
 
-/// A key that never leaves its service.
+/// A wrapping key that never leaves its service.
 ///
-/// Errors mean what they mean for keystores: *unreachable*, *unavailable* and *overloaded* pass, and all others are told to
-/// the operator.
+/// Errors have the same meaning as for keystores: *unreachable*, *unavailable* and *overloaded* are transient, and all
+/// others are reported to the operator.
 pub trait WrappingKey: Send + Sync {
-    /// What the service makes of `secret`, which is a short one.
+    /// Encrypts `secret`, which must be short.
     fn wrap<'a>(&'a self, secret: &'a [u8]) -> StoreFuture<'a, Vec<u8>>;
 
-    /// The secret of which [`Self::wrap`] has made `wrapped`.
+    /// Decrypts a result of [`Self::wrap`].
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes>;
 
-    /// Ends the log-in, where there is one.
+    /// Logs out of the service, if there is a session.
     fn close(&self) -> StoreFuture<'_, ()> {
         Box::pin(async { Ok(()) })
     }

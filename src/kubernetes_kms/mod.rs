@@ -1,5 +1,5 @@
-//! A KMS provider for Kubernetes: on a Unix socket, an API server has it encrypt the keys with which it encrypts Secrets. A KES
-//! server or a cluster of them does the work.
+//! Kubernetes KMS v2 provider. The Kubernetes API server calls it over a Unix socket to encrypt and decrypt the data
+//! keys of its Secrets. The provider forwards these calls to a KES server or cluster.
 
 mod provider;
 mod service;
@@ -9,7 +9,7 @@ pub use provider::Provider;
 pub use service::serve;
 pub use socket::{Socket, SocketError};
 
-/// The messages and the service of `proto/kubernetes/kms/v2`.
+/// Generated messages and service of `proto/kubernetes/kms/v2`.
 #[allow(
     unreachable_pub,
     missing_docs,

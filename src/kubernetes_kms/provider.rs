@@ -1,4 +1,5 @@
-//! Encrypts with one key of a server, and names the version of the key that did.
+//! Encrypts and decrypts with one key on a KES server. The key ID reported to Kubernetes is derived from the key
+//! version in use.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,20 +12,21 @@ use crate::base::secret::SecretBytes;
 use crate::client::{Client, ClientError};
 use crate::crypto::version_mark::version_of;
 
-/// What the ciphertexts are bound to: they are of no use in another place.
+/// Encryption context, which makes the ciphertexts unusable for other purposes.
 const CONTEXT: &[u8] = b"kubernetes kms v2";
 
-/// What is encrypted to see whether that works.
+/// Plaintext that the health check encrypts.
 const PROBE: &[u8] = b"kes kubernetes-kms";
 
-/// Time for all servers together: an API server waits for three seconds.
+/// Total timeout for trying all servers. The Kubernetes API server waits three seconds.
 const TIMEOUT: Duration = Duration::from_millis(2400);
 
-/// For how long a version is taken for that of a server which is behind, if a later one was told already.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// How long to wait for a lagging server to catch up with the key version last reported to Kubernetes. Also limits the
+/// check that the other servers can decrypt a ciphertext.
+const LAGGING_SERVER_TIMEOUT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Why the provider cannot do what it is asked.
+/// Error from a provider operation.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProviderError {
     #[error(transparent)]
@@ -37,30 +39,30 @@ pub(super) enum ProviderError {
     Wrong,
 }
 
-/// One key of a server, or of several that are interchangeable.
+/// Client for one key on one or more interchangeable KES servers.
 pub struct Provider {
-    /// One client for each: what belongs together is asked of one server.
+    /// One client per server, so that related requests go to the same server.
     servers: Vec<Client>,
-    /// The one that has answered last.
+    /// Index of the server that last responded.
     preferred: AtomicUsize,
     key: String,
-    /// The version that was told last.
+    /// Key version that was last reported to Kubernetes.
     told: Mutex<Option<Version>>,
 }
 
-/// One version of one key. A version that was lost with the state of a cluster has another creation time than the one that gets its
-/// number next.
+/// Identifies a key version. The creation time is included because a cluster that lost its state can reuse a version
+/// number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Version {
-    /// When the key was created, by RFC 3339.
+    /// Creation time of the key, in RFC 3339 format.
     key: String,
-    /// When the version was.
+    /// Creation time of the version.
     created_at: String,
     number: u32,
 }
 
 impl Provider {
-    /// Encrypts with the key `key` of the servers of `client`.
+    /// Creates a provider that uses the key `key` on the servers of `client`.
     pub fn new(client: Client, key: &str) -> Self {
         Self {
             servers: client.into_servers(),
@@ -70,9 +72,9 @@ impl Provider {
         }
     }
 
-    /// The name of the version that encrypts now, if the key can be used.
+    /// Checks that the key can encrypt and decrypt. Returns the Kubernetes key ID of the current key version.
     pub(super) async fn check(&self) -> Result<String, ProviderError> {
-        let checked = self.ask(|server| async {
+        let checked = self.call_with_failover(|server| async {
             let (ciphertext, version) = self.encrypt_at(server, PROBE).await?;
             let decrypted = server.decrypt(&self.key, &ciphertext, CONTEXT).await?;
             match decrypted.expose() == PROBE {
@@ -81,31 +83,36 @@ impl Provider {
             }
         });
         let version = checked.await?;
-        Ok(self.name_of(version))
+        Ok(self.report_key_id(version))
     }
 
-    /// The ciphertext of `plaintext`, and the name of the version that made it.
+    /// Encrypts `plaintext`. Returns the ciphertext and the key ID of the version that was used.
     pub(super) async fn encrypt(
         &self,
         plaintext: &[u8],
     ) -> Result<(Vec<u8>, String), ProviderError> {
         let encrypted = self
-            .ask(|server| self.encrypt_at(server, plaintext))
+            .call_with_failover(|server| self.encrypt_at(server, plaintext))
             .await?;
         let (ciphertext, version) = encrypted;
-        self.ensure_known(&ciphertext).await?;
-        Ok((ciphertext, self.name_of(version)))
+        self.ensure_all_servers_decrypt(&ciphertext).await?;
+        Ok((ciphertext, self.report_key_id(version)))
     }
 
-    /// The plaintext of what [`Self::encrypt`] has given, by whatever version of the key.
+    /// Decrypts a ciphertext from [`Self::encrypt`]. Works for any version of the key.
     pub(super) async fn decrypt(&self, ciphertext: &[u8]) -> Result<SecretBytes, ProviderError> {
-        let decrypted =
-            self.ask(|server| async { Ok(server.decrypt(&self.key, ciphertext, CONTEXT).await?) });
+        let decrypted = self.call_with_failover(|server| async {
+            Ok(server.decrypt(&self.key, ciphertext, CONTEXT).await?)
+        });
         decrypted.await
     }
 
-    /// What the first server gives that answers, the last one first. What it refuses, no other one would do.
-    async fn ask<'a, T, F>(&'a self, call: impl Fn(&'a Client) -> F) -> Result<T, ProviderError>
+    /// Runs `call` on one server after another, starting with the one that last responded. Stops at the first success
+    /// or refusal, because other servers would refuse too.
+    async fn call_with_failover<'a, T, F>(
+        &'a self,
+        call: impl Fn(&'a Client) -> F,
+    ) -> Result<T, ProviderError>
     where
         F: Future<Output = Result<T, ProviderError>>,
     {
@@ -134,7 +141,7 @@ impl Provider {
         let began = Instant::now();
         loop {
             let ciphertext = server.encrypt(&self.key, plaintext, CONTEXT).await?;
-            // Afterwards: the version that has encrypted is there.
+            // Fetch the key metadata after encrypting, so that it includes the version that was used.
             let known = server.describe_key_with_versions(&self.key).await?;
             let number = version_of(&ciphertext);
             let version = known.versions.iter().find(|known| known.version == number);
@@ -145,22 +152,27 @@ impl Provider {
                 key: known.created_at,
             };
             let is_behind = |told: &Version| told.key == version.key && told.number > number;
-            // A server that stays behind was restored, or is alone.
-            if !self.told().as_ref().is_some_and(is_behind) || began.elapsed() >= PATIENCE {
+            // Limit the wait: a server may never catch up if it was restored from a snapshot file or is partitioned.
+            if !self.last_reported_version().as_ref().is_some_and(is_behind)
+                || began.elapsed() >= LAGGING_SERVER_TIMEOUT
+            {
                 return Ok((ciphertext, version));
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Asks the other servers as well whether they can decrypt `ciphertext`. What was encrypted with a key that one server still has,
-    /// and that the others have deleted, is lost.
-    async fn ensure_known(&self, ciphertext: &[u8]) -> Result<(), ProviderError> {
+    /// Checks that no server refuses to decrypt `ciphertext`. A stale server could otherwise encrypt with an already
+    /// deleted key, which would lose data.
+    async fn ensure_all_servers_decrypt(&self, ciphertext: &[u8]) -> Result<(), ProviderError> {
         let asked = self.servers.iter().map(|server| async {
-            let decrypted = timeout(PATIENCE, server.decrypt(&self.key, ciphertext, CONTEXT));
+            let decrypted = timeout(
+                LAGGING_SERVER_TIMEOUT,
+                server.decrypt(&self.key, ciphertext, CONTEXT),
+            );
             match decrypted.await {
                 Ok(Err(error)) => !error.is_refusal(),
-                // Who does not answer cannot tell.
+                // A server that doesn't respond doesn't count as refusing.
                 _ => true,
             }
         });
@@ -170,19 +182,19 @@ impl Provider {
         }
     }
 
-    /// The name of `version`, which is the one that was told last from now on.
-    fn name_of(&self, version: Version) -> String {
+    /// Returns the Kubernetes key ID for a key version, and remembers that version as the last one reported.
+    fn report_key_id(&self, version: Version) -> String {
         let name = format!("{}/{}/{}", self.key, version.created_at, version.number);
-        *self.told() = Some(version);
+        *self.last_reported_version() = Some(version);
         name
     }
 
-    fn told(&self) -> MutexGuard<'_, Option<Version>> {
+    fn last_reported_version(&self) -> MutexGuard<'_, Option<Version>> {
         self.told.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Whether another server would say the same.
+/// Returns whether another server would fail the same way.
 fn is_final(error: &ProviderError) -> bool {
     match error {
         ProviderError::Client(error) => error.is_refusal(),

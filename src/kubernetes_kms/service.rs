@@ -1,4 +1,4 @@
-//! The calls of the API server.
+//! gRPC service that the Kubernetes API server calls.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -18,38 +18,39 @@ use super::proto::{
 };
 use super::provider::{Provider, ProviderError};
 use super::socket::Socket;
-use crate::base::printable::shown;
+use crate::base::printable::escape_for_display;
 use crate::client::ClientError;
 
-/// Of the interface.
+/// Version of the Kubernetes KMS API.
 const VERSION: &str = "v2";
 
-/// The only good state of health.
+/// The only `healthz` value that Kubernetes treats as healthy.
 const HEALTHY: &str = "ok";
 
-/// Calls that one API server makes at the same time.
+/// Maximum number of concurrent calls per connection.
 const CALLS_MAX: usize = 64;
 
-/// After a connection that cannot be accepted: the reason may last.
+/// Pause after a failed `accept`, because the cause may persist.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Hears what goes wrong, and that it is over.
-type Tell = Box<dyn Fn(&str) + Send + Sync>;
+/// Callback that notifies the operator when a problem occurs or is resolved.
+type ProblemReporter = Box<dyn Fn(&str) + Send + Sync>;
 
 struct Service {
     provider: Provider,
-    tell: Tell,
-    /// What was told last of the key; empty if it can be used.
+    tell: ProblemReporter,
+    /// Last key error reported to the operator. Empty if the key is usable.
     told: Mutex<String>,
-    /// What was told last of ciphertexts.
+    /// Last reported decryption failure.
     refused: Mutex<String>,
 }
 
-/// Serves API servers at `socket` until `stop` is done. `tell` hears of problems when they begin, change and end.
+/// Serves the Kubernetes KMS API on `socket` until `stop` completes. Calls `tell` with a message for the operator when
+/// an error appears, changes or clears.
 ///
 /// # Errors
 ///
-/// The library's, if it cannot go on.
+/// The tonic error if the gRPC server fails.
 pub async fn serve(
     provider: Provider,
     socket: &Socket,
@@ -81,15 +82,15 @@ async fn accept(listener: &UnixListener) -> std::io::Result<UnixStream> {
 }
 
 impl Service {
-    /// `result` for the API server. Whoever looks after this process hears of a problem as well, and of its end when a check
-    /// has shown it.
-    fn answer<T>(
+    /// Converts `result` into a gRPC response, and reports new errors to the operator. Recovery is only reported after
+    /// a successful health check (`is_check`).
+    fn to_grpc_response<T>(
         &self,
         result: Result<T, ProviderError>,
         is_check: bool,
     ) -> Result<Response<T>, Status> {
         match &result {
-            Err(error) => self.tell_once(&self.told, error.to_string()),
+            Err(error) => self.report_once(&self.told, error.to_string()),
             Ok(_) if is_check => {
                 let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
                 if !std::mem::take(&mut *told).is_empty() {
@@ -101,7 +102,7 @@ impl Service {
         result.map(Response::new).map_err(|error| status(&error))
     }
 
-    fn tell_once(&self, told: &Mutex<String>, problem: String) {
+    fn report_once(&self, told: &Mutex<String>, problem: String) {
         let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
         if *told != problem {
             (self.tell)(&problem);
@@ -126,10 +127,11 @@ fn status(error: &ProviderError) -> Status {
 
 #[tonic::async_trait]
 impl KeyManagementService for Service {
-    /// A state other than `ok` would have the API server go on writing, so a key that cannot be used is an error.
+    /// Reports the provider's health. An unusable key yields a gRPC error, because the API server would keep writing if
+    /// only `healthz` showed the failure.
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let checked = self.provider.check().await;
-        self.answer(
+        self.to_grpc_response(
             checked.map(|key_id| StatusResponse {
                 version: VERSION.to_owned(),
                 healthz: HEALTHY.to_owned(),
@@ -144,7 +146,7 @@ impl KeyManagementService for Service {
         request: Request<EncryptRequest>,
     ) -> Result<Response<EncryptResponse>, Status> {
         let encrypted = self.provider.encrypt(&request.get_ref().plaintext).await;
-        self.answer(
+        self.to_grpc_response(
             encrypted.map(|(ciphertext, key_id)| EncryptResponse {
                 ciphertext: ciphertext.into(),
                 key_id,
@@ -160,10 +162,13 @@ impl KeyManagementService for Service {
     ) -> Result<Response<DecryptResponse>, Status> {
         let request = request.get_ref();
         let decrypted = self.provider.decrypt(&request.ciphertext).await;
-        // It may be one Secret of many.
+        // The failure may affect only one Secret, so don't report it as a problem with the key.
         let decrypted = decrypted.map_err(|error| {
-            let problem = format!("failed to decrypt with {}: {error}", shown(&request.key_id));
-            self.tell_once(&self.refused, problem);
+            let problem = format!(
+                "failed to decrypt with {}: {error}",
+                escape_for_display(&request.key_id)
+            );
+            self.report_once(&self.refused, problem);
             status(&error)
         })?;
         Ok(Response::new(DecryptResponse {

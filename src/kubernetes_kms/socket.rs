@@ -1,4 +1,4 @@
-//! The Unix socket. Whoever can open it can decrypt, so that only its owner may.
+//! Unix socket of the KMS provider. Only its owner may open it, because any process that connects can decrypt.
 
 use std::fs::Permissions;
 use std::io;
@@ -10,39 +10,39 @@ use tokio::net::UnixListener;
 
 use crate::base::os_error;
 
-/// Nobody can be served there.
+/// Error from creating the socket.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
-    /// Another process is.
+    /// Another process is listening at the path.
     #[error("another process already serves '{}'", .0.display())]
     InUse(PathBuf),
-    /// There is something else.
+    /// The path exists and is not a socket.
     #[error("'{}' exists and is not a socket", .0.display())]
     Occupied(PathBuf),
-    /// The operating system refuses.
+    /// A system call failed.
     #[error("failed to {action} '{}': {}", path.display(), os_error::reason(source))]
     Io {
-        /// What.
+        /// The operation that failed.
         action: &'static str,
-        /// Where.
+        /// Path of the socket.
         path: PathBuf,
-        /// What it says.
+        /// The I/O error.
         source: io::Error,
     },
 }
 
-/// A socket that somebody can connect to. Removed on drop.
+/// A listening Unix socket. Its file is removed on drop.
 pub struct Socket {
     listener: UnixListener,
     path: PathBuf,
 }
 
 impl Socket {
-    /// Listens at `path`. One that a former process has left there is replaced. Must be called on a runtime.
+    /// Listens at `path`, replacing a socket that a previous process left behind. Must be called on a Tokio runtime.
     ///
     /// # Errors
     ///
-    /// [`SocketError`] tells what is in the way.
+    /// [`SocketError`] if the path is in use or the socket can't be created.
     pub fn bind(path: &Path) -> Result<Self, SocketError> {
         if let Ok(found) = path.symlink_metadata() {
             if !found.file_type().is_socket() {
@@ -52,7 +52,7 @@ impl Socket {
                 return Err(SocketError::InUse(path.to_owned()));
             }
         }
-        // It has its name when nobody else can open it any more.
+        // Bind under a temporary name, and rename the socket only after its permissions are restricted.
         let mut hidden = path.as_os_str().to_owned();
         hidden.push(format!(".{}", std::process::id()));
         let hidden = PathBuf::from(hidden);
@@ -84,7 +84,7 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // What stays is replaced by the next process.
+        // Ignore the error: the next process replaces a leftover socket.
         let _ = std::fs::remove_file(&self.path);
     }
 }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_socket_is_for_its_owner_and_never_taken_from_a_living_process() {
+    async fn the_socket_is_owner_only_and_never_replaces_one_in_use() {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("kms.sock");
         let socket = Socket::bind(&path).expect("a socket");

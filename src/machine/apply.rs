@@ -1,10 +1,9 @@
-//! Applies commands to the state. Never fails and never panics, whatever a command holds: what
-//! cannot be done is rejected, and what is rejected changes nothing.
+//! Applies commands to the state machine. Never fails or panics: an invalid operation is rejected and changes nothing.
 //!
-//! A proposer that loses its leader proposes again, and in the end both proposals may be applied,
-//! the second at any time later. Most operations say themselves what they expect to find; of the
-//! others the last few thousand answers are remembered. Otherwise a late deletion would hit another
-//! key of the name, and a late creation would bring a deleted key back.
+//! A node that loses contact with the leader resends its proposal, so a proposal may be applied again much later. Most
+//! operations are safe to repeat because they name the state that they expect. For the others, the outcomes of the last
+//! few thousand requests are remembered. Otherwise a late deletion could delete a newer key with the same name, and a
+//! late creation could bring back a deleted key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,20 +16,24 @@ use super::key_uses::LastUse;
 use super::level::Level;
 use super::outcome::{Outcome, Rejection};
 use super::record::{
-    AssignmentRecord, Digest32, Header, KeyRecord, Place, PolicyRecord, RecordId, RecordKind,
-    RememberedAnswer, RootEpoch, Sealed, SealedVersion, VersionRecord,
+    AssignmentRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId, RecordKind,
+    RootKeyInfo, Sealed, SealedVersion, StoredRequestOutcome, VersionRecord,
 };
 use super::state::{self, Change, Map, Record, State};
-use crate::base::limits::{
-    CLUSTER_ANSWERS_MAX, CLUSTER_EXCLUDED_MAX, CLUSTER_ROOTS_MAX, RECORD_BYTES_MAX,
-};
+use crate::base::limits::{CLUSTER_RESPONSES_MAX, RECORD_BYTES_MAX};
 use crate::crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH};
 
+/// Maximum number of root keys that a cluster uses at the same time.
+const CLUSTER_ROOTS_MAX: usize = 8;
+
+/// Maximum number of nodes that can be permanently excluded over the lifetime of a cluster.
+const CLUSTER_EXCLUDED_MAX: usize = 1024;
+
 impl State {
-    /// Applies a command: the outcome of each proposal in their order, and what is to be written
-    /// for all of them together, at most one change per record.
+    /// Applies a command. Returns the outcome of each proposal, in order, and the record changes to persist.
     ///
-    /// A change may remove a record that never was written, if one command makes and removes it.
+    /// There is at most one change per record. If the command creates and then removes a record, only the removal is
+    /// returned, even though the record was never persisted.
     pub fn apply(&mut self, command: &Command) -> (Vec<Outcome>, Vec<Change>) {
         let mut batch = Batch {
             state: self,
@@ -47,7 +50,7 @@ impl State {
     }
 }
 
-/// A command that is being applied.
+/// Holds the state machine and collects its changes while a command is applied.
 pub(super) struct Batch<'a> {
     pub(super) state: &'a mut State,
     changes: BTreeMap<RecordId, Option<Vec<u8>>>,
@@ -56,13 +59,13 @@ pub(super) struct Batch<'a> {
 impl Batch<'_> {
     fn apply(&mut self, proposal: &Proposal) -> Result<Outcome, Rejection> {
         let id = proposal.request_id;
-        if let Some(answer) = self.state.answers.get(&RememberedAnswer::name(id)) {
+        if let Some(answer) = self.state.answers.get(&StoredRequestOutcome::name(id)) {
             return Ok(answer.outcome.clone());
         }
         self.admit(id, &proposal.op)?;
         let outcome = self.perform(id, &proposal.op)?;
-        if is_remembered(&proposal.op) {
-            self.remember(id, outcome.clone());
+        if must_remember_outcome(&proposal.op) {
+            self.remember_outcome(id, outcome.clone());
         }
         Ok(outcome)
     }
@@ -73,7 +76,7 @@ impl Batch<'_> {
                 cluster_id,
                 root,
                 keys_elsewhere,
-            } => self.found(*cluster_id, root, *keys_elsewhere),
+            } => self.bootstrap_cluster(*cluster_id, root, *keys_elsewhere),
             Op::CreateKey { name, record } | Op::CreateCopy { name, record, .. } => {
                 self.create_key(id, name, record)
             }
@@ -143,8 +146,8 @@ impl Batch<'_> {
                 self.set_header(Header { hours, ..header });
                 Ok(Outcome::Done)
             }
-            Op::NoteUses { uses } => self.note_uses(uses),
-            Op::PassHour { hour } => Ok(self.pass_hour(*hour)),
+            Op::NoteUses { uses } => self.record_uses(uses),
+            Op::PassHour { hour } => Ok(self.advance_cluster_clock(*hour)),
             Op::ChangeSetting { name, key, change } => self.change_setting(name, *key, *change),
             Op::ChangeVersion {
                 name,
@@ -159,13 +162,6 @@ impl Batch<'_> {
                 first,
                 wipes,
             } => self.erase_version(name, *key, *number, first.as_ref(), *wipes),
-            op => self.perform_on_deleted(id, op),
-        }
-    }
-
-    /// The operations about deleted keys.
-    fn perform_on_deleted(&mut self, id: RequestId, op: &Op) -> Result<Outcome, Rejection> {
-        match op {
             Op::RestoreDeleted { name, deleted, .. } => self.restore_deleted(name, deleted),
             Op::RestoreDeletedVersion {
                 name,
@@ -200,6 +196,13 @@ impl Batch<'_> {
                 expected,
                 sealed,
             } => self.reseal_deleted(name, *key, *version, expected, sealed),
+            Op::MergeKeys { name, keys } => self.merge_keys(name, keys),
+            Op::MergeVersion {
+                name,
+                key,
+                number,
+                record,
+            } => self.merge_version(name, *key, *number, record),
             #[cfg(debug_assertions)]
             Op::Note { text } => {
                 let header = Header::clone(&self.state.header);
@@ -207,18 +210,34 @@ impl Batch<'_> {
                 self.set_header(Header { note, ..header });
                 Ok(Outcome::Done)
             }
-            _ => Err(Rejection::InvalidRecord),
         }
     }
 
-    /// Whether the cluster can take such a change at all now.
+    /// Runs `change`, and discards all of its changes if it fails.
+    pub(super) fn atomically(
+        &mut self,
+        change: impl FnOnce(&mut Batch<'_>) -> Result<(), Rejection>,
+    ) -> Result<(), Rejection> {
+        let mut state = self.state.clone();
+        let mut trial = Batch {
+            state: &mut state,
+            changes: BTreeMap::new(),
+        };
+        change(&mut trial)?;
+        self.changes.extend(trial.changes);
+        *self.state = state;
+        Ok(())
+    }
+
+    /// Checks the cluster-wide preconditions for `op`. These cover bootstrap, the feature level, a restore in progress
+    /// and where keys are stored.
     fn admit(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         let header = &self.state.header;
         match op {
             Op::Found { .. } => Ok(()),
             _ if header.cluster_id.is_none() => Err(Rejection::NotFounded),
             Op::RaiseLevel { .. } => Ok(()),
-            // What it writes would be too new for some member.
+            // Some member might be unable to read the format that this operation writes.
             op if op.level() > header.level => Err(Rejection::LevelTooLow),
             Op::BeginRestore { .. } | Op::EndRestore { .. } => Ok(()),
             Op::RestoreKey { restore_id, .. }
@@ -229,24 +248,24 @@ impl Batch<'_> {
             | Op::RestoreHours { restore_id, .. }
             | Op::RestorePolicy { restore_id, .. }
             | Op::RestoreIdentity { restore_id, .. } => match header.restoring {
-                Some(under_way) if under_way == *restore_id => Ok(()),
+                Some(in_progress) if in_progress == *restore_id => Ok(()),
                 _ => Err(Rejection::NotRestoring),
             },
             _ if header.restoring.is_some() => Err(Rejection::RestoreInProgress),
-            _ => self.admit_place(id, op),
+            _ => self.check_key_location(id, op),
         }
     }
 
-    fn found(
+    fn bootstrap_cluster(
         &mut self,
         cluster_id: ClusterId,
-        root: &RootEpoch,
+        root: &RootKeyInfo,
         keys_elsewhere: bool,
     ) -> Result<Outcome, Rejection> {
         let header = &self.state.header;
         let place = match keys_elsewhere {
-            true => Place::Elsewhere,
-            false => Place::InCluster,
+            true => KeyLocation::Elsewhere,
+            false => KeyLocation::InCluster,
         };
         if let Some(known) = header.cluster_id {
             let same =
@@ -295,14 +314,15 @@ impl Batch<'_> {
         self.remove_key(name)
     }
 
-    /// Removes a key and all that is only about it, deleted keys apart.
+    /// Deletes the key `name` with its versions, settings and usage times. Removed (restorable) keys with the same name
+    /// are not affected.
     pub(super) fn remove_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
         let created_by = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
         self.remove_uses(name)?;
         self.put_settings(name, KeySettings::default())?;
         self.remove::<KeyRecord>(name)?;
         self.remove_versions(name)?;
-        self.remember(created_by, Outcome::Created);
+        self.remember_outcome(created_by, Outcome::Created);
         self.count_deletion();
         Ok(Outcome::Deleted)
     }
@@ -338,7 +358,7 @@ impl Batch<'_> {
         Ok(Outcome::Deleted)
     }
 
-    fn begin_rotation(&mut self, root: &RootEpoch) -> Result<Outcome, Rejection> {
+    fn begin_rotation(&mut self, root: &RootKeyInfo) -> Result<Outcome, Rejection> {
         let mut header = Header::clone(&self.state.header);
         let current = header.roots.last();
         if current == Some(root) {
@@ -374,7 +394,8 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Whether `sealed` is to replace `old`; not if it is there already.
+    /// Validates a record's re-encryption. Returns true if the new ciphertext `sealed` must replace `old`, and false if
+    /// it already has.
     pub(super) fn check_resealed(
         &self,
         old: &Sealed,
@@ -415,13 +436,13 @@ impl Batch<'_> {
         &mut self,
         restore_id: RestoreId,
         cluster_id: ClusterId,
-        roots: &[RootEpoch],
+        roots: &[RootKeyInfo],
     ) -> Result<Outcome, Rejection> {
         let mut header = Header::clone(&self.state.header);
         if header.restoring == Some(restore_id) || header.restored == Some(restore_id) {
             return Ok(Outcome::Done);
         }
-        let is_migrating = matches!(header.place, Place::Migrating(_));
+        let is_migrating = matches!(header.place, KeyLocation::Migrating(_));
         let is_empty = self.state.counts() == Default::default() && !is_migrating;
         if header.restoring.is_none() && !is_empty {
             return Err(Rejection::NotEmpty);
@@ -457,7 +478,7 @@ impl Batch<'_> {
         let mut header = Header::clone(&self.state.header);
         match header.restoring {
             None if header.restored == Some(restore_id) => return Ok(Outcome::Done),
-            Some(under_way) if under_way == restore_id => {}
+            Some(in_progress) if in_progress == restore_id => {}
             _ => return Err(Rejection::NotRestoring),
         }
         if self.state.content_digest() != *digest {
@@ -494,7 +515,8 @@ impl Batch<'_> {
         self.state.current_root().map(|root| root.epoch)
     }
 
-    /// A record under a root key that is not in use any more could never be opened again.
+    /// Checks that `sealed` is encrypted with a root key that is still in use. Otherwise the record could never be
+    /// decrypted.
     pub(super) fn check_sealed(&self, sealed: &Sealed) -> Result<(), Rejection> {
         let epoch = sealed.epoch().ok_or(Rejection::InvalidRecord)?;
         match self.state.roots().iter().any(|root| root.epoch == epoch) {
@@ -557,7 +579,7 @@ impl Batch<'_> {
         self.set_header(header);
     }
 
-    /// Has all nodes remove what their disks still have of what is gone.
+    /// Increments the purge counter, which makes all nodes wipe leftover data of purged keys from their disks.
     pub(super) fn count_purge(&mut self) {
         let mut header = Header::clone(&self.state.header);
         header.purges = header.purges.saturating_add(1);
@@ -567,29 +589,30 @@ impl Batch<'_> {
     pub(super) fn set_header(&mut self, header: Header) {
         let id = RecordId::new(RecordKind::Header, "");
         self.changes
-            .insert(id, Some(state::encoded(header.encode())));
+            .insert(id, Some(state::expect_encoded(header.encode())));
         self.state.header = Arc::new(header);
     }
 
-    /// From now on this is the answer to that request, whatever it asks.
-    pub(super) fn remember(&mut self, request_id: RequestId, outcome: Outcome) {
+    /// Remembers the outcome of a request. A repeated proposal with the same request ID gets this outcome instead of
+    /// being applied again.
+    pub(super) fn remember_outcome(&mut self, request_id: RequestId, outcome: Outcome) {
         let mut header = Header::clone(&self.state.header);
         header.answers = header.answers.saturating_add(1);
         let sequence = header.answers;
         self.set_header(header);
-        let name = RememberedAnswer::name(request_id);
-        let answer = RememberedAnswer { sequence, outcome };
+        let name = StoredRequestOutcome::name(request_id);
+        let answer = StoredRequestOutcome { sequence, outcome };
         let id = RecordId::new(RecordKind::Answer, &name);
-        let value = state::encoded(codec::encode(&answer));
+        let value = state::expect_encoded(codec::encode(&answer));
         self.changes.insert(id, Some(value));
         self.state.answers.insert_mut(name, answer);
-        if self.state.answers.size() >= CLUSTER_ANSWERS_MAX {
-            self.forget(sequence.saturating_sub(CLUSTER_ANSWERS_MAX as u64 / 2));
+        if self.state.answers.size() >= CLUSTER_RESPONSES_MAX {
+            self.drop_outcomes_up_to(sequence.saturating_sub(CLUSTER_RESPONSES_MAX as u64 / 2));
         }
     }
 
-    /// Forgets the answers up to that one.
-    fn forget(&mut self, sequence: u64) {
+    /// Drops all remembered outcomes with a sequence number up to and including `sequence`.
+    fn drop_outcomes_up_to(&mut self, sequence: u64) {
         let answers = self.state.answers.iter();
         let old: Vec<String> = answers
             .filter(|(_, answer)| answer.sequence <= sequence)
@@ -603,8 +626,8 @@ impl Batch<'_> {
     }
 }
 
-/// Whether an operation would do harm if it were done again later, after others.
-fn is_remembered(op: &Op) -> bool {
+/// Returns whether `op` is unsafe to repeat after other operations, so that its outcome must be remembered.
+fn must_remember_outcome(op: &Op) -> bool {
     match op {
         Op::DeleteKey { .. }
         | Op::DeleteCopy { .. }
@@ -624,9 +647,9 @@ fn is_remembered(op: &Op) -> bool {
         | Op::ChangeSetting { .. }
         | Op::ChangeVersion { .. }
         | Op::EndRestore { .. } => true,
-        // The request id of a key or of a claim is remembered when that is removed; the others
-        // name the epoch, the ciphertext, the restore, the migration, the holder or the key that
-        // they are about.
+        // These operations are safe to repeat. A repeated key creation or claim (name lock) is recognized by its
+        // request ID, which is remembered after the key or claim is removed. The other operations name their exact
+        // target: an epoch, ciphertext, restore, migration, lock holder or key.
         Op::Found { .. }
         | Op::CreateKey { .. }
         | Op::CreateCopy { .. }
@@ -652,14 +675,16 @@ fn is_remembered(op: &Op) -> bool {
         | Op::ResealDeleted { .. }
         | Op::EraseVersion { .. }
         | Op::NoteUses { .. }
+        | Op::MergeKeys { .. }
+        | Op::MergeVersion { .. }
         | Op::PassHour { .. } => false,
         #[cfg(debug_assertions)]
         Op::Note { .. } => false,
     }
 }
 
-/// The epochs follow each other, and there are not too many.
-fn check_roots(roots: &[RootEpoch]) -> Result<(), Rejection> {
+/// Checks that the root keys have consecutive epochs, and that there aren't too many of them.
+fn check_roots(roots: &[RootKeyInfo]) -> Result<(), Rejection> {
     if roots.len() > CLUSTER_ROOTS_MAX {
         return Err(Rejection::TooMany);
     }

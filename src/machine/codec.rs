@@ -1,8 +1,8 @@
-//! The encoding of what is persisted: a version byte, then bincode 2 in its standard configuration
-//! (little endian, integers of variable length). The only user of bincode.
+//! Encoding of persisted data: a version byte, followed by bincode 2 in its standard configuration (little endian,
+//! variable-length integers). This is the only module that uses bincode.
 //!
-//! <https://github.com/bincode-org/bincode/blob/v2.0.1/docs/spec.md>. The bytes in `testdata`
-//! hold every persisted type to it.
+//! The format is specified at <https://github.com/bincode-org/bincode/blob/v2.0.1/docs/spec.md>. Golden bytes in
+//! `testdata` pin the encoding of every persisted type.
 
 use bincode::config;
 use serde::Serialize;
@@ -10,88 +10,91 @@ use serde::de::DeserializeOwned;
 
 use crate::base::limits::ENCODED_BYTES_MAX;
 
-/// The first byte of an encoding that all releases read. What has got another since says so itself.
+/// Version byte of the encoding that all releases can read. Types with a newer encoding define their own version.
 pub const VERSION: u8 = 1;
 
-/// Bound of what a decoder may claim. It counts the size of an integer in memory, up to 16 times
-/// that of its encoding, so that it never refuses what [`encode`] made.
-const CLAIM_BYTES_MAX: usize = 16 * ENCODED_BYTES_MAX;
+/// Memory limit for the bincode decoder. It is large enough for any output of [`encode`]: bincode counts integers at
+/// their in-memory size, which is up to 16 times their encoded size.
+const DECODER_MEMORY_MAX: usize = 16 * ENCODED_BYTES_MAX;
 
-/// Something cannot be encoded, or bytes are not an encoding.
+/// Error from encoding or decoding.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// The type is not one that bincode can encode.
+    /// bincode can't encode the type.
     #[error("failed to encode: {0}")]
     Encode(#[source] bincode::error::EncodeError),
-    /// More than [`ENCODED_BYTES_MAX`], or than the limit of a record.
+    /// The encoding exceeds [`ENCODED_BYTES_MAX`] or the size limit of a record.
     #[error("encoded value of {bytes} bytes exceeds the limit of {limit} bytes")]
     TooLarge {
-        /// Its length.
+        /// Size of the encoding in bytes.
         bytes: usize,
-        /// What is allowed.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// No bytes at all.
+    /// The input is empty.
     #[error("the encoding is empty")]
     Empty,
-    /// Written by another, most likely a newer, version of this program.
+    /// The version byte is unknown. Most likely a newer release wrote the data.
     #[error("unsupported encoding version {0}")]
     UnknownVersion(u8),
-    /// The bytes are damaged, or of another type.
+    /// The bytes are corrupted, or encode a different type.
     #[error("failed to decode: {0}")]
     Decode(#[source] bincode::error::DecodeError),
-    /// Bytes are left over.
+    /// Unexpected bytes follow the decoded value. Holds the number of bytes.
     #[error("{0} bytes follow the encoded value")]
     TrailingBytes(usize),
-    /// A command has more requests than operations, or fewer.
+    /// A command has different numbers of request IDs and operations.
     #[error("the command has different numbers of requests and operations")]
     Unequal,
-    /// A record is stored under what no record can have as its id.
+    /// A stored record has an invalid ID. Holds the length of the ID.
     #[error("a record has an unknown id of {0} bytes")]
     UnknownRecord(usize),
 }
 
-/// Whether a newer version of this program may have written what cannot be decoded.
+/// Likely cause of a decoding error: a newer release or corruption.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Origin {
-    /// It has, and says so.
+pub enum DecodeErrorCause {
+    /// The version byte shows that a newer release wrote the data.
     Newer,
-    /// Something is there that this version does not know. If what was read is whole, that is no damage.
+    /// This release doesn't recognize part of the encoding. If the bytes are intact, a newer release may have written
+    /// them.
     Unknown,
-    /// No.
+    /// The data is corrupted.
     Damaged,
 }
 
 impl CodecError {
-    /// Who may have written what this error is about.
-    pub fn origin(&self) -> Origin {
+    /// Returns whether this error points to a newer release or to corruption.
+    pub fn likely_cause(&self) -> DecodeErrorCause {
         match self {
-            Self::UnknownVersion(version) if *version > VERSION => Origin::Newer,
-            Self::Decode(_) | Self::TrailingBytes(_) | Self::UnknownRecord(_) => Origin::Unknown,
+            Self::UnknownVersion(version) if *version > VERSION => DecodeErrorCause::Newer,
+            Self::Decode(_) | Self::TrailingBytes(_) | Self::UnknownRecord(_) => {
+                DecodeErrorCause::Unknown
+            }
             Self::UnknownVersion(_)
             | Self::Encode(_)
             | Self::TooLarge { .. }
             | Self::Empty
-            | Self::Unequal => Origin::Damaged,
+            | Self::Unequal => DecodeErrorCause::Damaged,
         }
     }
 }
 
-/// The encoding of `value`, as all releases read it.
+/// Encodes `value` in the format version that all releases can read.
 ///
 /// # Errors
 ///
-/// [`CodecError::TooLarge`] if it has more than [`ENCODED_BYTES_MAX`] bytes, and
-/// [`CodecError::Encode`] if `T` has no encoding, as sequences of unknown length.
+/// [`CodecError::TooLarge`] if the encoding exceeds [`ENCODED_BYTES_MAX`]. [`CodecError::Encode`] if bincode can't
+/// encode `T`, for example a sequence of unknown length.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, CodecError> {
     encode_as(VERSION, value)
 }
 
-/// As [`encode`], in a version that `T` has begun later.
+/// Encodes `value` with the version byte `version`, for types that have a newer encoding.
 ///
 /// # Errors
 ///
-/// As [`encode`].
+/// [`CodecError::TooLarge`] if the encoding exceeds the limit. [`CodecError::Encode`] if bincode can't encode `T`.
 pub fn encode_as<T: Serialize + ?Sized>(version: u8, value: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = vec![version];
     bincode::serde::encode_into_std_write(value, &mut bytes, config::standard())
@@ -100,20 +103,21 @@ pub fn encode_as<T: Serialize + ?Sized>(version: u8, value: &T) -> Result<Vec<u8
     Ok(bytes)
 }
 
-/// Undoes [`encode`]. `bytes` need not be trusted: memory is bounded by a multiple of their limit.
+/// Decodes the output of [`encode`]. Safe for untrusted input, because memory use is bounded by a multiple of the size
+/// limit.
 ///
 /// # Errors
 ///
-/// [`CodecError`] unless all of `bytes` are the encoding of a `T` in a known version.
+/// [`CodecError`] if the format version is unknown, or `bytes` is not exactly one encoded `T`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decode_as(VERSION, bytes)
 }
 
-/// Undoes [`encode_as`].
+/// Decodes the output of [`encode_as`].
 ///
 /// # Errors
 ///
-/// As [`decode`].
+/// [`CodecError`] if the format version differs from `version`, or `bytes` is not exactly one encoded `T`.
 pub fn decode_as<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, CodecError> {
     match decode_start(version, bytes)? {
         (value, []) => Ok(value),
@@ -121,16 +125,17 @@ pub fn decode_as<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, Co
     }
 }
 
-/// The version of an encoding.
+/// Returns the version byte of an encoding.
 ///
 /// # Errors
 ///
-/// [`CodecError::Empty`].
+/// [`CodecError::Empty`] if `bytes` is empty.
 pub fn version(bytes: &[u8]) -> Result<u8, CodecError> {
     bytes.first().copied().ok_or(CodecError::Empty)
 }
 
-/// Reads the first part of an encoding in `version`; gives what follows, for [`decode_rest`].
+/// Decodes the first value in a buffer with the given format version. Also returns the remaining bytes, for
+/// [`decode_rest`].
 pub(super) fn decode_start<T: DeserializeOwned>(
     version: u8,
     bytes: &[u8],
@@ -143,7 +148,7 @@ pub(super) fn decode_start<T: DeserializeOwned>(
     }
 }
 
-/// Reads all that is left of an encoding.
+/// Decodes the remaining bytes of an encoding, which must be exactly one value.
 pub(super) fn decode_rest<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, CodecError> {
     match decode_part(encoded)? {
         (value, []) => Ok(value),
@@ -152,15 +157,17 @@ pub(super) fn decode_rest<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, Code
 }
 
 fn decode_part<T: DeserializeOwned>(encoded: &[u8]) -> Result<(T, &[u8]), CodecError> {
-    let config = config::standard().with_limit::<CLAIM_BYTES_MAX>();
+    let config = config::standard().with_limit::<DECODER_MEMORY_MAX>();
     let (value, read) =
         bincode::serde::decode_from_slice(encoded, config).map_err(CodecError::Decode)?;
     Ok((value, encoded.get(read..).unwrap_or_default()))
 }
 
+/// Checks the size of an encoding.
+///
 /// # Errors
 ///
-/// [`CodecError::TooLarge`] if an encoding has more bytes than its limit.
+/// [`CodecError::TooLarge`] if `bytes` exceeds `limit`.
 pub(super) fn check_length(bytes: usize, limit: usize) -> Result<(), CodecError> {
     match bytes > limit {
         true => Err(CodecError::TooLarge { bytes, limit }),

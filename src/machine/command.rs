@@ -1,7 +1,7 @@
-//! What is replicated: one command is one entry of the Raft log and carries a batch of proposals.
+//! Replicated commands. Each command is one Raft log entry and carries a batch of proposals.
 //!
-//! Persisted and sent by [`super::codec`]: a new operation goes to the end of [`Op`], and none is
-//! ever removed.
+//! Commands are persisted and sent with [`super::codec`], so add new operations at the end of [`Op`] and never remove
+//! one.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,200 +9,214 @@ use super::deleted_keys::DeletedKey;
 use super::key_settings::{KeySettings, SettingChange};
 use super::key_uses::KeyUse;
 #[cfg(debug_assertions)]
-use super::level::OF_TESTS;
-use super::level::{Level, OF_VERSIONS};
+use super::level::TEST_ONLY_LEVEL;
+use super::level::{KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL, Level};
+use super::merge::MergedKey;
 use super::record::{
-    AssignmentRecord, Digest32, KeyRecord, PolicyRecord, Reservation, RootEpoch, Sealed,
+    AssignmentRecord, Digest32, KeyRecord, PolicyRecord, Reservation, RootKeyInfo, Sealed,
     SealedVersion, StoredTimestamp, VersionRecord,
 };
 use super::versions::VersionChange;
 use crate::base::clock::Timestamp;
 use crate::crypto::at_rest::{ClusterId, Epoch};
 
-/// Drawn at random for every request; a retry of a request has the same one.
+/// Random ID of a request. A retry reuses the ID.
 pub type RequestId = u128;
 
-/// Drawn at random for every restore of a backup.
+/// Random ID of one restore from a snapshot file.
 pub type RestoreId = u128;
 
-/// A batch. Not a transaction: each proposal has an outcome of its own.
+/// A batch of proposals. It is not a transaction: each proposal has its own outcome.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Command {
-    /// Applied in this order.
+    /// The proposals, in the order in which they are applied.
     pub proposals: Vec<Proposal>,
 }
 
-/// One change that somebody asks for.
+/// A single requested change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proposal {
-    /// Tells a retry from another request of the same content. Once a request changed something, a
-    /// retry has the same outcome and changes nothing.
+    /// Identifies the request, so that a retry can be told from a new request with the same content. Retrying a request
+    /// that has already changed the state returns the same outcome and has no further effect.
     pub request_id: RequestId,
-    /// The change.
+    /// The operation to apply.
     pub op: Op,
 }
 
 impl Proposal {
-    /// About how many bytes it takes encoded: enough to tell when a batch is full.
+    /// Estimates the encoded size in bytes, to decide when a batch is full.
     pub fn size_hint(&self) -> usize {
         self.op.size_hint()
     }
 }
 
-/// A change. Under each is when it is rejected, besides the rejections that any can meet: names and
-/// records that are not valid or too large, limits, and
-/// [`RestoreInProgress`](super::Rejection::RestoreInProgress) or
-/// [`NotFounded`](super::Rejection::NotFounded) for all that a restore or an unfounded cluster
-/// cannot take.
+/// An operation on the replicated state.
+///
+/// Each variant lists its specific rejections. Any operation can also be rejected for an invalid or oversized name or
+/// record, for exceeding a limit, with [`RestoreInProgress`](super::Rejection::RestoreInProgress) during a restore, or
+/// with [`NotFounded`](super::Rejection::NotFounded) before the cluster is bootstrapped.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Op {
-    /// Makes the cluster, once. A repetition of what founded it is `Founded`, anything else
+    /// Bootstraps the cluster. A retry yields `Founded` again. A bootstrap with different parameters is rejected with
     /// `AlreadyFounded`.
     Found {
-        /// Drawn at random by the founder.
+        /// Random ID, chosen by the node that bootstraps the cluster.
         cluster_id: ClusterId,
         /// The first root key.
-        root: RootEpoch,
-        /// Whether keys are kept in an external store, so that there are none here.
+        root: RootKeyInfo,
+        /// Whether keys are stored in an external keystore instead of the cluster.
         keys_elsewhere: bool,
     },
-    /// Creates a key. `Exists` unless the key of that name came from the same request id;
-    /// `WrongEpoch` if it is sealed under a root key that is not in use; `OtherPlace` if keys are not
-    /// in the cluster, or not only there.
+    /// Creates a key.
+    ///
+    /// Rejections: `Exists` if another request created a key with this name, `WrongEpoch` if the key is encrypted with
+    /// a root key that is not in use, `OtherPlace` if keys are in an external keystore or being migrated.
     CreateKey {
         /// Name of the key.
         name: String,
-        /// Its versions.
+        /// The key to store.
         record: KeyRecord,
     },
-    /// Deletes a key. `NotFound` if there is none, `OtherPlace` as for [`Self::CreateKey`].
+    /// Permanently deletes a key.
+    ///
+    /// Rejections: `NotFound` if the key doesn't exist, `OtherPlace` if keys are in an external keystore or being
+    /// migrated.
     DeleteKey {
         /// Name of the key.
         name: String,
     },
-    /// Writes a policy, over the one of that name.
+    /// Creates or replaces a policy.
     PutPolicy {
         /// Name of the policy.
         name: String,
-        /// Its rules.
+        /// The policy to store.
         policy: PolicyRecord,
     },
-    /// Deletes a policy and what assigns it. `NotFound` if there is none.
+    /// Deletes a policy and all its assignments. Rejected with `NotFound` if the policy doesn't exist.
     DeletePolicy {
         /// Name of the policy.
         name: String,
     },
-    /// Puts an identity under a policy, whatever it was under. `PolicyNotFound` if there is no such
-    /// policy.
+    /// Assigns a policy to an identity, replacing any earlier assignment. Rejected with `PolicyNotFound` if the policy
+    /// doesn't exist.
     AssignIdentity {
         /// The identity.
         identity: String,
-        /// Its policy.
+        /// The assignment to store.
         assignment: AssignmentRecord,
     },
-    /// Takes an identity from under its policy. `NotFound` if it has none.
+    /// Deletes the policy assignment of an identity. Rejected with `NotFound` if it has none.
     DeleteIdentity {
         /// The identity.
         identity: String,
     },
-    /// Makes another root key the current one. `WrongEpoch` unless its epoch follows the current
-    /// one; a repetition is `Done`.
+    /// Makes a new root key the current one. Its epoch must be the current epoch plus one, or the operation is rejected
+    /// with `WrongEpoch`. A retry yields `Done`.
     BeginRootRotation {
         /// The new root key.
-        root: RootEpoch,
+        root: RootKeyInfo,
     },
-    /// Replaces the ciphertext of one version of a key. `NotFound` if there is no such key or
-    /// version, `Changed` if its ciphertext is neither the expected nor the new one, `WrongEpoch`
-    /// if the new one is not sealed under the current root key.
+    /// Replaces the ciphertext of one key version during a root key rotation.
+    ///
+    /// Rejections: `NotFound` if the key or version doesn't exist, `Changed` if the stored ciphertext is neither the
+    /// expected nor the new one, `WrongEpoch` if the new one is not encrypted with the current root key.
     Reseal {
         /// Name of the key.
         name: String,
-        /// Number of the version.
+        /// Version number.
         version: u32,
         /// SHA-256 of the ciphertext to replace.
         expected: Digest32,
         /// The new ciphertext.
         sealed: Sealed,
     },
-    /// Ends the use of all root keys but the current one. `WrongEpoch` if that has another epoch,
-    /// `RecordsOfOlderEpoch` while anything is sealed under an older one.
+    /// Retires all root keys except the current one.
+    ///
+    /// Rejections: `WrongEpoch` if `epoch` is not the current epoch, `RecordsOfOlderEpoch` if any record is still
+    /// encrypted with an older root key.
     EndRootRotation {
         /// Epoch of the current root key.
         epoch: Epoch,
     },
-    /// Claims the change of a key in an external store. The first claim wins. `WrongEpoch` as for
-    /// [`Self::CreateKey`], `Changed` if this very claim was released meanwhile, `Paused` while a
-    /// migration begins or ends.
+    /// Acquires the claim (exclusive lock) on a key name in the external keystore. The first proposal wins.
+    ///
+    /// Rejections: `WrongEpoch` if the value is encrypted with a root key that is not in use, `Changed` if this
+    /// proposal's claim has already been released, `Paused` while a migration starts or ends.
     Reserve {
         /// Name of the key.
         name: String,
-        /// What is to be done. Its ids are set to that of the proposal.
+        /// The change to make while the name is locked. Its `request_id` and `holder` are overwritten with the
+        /// proposal's request ID.
         reservation: Reservation,
     },
-    /// Ends a claim; that of a deletion counts as a deletion then. `NotFound` if there is none,
-    /// `Changed` if somebody else holds it.
+    /// Releases a claim (lock on a key name). Releasing a claim for a deletion also invalidates cached keys, by
+    /// incrementing the delete epoch.
+    ///
+    /// Rejections: `NotFound` if there is no claim, `Changed` if it has another holder.
     Release {
         /// Name of the key.
         name: String,
-        /// Of the proposal that made the claim or took it over last.
+        /// Current lock holder, identified by the request ID that acquired or last took over the lock.
         holder: RequestId,
     },
-    /// Makes an empty cluster take over the identity of another, whose backup follows. `NotEmpty`
-    /// unless there is nothing but an unfinished restore, which is undone; `WrongEpoch` if the root
-    /// keys do not follow each other. A repetition is `Done` and undoes nothing.
+    /// Starts restoring a snapshot file into an empty cluster. The cluster adopts the cluster ID and root keys from the
+    /// file. Any other unfinished restore is discarded. A retry yields `Done` and discards nothing.
+    ///
+    /// Rejections: `NotEmpty` if the cluster has other data, `WrongEpoch` if the root key epochs are not consecutive.
     BeginRestore {
-        /// Drawn for this restore.
+        /// Random ID of this restore.
         restore_id: RestoreId,
-        /// The id of the cluster that was backed up.
+        /// ID of the cluster that the snapshot file was taken from.
         cluster_id: ClusterId,
-        /// Its root keys.
-        roots: Vec<RootEpoch>,
+        /// Root keys of the cluster that the snapshot file was taken from.
+        roots: Vec<RootKeyInfo>,
     },
-    /// Writes a key of the backup. For this and what follows: `NotRestoring` if another restore is
-    /// under way or none.
+    /// Restores a key from the snapshot file. Like every restore step, it is rejected with `NotRestoring` if no restore
+    /// with this ID is in progress.
     RestoreKey {
-        /// Of [`Self::BeginRestore`].
+        /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the key.
         name: String,
-        /// The key with the request id it had.
+        /// The key, with its original request ID.
         record: KeyRecord,
     },
-    /// Writes a policy of the backup.
+    /// Writes a policy from the snapshot file.
     RestorePolicy {
-        /// Of [`Self::BeginRestore`].
+        /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the policy.
         name: String,
-        /// Its rules.
+        /// The policy to store.
         policy: PolicyRecord,
     },
-    /// Writes an assignment of the backup; its policy comes first.
+    /// Writes a policy assignment from the snapshot file. The policy must be restored first.
     RestoreIdentity {
-        /// Of [`Self::BeginRestore`].
+        /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// The identity.
         identity: String,
-        /// Its policy.
+        /// The assignment to store.
         assignment: AssignmentRecord,
     },
-    /// Puts what was restored in force. `DigestMismatch` unless it is exactly what was backed up; a
-    /// repetition is `Done`.
+    /// Completes a restore, so that the restored data can be served. Rejected with `DigestMismatch` if the data differs
+    /// from the snapshot file. A retry yields `Done`.
     EndRestore {
-        /// Of [`Self::BeginRestore`].
+        /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
-        /// The [`content_digest`](super::State::content_digest) of the backup.
+        /// The [`content_digest`](super::State::content_digest) of the snapshot file.
         digest: Digest32,
     },
-    /// Takes a claim over from whoever holds it. `NotFound` if there is none, `Changed` if somebody
-    /// else holds it by now.
+    /// Takes over a claim (lock on a key name) from its current holder.
+    ///
+    /// Rejections: `NotFound` if there is no claim, `Changed` if it now has another holder.
     TakeOver {
         /// Name of the key.
         name: String,
-        /// Of the proposal that made the claim or took it over last.
+        /// Current lock holder, identified by the request ID that acquired or last took over the lock.
         holder: RequestId,
     },
-    /// Replaces the ciphertext of a claim, as [`Self::Reseal`] does that of a key.
+    /// Replaces the ciphertext stored in a claim (lock on a key name) during a root key rotation. See [`Self::Reseal`].
     ResealReservation {
         /// Name of the key.
         name: String,
@@ -211,238 +225,292 @@ pub enum Op {
         /// The new ciphertext.
         sealed: Sealed,
     },
-    /// Begins to migrate all keys. `OtherPlace` if they are there already, or on their way; a
-    /// repetition is `Done`.
+    /// Starts migrating all keys between the cluster and the external keystore. Rejected with `OtherPlace` if the keys
+    /// are already at the destination or being migrated. A retry yields `Done`.
     BeginMigration {
-        /// Into the cluster, or from there to the external store.
+        /// Whether keys move into the cluster, rather than out to the external keystore.
         into_cluster: bool,
     },
-    /// Says that both stores have the same keys. `Changed` if that migration ended or is ending; a
-    /// repetition is `Done`.
+    /// Records that a migration has copied all keys, so that both keystores match. Rejected with `Changed` if the
+    /// migration is not in its copying phase. A retry yields `Done`.
     CompleteMigration {
-        /// Of the proposal that began the migration.
+        /// Request ID of the proposal that started the migration.
         id: RequestId,
     },
-    /// Ends a migration as soon as nobody holds a claim any more. `Changed` if there is no such
-    /// migration, or it cannot end so: only a complete one is cut over.
+    /// Ends a migration as soon as all claims (locks on key names) are released. Rejected with `Changed` if there is no
+    /// such migration, or if `cut_over` is set and the migration is not complete.
     EndMigration {
-        /// Of the proposal that began the migration.
+        /// Request ID of the proposal that started the migration.
         id: RequestId,
-        /// Whether the new store counts from then on, or the old one as before.
+        /// Whether to switch to the new keystore, rather than roll back to the old one.
         cut_over: bool,
     },
-    /// As [`Self::CreateKey`] during a migration, by who claimed the name. `OtherPlace` if there is
-    /// none, `Changed` if somebody else holds the claim by now, or nobody.
+    /// Creates a key in the cluster during a migration. The proposer must hold the claim (lock) on the key name.
+    /// Otherwise behaves like [`Self::CreateKey`].
+    ///
+    /// Rejections: `OtherPlace` if no migration is in progress, `Changed` if `holder` doesn't hold the claim.
     CreateCopy {
-        /// Of the proposal that made the claim or took it over last.
+        /// Current lock holder, identified by the request ID that acquired or last took over the lock.
         holder: RequestId,
         /// Name of the key.
         name: String,
-        /// Its versions.
+        /// The key to store.
         record: KeyRecord,
     },
-    /// As [`Self::DeleteKey`] during a migration, by who claimed the name. Rejected as
-    /// [`Self::CreateCopy`].
+    /// Deletes a key from the cluster during a migration. The proposer must hold the claim (lock) on the key name.
+    /// Otherwise behaves like [`Self::DeleteKey`].
+    ///
+    /// Rejections: `OtherPlace` if no migration is in progress, `Changed` if `holder` doesn't hold the claim.
     DeleteCopy {
-        /// Of the proposal that made the claim or took it over last.
+        /// Current lock holder, identified by the request ID that acquired or last took over the lock.
         holder: RequestId,
         /// Name of the key.
         name: String,
     },
-    /// Raises the cluster to a feature level; `Done` also if it is there already. Level 1.
+    /// Raises the cluster's feature level. Yields `Done` even if the cluster is already at or above that level. Added
+    /// in level 1.
     RaiseLevel {
-        /// The level.
+        /// The new feature level.
         level: Level,
     },
-    /// Excludes nodes from the cluster for good: it goes on without them, and may have forgotten what they remember.
-    /// `TooMany` if there have been too many. Level 1.
+    /// Permanently excludes nodes from the cluster. The cluster continues without them, and may lack data that only
+    /// they have. Rejected with `TooMany` if too many nodes would be excluded. Requires level 1.
     Exclude {
-        /// Their ids, drawn with their disks.
+        /// IDs of the nodes. A node's ID is generated together with its data directory.
         nodes: Vec<u64>,
     },
-    /// Adds a version to a key. `NotFound` if there is no such key; `Changed` if that is another one by now, or if it
-    /// has a version with that number or a later one; `TooMany` if it has too many; `WrongEpoch` and `OtherPlace` as for [`Self::CreateKey`].
-    /// Level 2.
+    /// Adds a version to a key. Requires level 2.
+    ///
+    /// Rejections: `NotFound` if the key doesn't exist; `Changed` if the name now belongs to another key, or the key
+    /// already has this or a later version; `TooMany` if the key has too many versions; `WrongEpoch` and `OtherPlace`
+    /// as for [`Self::CreateKey`].
     AddVersion {
         /// Name of the key.
         name: String,
-        /// Of the proposal that created the key.
+        /// Request ID of the proposal that created the key.
         key: RequestId,
-        /// Number of the version.
+        /// Version number.
         number: u32,
-        /// The version.
+        /// The version to store.
         record: VersionRecord,
     },
-    /// Has a version encrypt from now on, unless a later one does. `NotFound` if there is no such version, `Changed` and
-    /// `OtherPlace` as for [`Self::AddVersion`]. Level 2.
+    /// Activates a key version for encryption, unless a later version is already active. Requires level 2.
+    ///
+    /// Rejections: `NotFound` if the version doesn't exist, `Changed` if the name now belongs to another key,
+    /// `OtherPlace` if keys are in an external keystore or being migrated.
     UseVersion {
         /// Name of the key.
         name: String,
-        /// Of the proposal that created the key.
+        /// Request ID of the proposal that created the key.
         key: RequestId,
-        /// Number of the version.
+        /// Version number.
         number: u32,
     },
-    /// Writes a version of a key of the backup, after the key. Level 2.
+    /// Writes a key version from the snapshot file. The key must be restored first. Requires level 2.
     RestoreVersion {
-        /// Of [`Self::BeginRestore`].
+        /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the key.
         name: String,
-        /// Number of the version.
+        /// Version number.
         number: u32,
-        /// The version with the request id it had.
+        /// The version, with its original request ID.
         record: VersionRecord,
     },
-    /// Writes what is set for a key of the backup, after the key. Level 2.
+    /// Writes a key's settings from the snapshot file. The key must be restored first. Requires level 2.
     RestoreSettings {
-        /// Of [`Self::BeginRestore`].
+        /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the key.
         name: String,
-        /// What is set.
+        /// The settings to store.
         settings: KeySettings,
     },
-    /// Writes a deleted key of the backup. Level 2.
+    /// Writes a removed key from the snapshot file. Requires level 2.
     RestoreDeleted {
-        /// Of [`Self::BeginRestore`].
+        /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the key.
         name: String,
-        /// The deleted key.
+        /// The removed key.
         deleted: DeletedKey,
     },
-    /// Writes a version of a deleted key of the backup, after the key. Level 2.
+    /// Writes a version of a removed key from the snapshot file. The removed key must be written first. Requires
+    /// level 2.
     RestoreDeletedVersion {
-        /// Of [`Self::BeginRestore`].
+        /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the key.
         name: String,
-        /// Of the proposal that created the key.
+        /// Request ID of the proposal that created the key.
         key: RequestId,
-        /// Number of the version.
+        /// Version number.
         number: u32,
-        /// The version.
+        /// The version to store.
         record: VersionRecord,
     },
-    /// Sets the cluster's clock to that of the backup. Level 2.
+    /// Sets the cluster clock to its value in the snapshot file. Requires level 2.
     RestoreHours {
-        /// Of [`Self::BeginRestore`].
+        /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
-        /// The hours.
+        /// Value of the cluster clock, in hours.
         hours: u64,
     },
-    /// Deletes a key so that it can be brought back. Rejected as [`Self::DeleteKey`]. Level 2, as all that follow.
+    /// Removes a key but keeps it restorable. If there is no space for another removed key, the key is deleted
+    /// permanently. Rejections are the same as for [`Self::DeleteKey`]. Requires level 2.
     RetireKey {
         /// Name of the key.
         name: String,
-        /// When that was asked for.
+        /// When the removal was requested.
         #[serde(with = "StoredTimestamp")]
         deleted_at: Timestamp,
-        /// For how many hours it is kept.
+        /// Number of hours to keep the removed key.
         hours: u32,
     },
-    /// Brings a deleted key back under its name. `NotFound` if there is none, `Exists` if there is another key,
-    /// `Changed` if it is part of one.
+    /// Restores a removed key under its original name. Requires level 2.
+    ///
+    /// Rejections: `NotFound` if there is no such removed key, `Exists` if another key has the name, `Changed` if the
+    /// removed key has become part of another key.
     ReviveKey {
         /// Name of the key.
         name: String,
-        /// Of the proposal that created it.
+        /// Request ID of the proposal that created the removed key.
         key: RequestId,
     },
-    /// Brings a deleted key back under another name. As [`Self::ReviveKey`]; `HasPredecessors` if others are part of it,
-    /// `InvalidRecord` unless there is each secret that it has.
+    /// Restores a removed key under a new name. Requires level 2.
+    ///
+    /// Rejections: those of [`Self::ReviveKey`], `HasPredecessors` if other removed keys have been added to this key,
+    /// `InvalidRecord` if `sealed` lacks one of its secrets.
     MoveDeletedKey {
-        /// Name of the deleted key.
+        /// Name of the removed key.
         name: String,
-        /// Of the proposal that created it.
+        /// Request ID of the proposal that created the removed key.
         key: RequestId,
         /// The new name.
         to: String,
-        /// All its secrets, sealed under the new name, in ascending order of the versions.
+        /// All secrets of the key, re-encrypted for the new name, in ascending version order.
         sealed: Vec<SealedVersion>,
     },
-    /// Has a key decrypt what the deleted key of that name encrypted. `NotFound` if there is no such deleted key, or no key,
-    /// `Changed` if that is another one by now, `TooMany` if too many are part of it.
+    /// Adds a removed key to the current key of the same name, which can then decrypt the removed key's ciphertexts.
+    /// Requires level 2.
+    ///
+    /// Rejections: `NotFound` if either key doesn't exist, `Changed` if the name now belongs to another key, `TooMany`
+    /// if the current key would have too many added keys.
     AddDeletedKey {
-        /// The name of both.
+        /// Name shared by the removed key and the current key.
         name: String,
-        /// Of the proposal that created the deleted key.
+        /// Request ID of the proposal that created the removed key.
         key: RequestId,
-        /// Of the proposal that created the other.
+        /// Request ID of the proposal that created the current key.
         to: RequestId,
-        /// Whether HMACs are those of the deleted key from now on.
+        /// Whether the current key switches to the removed key's HMAC key.
         gives_hmac: bool,
     },
-    /// Forgets a deleted key for good. `NotFound` if there is none, `Changed` if it is part of another key, or if its time
-    /// is not over and nobody wants it gone from all disks.
+    /// Permanently deletes a removed key. Requires level 2.
+    ///
+    /// Rejections: `NotFound` if there is no such removed key; `Changed` if it has been added to another key, or if its
+    /// retention period has not ended and `wipes` is false.
     PurgeKey {
         /// Name of the key.
         name: String,
-        /// Of the proposal that created it.
+        /// Request ID of the proposal that created the removed key.
         key: RequestId,
-        /// Whether all nodes shall remove what their disks still have of it.
+        /// Whether all nodes must also wipe leftover data of the key from their disks.
         wipes: bool,
     },
-    /// Replaces the ciphertext of one version of a deleted key, as [`Self::Reseal`] does that of a key.
+    /// Replaces the ciphertext of one version of a removed key, as [`Self::Reseal`] does for a current key. Requires
+    /// level 2.
     ResealDeleted {
         /// Name of the key.
         name: String,
-        /// Of the proposal that created it.
+        /// Request ID of the proposal that created the removed key.
         key: RequestId,
-        /// Number of the version.
+        /// Version number.
         version: u32,
         /// SHA-256 of the ciphertext to replace.
         expected: Digest32,
         /// The new ciphertext.
         sealed: Sealed,
     },
-    /// Changes what is set for a key. `NotFound` if there is none, `Changed` if that is another one by now.
+    /// Changes a setting of a key. Requires level 2.
+    ///
+    /// Rejections: `NotFound` if the key doesn't exist, `Changed` if the name now belongs to another key.
     ChangeSetting {
         /// Name of the key.
         name: String,
-        /// Of the proposal that created it.
+        /// Request ID of the proposal that created the key.
         key: RequestId,
-        /// The change.
+        /// The change to the settings.
         change: SettingChange,
     },
-    /// Changes what a version is for. As [`Self::ChangeSetting`]; `Encrypts` if new data are encrypted with it,
-    /// `NotDisabled` and `NotRemoved` if it has to be that before.
+    /// Disables, enables, removes or restores a key version. Requires level 2.
+    ///
+    /// Rejections: those of [`Self::ChangeSetting`], `Encrypts` when disabling the version that encrypts new data,
+    /// `NotDisabled` or `NotRemoved` if the version must be disabled or removed first.
     ChangeVersion {
         /// Name of the key.
         name: String,
-        /// Of the proposal that created the key.
+        /// Request ID of the proposal that created the key.
         key: RequestId,
-        /// Number of the version.
+        /// Version number.
         number: u32,
-        /// The change.
+        /// The lifecycle change to apply to the version.
         change: VersionChange,
     },
-    /// Forgets the secret key of a removed version for good. As [`Self::ChangeVersion`]; `InvalidRecord` if the first
-    /// version lacks what stays of it.
+    /// Permanently erases the key material of a removed version. Requires level 2.
+    ///
+    /// Rejections: those of [`Self::ChangeSetting`], `NotRemoved` if the version is not removed, `Changed` if its
+    /// retention period has not ended and `wipes` is false, `InvalidRecord` if it is the first version and `first` is
+    /// missing.
     EraseVersion {
         /// Name of the key.
         name: String,
-        /// Of the proposal that created the key.
+        /// Request ID of the proposal that created the key.
         key: RequestId,
-        /// Number of the version.
+        /// Version number.
         number: u32,
-        /// What stays of the first version, sealed.
+        /// Encrypted HMAC key, creation time and owner, which outlive the key's first version. Only set when erasing
+        /// that version.
         first: Option<Sealed>,
-        /// Whether all nodes shall remove what their disks still have of it.
+        /// Whether all nodes must also wipe leftover data of the version from their disks.
         wipes: bool,
     },
-    /// Tells when keys were used. What does not exist any more is ignored.
+    /// Records when key versions were last used. Ignores keys and versions that no longer exist. Requires level 2.
     NoteUses {
-        /// The uses.
+        /// The key version uses to record.
         uses: Vec<KeyUse>,
     },
-    /// Ends that hour of the cluster's clock, if it runs.
+    /// Advances the cluster clock by one hour, provided that its current value is `hour`. Requires level 2.
     PassHour {
-        /// The hour.
+        /// Expected current value of the cluster clock.
         hour: u64,
     },
-    /// Sets a text that nobody needs. Of the level that exists in tests only.
+    /// Atomically imports keys from a snapshot file. Keys that the cluster already has stay unchanged. Requires
+    /// level 3.
+    ///
+    /// Rejections: `Changed` if the cluster has purged one of the keys, or lacks the key that one of them was added to;
+    /// `Exists` if another key has the name.
+    MergeKeys {
+        /// Name that all the keys share.
+        name: String,
+        /// The keys to import. A key must be listed before any removed keys that are part of it.
+        keys: Vec<MergedKey>,
+    },
+    /// Adds a version from a snapshot file to a current or removed key. The version number need not be the highest.
+    /// Requires level 3.
+    ///
+    /// Rejections: `NotFound` if the key doesn't exist, `Changed` if it has a different version with this number.
+    MergeVersion {
+        /// Name of the key.
+        name: String,
+        /// Request ID of the proposal that created the key.
+        key: RequestId,
+        /// Version number.
+        number: u32,
+        /// The version to store.
+        record: VersionRecord,
+    },
+    /// Stores a dummy text. Only available at the test-only feature level.
     #[cfg(debug_assertions)]
     Note {
         /// The text.
@@ -451,7 +519,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// The level that a program must support to apply it.
+    /// Returns the feature level that a node must support to apply this operation.
     pub fn level(&self) -> Level {
         match self {
             Self::RaiseLevel { level } => *level,
@@ -473,16 +541,45 @@ impl Op {
             | Self::ChangeVersion { .. }
             | Self::EraseVersion { .. }
             | Self::NoteUses { .. }
-            | Self::PassHour { .. } => OF_VERSIONS,
+            | Self::PassHour { .. } => KEY_VERSIONS_LEVEL,
+            Self::MergeKeys { .. } | Self::MergeVersion { .. } => KEY_MERGES_LEVEL,
             #[cfg(debug_assertions)]
-            Self::Note { .. } => OF_TESTS,
-            _ => 0,
+            Self::Note { .. } => TEST_ONLY_LEVEL,
+            Self::Found { .. }
+            | Self::CreateKey { .. }
+            | Self::DeleteKey { .. }
+            | Self::PutPolicy { .. }
+            | Self::DeletePolicy { .. }
+            | Self::AssignIdentity { .. }
+            | Self::DeleteIdentity { .. }
+            | Self::BeginRootRotation { .. }
+            | Self::Reseal { .. }
+            | Self::EndRootRotation { .. }
+            | Self::Reserve { .. }
+            | Self::Release { .. }
+            | Self::BeginRestore { .. }
+            | Self::RestoreKey { .. }
+            | Self::RestorePolicy { .. }
+            | Self::RestoreIdentity { .. }
+            | Self::EndRestore { .. }
+            | Self::TakeOver { .. }
+            | Self::ResealReservation { .. }
+            | Self::BeginMigration { .. }
+            | Self::CompleteMigration { .. }
+            | Self::EndMigration { .. }
+            | Self::CreateCopy { .. }
+            | Self::DeleteCopy { .. } => 0,
         }
     }
 
-    /// Everything in it that is sealed.
+    /// Returns all ciphertexts in this operation that are encrypted with a root key.
     pub(super) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
+        let mut merged: &[MergedKey] = &[];
         let (versions, single): (&[SealedVersion], Option<&Sealed>) = match self {
+            Self::MergeKeys { keys, .. } => {
+                merged = keys;
+                (&[], None)
+            }
             Self::CreateKey { record, .. }
             | Self::CreateCopy { record, .. }
             | Self::RestoreKey { record, .. } => (&record.versions, None),
@@ -494,16 +591,50 @@ impl Op {
             Self::Reserve { reservation, .. } => (&[], reservation.sealed()),
             Self::RestoreDeleted { deleted, .. } => (&deleted.key.versions, None),
             Self::AddVersion { record, .. }
+            | Self::MergeVersion { record, .. }
             | Self::RestoreVersion { record, .. }
             | Self::RestoreDeletedVersion { record, .. } => (&[], Some(&record.sealed)),
-            _ => (&[], None),
+            Self::Found { .. }
+            | Self::DeleteKey { .. }
+            | Self::PutPolicy { .. }
+            | Self::DeletePolicy { .. }
+            | Self::AssignIdentity { .. }
+            | Self::DeleteIdentity { .. }
+            | Self::BeginRootRotation { .. }
+            | Self::EndRootRotation { .. }
+            | Self::Release { .. }
+            | Self::BeginRestore { .. }
+            | Self::RestorePolicy { .. }
+            | Self::RestoreIdentity { .. }
+            | Self::EndRestore { .. }
+            | Self::TakeOver { .. }
+            | Self::BeginMigration { .. }
+            | Self::CompleteMigration { .. }
+            | Self::EndMigration { .. }
+            | Self::DeleteCopy { .. }
+            | Self::RaiseLevel { .. }
+            | Self::Exclude { .. }
+            | Self::UseVersion { .. }
+            | Self::RestoreSettings { .. }
+            | Self::RestoreHours { .. }
+            | Self::RetireKey { .. }
+            | Self::ReviveKey { .. }
+            | Self::AddDeletedKey { .. }
+            | Self::PurgeKey { .. }
+            | Self::ChangeSetting { .. }
+            | Self::ChangeVersion { .. }
+            | Self::NoteUses { .. }
+            | Self::PassHour { .. } => (&[], None),
+            #[cfg(debug_assertions)]
+            Self::Note { .. } => (&[], None),
         };
-        // An erased version has nothing.
-        let single = single.filter(|sealed| !sealed.is_empty());
-        versions.iter().map(|version| &version.sealed).chain(single)
+        let all = versions.iter().map(|version| &version.sealed).chain(single);
+        let all = all.chain(merged.iter().flat_map(MergedKey::sealed));
+        // An erased version has an empty ciphertext.
+        all.filter(|sealed| !sealed.is_empty())
     }
 
-    /// About how many bytes a proposal of it takes encoded.
+    /// Estimates the encoded size in bytes of a proposal with this operation.
     pub fn size_hint(&self) -> usize {
         const FIXED: usize = 128;
         FIXED
@@ -541,10 +672,12 @@ impl Op {
                     name.len() + reservation.sealed().map_or(0, |sealed| sealed.len())
                 }
                 Self::AddVersion { name, record, .. }
+                | Self::MergeVersion { name, record, .. }
                 | Self::RestoreVersion { name, record, .. }
                 | Self::RestoreDeletedVersion { name, record, .. } => {
                     name.len() + record.sealed.len()
                 }
+                Self::MergeKeys { .. } => self.sealed().map(|sealed| FIXED + sealed.len()).sum(),
                 Self::BeginRestore { roots, .. } => roots.len() * 48,
                 Self::Found { .. }
                 | Self::DeleteKey { .. }

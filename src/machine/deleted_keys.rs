@@ -1,5 +1,7 @@
-//! Keys that were deleted and can be brought back. Until its time has come, such a key is kept as it was, with all its
-//! versions. It can also be added to the key that has its name by now, which then decrypts what the deleted one encrypted.
+//! Removed keys: deleted keys that can still be restored.
+//!
+//! A removed key is kept with all its versions until its retention period ends. It can also be added to the current key
+//! of the same name, which can then decrypt the removed key's ciphertexts.
 //!
 //! ```text
 //! id of the key       its name ‖ "." ‖ id of the request that created it, in 32 hex digits
@@ -19,60 +21,74 @@ use super::record::{
 };
 use super::state::{Record, State};
 use super::versions::parse_number;
+use super::whole_key::RemovedKey;
 use crate::base::clock::Timestamp;
-use crate::base::limits::{CLUSTER_DELETED_RESERVE, KEY_DELETED_MAX, KEY_PREDECESSORS_MAX};
+use crate::base::limits::{CLUSTER_DELETED_RESERVE, KEY_DELETED_MAX};
 use crate::base::name::is_valid_name;
 use crate::crypto::version_mark::FIRST_VERSION;
 
-/// Digits of the id of a request, so that ids sort by it.
+/// Maximum number of removed keys that can become part of one key. Each one slows down failed decryptions.
+pub const KEY_PREDECESSORS_MAX: usize = 4;
+
+/// Number of hex digits of a request ID in a record name. The fixed width makes the names sort by ID.
 const KEY_DIGITS: usize = 32;
 
-/// A deleted key.
+/// A removed key, which can still be restored.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DeletedKey {
-    /// The key as it was.
+    /// The key's record at the time of its removal.
     pub key: KeyRecord,
-    /// What was set for it.
+    /// The key's settings at the time of its removal.
     pub settings: KeySettings,
-    /// When somebody asked to delete it, by the clock of the node that was asked.
+    /// When the removal was requested, by the clock of the node that received the request.
     #[serde(with = "StoredTimestamp")]
     pub deleted_at: Timestamp,
-    /// What becomes of it.
+    /// Whether the key is waiting to be purged or has become part of another key.
     pub stage: DeletedStage,
 }
 
-/// What becomes of a deleted key. New ones go to the end, and need a level.
+/// Lifecycle stage of a removed key. New variants go at the end and need a new feature level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DeletedStage {
-    /// It goes when the cluster's clock has come there, see [`State::hours`].
+    /// The key is kept until the cluster clock ([`State::hours`]) reaches `until`.
     Kept {
-        /// The hour.
+        /// Earliest time at which the key may be purged, in hours on the cluster clock.
         until: u64,
     },
-    /// It is part of another key.
+    /// The key has become part of another key with the same name, which can now decrypt its ciphertexts.
     Added {
-        /// The request that created that key.
+        /// Request ID that created the key to which this removed key now belongs.
         to: RequestId,
-        /// Whether HMACs are those of the deleted key.
+        /// Whether the key to which this removed key now belongs uses its HMAC key.
         gives_hmac: bool,
     },
 }
 
-/// A version of a deleted key, see [`VersionRecord`].
+impl DeletedStage {
+    /// Returns the ID of the key that this removed key has become part of, if any.
+    pub fn added_to(self) -> Option<RequestId> {
+        match self {
+            Self::Kept { .. } => None,
+            Self::Added { to, .. } => Some(to),
+        }
+    }
+}
+
+/// A [`VersionRecord`] that belongs to a removed key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct DeletedVersion(pub(super) VersionRecord);
 
-/// Under what the deleted key `name` is stored that the request `key` created.
+/// Returns the record name for a removed key, built from its name and the request ID that created it.
 pub fn deleted_id(name: &str, key: RequestId) -> String {
     format!("{name}.{key:0KEY_DIGITS$x}")
 }
 
-/// Under what the version `number` of that key is stored.
+/// Returns the record name for one version of a removed key.
 pub fn deleted_version_id(name: &str, key: RequestId, number: u32) -> String {
     format!("{name}.{key:0KEY_DIGITS$x}.{number:08x}")
 }
 
-/// Undoes [`deleted_id`]; `None` if `id` is none.
+/// Splits a [`deleted_id`] into key name and request ID. Returns `None` if it is malformed.
 pub(super) fn parse_deleted_id(id: &str) -> Option<(&str, RequestId)> {
     let (name, digits) = id.split_once('.')?;
     let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
@@ -81,7 +97,7 @@ pub(super) fn parse_deleted_id(id: &str) -> Option<(&str, RequestId)> {
     (is_canonical && is_valid_name(name)).then_some((name, key))
 }
 
-/// Undoes [`deleted_version_id`]; `None` if `id` is none.
+/// Splits a [`deleted_version_id`] into key name, request ID and version number. Returns `None` if it is malformed.
 pub(super) fn parse_deleted_version_id(id: &str) -> Option<(&str, RequestId, u32)> {
     let (key, digits) = id.rsplit_once('.')?;
     let (name, key) = parse_deleted_id(key)?;
@@ -89,12 +105,13 @@ pub(super) fn parse_deleted_version_id(id: &str) -> Option<(&str, RequestId, u32
 }
 
 impl State {
-    /// The deleted key `name` that the request `key` created.
+    /// Looks up a removed key by its name and the request ID that created it.
     pub fn deleted_key(&self, name: &str, key: RequestId) -> Option<&DeletedKey> {
         self.deleted.get(&deleted_id(name, key))
     }
 
-    /// All deleted keys from that id on, with names and the requests that created them. Sorted by names.
+    /// Iterates over the removed keys in name order, starting at the record name `start`. Yields each key with its name
+    /// and request ID.
     pub fn deleted_keys_from<'a>(
         &'a self,
         start: &'a str,
@@ -107,7 +124,7 @@ impl State {
         })
     }
 
-    /// All deleted keys of that name.
+    /// Returns all removed keys named `name`, each with its request ID.
     pub fn deleted_keys_of<'a>(
         &'a self,
         name: &str,
@@ -118,7 +135,7 @@ impl State {
         found.filter_map(|(id, deleted)| Some((parse_deleted_id(id)?.1, deleted)))
     }
 
-    /// The deleted keys that are part of the key `name`, which the request `key` created.
+    /// Returns the removed keys that have become part of the given key, which is identified by name and request ID.
     pub fn predecessors<'a>(
         &'a self,
         name: &str,
@@ -128,7 +145,8 @@ impl State {
         of_name.filter(move |(_, deleted)| deleted.is_added_to(key))
     }
 
-    /// The stages and later versions of a deleted key, in ascending order of their numbers.
+    /// Returns the version records of a removed key in ascending order. The first version only has a record if it is
+    /// disabled, removed or erased.
     pub fn deleted_versions_of<'a>(
         &'a self,
         name: &str,
@@ -140,16 +158,16 @@ impl State {
         found.filter_map(|(id, version)| Some((parse_deleted_version_id(id)?.2, &version.0)))
     }
 
-    /// Returns whether there is space to keep the key `name` with all its versions after its deletion. Without space, a
-    /// deletion is final.
+    /// Returns whether there is space to keep the key `name` and all its versions after deletion. If not, deleting the
+    /// key is permanent.
     pub fn can_keep_deleted(&self, name: &str) -> bool {
         let keys = self.deleted.size() + CLUSTER_DELETED_RESERVE;
         let versions = self.deleted_versions.size() + CLUSTER_DELETED_RESERVE;
         keys < DeletedKey::COUNT_MAX
-            && versions + self.stages_of(name).count() <= DeletedVersion::COUNT_MAX
+            && versions + self.version_records_of(name).count() <= DeletedVersion::COUNT_MAX
     }
 
-    /// The versions of all deleted keys from that id on.
+    /// Iterates over the versions of all removed keys, starting at the record name `start`.
     pub fn deleted_versions_from<'a>(
         &'a self,
         start: &'a str,
@@ -164,14 +182,14 @@ impl State {
 }
 
 impl DeletedKey {
-    /// Whether HMACs of the key that it is part of are made with its HMAC key.
-    pub fn gives_hmac(&self) -> bool {
+    /// Returns whether this removed key supplies the HMAC key for the key that it has become part of.
+    pub fn provides_hmac_key(&self) -> bool {
         matches!(self.stage, DeletedStage::Added { gives_hmac, .. } if gives_hmac)
     }
 
-    /// Whether it is part of the key that the request `key` created.
+    /// Returns whether this removed key has become part of the key created by the request `key`.
     pub fn is_added_to(&self, key: RequestId) -> bool {
-        matches!(self.stage, DeletedStage::Added { to, .. } if to == key)
+        self.stage.added_to() == Some(key)
     }
 }
 
@@ -182,36 +200,26 @@ impl Batch<'_> {
         deleted_at: Timestamp,
         hours: u32,
     ) -> Result<Outcome, Rejection> {
-        let key = self.state.key(name).ok_or(Rejection::NotFound)?.clone();
-        let id = key.request_id;
-        let versions = self.state.stages_of(name);
-        let versions = versions.map(|(number, version)| (number, version.clone()));
-        let versions: Vec<(u32, VersionRecord)> = versions.collect();
-        self.make_room_for(name)?;
-        let has_room = check_room::<DeletedKey>(self.state, 1)
-            .and_then(|()| check_room::<DeletedVersion>(self.state, versions.len()));
+        let key = self.state.whole_key(name).ok_or(Rejection::NotFound)?;
+        self.purge_oldest_if_full(name)?;
+        let has_room = check_capacity::<DeletedKey>(self.state, 1)
+            .and_then(|()| check_capacity::<DeletedVersion>(self.state, key.versions.len()));
         if has_room.is_err() {
-            // Clients must be able to delete as always.
+            // Delete the key permanently, because a deletion must not fail for lack of space.
             return self.delete_key(name);
         }
-        let deleted = DeletedKey {
-            settings: self.state.settings(name),
+        let until = self.state.hour_after(hours);
+        let removed = RemovedKey {
             key,
-            deleted_at,
-            stage: DeletedStage::Kept {
-                until: self.state.hour_after(hours),
-            },
+            removed_at: deleted_at,
+            stage: DeletedStage::Kept { until },
         };
-        self.put(&deleted_id(name, id), deleted)?;
-        for (number, version) in versions {
-            let id = deleted_version_id(name, id, number);
-            self.put(&id, DeletedVersion(version))?;
-        }
+        self.put_removed(name, removed)?;
         self.remove_key(name)
     }
 
-    /// Forgets the oldest deleted key of that name if there are as many as there may be.
-    fn make_room_for(&mut self, name: &str) -> Result<(), Rejection> {
+    /// Purges the removed key that expires first, if the limit on removed keys named `name` is reached.
+    fn purge_oldest_if_full(&mut self, name: &str) -> Result<(), Rejection> {
         let kept = self.state.deleted_keys_of(name);
         let kept = kept.filter_map(|(id, deleted)| match deleted.stage {
             DeletedStage::Kept { until } => Some((until, deleted.deleted_at, id)),
@@ -229,17 +237,12 @@ impl Batch<'_> {
     }
 
     pub(super) fn revive_key(&mut self, name: &str, key: RequestId) -> Result<Outcome, Rejection> {
-        let deleted = self.kept_key(name, key)?;
+        let deleted = self.restorable_key(name, key)?;
         if self.state.key(name).is_some() {
             return Err(Rejection::Exists);
         }
-        let versions = self.deleted_versions(name, key);
-        check_room::<VersionRecord>(self.state, versions.len())?;
-        self.put(name, deleted.key)?;
-        for (number, version) in versions {
-            self.put(&super::version_id(name, number), version)?;
-        }
-        self.put_settings(name, deleted.settings)?;
+        check_capacity::<VersionRecord>(self.state, deleted.key.versions.len())?;
+        self.put_key(name, deleted.key)?;
         self.remove_deleted(name, key)?;
         Ok(Outcome::Done)
     }
@@ -252,49 +255,22 @@ impl Batch<'_> {
         to: &str,
         sealed: &[SealedVersion],
     ) -> Result<Outcome, Rejection> {
-        let deleted = self.kept_key(name, key)?;
+        let mut moved = self.restorable_key(name, key)?.key;
         if self.state.key(to).is_some() {
             return Err(Rejection::Exists);
         }
         if self.state.predecessors(name, key).next().is_some() {
             return Err(Rejection::HasPredecessors);
         }
-        let versions = self.deleted_versions(name, key);
-        check_room::<VersionRecord>(self.state, versions.len())?;
+        check_capacity::<VersionRecord>(self.state, moved.versions.len())?;
         let mut sealed = sealed.iter();
-        let mut next = |number: u32, old: &Sealed| {
-            // What is no secret any more has nothing to seal.
-            if old.is_empty() {
-                return Ok(old.clone());
-            }
+        for (number, secret) in moved.secrets_mut() {
             let new = sealed.next().filter(|new| new.version == number);
-            new.map(|new| new.sealed.clone())
-                .ok_or(Rejection::InvalidRecord)
-        };
-        let mut first = deleted.key;
-        for version in &mut first.versions {
-            version.sealed = next(version.version, &version.sealed)?;
-            self.check_sealed(&version.sealed)?;
+            *secret = new.ok_or(Rejection::InvalidRecord)?.sealed.clone();
+            self.check_sealed(secret)?;
         }
-        let mut moved = Vec::with_capacity(versions.len());
-        for (number, version) in versions {
-            let sealed = next(number, &version.sealed)?;
-            if !sealed.is_empty() {
-                self.check_sealed(&sealed)?;
-            }
-            moved.push((number, VersionRecord { sealed, ..version }));
-        }
-        self.put(
-            to,
-            KeyRecord {
-                request_id,
-                ..first
-            },
-        )?;
-        for (number, version) in moved {
-            self.put(&super::version_id(to, number), version)?;
-        }
-        self.put_settings(to, deleted.settings)?;
+        moved.record.request_id = request_id;
+        self.put_key(to, moved)?;
         self.remove_deleted(name, key)?;
         Ok(Outcome::Done)
     }
@@ -311,14 +287,15 @@ impl Batch<'_> {
         let deleted = deleted.ok_or(Rejection::NotFound)?.clone();
         match deleted.stage {
             DeletedStage::Kept { .. } => {}
-            // Somebody asks whether it worked. That must not take the HMAC key back.
+            // The removed key is already part of the current key. A repeated request without `gives_hmac` must not
+            // revert the HMAC key.
             DeletedStage::Added { to: known, .. } if known == to && !gives_hmac => {
                 return Ok(Outcome::Done);
             }
             DeletedStage::Added { to: known, .. } if known == to => {}
             DeletedStage::Added { .. } => return Err(Rejection::Changed),
         }
-        // What was part of the deleted key is part of the other one from now on.
+        // The removed key may contain other removed keys. They become part of the current key too.
         let mut changed = vec![(key, deleted)];
         let inherited = self.state.predecessors(name, key);
         changed.extend(inherited.map(|(id, deleted)| (id, deleted.clone())));
@@ -328,19 +305,23 @@ impl Batch<'_> {
         if changed.len() + known.len() > KEY_PREDECESSORS_MAX {
             return Err(Rejection::TooMany);
         }
-        // The HMAC of the deleted key may be that of one of its own predecessors.
-        let inherits_hmac = changed.iter().skip(1).any(|(_, one)| one.gives_hmac());
+        // The removed key may itself use the HMAC key of another removed key that it contains.
+        let inherits_hmac = changed
+            .iter()
+            .skip(1)
+            .any(|(_, one)| one.provides_hmac_key());
         for (id, deleted) in changed {
             let is_first = id == key;
             let gives_hmac = gives_hmac
                 && match is_first {
                     true => !inherits_hmac,
-                    false => deleted.gives_hmac(),
+                    false => deleted.provides_hmac_key(),
                 };
             let stage = DeletedStage::Added { to, gives_hmac };
             self.put(&deleted_id(name, id), DeletedKey { stage, ..deleted })?;
         }
-        // It shall decrypt, and nobody could enable its versions any more.
+        // Enable disabled versions now. They are needed for decryption, and can't be enabled once the removed key is
+        // part of another key.
         for (number, version) in self.deleted_versions(name, key) {
             let id = deleted_version_id(name, key, number);
             match (version.stage, number) {
@@ -353,7 +334,7 @@ impl Batch<'_> {
             }
         }
         for (id, deleted) in known {
-            if gives_hmac && deleted.gives_hmac() {
+            if gives_hmac && deleted.provides_hmac_key() {
                 let stage = DeletedStage::Added {
                     to,
                     gives_hmac: false,
@@ -370,9 +351,9 @@ impl Batch<'_> {
         key: RequestId,
         wipes: bool,
     ) -> Result<Outcome, Rejection> {
-        let deleted = self.kept_key(name, key)?;
+        let deleted = self.restorable_key(name, key)?;
         let now = self.state.hours();
-        // Somebody has brought it back and deleted it again, since its time was found to be over.
+        // The retention period has restarted: the key was restored and removed again after this purge was proposed.
         if !wipes && matches!(deleted.stage, DeletedStage::Kept { until } if until > now) {
             return Err(Rejection::Changed);
         }
@@ -438,7 +419,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Removes what is part of the key that the request `key` created.
+    /// Purges the removed keys that are part of the key created by the request `key`.
     pub(super) fn remove_predecessors(
         &mut self,
         name: &str,
@@ -451,12 +432,12 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// A deleted key that is part of no other.
-    fn kept_key(&self, name: &str, key: RequestId) -> Result<DeletedKey, Rejection> {
-        let deleted = self.state.deleted_key(name, key);
+    /// Looks up a removed key in order to restore it. Fails with `Changed` if it has become part of another key.
+    fn restorable_key(&self, name: &str, key: RequestId) -> Result<RemovedKey, Rejection> {
+        let deleted = self.state.removed_key(name, key);
         let deleted = deleted.ok_or(Rejection::NotFound)?;
         match deleted.stage {
-            DeletedStage::Kept { .. } => Ok(deleted.clone()),
+            DeletedStage::Kept { .. } => Ok(deleted),
             DeletedStage::Added { .. } => Err(Rejection::Changed),
         }
     }
@@ -477,8 +458,8 @@ impl Batch<'_> {
     }
 }
 
-/// Whether there is room for so many more records.
-fn check_room<T: Record>(state: &mut State, count: usize) -> Result<(), Rejection> {
+/// Checks that there is space for `count` more records of type `T`.
+fn check_capacity<T: Record>(state: &mut State, count: usize) -> Result<(), Rejection> {
     match T::map(state).size() + count > T::COUNT_MAX {
         true => Err(Rejection::TooMany),
         false => Ok(()),

@@ -1,5 +1,5 @@
-//! A whole state as a stream of bytes: what a snapshot and a backup hold. Equal states give equal
-//! bytes, so replicas can compare theirs.
+//! Serializes a complete state into an *image*, the content of Raft snapshots and snapshot files. Equal states produce
+//! equal bytes, so replicas can compare their images.
 //!
 //! ```text
 //! magic "kes-imag" ‖ version (1) ‖ number of records of each of its kinds, in their order (8 each)
@@ -7,11 +7,12 @@
 //! ‖ SHA-256 of all before
 //! ```
 //!
-//! Version 1 has the kinds of the first release. Version 2 has all, and is written only if there are others: an older
-//! program would encrypt and authenticate with the wrong version of a key, or use a disabled one.
+//! Version 1 has only the record kinds of the first release. Version 2 has all kinds, and is written only if the state
+//! contains a newer kind. Older releases must reject such an image: they would encrypt and authenticate with the wrong
+//! key version, or use a disabled one.
 //!
-//! Integers are big endian. The digest tells damage, not forgery: authenticity is a matter of the
-//! channel or of the backup around it.
+//! Integers are big endian. The digest detects corruption, not forgery. Authenticity comes from the transport or from
+//! the enclosing snapshot file.
 
 use std::io::{self, Read, Write};
 
@@ -19,24 +20,24 @@ use sha2::{Digest, Sha256};
 
 use super::codec::CodecError;
 use super::record::{Digest32, RecordId, RecordKind};
-use super::state::{Counts, State};
+use super::state::{RecordCounts, State};
 use crate::base::limits::{
-    CLUSTER_ANSWERS_MAX, CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_KEYS_MAX,
-    CLUSTER_POLICIES_MAX, CLUSTER_RESERVATIONS_MAX, CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
+    CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_KEYS_MAX, CLUSTER_POLICIES_MAX,
+    CLUSTER_RESERVATIONS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
 };
 
 const MAGIC: [u8; 8] = *b"kes-imag";
 
-/// Of a state that the first release could have.
+/// Image format version that only supports the record kinds from the first release.
 const VERSION: u8 = 1;
 
-/// How many kinds of records that has.
+/// Number of record kinds in the first release.
 const FIRST_KINDS: usize = 6;
 
-/// Of any state.
+/// Image version that supports all record kinds.
 const FULL_VERSION: u8 = 2;
 
-/// The kinds of records in an image of that version; `None` if there is no such version.
+/// Returns the record kinds that an image format version supports, or `None` if the version is unknown.
 fn kinds(version: u8) -> Option<&'static [RecordKind]> {
     match version {
         VERSION => RecordKind::ALL.get(..FIRST_KINDS),
@@ -45,39 +46,39 @@ fn kinds(version: u8) -> Option<&'static [RecordKind]> {
     }
 }
 
-/// Bytes before the id of a record.
+/// Size of the two length fields before a record's ID.
 const PREFIX_BYTES: usize = 5;
 
-/// An image cannot be read or written.
+/// Error from reading or writing a state image.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     /// Reading or writing failed.
     #[error("failed to read or write the snapshot: {0}")]
     Io(#[source] io::Error),
-    /// The image ends early.
+    /// The image is truncated.
     #[error("the snapshot is incomplete")]
     Truncated,
-    /// It is something else.
+    /// The input doesn't start with the magic bytes of an image.
     #[error("not a snapshot of a cluster")]
     NotAnImage,
-    /// Written by another, most likely a newer, version of this program.
+    /// The image version is unknown. Most likely a newer release wrote it.
     #[error(
         "unsupported snapshot version {0}: this program supports versions up to {FULL_VERSION}"
     )]
     UnknownVersion(u8),
-    /// More records than a state may have, or larger ones.
+    /// The image has too many records, or a record that is too large.
     #[error("the snapshot has too many records, or a record that is too large")]
     TooLarge,
-    /// Records are not in their order.
+    /// The records are not in ascending order.
     #[error("the records of the snapshot are out of order")]
     OutOfOrder,
-    /// A record is damaged.
+    /// A record can't be decoded.
     #[error("the snapshot has an invalid record: {0}")]
     Record(#[source] CodecError),
-    /// The digest is another.
+    /// The digest doesn't match the content.
     #[error("the snapshot is corrupted: its digest does not match")]
     Damaged,
-    /// There is more after the end.
+    /// More data follows the end of the image.
     #[error("trailing data after the snapshot")]
     TrailingBytes,
 }
@@ -91,7 +92,7 @@ impl From<io::Error> for ImageError {
     }
 }
 
-/// Writes the image of `state` and returns the digest it ends with. Makes many small writes.
+/// Serializes `state` as an image and returns the image's digest. Makes many small writes.
 ///
 /// # Errors
 ///
@@ -121,13 +122,13 @@ pub fn write<W: Write>(state: &State, writer: &mut W) -> Result<Digest32, ImageE
     Ok(digest)
 }
 
-/// Reads an image, which need not be trusted, up to its end. Makes many small reads.
+/// Reads a complete image, which may be untrusted. Makes many small reads.
 ///
 /// # Errors
 ///
-/// [`ImageError`] unless `reader` holds exactly one undamaged image.
+/// [`ImageError`] unless `reader` holds exactly one intact image.
 pub fn read<R: Read>(reader: &mut R) -> Result<State, ImageError> {
-    let mut input = Input {
+    let mut input = HashingReader {
         reader,
         hash: Sha256::new(),
     };
@@ -143,15 +144,15 @@ pub fn read<R: Read>(reader: &mut R) -> Result<State, ImageError> {
     }
 }
 
-/// How much an image holds, by its beginning alone.
+/// Reads only the image header and returns its record counts.
 ///
 /// # Errors
 ///
-/// [`ImageError`] unless an image begins where `reader` does.
-pub fn read_counts<R: Read>(reader: &mut R) -> Result<Counts, ImageError> {
+/// [`ImageError`] if `reader` doesn't start with a valid image header.
+pub fn read_counts<R: Read>(reader: &mut R) -> Result<RecordCounts, ImageError> {
     let hash = Sha256::new();
-    let numbers = read_head(&mut Input { reader, hash })?;
-    let mut counts = Counts::default();
+    let numbers = read_head(&mut HashingReader { reader, hash })?;
+    let mut counts = RecordCounts::default();
     for (kind, number) in numbers {
         let number = usize::try_from(number).unwrap_or(usize::MAX);
         match kind {
@@ -171,10 +172,11 @@ pub fn read_counts<R: Read>(reader: &mut R) -> Result<Counts, ImageError> {
     Ok(counts)
 }
 
-/// What stands before the value of a record; also what the digest of a state is made of.
+/// Encodes the prefix of a record in an image: two length fields and the record ID. The state digest uses the same
+/// encoding.
 pub(super) fn prefix(id: &RecordId, value: &[u8]) -> Vec<u8> {
     let id = id.to_bytes();
-    // Neither is ever cut: a state takes only valid names, and records of RECORD_BYTES_MAX.
+    // Neither length can overflow, because a state only accepts valid names and records of at most `RECORD_BYTES_MAX`.
     let id_bytes = u8::try_from(id.len()).unwrap_or(u8::MAX);
     let value_bytes = u32::try_from(value.len()).unwrap_or(u32::MAX);
     let mut prefix = Vec::with_capacity(PREFIX_BYTES + id.len());
@@ -209,7 +211,7 @@ fn count_max(kind: RecordKind) -> u64 {
         RecordKind::Identity => CLUSTER_IDENTITIES_MAX as u64,
         RecordKind::Key => CLUSTER_KEYS_MAX as u64,
         RecordKind::Reservation => CLUSTER_RESERVATIONS_MAX as u64,
-        RecordKind::Answer => CLUSTER_ANSWERS_MAX as u64,
+        RecordKind::Answer => CLUSTER_RESPONSES_MAX as u64,
         RecordKind::Version | RecordKind::DeletedVersion => CLUSTER_VERSIONS_MAX as u64,
         RecordKind::Settings => CLUSTER_KEYS_MAX as u64,
         RecordKind::Use => (CLUSTER_KEYS_MAX + CLUSTER_VERSIONS_MAX) as u64,
@@ -217,13 +219,13 @@ fn count_max(kind: RecordKind) -> u64 {
     }
 }
 
-/// What is read goes into the digest.
-struct Input<'a, R> {
+/// Reader that hashes everything it reads.
+struct HashingReader<'a, R> {
     reader: &'a mut R,
     hash: Sha256,
 }
 
-impl<R: Read> Input<'_, R> {
+impl<R: Read> HashingReader<'_, R> {
     fn array<const N: usize>(&mut self) -> Result<[u8; N], ImageError> {
         let mut bytes = [0; N];
         self.reader.read_exact(&mut bytes)?;
@@ -239,8 +241,10 @@ impl<R: Read> Input<'_, R> {
     }
 }
 
-/// All before the first record: the number of records of each kind.
-fn read_head<R: Read>(input: &mut Input<'_, R>) -> Result<Vec<(RecordKind, u64)>, ImageError> {
+/// Reads the image header and returns the record count for each kind.
+fn read_head<R: Read>(
+    input: &mut HashingReader<'_, R>,
+) -> Result<Vec<(RecordKind, u64)>, ImageError> {
     if input.array()? != MAGIC {
         return Err(ImageError::NotAnImage);
     }
@@ -258,7 +262,7 @@ fn read_head<R: Read>(input: &mut Input<'_, R>) -> Result<Vec<(RecordKind, u64)>
 }
 
 fn read_records<R: Read>(
-    input: &mut Input<'_, R>,
+    input: &mut HashingReader<'_, R>,
     counts: &[(RecordKind, u64)],
 ) -> Result<State, ImageError> {
     let mut state = State::default();
@@ -277,7 +281,7 @@ fn read_records<R: Read>(
 }
 
 fn read_record<R: Read>(
-    input: &mut Input<'_, R>,
+    input: &mut HashingReader<'_, R>,
     state: &mut State,
 ) -> Result<RecordId, ImageError> {
     let [id_bytes] = input.array()?;

@@ -1,4 +1,4 @@
-//! What is set for a key beside its versions: whether it can be used, and when it is rotated.
+//! Settings of a key: whether it is disabled, and its rotation schedule.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,68 +7,68 @@ use super::command::RequestId;
 use super::outcome::{Outcome, Rejection};
 use super::state::State;
 
-/// What is set for a key. Most keys have the default, and no record of it.
+/// Per-key settings. Most keys use the defaults and have no settings record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeySettings {
-    /// Nobody can use it until it is enabled again.
+    /// Whether the key is disabled.
     pub is_disabled: bool,
-    /// When it is rotated; `None` if only by hand.
+    /// Schedule for automatic rotation. `None` if the key is only rotated manually.
     pub schedule: Option<Schedule>,
 }
 
 impl KeySettings {
-    /// Whether the key is to be rotated by the hour `now`.
+    /// Returns whether a scheduled rotation is due. `now` is the cluster clock, in hours.
     pub fn is_rotation_due(&self, now: u64) -> bool {
         self.schedule.is_some_and(|schedule| schedule.next <= now)
     }
 }
 
-/// When a key is rotated, by the cluster's clock: see [`State::hours`].
+/// Rotation schedule of a key, in hours of the cluster clock ([`State::hours`]).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Schedule {
     /// Hours between two rotations.
     pub every: u32,
-    /// The hour of the next.
+    /// When the next rotation is due, in hours on the cluster clock.
     pub next: u64,
 }
 
-/// A change of one of the [`KeySettings`]. New ones go to the end, and need a level.
+/// A change to one of the [`KeySettings`]. New variants go at the end and need a new feature level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SettingChange {
-    /// Nobody can use the key from now on.
+    /// Disables the key.
     Disable,
-    /// It can be used again.
+    /// Enables the key again.
     Enable,
-    /// It is rotated after so many hours, and again after as many; with 0 no more.
+    /// Rotates the key at this interval in hours, counted from now. 0 turns automatic rotation off.
     RotateEvery(u32),
 }
 
 impl State {
-    /// What is set for the key `name`.
+    /// Returns the settings of the key `name`, or the defaults if it has none.
     pub fn settings(&self, name: &str) -> KeySettings {
         self.settings.get(name).copied().unwrap_or_default()
     }
 
-    /// The keys for which something is set, in bytewise order of their names.
+    /// Returns the keys with non-default settings, in bytewise order of their names.
     pub fn all_settings(&self) -> impl Iterator<Item = (&str, &KeySettings)> {
         let settings = self.settings.iter();
         settings.map(|(name, settings)| (name.as_str(), settings))
     }
 
-    /// The cluster's clock: hours for which it has worked, as counted by whoever led. It never goes back, and nobody's
-    /// wrong time puts it forward. While the cluster is down it stands still.
+    /// Returns the cluster clock: the number of hours that the cluster has been running, as counted by its leaders. It
+    /// never goes backward, is not affected by a wrong wall clock, and stops while the cluster is down.
     pub fn hours(&self) -> u64 {
         self.header.hours
     }
 
-    /// Whether anything can wait for the clock.
+    /// Returns whether any record may have a deadline that depends on the cluster clock.
     pub fn has_deadlines(&self) -> bool {
         self.needs_versions()
     }
 
-    /// The first hour that begins when so many have passed from now on.
+    /// Returns the cluster clock value for a deadline that is at least `hours` full hours away.
     pub(super) fn hour_after(&self, hours: u32) -> u64 {
-        // The one that runs may end at once.
+        // Add one, because the current hour may be almost over.
         self.hours()
             .saturating_add(u64::from(hours))
             .saturating_add(1)
@@ -97,7 +97,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Sets them for a key that exists.
+    /// Stores the settings of an existing key. Default settings are stored by removing the record.
     pub(super) fn put_settings(
         &mut self,
         name: &str,
@@ -112,7 +112,7 @@ impl Batch<'_> {
         }
     }
 
-    /// After a rotation, whoever asked for it, the next one is due later.
+    /// Restarts the rotation schedule of the key `name`. Called after both manual and scheduled rotations.
     pub(super) fn postpone_rotation(&mut self, name: &str) -> Result<(), Rejection> {
         let settings = self.state.settings(name);
         let Some(Schedule { every, .. }) = settings.schedule else {
@@ -129,8 +129,8 @@ impl Batch<'_> {
         )
     }
 
-    /// Puts the cluster's clock forward by one hour, once for each.
-    pub(super) fn pass_hour(&mut self, hour: u64) -> Outcome {
+    /// Advances the cluster clock, but only if its current value is `hour`. This makes duplicate proposals harmless.
+    pub(super) fn advance_cluster_clock(&mut self, hour: u64) -> Outcome {
         if self.state.hours() == hour {
             let mut header = super::record::Header::clone(&self.state.header);
             header.hours = hour.saturating_add(1);

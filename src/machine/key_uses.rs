@@ -1,4 +1,4 @@
-//! When the versions of keys were used last: to the hour, and written once for many uses.
+//! Records when key versions were last used. The resolution is one hour, so one write covers many uses.
 
 use std::ops::Bound;
 
@@ -7,32 +7,32 @@ use serde::{Deserialize, Serialize};
 use super::apply::Batch;
 use super::outcome::{Outcome, Rejection};
 use super::state::State;
-use super::versions::version_id;
+use super::versions::{parse_version_id, version_id};
 use crate::crypto::version_mark::FIRST_VERSION;
 
-/// The last use of a version.
+/// The last use of a key version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LastUse {
-    /// The hour since 1970 that it was in, by the clock of the node that was asked.
+    /// Time of the use in hours since the Unix epoch, by the clock of the node that served the request.
     pub hour: u32,
-    /// What it was used for in that hour: a bit for each operation, as the proposer numbers them.
+    /// Bit mask of the operations performed during that hour. The proposer defines what the bits mean.
     pub operations: u8,
 }
 
-/// Tells that a version of a key was used.
+/// Report that a key version was used.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyUse {
     /// Name of the key.
     pub name: String,
-    /// Number of the version.
+    /// Version number.
     pub number: u32,
-    /// When, and for what.
+    /// When the version was used, and for which operations.
     pub last: LastUse,
 }
 
 impl LastUse {
-    /// The later of both, or what both were for if they were in the same hour.
-    pub fn or(self, other: Self) -> Self {
+    /// Returns the later of the two uses. If both are in the same hour, combines their operations.
+    pub fn merged_with(self, other: Self) -> Self {
         match self.hour.cmp(&other.hour) {
             std::cmp::Ordering::Less => other,
             std::cmp::Ordering::Greater => self,
@@ -45,35 +45,30 @@ impl LastUse {
 }
 
 impl State {
-    /// The last use of the version `number` of the key `name`, if any is known.
+    /// Returns when a key version was last used, or `None` if no use is recorded.
     pub fn last_use(&self, name: &str, number: u32) -> Option<LastUse> {
         self.uses.get(&version_id(name, number)).copied()
     }
 
-    /// The last use of any version of the key `name`.
-    pub fn last_use_of_any(&self, name: &str) -> Option<LastUse> {
-        let last = self.uses_of(name).map(|(_, last)| last);
-        last.reduce(LastUse::or)
-    }
-
-    fn uses_of(&self, name: &str) -> impl Iterator<Item = (&str, LastUse)> + use<'_> {
+    /// Iterates over the last use of each version of a key, in ascending version order.
+    pub(super) fn uses_of(&self, name: &str) -> impl Iterator<Item = (u32, LastUse)> + use<'_> {
         let first = Bound::Included(version_id(name, FIRST_VERSION));
         let last = Bound::Included(version_id(name, u32::MAX));
         let found = self.uses.range::<String, _>((first, last));
-        found.map(|(id, last)| (id.as_str(), *last))
+        found.filter_map(|(id, last)| Some((parse_version_id(id)?.1, *last)))
     }
 }
 
 impl Batch<'_> {
-    pub(super) fn note_uses(&mut self, uses: &[KeyUse]) -> Result<Outcome, Rejection> {
+    pub(super) fn record_uses(&mut self, uses: &[KeyUse]) -> Result<Outcome, Rejection> {
         for used in uses {
             let is_known = match used.number {
                 FIRST_VERSION => self.state.key(&used.name).is_some(),
                 number => self.state.version(&used.name, number).is_some(),
             };
             let known = self.state.last_use(&used.name, used.number);
-            let last = known.map_or(used.last, |known| known.or(used.last));
-            // It may have been deleted since.
+            let last = known.map_or(used.last, |known| known.merged_with(used.last));
+            // Skip a version that was deleted after its use.
             if is_known && known != Some(last) {
                 self.put(&version_id(&used.name, used.number), last)?;
             }
@@ -81,9 +76,12 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Forgets when the key `name` was used.
+    /// Deletes the last-use records of the key `name`.
     pub(super) fn remove_uses(&mut self, name: &str) -> Result<(), Rejection> {
-        let ids = self.state.uses_of(name).map(|(id, _)| id.to_owned());
+        let ids = self
+            .state
+            .uses_of(name)
+            .map(|(number, _)| version_id(name, number));
         for id in ids.collect::<Vec<_>>() {
             self.remove::<LastUse>(&id)?;
         }

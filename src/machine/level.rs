@@ -1,7 +1,7 @@
-//! Feature levels: which formats the nodes of a cluster may write.
+//! Feature levels, which decide the formats that the nodes of a cluster may write.
 //!
-//! A release with new formats has a new level. Until its cluster is raised to that ([`super::Op::RaiseLevel`]), a
-//! node of it writes what releases below read, so that it can be replaced by one of those.
+//! A release that adds formats has a new level. Until the cluster is raised to that level ([`super::Op::RaiseLevel`]),
+//! its nodes only write formats that older releases can read, so they can still be downgraded.
 
 use std::fmt;
 #[cfg(debug_assertions)]
@@ -9,62 +9,66 @@ use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
 
-/// Number of a level. Level 0 has the formats of the first release.
+/// A feature level. Level 0 has the formats of the first release.
 pub type Level = u32;
 
-/// The first release of each level from 1 on.
+/// First release that supports each level, starting with level 1.
 const RELEASES: &[&str] = &[
     "0.2.0",
     "0.3.0",
-    // Of a program that exists in tests only, see `pretend`.
+    "0.4.0",
+    // Fictitious release for the test-only level. See `override_supported`.
     #[cfg(debug_assertions)]
     "999.0.0",
 ];
 
-/// The level of this release.
-const OWN: Level = OF_VERSIONS;
+/// Feature level of this release.
+const RELEASE_LEVEL: Level = KEY_MERGES_LEVEL;
 
-/// The level from which keys have versions.
-pub const OF_VERSIONS: Level = 2;
+/// Feature level that introduced key versions.
+pub const KEY_VERSIONS_LEVEL: Level = 2;
 
-/// The level of [`super::Op::Note`].
+/// Feature level that introduced merging current and removed keys from a snapshot file.
+pub const KEY_MERGES_LEVEL: Level = 3;
+
+/// Test-only feature level of [`super::Op::Note`].
 #[cfg(debug_assertions)]
-pub const OF_TESTS: Level = OWN + 1;
+pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;
 
-/// The level of this program in tests, if it pretends to have another.
+/// Overrides the supported feature level in tests.
 #[cfg(debug_assertions)]
-static PRETENDED: OnceLock<Level> = OnceLock::new();
+static LEVEL_OVERRIDE: OnceLock<Level> = OnceLock::new();
 
-/// The highest level that this program supports.
+/// Returns the highest feature level that this program supports.
 pub fn supported() -> Level {
     #[cfg(debug_assertions)]
-    let level = PRETENDED.get().copied().unwrap_or(OWN);
+    let level = LEVEL_OVERRIDE.get().copied().unwrap_or(RELEASE_LEVEL);
     #[cfg(not(debug_assertions))]
-    let level = OWN;
+    let level = RELEASE_LEVEL;
     level
 }
 
-/// Has this process be an older or a newer program than it is, for clusters of several releases. Only the first call
-/// counts.
+/// Makes this process act as a release that supports `level`, to test clusters with mixed releases. Only the first call
+/// has an effect.
 #[cfg(debug_assertions)]
-pub fn pretend(level: Level) {
-    let _ = PRETENDED.set(level.min(OF_TESTS));
+pub fn override_supported(level: Level) {
+    let _ = LEVEL_OVERRIDE.set(level.min(TEST_ONLY_LEVEL));
 }
 
-/// What a program must be to read something.
+/// Minimum feature level and release needed to read some data.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Requirement {
-    /// It supports this level.
+pub struct MinimumRelease {
+    /// The required feature level.
     pub level: Level,
-    /// The first release that does.
+    /// The first release that supports this level.
     pub release: String,
 }
 
-impl Requirement {
-    /// What `level` requires; `None` for level 0, which all releases support.
+impl MinimumRelease {
+    /// Returns the requirement for `level`, or `None` for level 0, which all releases support.
     pub fn of(level: Level) -> Option<Self> {
         let place = usize::try_from(level.checked_sub(1)?).ok()?;
-        // Nobody asks about a level that this program does not know.
+        // Callers never pass an unknown level, so the fallback is only a safeguard.
         let release = RELEASES.get(place).or(RELEASES.last())?;
         Some(Self {
             level,
@@ -73,7 +77,7 @@ impl Requirement {
     }
 }
 
-impl fmt::Display for Requirement {
+impl fmt::Display for MinimumRelease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "release {} or newer", self.release)
     }
@@ -85,18 +89,18 @@ mod tests {
     use crate::base::version::VERSION;
 
     #[test]
-    fn this_program_is_of_the_release_that_its_level_requires() {
-        let required = Requirement::of(supported()).expect("a level above 0");
+    fn the_program_version_satisfies_its_feature_level() {
+        let required = MinimumRelease::of(supported()).expect("a level above 0");
         let number = |version: &str| -> Vec<u64> {
             let parts = version.split('.').map(str::parse);
             parts.collect::<Result<_, _>>().expect("a version")
         };
         assert!(number(VERSION) >= number(&required.release), "{required}");
-        assert_eq!(Requirement::of(0), None);
+        assert_eq!(MinimumRelease::of(0), None);
         let levels = RELEASES.len();
         assert_eq!(
             u32::try_from(levels),
-            Ok(OF_TESTS),
+            Ok(TEST_ONLY_LEVEL),
             "each level has its release"
         );
     }

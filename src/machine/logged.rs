@@ -1,57 +1,58 @@
-//! A command as the log and other nodes have it.
+//! Encoding of commands in the Raft log and between nodes.
 //!
 //! ```text
 //! level 0       `super::codec`, version 1: the command
-//! from 1 on     version 2: what a program must be to apply it ‖ the ids of the requests ‖ their operations
+//! from 1 on     version 2: the required level and release ‖ the ids of the requests ‖ their operations
 //! ```
 //!
-//! So each release from level 1 on can say which one a command of later releases needs, and hold and pass on what it
-//! cannot apply.
+//! With this layout, every release from feature level 1 on can report which release a newer command requires, and can
+//! store and forward a command that it can't apply.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::codec::{self, CodecError};
 use super::command::{Command, Op, Proposal, RequestId};
-use super::level::{Level, Requirement, supported};
+use super::level::{Level, MinimumRelease, supported};
 use super::record::Sealed;
 use crate::crypto::at_rest::Epoch;
 
-/// The version of the encoding from level 1 on. Later releases keep it, however they write the operations.
+/// Encoding version for commands at feature level 1 or above. Later releases keep this version, even if they encode the
+/// operations differently.
 const VERSION: u8 = 2;
 
-/// A command in the log.
+/// A command in the Raft log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Logged {
-    /// One that this program can apply.
+pub enum LoggedCommand {
+    /// A command that this release can apply.
     Known(Command),
-    /// One that only a newer program can.
+    /// A command that only a newer release can apply.
     Newer(NewerCommand),
 }
 
-/// A command that only a newer program can apply.
+/// A command that only a newer release can apply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewerCommand {
     head: Head,
-    /// The whole encoding, as it came.
+    /// The complete encoding, as received.
     encoded: Vec<u8>,
 }
 
-/// What every program can read of a command.
+/// Command header, which every release with feature level 1 or above can decode.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Head {
-    requirement: Requirement,
+    requirement: MinimumRelease,
     requests: Vec<RequestId>,
 }
 
 impl NewerCommand {
-    /// What a program must be to apply it.
-    pub fn requirement(&self) -> &Requirement {
+    /// Returns the feature level and release needed to apply this command.
+    pub fn requirement(&self) -> &MinimumRelease {
         &self.head.requirement
     }
 }
 
-impl Logged {
-    /// The level that a program must support to apply it.
+impl LoggedCommand {
+    /// Returns the feature level needed to apply this command.
     pub fn level(&self) -> Level {
         match self {
             Self::Known(command) => command.level(),
@@ -59,15 +60,15 @@ impl Logged {
         }
     }
 
-    /// What a program must be to apply it; `None` if any is good enough.
-    pub fn requirement(&self) -> Option<Requirement> {
+    /// Returns the feature level and release needed to apply this command, or `None` if every release can.
+    pub fn requirement(&self) -> Option<MinimumRelease> {
         match self {
-            Self::Known(command) => Requirement::of(command.level()),
+            Self::Known(command) => MinimumRelease::of(command.level()),
             Self::Newer(newer) => Some(newer.head.requirement.clone()),
         }
     }
 
-    /// The ids of its requests, in their order.
+    /// Returns the request IDs of the command's proposals, in order.
     pub fn request_ids(&self) -> impl Iterator<Item = RequestId> {
         let (known, newer): (&[Proposal], &[RequestId]) = match self {
             Self::Known(command) => (&command.proposals, &[]),
@@ -77,7 +78,8 @@ impl Logged {
         known.chain(newer.iter().copied())
     }
 
-    /// The oldest root key that something in it is sealed under. What is in a newer command cannot be told.
+    /// Returns the epoch of the oldest root key that this command's ciphertexts use. Returns `None` if the command has
+    /// no ciphertexts or is too new to decode.
     pub fn oldest_epoch(&self) -> Option<Epoch> {
         let Self::Known(command) = self else {
             return None;
@@ -86,11 +88,11 @@ impl Logged {
         ops.flat_map(Op::sealed).filter_map(Sealed::epoch).min()
     }
 
-    /// Its bytes.
+    /// Encodes this command.
     ///
     /// # Errors
     ///
-    /// As [`codec::encode`].
+    /// [`CodecError`] if [`codec::encode`] fails, for example because the command is too large.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         match self {
             Self::Known(command) => command.encode(),
@@ -98,11 +100,11 @@ impl Logged {
         }
     }
 
-    /// Undoes [`Self::encode`].
+    /// Decodes the output of [`Self::encode`].
     ///
     /// # Errors
     ///
-    /// [`CodecError`] if `bytes` are no command of this program, nor one of a newer.
+    /// [`CodecError`] if `bytes` is not a valid command of this or a newer release.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         if codec::version(bytes)? != VERSION {
             return codec::decode(bytes).map(Self::Known);
@@ -132,19 +134,19 @@ fn decode_ops(head: &Head, ops: &[u8]) -> Result<Command, CodecError> {
 }
 
 impl Command {
-    /// The level that a program must support to apply it.
+    /// Returns the feature level needed to apply this command.
     pub fn level(&self) -> Level {
         let levels = self.proposals.iter().map(|proposal| proposal.op.level());
         levels.max().unwrap_or_default()
     }
 
-    /// Its bytes, in the oldest form that can say it.
+    /// Encodes this command in the oldest format that can represent it.
     ///
     /// # Errors
     ///
-    /// As [`codec::encode`].
+    /// [`CodecError`] if [`codec::encode`] fails, for example because the command is too large.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
-        let Some(requirement) = Requirement::of(self.level()) else {
+        let Some(requirement) = MinimumRelease::of(self.level()) else {
             return codec::encode(self);
         };
         let proposals = self.proposals.iter();
@@ -158,14 +160,14 @@ impl Command {
     }
 }
 
-impl From<Command> for Logged {
+impl From<Command> for LoggedCommand {
     fn from(command: Command) -> Self {
         Self::Known(command)
     }
 }
 
-/// As part of an entry of level 0, which holds the command itself.
-impl Serialize for Logged {
+/// Serializes the command inline, which is the log entry format at feature level 0. Fails for higher levels.
+impl Serialize for LoggedCommand {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Known(command) if command.level() == 0 => command.serialize(serializer),
@@ -176,7 +178,7 @@ impl Serialize for Logged {
     }
 }
 
-impl<'de> Deserialize<'de> for Logged {
+impl<'de> Deserialize<'de> for LoggedCommand {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Command::deserialize(deserializer).map(Self::Known)
     }

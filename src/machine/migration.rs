@@ -1,76 +1,89 @@
-//! Where keys are, and how that changes: one entry of the log is the moment from which another store
-//! counts, for all nodes.
+//! Applies migrations of all keys between the cluster and an external keystore. A single log entry switches all nodes
+//! to the other keystore.
 //!
-//! A migration begins and ends only when nobody holds a claim, so that no change of a key happens partly
-//! before and partly after. While it waits for that, no new claims are made.
+//! A migration starts and ends only when no claim (lock on a key name) is held, so no change to a key spans the switch.
+//! While the migration waits for that, new claims are rejected.
 
 use super::apply::Batch;
 use super::command::{Op, RequestId};
 use super::key_settings::KeySettings;
 use super::key_uses::LastUse;
 use super::outcome::{Outcome, Rejection};
-use super::record::{Header, KeyRecord, Migration, MigrationStep, Place};
+use super::record::{Header, KeyLocation, KeyRecord, Migration, MigrationStep};
 
 impl Batch<'_> {
-    /// Whether keys are where this would change them. A proposal may come late.
-    pub(super) fn admit_place(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
-        match (op, self.state.place()) {
-            (
-                Op::CreateKey { .. }
-                | Op::DeleteKey { .. }
-                | Op::AddVersion { .. }
-                | Op::UseVersion { .. }
-                | Op::RetireKey { .. }
-                | Op::ReviveKey { .. }
-                | Op::MoveDeletedKey { .. }
-                | Op::AddDeletedKey { .. }
-                | Op::ChangeSetting { .. }
-                | Op::ChangeVersion { .. }
-                | Op::EraseVersion { .. },
-                Place::InCluster,
-            ) => Ok(()),
-            // A repetition of what was done before the migration began.
-            (Op::CreateKey { name, .. }, _) if self.is_key_of(id, name) => Ok(()),
-            (
-                Op::CreateKey { .. }
-                | Op::DeleteKey { .. }
-                | Op::AddVersion { .. }
-                | Op::UseVersion { .. }
-                | Op::RetireKey { .. }
-                | Op::ReviveKey { .. }
-                | Op::MoveDeletedKey { .. }
-                | Op::AddDeletedKey { .. }
-                | Op::ChangeSetting { .. }
-                | Op::ChangeVersion { .. }
-                | Op::EraseVersion { .. },
-                _,
-            ) => Err(Rejection::OtherPlace),
-            (Op::Reserve { name, .. }, Place::InCluster) => match self.state.reservation(name) {
-                Some(_) => Ok(()),
-                None => Err(Rejection::OtherPlace),
-            },
-            (
-                Op::CreateCopy { holder, name, .. } | Op::DeleteCopy { holder, name },
-                Place::Migrating(_),
-            ) => match self.state.reservation(name) {
-                Some(known) if known.holder == *holder => Ok(()),
-                _ => Err(Rejection::Changed),
-            },
-            (Op::CreateCopy { .. } | Op::DeleteCopy { .. }, _) => Err(Rejection::OtherPlace),
-            _ => Ok(()),
-        }
+    /// Checks that the current key location (cluster or external keystore) allows `op`. The keys may have been migrated
+    /// since the operation was proposed.
+    pub(super) fn check_key_location(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
+        let place = self.state.key_location();
+        let is_admitted = match op {
+            // This is a retry of a creation that succeeded before the migration started.
+            Op::CreateKey { name, .. } if self.check_key(name, id).is_ok() => true,
+            Op::CreateKey { .. }
+            | Op::DeleteKey { .. }
+            | Op::AddVersion { .. }
+            | Op::UseVersion { .. }
+            | Op::RetireKey { .. }
+            | Op::ReviveKey { .. }
+            | Op::MoveDeletedKey { .. }
+            | Op::AddDeletedKey { .. }
+            | Op::ChangeSetting { .. }
+            | Op::ChangeVersion { .. }
+            | Op::EraseVersion { .. }
+            | Op::MergeKeys { .. }
+            | Op::MergeVersion { .. } => place == KeyLocation::InCluster,
+            Op::Reserve { name, .. } => {
+                place != KeyLocation::InCluster || self.state.reservation(name).is_some()
+            }
+            Op::CreateCopy { holder, name, .. } | Op::DeleteCopy { holder, name } => {
+                let is_migrating = matches!(place, KeyLocation::Migrating(_));
+                let claim = self.state.reservation(name);
+                if is_migrating && claim.is_none_or(|claim| claim.holder != *holder) {
+                    return Err(Rejection::Changed);
+                }
+                is_migrating
+            }
+            Op::Found { .. }
+            | Op::PutPolicy { .. }
+            | Op::DeletePolicy { .. }
+            | Op::AssignIdentity { .. }
+            | Op::DeleteIdentity { .. }
+            | Op::BeginRootRotation { .. }
+            | Op::Reseal { .. }
+            | Op::EndRootRotation { .. }
+            | Op::Release { .. }
+            | Op::BeginRestore { .. }
+            | Op::RestoreKey { .. }
+            | Op::RestorePolicy { .. }
+            | Op::RestoreIdentity { .. }
+            | Op::EndRestore { .. }
+            | Op::TakeOver { .. }
+            | Op::ResealReservation { .. }
+            | Op::BeginMigration { .. }
+            | Op::CompleteMigration { .. }
+            | Op::EndMigration { .. }
+            | Op::RaiseLevel { .. }
+            | Op::Exclude { .. }
+            | Op::RestoreVersion { .. }
+            | Op::RestoreSettings { .. }
+            | Op::RestoreDeleted { .. }
+            | Op::RestoreDeletedVersion { .. }
+            | Op::RestoreHours { .. }
+            | Op::PurgeKey { .. }
+            | Op::ResealDeleted { .. }
+            | Op::NoteUses { .. }
+            | Op::PassHour { .. } => true,
+            #[cfg(debug_assertions)]
+            Op::Note { .. } => true,
+        };
+        is_admitted.then_some(()).ok_or(Rejection::OtherPlace)
     }
 
-    fn is_key_of(&self, id: RequestId, name: &str) -> bool {
-        let known = self.state.key(name);
-        known.is_some_and(|known| known.request_id == id)
-    }
-
-    /// Whether no new claims are made.
+    /// Returns whether new claims (locks on key names) are rejected because a migration is starting or ending.
     pub(super) fn is_paused(&self) -> bool {
-        match self.state.place() {
-            Place::Migrating(migration) => migration.step.is_draining(),
-            Place::InCluster | Place::Elsewhere => false,
+        match self.state.key_location() {
+            KeyLocation::Migrating(migration) => migration.step.is_draining(),
+            KeyLocation::InCluster | KeyLocation::Elsewhere => false,
         }
     }
 
@@ -80,22 +93,22 @@ impl Batch<'_> {
         into_cluster: bool,
     ) -> Result<Outcome, Rejection> {
         let step = MigrationStep::Starting;
-        let begun = Place::Migrating(Migration {
+        let begun = KeyLocation::Migrating(Migration {
             id,
             into_cluster,
             step,
         });
-        match (self.state.place(), into_cluster) {
-            // An external store would get one version of each key.
-            (Place::InCluster, false) if !self.state.keys_of_several_parts().is_empty() => {
+        match (self.state.key_location(), into_cluster) {
+            // An external keystore can only hold one version of each key.
+            (KeyLocation::InCluster, false) if !self.state.multi_value_key_names().is_empty() => {
                 return Err(Rejection::Rotated);
             }
-            (Place::Elsewhere, true) | (Place::InCluster, false) => {}
-            (Place::Migrating(known), _) if known.id == id => return Ok(Outcome::Done),
+            (KeyLocation::Elsewhere, true) | (KeyLocation::InCluster, false) => {}
+            (KeyLocation::Migrating(known), _) if known.id == id => return Ok(Outcome::Done),
             _ => return Err(Rejection::OtherPlace),
         }
-        self.set_place(begun);
-        self.go_on_without_claims();
+        self.set_key_location(begun);
+        self.advance_migration_if_no_claims();
         Ok(Outcome::Done)
     }
 
@@ -123,13 +136,13 @@ impl Batch<'_> {
             (_, false) => MigrationStep::RollingBack,
         };
         self.set_step(known, next);
-        self.go_on_without_claims();
+        self.advance_migration_if_no_claims();
         Ok(Outcome::Done)
     }
 
-    /// Does what waits for the end of all claims.
-    pub(super) fn go_on_without_claims(&mut self) {
-        let Place::Migrating(migration) = self.state.place() else {
+    /// Advances a waiting migration once all claims (locks on key names) have been released.
+    pub(super) fn advance_migration_if_no_claims(&mut self) {
+        let KeyLocation::Migrating(migration) = self.state.key_location() else {
             return;
         };
         if self.state.counts().reservations > 0 {
@@ -144,29 +157,31 @@ impl Batch<'_> {
             MigrationStep::RollingBack => !migration.into_cluster,
         };
         if into_cluster {
-            self.set_place(Place::InCluster);
+            self.set_key_location(KeyLocation::InCluster);
         } else {
-            // The external store has all of them. What is deleted there must not stay here.
+            // The external keystore has all keys now. Drop the cluster's copies, so that they don't outlive a later
+            // deletion.
             self.clear::<KeyRecord>();
             self.clear::<KeySettings>();
             self.clear::<LastUse>();
-            self.set_place(Place::Elsewhere);
+            self.set_key_location(KeyLocation::Elsewhere);
         }
     }
 
     fn migration(&self, id: RequestId) -> Result<Migration, Rejection> {
-        match self.state.place() {
-            Place::Migrating(known) if known.id == id => Ok(known),
+        match self.state.key_location() {
+            KeyLocation::Migrating(known) if known.id == id => Ok(known),
             _ => Err(Rejection::Changed),
         }
     }
 
     fn set_step(&mut self, migration: Migration, step: MigrationStep) {
-        self.set_place(Place::Migrating(Migration { step, ..migration }));
+        self.set_key_location(KeyLocation::Migrating(Migration { step, ..migration }));
     }
 
-    /// Also makes nodes ask again for what they load or have cached.
-    fn set_place(&mut self, place: Place) {
+    /// Sets where the keys are stored. Also increments the delete epoch, which makes nodes reload any keys that are
+    /// cached or being loaded.
+    fn set_key_location(&mut self, place: KeyLocation) {
         let header = Header::clone(&self.state.header);
         self.set_header(Header {
             place,

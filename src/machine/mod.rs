@@ -1,8 +1,8 @@
-//! The replicated state machine, pure. No clock, no randomness, no I/O, no plaintext.
+//! The replicated state machine. It is pure: it uses no clock, randomness or I/O, and never sees plaintext keys.
 //!
-//! Every replica applies the same commands in the same order and so reaches the same state. What
-//! could differ between replicas (time, random bytes, sealing) is decided by the proposer and is
-//! part of the command; the limits that decide over acceptance are part of the format.
+//! All replicas apply the same commands in the same order, and so reach the same state. The proposer decides everything
+//! that could differ between replicas (time, random bytes, encryption) and puts it into the command. The limits that
+//! decide whether a command is accepted are part of the format.
 
 mod apply;
 pub mod codec;
@@ -13,6 +13,7 @@ mod key_settings;
 mod key_uses;
 pub mod level;
 mod logged;
+mod merge;
 mod migration;
 pub mod outcome;
 mod recent_changes;
@@ -22,19 +23,24 @@ mod reservations;
 mod samples;
 pub mod state;
 mod versions;
+mod whole_key;
 
 pub use command::{Command, Op, Proposal, RequestId, RestoreId};
-pub use deleted_keys::{DeletedKey, DeletedStage, deleted_id, deleted_version_id};
+pub use deleted_keys::{
+    DeletedKey, DeletedStage, KEY_PREDECESSORS_MAX, deleted_id, deleted_version_id,
+};
 pub use key_settings::{KeySettings, Schedule, SettingChange};
 pub use key_uses::{KeyUse, LastUse};
-pub use level::{Level, Requirement};
-pub use logged::{Logged, NewerCommand};
+pub use level::{Level, MinimumRelease};
+pub use logged::{LoggedCommand, NewerCommand};
+pub use merge::{MergedKey, MergedRecord};
 pub use outcome::{Outcome, Rejection, Reply};
 pub use recent_changes::{PolicyChanges, VersionChanges};
 pub use record::{
-    AssignmentRecord, Digest32, KeyRecord, Migration, MigrationStep, Place, PolicyRecord, RecordId,
-    RecordKind, Reservation, ReservedChange, RootEpoch, Sealed, SealedVersion, VersionRecord,
-    VersionStage,
+    AssignmentRecord, Digest32, KeyLocation, KeyRecord, Migration, MigrationStep, PendingKeyChange,
+    PolicyRecord, RecordId, RecordKind, Reservation, RootKeyInfo, Sealed, SealedVersion,
+    VersionRecord, VersionStage,
 };
-pub use state::{Change, Counts, State};
+pub use state::{Change, RecordCounts, State};
 pub use versions::{VersionChange, version_id};
+pub use whole_key::{NamedKeys, RemovedKey, WholeKey};

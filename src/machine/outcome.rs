@@ -1,106 +1,105 @@
-//! What became of a proposal. A rejection is an outcome as any other: applying a command never
-//! fails.
+//! Outcomes of proposals. A rejection is a normal outcome, because applying a command never fails.
 
 use serde::{Deserialize, Serialize};
 
-/// The outcomes of a command, one per proposal, in their order. Empty for entries of the Raft log
-/// that are not commands.
+/// Outcomes of a command, one per proposal, in order. Empty for Raft log entries that are not commands.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Reply(pub Vec<Outcome>);
 
-/// What became of one proposal. Sent between nodes by [`super::codec`]: new ones go to the end.
+/// Outcome of one proposal. Sent between nodes with [`super::codec`], so new variants go at the end.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The cluster has the id and the root key of the proposal.
+    /// The cluster is bootstrapped with the proposal's cluster ID and root key.
     Founded,
-    /// The key exists and is the one of the proposal.
+    /// The key was created by this request.
     Created,
-    /// It existed and does no more.
+    /// The item existed and was deleted.
     Deleted,
-    /// The state is as the proposal wants it.
+    /// The requested change is in effect.
     Done,
-    /// There is a claim to change the key in an external store.
+    /// The key name is claimed (locked) for a change in the external keystore.
     Reserved {
-        /// The proposal holds it.
+        /// Whether this proposal holds the lock on the key name.
         own: bool,
     },
-    /// Nothing changed.
+    /// The proposal was rejected and changed nothing.
     Rejected(Rejection),
 }
 
-/// Why a proposal changed nothing.
+/// Reason for rejecting a proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
-    /// There is a key of that name from another request.
+    /// Another request has created a key with this name.
     #[error("key already exists")]
     Exists,
-    /// There is nothing of that name.
+    /// The key, version, policy, identity or claim doesn't exist.
     #[error("key, policy, identity or claim not found")]
     NotFound,
     /// The policy to assign does not exist.
     #[error("the policy does not exist")]
     PolicyNotFound,
-    /// The cluster was founded otherwise.
+    /// The cluster was already bootstrapped with different parameters.
     #[error("cluster is already bootstrapped")]
     AlreadyFounded,
-    /// The cluster is not founded yet.
+    /// The cluster is not bootstrapped yet.
     #[error("cluster is not bootstrapped yet")]
     NotFounded,
-    /// Not the epoch, or not an epoch, of a root key that may be used here. Seal again.
+    /// The root key epoch is not valid for this operation. Encrypt the record again with the current root key.
     #[error("the root key is not in use")]
     WrongEpoch,
-    /// What is to be replaced, or was claimed, is not there any more.
+    /// The record or claim (lock) is no longer in the state that the proposal expects.
     #[error("record was modified concurrently; retry")]
     Changed,
-    /// Something is sealed under an older root key.
+    /// Some record is still encrypted with an older root key.
     #[error("records are still encrypted with older root keys")]
     RecordsOfOlderEpoch,
-    /// A backup is being restored; nothing else can be changed.
+    /// A snapshot file is being restored, which blocks all other changes.
     #[error("a snapshot is being restored")]
     RestoreInProgress,
-    /// No restore of that id is under way.
+    /// No restore with this ID is in progress.
     #[error("no restore with this id is in progress")]
     NotRestoring,
-    /// A backup is restored only where there is nothing.
+    /// A snapshot file can only be restored into an empty cluster.
     #[error("the cluster is not empty")]
     NotEmpty,
-    /// There are as many of that kind as there may be.
+    /// The limit for this kind of item is reached.
     #[error("limit of keys, policies, identities or root keys reached")]
     TooMany,
-    /// What was restored is not what was backed up.
+    /// The restored records don't match the snapshot file.
     #[error("the restored records differ from the snapshot")]
     DigestMismatch,
-    /// A name that no key, policy or identity can have.
+    /// The name is not valid for a key, policy or identity.
     #[error("the name is not valid")]
     InvalidName,
-    /// A key without versions, or with versions out of order.
+    /// The record is malformed, such as a key without versions or with versions out of order.
     #[error("the record is not valid")]
     InvalidRecord,
-    /// More bytes than a record may have.
+    /// The record exceeds the size limit.
     #[error("the record is too large")]
     TooLarge,
-    /// Keys are not there, or not only there, where this would change them.
+    /// The operation is not allowed while the keys are in their current location (cluster, external keystore, or
+    /// mid-migration).
     #[error("keys are stored elsewhere or are being migrated")]
     OtherPlace,
-    /// A migration begins or ends. It takes a moment.
+    /// A migration is starting or ending. Retry shortly.
     #[error("key migration is starting or finishing; retry")]
     Paused,
-    /// Not all members can read what this would write. Level 1.
+    /// The operation needs a higher feature level than the cluster has. Exists since level 1.
     #[error("the feature level of the cluster is too low for this change")]
     LevelTooLow,
-    /// An external store has one value for each key, and some key here has more. Level 2.
+    /// A key has several versions, but an external keystore holds only one value per key. Exists since level 2.
     #[error("keys that have been rotated cannot be moved to an external keystore")]
     Rotated,
-    /// New data are encrypted with this version. Level 2.
+    /// The version can't be disabled because it encrypts new data. Exists since level 2.
     #[error("this version encrypts new data; rotate the key first")]
     Encrypts,
-    /// A version is removed only if nobody has missed it. Level 2.
+    /// The version must be disabled first, which shows that no client still needs it. Exists since level 2.
     #[error("the version is not disabled")]
     NotDisabled,
-    /// There is nothing to bring back, or to erase. Level 2.
+    /// The version is not removed, so it can't be restored or erased. Exists since level 2.
     #[error("the version is not removed")]
     NotRemoved,
-    /// Other deleted keys are part of this one. Level 2.
+    /// The removed key can't be renamed, because other removed keys have become part of it. Exists since level 2.
     #[error("the deleted key includes others, and can be restored under its own name only")]
     HasPredecessors,
 }

@@ -1,4 +1,4 @@
-//! Which records changed lately: whoever follows some kinds of them need not look at all.
+//! Tracks recently changed records, so that consumers can update incrementally instead of rereading all records.
 
 use std::collections::BTreeSet;
 use std::marker::PhantomData;
@@ -7,60 +7,66 @@ use rpds::RedBlackTreeMapSync;
 
 use super::record::{RecordId, RecordKind};
 use super::state::Change;
-use crate::base::limits::RECENT_CHANGES_MAX;
 
-/// The last changes of who may do what.
+/// Maximum number of changed records that a node remembers. Policies and key versions are counted separately. A
+/// consumer that falls further behind must reload all policies or all keys.
+const RECENT_CHANGES_MAX: usize = 1024;
+
+/// Recent changes to policies and their assignments.
 pub type PolicyChanges = RecentChanges<Policies>;
 
-/// The last changes of how keys can be used.
+/// Recent changes to key versions, key settings and removed keys.
 pub type VersionChanges = RecentChanges<Versions>;
 
-/// Kinds of records that are followed together.
-pub trait Followed {
-    /// Whether records of `kind` are among them.
+/// A group of record kinds whose changes are tracked together.
+pub trait TrackedKinds {
+    /// Returns whether `kind` belongs to the group.
     fn includes(kind: RecordKind) -> bool;
 }
 
-/// Policies, and who is under them.
+/// Record kinds for access control: policies and their assignments.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Policies;
 
-impl Followed for Policies {
+impl TrackedKinds for Policies {
     fn includes(kind: RecordKind) -> bool {
         matches!(kind, RecordKind::Policy | RecordKind::Identity)
     }
 }
 
-/// What decides how a key can be used beside the key itself: its later versions, what is set for it, and what was added.
+/// Record kinds that affect how a key can be used: versions, settings and removed keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Versions;
 
-impl Followed for Versions {
+impl TrackedKinds for Versions {
     fn includes(kind: RecordKind) -> bool {
         matches!(
             kind,
-            RecordKind::Version | RecordKind::Settings | RecordKind::Deleted
+            RecordKind::Version
+                | RecordKind::Settings
+                | RecordKind::Deleted
+                | RecordKind::DeletedVersion
         )
     }
 }
 
-/// The last changes of some kinds of records. Cheap to clone.
+/// Recent changes to the record kinds in `K`. Cheap to clone.
 ///
-/// A revision is the index after the entry of the log that made a change.
+/// The revision of a change is the index of its log entry plus one.
 #[derive(Clone, Debug, Default)]
 pub struct RecentChanges<K> {
     revision: u64,
-    /// All changes after this revision are there.
+    /// The history is complete for all changes after this revision.
     complete_after: u64,
     changes: RedBlackTreeMapSync<u64, Vec<RecordId>>,
-    /// Of records, in all of [`Self::changes`].
+    /// Total number of record IDs in [`Self::changes`].
     count: usize,
     kinds: PhantomData<K>,
 }
 
-impl<K: Followed + Default> RecentChanges<K> {
-    /// Of a state in which everything may have changed up to `revision`: one that was loaded, or that a restore hides
-    /// or shows.
+impl<K: TrackedKinds + Default> RecentChanges<K> {
+    /// Creates an empty history that starts at `revision`. Earlier changes are unknown. Used after a state is loaded,
+    /// and when a restore starts or ends.
     pub fn unknown_until(revision: u64) -> Self {
         Self {
             revision,
@@ -69,13 +75,13 @@ impl<K: Followed + Default> RecentChanges<K> {
         }
     }
 
-    /// The last change.
+    /// Returns the revision of the last change.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Notes all `changes` of the entry before `revision`, those that are of these kinds.
-    pub fn note(&mut self, revision: u64, changes: &[Change]) {
+    /// Adds `changes` to the history at `revision`, skipping record kinds that `K` doesn't track.
+    pub fn record_changes(&mut self, revision: u64, changes: &[Change]) {
         let ids = changes.iter().map(|change| &change.id);
         let ids: Vec<RecordId> = ids.filter(|id| K::includes(id.kind)).cloned().collect();
         if ids.is_empty() {
@@ -93,7 +99,8 @@ impl<K: Followed + Default> RecentChanges<K> {
         }
     }
 
-    /// The records that changed after `revision`; `None` if that is not known any more, so that each may have.
+    /// Returns the records that changed after `revision`. Returns `None` if the history doesn't cover `revision`, in
+    /// which case any record may have changed.
     pub fn since(&self, revision: u64) -> Option<BTreeSet<&RecordId>> {
         if !(self.complete_after..=self.revision).contains(&revision) {
             return None;
@@ -116,11 +123,11 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_is_followed_by_itself() {
+    fn each_group_of_record_kinds_is_tracked_separately() {
         let mut versions = VersionChanges::default();
-        versions.note(1, &changes(RecordKind::Policy, [1]));
+        versions.record_changes(1, &changes(RecordKind::Policy, [1]));
         assert_eq!(versions.revision(), 0);
-        versions.note(2, &changes(RecordKind::Version, [1]));
+        versions.record_changes(2, &changes(RecordKind::Version, [1]));
         assert_eq!(versions.since(0).map(|changed| changed.len()), Some(1));
     }
 
@@ -129,14 +136,14 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_since_a_revision_is_known_from_the_beginning_on() {
+    fn changes_since_a_revision_are_known_from_the_start_of_the_history() {
         let mut known = PolicyChanges::unknown_until(5);
         assert_eq!(count_since(&known, 5), Some(0));
         assert_eq!(count_since(&known, 4), None, "that was before");
-        known.note(6, &changes(RecordKind::Key, [1]));
+        known.record_changes(6, &changes(RecordKind::Key, [1]));
         assert_eq!(known.revision(), 5, "a key is no policy");
-        known.note(7, &changes(RecordKind::Policy, [1, 2]));
-        known.note(9, &changes(RecordKind::Policy, [2, 3]));
+        known.record_changes(7, &changes(RecordKind::Policy, [1, 2]));
+        known.record_changes(9, &changes(RecordKind::Policy, [2, 3]));
         assert_eq!(known.revision(), 9);
         assert_eq!(count_since(&known, 5), Some(3), "each is told once");
         assert_eq!(count_since(&known, 7), Some(2));
@@ -150,16 +157,16 @@ mod tests {
         let count = RECENT_CHANGES_MAX / 2;
         for revision in 1..4_u16 {
             let names = (0..count).map(|number| number + 10_000 * usize::from(revision));
-            known.note(u64::from(revision), &changes(RecordKind::Identity, names));
+            known.record_changes(u64::from(revision), &changes(RecordKind::Identity, names));
         }
         assert_eq!(count_since(&known, 0), None);
         assert_eq!(count_since(&known, 1), Some(2 * count));
-        // More than there is room for, in one entry.
+        // One log entry changes more records than the history can hold.
         let all = changes(RecordKind::Identity, 0..=RECENT_CHANGES_MAX);
-        known.note(4, &all);
+        known.record_changes(4, &all);
         assert_eq!(count_since(&known, 3), None);
         assert_eq!(count_since(&known, 4), Some(0));
-        known.note(5, &changes(RecordKind::Policy, [1]));
+        known.record_changes(5, &changes(RecordKind::Policy, [1]));
         assert_eq!(count_since(&known, 4), Some(1));
     }
 }

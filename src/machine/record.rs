@@ -1,7 +1,7 @@
-//! What the state consists of: records, each under a kind and a name.
+//! Records of the replicated state. Each is identified by a kind and a name.
 //!
-//! All of these are persisted by [`super::codec`]: a member is never moved, removed or retyped, and
-//! a new one needs a new codec version.
+//! All records are persisted with [`super::codec`]. Never move, remove or retype a field. A new field needs a new codec
+//! version.
 
 use std::fmt;
 use std::ops::Deref;
@@ -19,21 +19,21 @@ use crate::base::clock::Timestamp;
 use crate::base::name::is_valid_name;
 use crate::crypto::at_rest::{self, ClusterId, Epoch};
 
-/// A SHA-256.
+/// A SHA-256 digest.
 pub type Digest32 = [u8; 32];
 
-/// Ciphertext of [`crate::crypto::at_rest`]. Not a secret, but nothing for a log either: its
-/// `Debug` shows the length only.
+/// Data encrypted with a root key by [`crate::crypto::at_rest`]. It is not secret, but doesn't belong in logs, so
+/// `Debug` shows only the length.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Sealed(Vec<u8>);
 
 impl Sealed {
-    /// SHA-256 of the sealed bytes: what [`super::Op::Reseal`] expects to replace.
+    /// Returns the SHA-256 digest of the ciphertext. [`super::Op::Reseal`] uses it to identify the value to replace.
     pub fn digest(&self) -> Digest32 {
         Sha256::digest(&self.0).into()
     }
 
-    /// The epoch of the root key that this is sealed under; `None` if this is not sealed bytes.
+    /// Returns the epoch of the root key that encrypted this data, or `None` if the bytes are not a valid ciphertext.
     pub fn epoch(&self) -> Option<Epoch> {
         at_rest::epoch_of(&self.0)
     }
@@ -67,7 +67,7 @@ impl Serialize for Sealed {
 
 impl<'de> Deserialize<'de> for Sealed {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // The default form of a byte vector is read byte by byte; the encoded form is the same.
+        // Serde would read a plain `Vec<u8>` byte by byte. This is faster, and the encoding is the same.
         deserializer.deserialize_byte_buf(BytesVisitor).map(Self)
     }
 }
@@ -90,7 +90,7 @@ impl serde::de::Visitor<'_> for BytesVisitor {
     }
 }
 
-/// How a [`Timestamp`], which knows nothing of serde, is persisted.
+/// Serde representation of [`Timestamp`], which doesn't implement the serde traits itself.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Timestamp")]
 pub(super) struct StoredTimestamp {
@@ -98,245 +98,247 @@ pub(super) struct StoredTimestamp {
     nanos: u32,
 }
 
-/// A named key. Only what is needed to find, list and re-seal it is in the clear.
+/// Record of a key. Only the fields needed to find, list and re-encrypt the key are unencrypted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyRecord {
-    /// Of the proposal that created the key: tells a retry from a second key of that name, and one
-    /// key from a later one of the same name. Whatever a proposer writes here, creating the key
-    /// sets it to the id of the proposal.
+    /// ID of the request that created the key. It distinguishes a retry from a new request, and this key from later
+    /// keys with the same name. The state machine sets it, ignoring the proposer's value.
     pub request_id: RequestId,
-    /// At least one, in ascending order of their numbers.
+    /// Encrypted versions in ascending order, at least one.
     pub versions: Vec<SealedVersion>,
-    /// When the proposer made the key, by its clock.
+    /// Creation time, by the proposer's clock.
     #[serde(with = "StoredTimestamp")]
     pub created_at: Timestamp,
-    /// The identity that asked for it.
+    /// Identity that created the key.
     pub created_by: String,
 }
 
 impl KeyRecord {
-    /// The version with that number.
+    /// Returns the version with this number, if this record contains it.
     pub fn version(&self, version: u32) -> Option<&SealedVersion> {
         self.versions.iter().find(|known| known.version == version)
     }
 
-    /// The last version of this record. There has never been more than one: later ones are [`VersionRecord`]s.
+    /// Returns the last version stored in this record. In practice this is the key's first version, because later
+    /// versions are stored as separate [`VersionRecord`]s.
     pub fn latest(&self) -> Option<&SealedVersion> {
         self.versions.last()
     }
 }
 
-/// One version of a key.
+/// One encrypted version of a key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SealedVersion {
-    /// Its number; the first is 1.
+    /// Version number, starting at 1.
     pub version: u32,
-    /// The stored text of [`crate::crypto::key_version`], sealed.
+    /// The key as encoded by [`crate::crypto::key_version`], encrypted with a root key.
     pub sealed: Sealed,
 }
 
-/// A version of a key after the first, which is in the record of the key. From level 2 on.
+/// A key version after the first. The first version is stored in the key record itself. Requires feature level 2.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VersionRecord {
-    /// Of the proposal that added it, as in [`KeyRecord::request_id`].
+    /// Request ID of the proposal that added this version. Used like [`KeyRecord::request_id`].
     pub request_id: RequestId,
-    /// What it is for.
+    /// Lifecycle stage of this version.
     pub stage: VersionStage,
-    /// The stored text of [`crate::crypto::key_version`], sealed under the name of this record.
+    /// The key as encoded by [`crate::crypto::key_version`], encrypted with a root key and bound to this record's name.
     pub sealed: Sealed,
-    /// When the proposer made it, by its clock.
+    /// Creation time, by the proposer's clock.
     #[serde(with = "StoredTimestamp")]
     pub created_at: Timestamp,
 }
 
-/// What a version of a key is for. New ones go to the end, and need a level.
+/// Lifecycle stage of a key version. New variants go at the end and need a new feature level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum VersionStage {
-    /// It decrypts. Some members may not have it yet.
+    /// The version can decrypt but not yet encrypt, because some members may not have received it.
     Added,
-    /// It encrypts, unless a later one does.
+    /// The version can decrypt. It also encrypts new data until a later version is activated.
     Used,
-    /// It does nothing until it is enabled again.
+    /// Unusable until it is enabled again.
     Disabled,
-    /// The same, and it can be erased when the cluster's clock has come there.
+    /// Unusable, and may be erased when the cluster clock reaches `until`.
     Removed {
-        /// The hour.
+        /// Earliest time at which the version may be erased, in hours on the cluster clock.
         until: u64,
     },
-    /// Its secret key is gone for good.
+    /// The key material has been permanently erased.
     Erased,
 }
 
-/// A policy as the API shows it.
+/// A stored policy, with the fields that the API exposes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PolicyRecord {
-    /// Patterns of what is allowed.
+    /// Patterns of allowed requests.
     pub allow: Vec<String>,
-    /// Patterns of what is denied in spite of that.
+    /// Patterns of denied requests. They take precedence over `allow`.
     pub deny: Vec<String>,
-    /// When the proposer wrote the policy, by its clock.
+    /// When the policy was written, by the proposer's clock.
     #[serde(with = "StoredTimestamp")]
     pub created_at: Timestamp,
-    /// The identity that wrote it.
+    /// Identity that wrote the policy.
     pub created_by: String,
 }
 
-/// The policy that an identity is under.
+/// Assignment of a policy to an identity.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AssignmentRecord {
-    /// Name of the policy; it exists.
+    /// Name of the assigned policy. The policy is guaranteed to exist.
     pub policy: String,
-    /// When the proposer assigned it, by its clock.
+    /// When the policy was assigned, by the proposer's clock.
     #[serde(with = "StoredTimestamp")]
     pub created_at: Timestamp,
-    /// The identity that assigned it.
+    /// Identity that made the assignment.
     pub created_by: String,
 }
 
-/// A root key of the cluster, as far as everybody may know it.
+/// Public information about one root key of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct RootEpoch {
-    /// Its number; the first is 1.
+pub struct RootKeyInfo {
+    /// Sequence number of the root key, starting at 1.
     pub epoch: Epoch,
-    /// Which root key it is: [`crate::crypto::at_rest::RootKeyId`].
+    /// ID of the root key. See [`crate::crypto::at_rest::RootKeyId`].
     pub key_id: [u8; 8],
-    /// What only a holder of the key can compute: [`crate::crypto::at_rest::Sealer::check_value`].
+    /// Check value that only a holder of the root key can compute. See [`crate::crypto::at_rest::Sealer::check_value`].
     pub check: [u8; 32],
 }
 
-/// The claim of one node to change one name in an external store. While it is there, nobody else
-/// changes that name. Another node can take it over, and end it.
+/// A claim: an exclusive lock on a key name in the external keystore. Only its holder may change that key. Another node
+/// can take the claim over and release it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Reservation {
-    /// Of the proposal that made it.
+    /// ID of the request that first acquired this lock.
     pub request_id: RequestId,
-    /// Of the proposal that took it over last; until then that which made it. Only whose proposal
-    /// this is may act on the claim.
+    /// Current lock holder, identified by the request ID that acquired or last took over the lock. Only the node that
+    /// sent that request may use the lock.
     pub holder: RequestId,
-    /// What is to be done.
-    pub change: ReservedChange,
-    /// When the proposer made it, by its clock.
+    /// The change that the lock holder intends to make.
+    pub change: PendingKeyChange,
+    /// When the lock was acquired, according to the proposer's clock.
     #[serde(with = "StoredTimestamp")]
     pub created_at: Timestamp,
 }
 
-/// What a [`Reservation`] is for.
+/// The pending change for which a [`Reservation`] locks a key name.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum ReservedChange {
-    /// To store this value, which is sealed, unless there is one.
+pub enum PendingKeyChange {
+    /// Store this encrypted value, unless the key exists.
     Create(Sealed),
-    /// To remove the value.
+    /// Delete the key.
     Delete,
-    /// To copy the value to the store that keys migrate to.
+    /// Copy the key to the destination keystore of a migration.
     Copy,
 }
 
 impl Reservation {
-    /// The value that is to be stored.
+    /// Returns the encrypted value of the key being created, or `None` for any other change.
     pub fn sealed(&self) -> Option<&Sealed> {
         match &self.change {
-            ReservedChange::Create(sealed) => Some(sealed),
-            ReservedChange::Delete | ReservedChange::Copy => None,
+            PendingKeyChange::Create(sealed) => Some(sealed),
+            PendingKeyChange::Delete | PendingKeyChange::Copy => None,
         }
     }
 }
 
-/// Where keys are. The first two are encoded as the `bool` that stood here before there were
-/// migrations.
+/// Where the cluster's keys are stored. Older data has a `bool` here, so the first two variants are encoded like
+/// `false` and `true`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Place {
+pub enum KeyLocation {
     /// In the cluster.
     #[default]
     InCluster,
-    /// In an external store.
+    /// In an external keystore.
     Elsewhere,
-    /// On their way from one to the other.
+    /// Being migrated between the cluster and an external keystore.
     Migrating(Migration),
 }
 
-/// A migration of all keys. Until it ends, the store that they come from has all of them and is the
-/// one that counts.
+/// A migration of all keys. Until it ends, the source keystore has all keys and is authoritative.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Migration {
-    /// Of the proposal that began it.
+    /// Request ID of the proposal that started the migration.
     pub id: RequestId,
-    /// Whether keys go into the cluster, or from there to the external store.
+    /// Whether keys move into the cluster, rather than out to the external keystore.
     pub into_cluster: bool,
-    /// How far it is.
+    /// Current phase of the migration.
     pub step: MigrationStep,
 }
 
-/// How far a migration is.
+/// Phase of a migration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MigrationStep {
-    /// Waits for the end of the claims from before it; no new ones are made.
+    /// Waiting for earlier claims (locks on key names) to be released. New claims are rejected.
     Starting,
-    /// Keys are copied, and what is created or deleted is so in both stores.
+    /// Keys are being copied. Creations and deletions apply to both keystores.
     Copying,
-    /// Both stores have the same, except under names that are claimed.
+    /// Both keystores have the same keys, except for names that are currently claimed (locked).
     Complete,
-    /// Waits for the end of all claims, to leave the old store. No new ones are made.
+    /// Waiting for all claims (locks on key names) to be released before switching to the new keystore. New claims are
+    /// rejected.
     CuttingOver,
-    /// Waits for the end of all claims, to forget the new store. No new ones are made.
+    /// Waiting for all claims (locks on key names) to be released before abandoning the new keystore. New claims are
+    /// rejected.
     RollingBack,
 }
 
 impl MigrationStep {
-    /// Whether no new claims are made.
+    /// Returns whether new claims (locks on key names) are rejected in this phase.
     pub fn is_draining(self) -> bool {
         matches!(self, Self::Starting | Self::CuttingOver | Self::RollingBack)
     }
 }
 
-/// What there is one of: the cluster's own facts.
+/// Singleton record with the cluster-wide metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Header {
     pub(super) cluster_id: Option<ClusterId>,
-    /// In ascending order of their epochs, without gaps; the last is the current one.
-    pub(super) roots: Vec<RootEpoch>,
-    /// Deleted keys, here or in an external store, and restores, since the cluster was founded.
+    /// Root keys in use, with consecutive ascending epochs. The last one is current.
+    pub(super) roots: Vec<RootKeyInfo>,
+    /// Counts the events that invalidate cached keys: deletions (including those in an external keystore), restores and
+    /// migration steps.
     pub(super) delete_epoch: u64,
-    /// Answers that were remembered since then.
+    /// Number of request outcomes stored so far for detecting duplicate requests, including those since dropped.
     pub(super) answers: u64,
-    /// The restore under way.
+    /// ID of the restore in progress.
     pub(super) restoring: Option<RestoreId>,
-    /// The last restore that ended well.
+    /// ID of the last successful restore.
     pub(super) restored: Option<RestoreId>,
-    /// Where keys are.
-    pub(super) place: Place,
+    /// Location of the keys.
+    pub(super) place: KeyLocation,
     /// The feature level of the cluster.
     #[serde(skip)]
     pub(super) level: Level,
-    /// Nodes that are never heard again, by their ids.
+    /// IDs of the nodes that are permanently excluded from the cluster.
     #[serde(skip)]
     pub(super) excluded: Vec<u64>,
-    /// The cluster's clock.
+    /// The cluster clock: hours that the cluster has been running.
     #[serde(skip)]
     pub(super) hours: u64,
-    /// Keys and versions that somebody wanted gone from all disks.
+    /// Number of purges that asked all nodes to wipe a key or version from their disks.
     #[serde(skip)]
     pub(super) purges: u64,
-    /// Of [`Op::Note`](super::Op::Note).
+    /// Text stored by [`Op::Note`](super::Op::Note).
     #[cfg(debug_assertions)]
     #[serde(skip)]
     pub(super) note: String,
 }
 
-/// The version of a header that has a level and excluded nodes, behind all that there was before.
+/// Header encoding version that appends the feature level and the excluded nodes.
 const LEVEL_VERSION: u8 = 2;
 
-/// The version of a header with a clock and purges behind that.
+/// Header encoding version that also appends the cluster clock and the purge counter.
 const HOURS_VERSION: u8 = 3;
 
-/// The version of a header with a note behind that.
+/// Header encoding version that also appends the test-only note.
 #[cfg(debug_assertions)]
 const NOTE_VERSION: u8 = 4;
 
-/// What a header of [`HOURS_VERSION`] has behind the first part.
-type Later = (Level, Vec<u64>, u64, u64);
+/// Fields that [`HOURS_VERSION`] appends: feature level, excluded nodes, cluster clock and purge counter.
+type HeaderExtension = (Level, Vec<u64>, u64, u64);
 
 impl Header {
-    /// Its bytes, in the oldest form that can say it.
+    /// Encodes the header in the oldest format that can represent it.
     pub(super) fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let later = || (self.level, &self.excluded, self.hours, self.purges);
         #[cfg(debug_assertions)]
@@ -350,32 +352,33 @@ impl Header {
         }
     }
 
-    /// Undoes [`Self::encode`].
+    /// Decodes the output of [`Self::encode`].
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         match codec::version(bytes)? {
             LEVEL_VERSION => {
                 let (header, level, excluded): (Self, _, _) =
                     codec::decode_as(LEVEL_VERSION, bytes)?;
-                Ok(header.with((level, excluded, 0, 0)))
+                Ok(header.with_extension((level, excluded, 0, 0)))
             }
             HOURS_VERSION => {
-                let (header, later): (Self, Later) = codec::decode_as(HOURS_VERSION, bytes)?;
-                Ok(header.with(later))
+                let (header, later): (Self, HeaderExtension) =
+                    codec::decode_as(HOURS_VERSION, bytes)?;
+                Ok(header.with_extension(later))
             }
             #[cfg(debug_assertions)]
             NOTE_VERSION => {
-                let (header, later, note): (Self, Later, _) =
+                let (header, later, note): (Self, HeaderExtension, _) =
                     codec::decode_as(NOTE_VERSION, bytes)?;
                 Ok(Self {
                     note,
-                    ..header.with(later)
+                    ..header.with_extension(later)
                 })
             }
             _ => codec::decode(bytes),
         }
     }
 
-    fn with(self, (level, excluded, hours, purges): Later) -> Self {
+    fn with_extension(self, (level, excluded, hours, purges): HeaderExtension) -> Self {
         Self {
             level,
             excluded,
@@ -386,50 +389,50 @@ impl Header {
     }
 }
 
-/// What a request was answered that must not be done again if it comes late for a second time.
+/// The stored outcome of a request. It keeps a late duplicate from being applied again.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct RememberedAnswer {
-    /// Counts the answers: the older are forgotten first.
+pub(super) struct StoredRequestOutcome {
+    /// Sequence number. Outcomes with lower numbers are dropped first.
     pub(super) sequence: u64,
     pub(super) outcome: Outcome,
 }
 
-impl RememberedAnswer {
-    /// The name of the answer to that request.
+impl StoredRequestOutcome {
+    /// Returns the record name under which a request's outcome is stored.
     pub(super) fn name(request_id: RequestId) -> String {
         format!("{request_id:032x}")
     }
 }
 
-/// What a record is.
+/// Kind of a record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum RecordKind {
-    /// The cluster's own facts, under the empty name.
+    /// The cluster-wide metadata. Its record name is empty.
     Header,
-    /// A [`PolicyRecord`] under the policy's name.
+    /// A [`PolicyRecord`], stored by policy name.
     Policy,
-    /// An [`AssignmentRecord`] under the identity.
+    /// An [`AssignmentRecord`], stored by identity.
     Identity,
-    /// A [`KeyRecord`] under the key's name.
+    /// A [`KeyRecord`], stored by key name.
     Key,
-    /// A [`Reservation`] under the key's name.
+    /// A [`Reservation`], stored by key name.
     Reservation,
-    /// The answer to a request under its id in hex.
+    /// The outcome of a past request, stored by hex-encoded request ID.
     Answer,
-    /// A [`VersionRecord`] under its [`version_id`](super::version_id).
+    /// A [`VersionRecord`], stored by [`version_id`](super::version_id).
     Version,
-    /// [`KeySettings`](super::KeySettings) under the key's name.
+    /// [`KeySettings`](super::KeySettings), stored by key name.
     Settings,
-    /// The [`LastUse`](super::LastUse) of a version under its [`version_id`](super::version_id).
+    /// The [`LastUse`](super::LastUse) of a key version, stored by [`version_id`](super::version_id).
     Use,
-    /// A [`DeletedKey`](super::DeletedKey) under its [`deleted_id`](super::deleted_id).
+    /// A [`DeletedKey`](super::DeletedKey), stored by [`deleted_id`](super::deleted_id).
     Deleted,
-    /// A version of a deleted key, under that and its number.
+    /// A version of a removed key, stored by `deleted_id` and version number.
     DeletedVersion,
 }
 
 impl RecordKind {
-    /// All kinds, in their order.
+    /// All kinds, in sort order.
     pub const ALL: [Self; 11] = [
         Self::Header,
         Self::Policy,
@@ -444,7 +447,7 @@ impl RecordKind {
         Self::DeletedVersion,
     ];
 
-    /// The first byte of a record's id.
+    /// Returns the first byte of the encoded ID for records of this kind.
     fn tag(self) -> u8 {
         match self {
             Self::Header => 1,
@@ -462,17 +465,17 @@ impl RecordKind {
     }
 }
 
-/// Under what a record is stored.
+/// ID of a record: its kind and name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RecordId {
-    /// What it is.
+    /// Kind of the record.
     pub kind: RecordKind,
-    /// Its name among those of the kind.
+    /// Name of the record, unique within its kind.
     pub name: String,
 }
 
 impl RecordId {
-    /// The id of the record of `kind` under `name`.
+    /// Creates the ID of the record with this `kind` and `name`.
     pub fn new(kind: RecordKind, name: &str) -> Self {
         Self {
             kind,
@@ -480,8 +483,8 @@ impl RecordId {
         }
     }
 
-    /// The id as bytes, in the same order: one byte for the kind, 1 to 11, then the name. Other
-    /// first bytes are free for what storage keeps beside the records.
+    /// Encodes the ID as one byte for the kind (1 to 11), followed by the name. The encoding preserves the sort order.
+    /// The storage layer may use other first bytes for its own data.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1 + self.name.len());
         bytes.push(self.kind.tag());
@@ -489,7 +492,7 @@ impl RecordId {
         bytes
     }
 
-    /// Undoes [`Self::to_bytes`]; `None` if `bytes` are no id.
+    /// Parses the output of [`Self::to_bytes`]. Returns `None` if `bytes` is not a valid ID.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let (tag, name) = bytes.split_first()?;
         let kind = RecordKind::ALL

@@ -1,9 +1,10 @@
-//! Reservations of names: of all nodes that want to change a name in an external store, one may.
+//! Applies the operations on claims. A claim is an exclusive lock on a key name in an external keystore: only its
+//! holder may change the key.
 
 use super::apply::Batch;
 use super::command::RequestId;
 use super::outcome::{Outcome, Rejection};
-use super::record::{Digest32, Reservation, ReservedChange, Sealed};
+use super::record::{Digest32, PendingKeyChange, Reservation, Sealed};
 
 impl Batch<'_> {
     pub(super) fn reserve(
@@ -38,12 +39,13 @@ impl Batch<'_> {
             return Err(Rejection::Changed);
         }
         self.remove::<Reservation>(name)?;
-        // What became of the claim only the external store tells.
-        self.remember(known.request_id, Outcome::Rejected(Rejection::Changed));
-        if known.change == ReservedChange::Delete {
+        // Reject any retry of the request that acquired the lock. Only the external keystore knows whether the
+        // requested change took effect.
+        self.remember_outcome(known.request_id, Outcome::Rejected(Rejection::Changed));
+        if known.change == PendingKeyChange::Delete {
             self.count_deletion();
         }
-        self.go_on_without_claims();
+        self.advance_migration_if_no_claims();
         Ok(Outcome::Done)
     }
 
@@ -80,7 +82,7 @@ impl Batch<'_> {
         if sealed.epoch() != self.current_epoch() {
             return Err(Rejection::WrongEpoch);
         }
-        let change = ReservedChange::Create(sealed.clone());
+        let change = PendingKeyChange::Create(sealed.clone());
         self.put(name, Reservation { change, ..known })?;
         Ok(Outcome::Done)
     }

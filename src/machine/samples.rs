@@ -1,13 +1,14 @@
-//! Records and proposals for the tests of this folder, from domains so small that they meet.
+//! Sample records and proposals for the state machine's tests. The value ranges are small, so that generated operations
+//! often collide.
 
 use proptest::prelude::*;
 
 use super::codec;
 use super::command::{Command, Op, Proposal, RequestId};
-use super::level::OF_VERSIONS;
+use super::level::KEY_VERSIONS_LEVEL;
 use super::record::{
-    AssignmentRecord, KeyRecord, PolicyRecord, RecordId, RecordKind, Reservation, ReservedChange,
-    RootEpoch, Sealed, SealedVersion, VersionRecord, VersionStage,
+    AssignmentRecord, KeyRecord, PendingKeyChange, PolicyRecord, RecordId, RecordKind, Reservation,
+    RootKeyInfo, Sealed, SealedVersion, VersionRecord, VersionStage,
 };
 use super::state::State;
 use crate::base::clock::Timestamp;
@@ -20,12 +21,12 @@ pub(super) const TIME: Timestamp = Timestamp {
     nanos: 123_456_789,
 };
 
-/// Bytes in the form of a sealed record.
+/// Returns a 60-byte dummy ciphertext.
 pub(super) fn sealed(epoch: Epoch, filling: u8) -> Sealed {
     sealed_bytes(epoch, filling, 60)
 }
 
-/// As [`sealed`], of that length.
+/// Returns a dummy ciphertext of `length` bytes.
 pub(super) fn sealed_bytes(epoch: Epoch, filling: u8, length: usize) -> Sealed {
     let mut bytes = vec![1];
     bytes.extend_from_slice(&epoch.to_be_bytes());
@@ -45,7 +46,7 @@ pub(super) fn key(epoch: Epoch, filling: u8) -> KeyRecord {
     }
 }
 
-/// A later version of a key.
+/// Returns a sample record for a key version after the first.
 pub(super) fn version(epoch: Epoch, filling: u8) -> VersionRecord {
     VersionRecord {
         request_id: 0,
@@ -73,10 +74,10 @@ pub(super) fn assignment(policy: &str) -> AssignmentRecord {
 }
 
 pub(super) fn reservation(epoch: Epoch, filling: u8) -> Reservation {
-    claim(ReservedChange::Create(sealed(epoch, filling)))
+    claim(PendingKeyChange::Create(sealed(epoch, filling)))
 }
 
-pub(super) fn claim(change: ReservedChange) -> Reservation {
+pub(super) fn claim(change: PendingKeyChange) -> Reservation {
     Reservation {
         request_id: 0,
         holder: 0,
@@ -85,8 +86,8 @@ pub(super) fn claim(change: ReservedChange) -> Reservation {
     }
 }
 
-pub(super) fn root(epoch: Epoch) -> RootEpoch {
-    RootEpoch {
+pub(super) fn root(epoch: Epoch) -> RootKeyInfo {
+    RootKeyInfo {
         epoch,
         key_id: [3; 8],
         check: [4; 32],
@@ -97,26 +98,26 @@ pub(super) fn proposal(request_id: RequestId, op: Op) -> Proposal {
     Proposal { request_id, op }
 }
 
-/// One command of all `proposals`.
+/// Wraps `proposals` in a single command.
 pub(super) fn command(proposals: &[Proposal]) -> Command {
     Command {
         proposals: proposals.to_vec(),
     }
 }
 
-/// What founds the cluster.
-pub(super) fn founding() -> Proposal {
-    founding_at(false)
+/// Returns a proposal that bootstraps a cluster without an external keystore.
+pub(super) fn founding_proposal() -> Proposal {
+    founding_proposal_with(false)
 }
 
-/// What permits versions of keys.
-pub(super) fn raising() -> Proposal {
-    let level = OF_VERSIONS;
+/// Returns the proposal that raises the feature level to allow key versions.
+pub(super) fn raise_level_proposal() -> Proposal {
+    let level = KEY_VERSIONS_LEVEL;
     proposal(u128::MAX - 1, Op::RaiseLevel { level })
 }
 
-/// What founds the cluster with its keys there or elsewhere.
-pub(super) fn founding_at(keys_elsewhere: bool) -> Proposal {
+/// Returns a proposal that bootstraps a cluster, with an external keystore if `keys_elsewhere` is set.
+pub(super) fn founding_proposal_with(keys_elsewhere: bool) -> Proposal {
     let (cluster_id, root) = (CLUSTER, root(1));
     let found = Op::Found {
         cluster_id,
@@ -126,15 +127,15 @@ pub(super) fn founding_at(keys_elsewhere: bool) -> Proposal {
     proposal(u128::MAX, found)
 }
 
-/// A claim that is there, wherever keys are.
+/// Inserts a claim (lock on a key name) directly into `state`, even if the cluster has no external keystore.
 pub(super) fn put_claim(state: &mut State, name: &str, claim: &Reservation) {
     let id = RecordId::new(RecordKind::Reservation, name);
     let value = codec::encode(claim).expect("an encoding");
     state.load(&id.to_bytes(), &value).expect("a claim");
 }
 
-/// Proposals to a cluster that most often is founded. Every request has an id of its own, and some
-/// come again later.
+/// Generates a sequence of proposals that usually starts by bootstrapping the cluster. Every request has its own ID,
+/// and some requests are repeated later.
 pub(super) fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
     let again = prop::option::weighted(0.2, any::<prop::sample::Index>());
     let many = prop::collection::vec((op(), again), 0..60);
@@ -142,24 +143,24 @@ pub(super) fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
     let raised = prop::bool::weighted(0.9);
     (founding, raised, many).prop_map(|(founded, raised, ops)| {
         let mut proposals = Vec::new();
-        proposals.extend(founded.map(founding_at));
-        proposals.extend(raised.then(raising));
+        proposals.extend(founded.map(founding_proposal_with));
+        proposals.extend(raised.then(raise_level_proposal));
         for (request_id, (mut op, again)) in (1..).zip(ops) {
             let earlier = again.filter(|_| !proposals.is_empty());
             if let Some(earlier) = earlier {
                 proposals.push(earlier.get(&proposals).clone());
                 continue;
             }
-            aim(&mut op, &proposals);
+            link_to_earlier(&mut op, &proposals);
             proposals.push(proposal(request_id, op));
         }
         proposals
     })
 }
 
-/// Lets most of what holders of claims do aim at who may hold the claim, what is about a migration at the last that
-/// began, and what is about versions at a key that may exist.
-fn aim(op: &mut Op, earlier: &[Proposal]) {
+/// Rewrites the IDs in `op` so that they usually refer to an earlier proposal: the latest matching lock, migration or
+/// key creation.
+fn link_to_earlier(op: &mut Op, earlier: &[Proposal]) {
     if let Op::CompleteMigration { id } | Op::EndMigration { id, .. } = op {
         let is_begin = |proposal: &&Proposal| matches!(proposal.op, Op::BeginMigration { .. });
         if let (Some(begun), 2..) = (earlier.iter().rfind(is_begin), *id) {
@@ -303,11 +304,11 @@ fn reservation_op() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn some_change() -> impl Strategy<Value = ReservedChange> {
+fn some_change() -> impl Strategy<Value = PendingKeyChange> {
     prop_oneof![
-        3 => some_sealed().prop_map(ReservedChange::Create),
-        1 => Just(ReservedChange::Delete),
-        1 => Just(ReservedChange::Copy),
+        3 => some_sealed().prop_map(PendingKeyChange::Create),
+        1 => Just(PendingKeyChange::Delete),
+        1 => Just(PendingKeyChange::Copy),
     ]
 }
 

@@ -1,5 +1,5 @@
-//! The replicated state: maps that share their structure, so that a copy costs nothing and readers
-//! keep theirs while commands are applied.
+//! The replicated state. Its maps share structure between clones, so cloning is cheap and a reader can keep an
+//! unchanging copy while commands are applied.
 
 use std::fmt;
 use std::ops::Bound;
@@ -18,14 +18,14 @@ use super::key_settings::KeySettings;
 use super::key_uses::LastUse;
 use super::level::Level;
 use super::record::{
-    AssignmentRecord, Digest32, Header, KeyRecord, Place, PolicyRecord, RecordId, RecordKind,
-    RememberedAnswer, Reservation, RootEpoch, Sealed, VersionRecord,
+    AssignmentRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId, RecordKind,
+    Reservation, RootKeyInfo, Sealed, StoredRequestOutcome, VersionRecord,
 };
 use super::versions::parse_version_id;
 use crate::base::clock::Timestamp;
 use crate::base::limits::{
-    CLUSTER_ANSWERS_MAX, CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_KEYS_MAX,
-    CLUSTER_POLICIES_MAX, CLUSTER_RESERVATIONS_MAX, CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
+    CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_KEYS_MAX, CLUSTER_POLICIES_MAX,
+    CLUSTER_RESERVATIONS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
 };
 use crate::base::name::is_valid_name;
 use crate::crypto::at_rest::ClusterId;
@@ -33,17 +33,17 @@ use crate::crypto::at_rest::ClusterId;
 /// Records by name.
 pub(super) type Map<T> = RedBlackTreeMapSync<String, T>;
 
-/// All that a cluster knows. Cheap to clone.
+/// The replicated state of a cluster. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct State {
     pub(super) header: Arc<Header>,
     pub(super) policies: Map<PolicyRecord>,
     pub(super) identities: Map<AssignmentRecord>,
-    /// The same as policy and identity, to find whoever is under a policy.
-    assignees: RedBlackTreeSetSync<(String, String)>,
+    /// Index of `identities` as (policy, identity) pairs, to look up the identities assigned to a policy.
+    pub(super) assignees: RedBlackTreeSetSync<(String, String)>,
     pub(super) keys: Map<KeyRecord>,
     pub(super) reservations: Map<Reservation>,
-    pub(super) answers: Map<RememberedAnswer>,
+    pub(super) answers: Map<StoredRequestOutcome>,
     pub(super) versions: Map<VersionRecord>,
     pub(super) settings: Map<KeySettings>,
     pub(super) uses: Map<LastUse>,
@@ -51,12 +51,12 @@ pub struct State {
     pub(super) deleted_versions: Map<DeletedVersion>,
 }
 
-/// What is to be written for an applied command: the record as encoded, or its removal.
+/// A write or deletion of one record, to be persisted after a command is applied.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Which record.
+    /// ID of the changed record.
     pub id: RecordId,
-    /// Its value from now on; `None` if there is none.
+    /// New encoded value, or `None` if the record is deleted.
     pub value: Option<Vec<u8>>,
 }
 
@@ -67,94 +67,95 @@ impl fmt::Debug for Change {
     }
 }
 
-/// How many records of each kind there are.
+/// Number of records of each kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Counts {
-    /// Policies.
+pub struct RecordCounts {
+    /// Number of policies.
     pub policies: usize,
-    /// Identities under a policy.
+    /// Number of identities assigned to a policy.
     pub identities: usize,
-    /// Keys.
+    /// Number of keys.
     pub keys: usize,
-    /// Claims to change a key in an external store.
+    /// Number of claims (locks on key names in an external keystore).
     pub reservations: usize,
-    /// Versions of keys after the first, and first ones that are not in use.
+    /// Number of key version records. A key's first version only has such a record if it is disabled, removed or
+    /// erased.
     pub versions: usize,
-    /// Deleted keys that can be brought back, or are part of another.
+    /// Number of removed keys, including those that have become part of another key.
     pub deleted: usize,
 }
 
 impl State {
-    /// The id of the cluster; `None` until it is founded.
+    /// Returns the cluster ID, or `None` until the cluster is bootstrapped.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.header.cluster_id
     }
 
-    /// The root keys in use, in ascending order of their epochs. New records are sealed under the
-    /// last. None until the cluster is founded.
-    pub fn roots(&self) -> &[RootEpoch] {
+    /// Returns the root keys in use, oldest first. The last one encrypts new records. Empty until the cluster is
+    /// bootstrapped.
+    pub fn roots(&self) -> &[RootKeyInfo] {
         &self.header.roots
     }
 
-    /// The root key that new records are sealed under.
-    pub fn current_root(&self) -> Option<&RootEpoch> {
+    /// Returns the root key that encrypts new records, or `None` until the cluster is bootstrapped.
+    pub fn current_root(&self) -> Option<&RootKeyInfo> {
         self.header.roots.last()
     }
 
-    /// Grows with every deletion of a key and with every restore. While it stays the same, no name
-    /// came to mean another key.
+    /// Returns a counter that increases with every key deletion and every restore. While the counter is unchanged,
+    /// every key name still refers to the same key.
     pub fn delete_epoch(&self) -> u64 {
         self.header.delete_epoch
     }
 
-    /// The restore under way. Until it ends the records are incomplete and must not be served.
-    pub fn restoring(&self) -> Option<RestoreId> {
+    /// Returns the ID of the restore in progress, if any. During a restore, the records are incomplete and must not be
+    /// served.
+    pub fn restore_in_progress(&self) -> Option<RestoreId> {
         self.header.restoring
     }
 
-    /// Where keys are.
-    pub fn place(&self) -> Place {
+    /// Returns where the keys are stored.
+    pub fn key_location(&self) -> KeyLocation {
         self.header.place
     }
 
-    /// Whether keys are in an external store, or on their way there or from there.
+    /// Returns whether the keys are in an external keystore, or are being migrated to or from one.
     pub fn keys_elsewhere(&self) -> bool {
-        self.header.place != Place::InCluster
+        self.header.place != KeyLocation::InCluster
     }
 
-    /// The feature level of the cluster.
+    /// Returns the feature level of the cluster.
     pub fn level(&self) -> Level {
         self.header.level
     }
 
-    /// How often somebody wanted something gone from all disks.
-    pub fn purges(&self) -> u64 {
+    /// Returns how many times the cluster was asked to erase deleted data from all disks.
+    pub fn purge_count(&self) -> u64 {
         self.header.purges
     }
 
-    /// Whether the cluster went on without that node for good.
+    /// Returns whether `node` is permanently excluded from the cluster.
     pub fn excludes(&self, node: u64) -> bool {
         self.header.excluded.contains(&node)
     }
 
-    /// Returns whether the cluster has gone on without any node for good.
+    /// Returns whether any node is permanently excluded from the cluster.
     pub fn excludes_any(&self) -> bool {
         !self.header.excluded.is_empty()
     }
 
-    /// Of [`Op::Note`](super::Op::Note).
+    /// Returns the text set by [`Op::Note`](super::Op::Note).
     #[cfg(debug_assertions)]
     pub fn note(&self) -> &str {
         &self.header.note
     }
 
-    /// The key of that name.
+    /// Returns the key called `name`, if it exists.
     pub fn key(&self, name: &str) -> Option<&KeyRecord> {
         self.keys.get(name)
     }
 
-    /// The keys in bytewise order of their names, from `start` on, which itself is one of them if
-    /// it exists.
+    /// Iterates over the keys in bytewise order of their names, from `start` (inclusive).
     pub fn keys_from<'a>(
         &'a self,
         start: &'a str,
@@ -165,14 +166,16 @@ impl State {
             .map(|(name, record)| (name.as_str(), record))
     }
 
-    /// Whether a key that this request had created was deleted, as far as that is remembered.
+    /// Returns whether a key was deleted, given the ID of the request that created it. Only recent deletions are
+    /// remembered.
     pub fn has_deleted(&self, created_by: RequestId) -> bool {
         self.answers
-            .contains_key(&RememberedAnswer::name(created_by))
+            .contains_key(&StoredRequestOutcome::name(created_by))
     }
 
-    /// When the newest key, policy or assignment was made, by the clock of who made it; `None` if there is nothing.
-    pub fn newest(&self) -> Option<Timestamp> {
+    /// Returns the newest timestamp on any key, version, removed key, policy or assignment, or `None` if there are
+    /// none. Timestamps come from the proposing node's clock.
+    pub fn latest_timestamp(&self) -> Option<Timestamp> {
         let versions = self.versions.values().map(|version| version.created_at);
         let deleted = self.deleted.values().map(|deleted| deleted.deleted_at);
         let keys = self.keys.values().map(|key| key.created_at);
@@ -183,27 +186,27 @@ impl State {
         keys.chain(policies).chain(identities).max()
     }
 
-    /// The policy of that name.
+    /// Returns the policy called `name`, if it exists.
     pub fn policy(&self, name: &str) -> Option<&PolicyRecord> {
         self.policies.get(name)
     }
 
-    /// All policies in bytewise order of their names.
+    /// Iterates over all policies in bytewise order of their names.
     pub fn policies(&self) -> impl Iterator<Item = (&str, &PolicyRecord)> {
-        named(&self.policies)
+        iter_by_name(&self.policies)
     }
 
-    /// What `identity` is under.
+    /// Returns the policy assignment of `identity`, if it has one.
     pub fn identity(&self, identity: &str) -> Option<&AssignmentRecord> {
         self.identities.get(identity)
     }
 
-    /// All identities with a policy, in bytewise order.
+    /// Iterates over all identities that are assigned to a policy, in bytewise order.
     pub fn identities(&self) -> impl Iterator<Item = (&str, &AssignmentRecord)> {
-        named(&self.identities)
+        iter_by_name(&self.identities)
     }
 
-    /// The identities under `policy`, in bytewise order.
+    /// Iterates over the identities assigned to `policy`, in bytewise order.
     pub fn assignees<'a>(&'a self, policy: &'a str) -> impl Iterator<Item = &'a str> {
         let first = (policy.to_owned(), String::new());
         let from_there = self.assignees.range::<(String, String), _>(first..);
@@ -211,19 +214,19 @@ impl State {
         assignees.map(|(_, identity)| identity.as_str())
     }
 
-    /// The claim to change the key of that name in an external store.
+    /// Returns the claim (lock) on the key `name` in the external keystore, if there is one.
     pub fn reservation(&self, name: &str) -> Option<&Reservation> {
         self.reservations.get(name)
     }
 
-    /// All claims in bytewise order of the keys' names.
+    /// Iterates over all claims (locks on key names) in bytewise order of the names.
     pub fn reservations(&self) -> impl Iterator<Item = (&str, &Reservation)> {
-        named(&self.reservations)
+        iter_by_name(&self.reservations)
     }
 
-    /// How many records there are.
-    pub fn counts(&self) -> Counts {
-        Counts {
+    /// Returns the number of records of each kind.
+    pub fn counts(&self) -> RecordCounts {
+        RecordCounts {
             policies: self.policies.size(),
             identities: self.identities.size(),
             keys: self.keys.size(),
@@ -233,15 +236,15 @@ impl State {
         }
     }
 
-    /// Whether a cluster must be at the level of versions to have all of this.
+    /// Returns whether any record requires the feature level that introduced key versions.
     pub fn needs_versions(&self) -> bool {
         self.versions.size() + self.settings.size() + self.deleted.size() > 0
     }
 
-    /// SHA-256 over all records: equal on all nodes that applied the same commands. Reads
-    /// everything.
+    /// Returns the SHA-256 digest of all records, which is equal on all nodes that have applied the same commands.
+    /// Reads the whole state.
     ///
-    /// Each record goes in as in a snapshot image, see [`super::image`].
+    /// Each record is hashed in the encoding of a snapshot image, see [`super::image`].
     pub fn digest(&self) -> Digest32 {
         let mut hash = Sha256::new();
         for (id, value) in self.records() {
@@ -251,37 +254,54 @@ impl State {
         hash.finalize().into()
     }
 
-    /// SHA-256 over what a backup restores: the cluster's id and root keys, policies, identities
-    /// and keys with their versions. Neither claims in external stores nor what concerns the requests to a cluster.
-    /// Reads everything.
+    /// Returns the SHA-256 digest of the data that is restored from a snapshot file: cluster ID, root keys, policies,
+    /// identities, and keys with their versions.
+    ///
+    /// Claims (locks on key names) and remembered request outcomes are not included. Reads the whole state.
     pub fn content_digest(&self) -> Digest32 {
         let header = Header {
             cluster_id: self.header.cluster_id,
             roots: self.header.roots.clone(),
             ..Header::default()
         };
-        let content = Self {
+        self.content(header).digest()
+    }
+
+    /// Returns a copy of the state with the given header, keeping only the records that are restored from a snapshot
+    /// file.
+    fn content(&self, header: Header) -> Self {
+        Self {
             header: Arc::new(header),
+            policies: self.policies.clone(),
+            identities: self.identities.clone(),
+            assignees: self.assignees.clone(),
+            keys: self.keys.clone(),
+            versions: self.versions.clone(),
+            settings: self.settings.clone(),
+            deleted: self.deleted.clone(),
+            deleted_versions: self.deleted_versions.clone(),
             reservations: Map::default(),
             answers: Map::default(),
             uses: Map::default(),
-            ..self.clone()
-        };
-        content.digest()
+        }
     }
 
-    /// The same as a backup has it: without keys that are only copies of what an external store has, perhaps not of all.
+    /// Returns the state to save in a snapshot file. Keys are omitted during a migration into the cluster, because they
+    /// are only a copy of the external keystore and may be incomplete.
     pub fn for_backup(&self) -> Self {
-        let keys = match self.place() {
-            Place::Migrating(migration) if migration.into_cluster => Map::default(),
+        let keys = match self.key_location() {
+            KeyLocation::Migrating(migration) if migration.into_cluster => Map::default(),
             _ => self.keys.clone(),
         };
-        let has_times = self.versions.size() + self.settings.size() + self.deleted.size() > 0;
-        // Any release can read a backup without what only newer ones have.
+        // Reset the header fields that older releases don't know, so that they can read the snapshot file.
         let header = Header {
             level: 0,
             excluded: Vec::new(),
-            hours: if has_times { self.hours() } else { 0 },
+            hours: if self.needs_versions() {
+                self.hours()
+            } else {
+                0
+            },
             purges: 0,
             #[cfg(debug_assertions)]
             note: String::new(),
@@ -289,17 +309,17 @@ impl State {
         };
         Self {
             keys,
-            header: Arc::new(header),
-            uses: Map::default(),
-            ..self.clone()
+            reservations: self.reservations.clone(),
+            answers: self.answers.clone(),
+            ..self.content(header)
         }
     }
 
-    /// All records as they are stored, in ascending order of their ids.
+    /// Iterates over all records in their stored encoding, in ascending order of ID.
     pub fn records(&self) -> impl Iterator<Item = (RecordId, Vec<u8>)> {
         let header = self.has_header().then(|| {
             let id = RecordId::new(RecordKind::Header, "");
-            (id, encoded(self.header.encode()))
+            (id, expect_encoded(self.header.encode()))
         });
         header
             .into_iter()
@@ -315,12 +335,12 @@ impl State {
             .chain(records_of(&self.deleted_versions))
     }
 
-    /// A state that knows nothing has no records, not even that.
+    /// Returns whether the header is stored as a record. The default header is not, so an empty state has no records.
     pub(super) fn has_header(&self) -> bool {
         *self.header != Header::default()
     }
 
-    /// Everything in the state that is sealed.
+    /// Iterates over all values that are encrypted with a root key.
     pub(super) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
         let deleted = self.deleted.values().map(|deleted| &deleted.key);
         let keys = self.keys.values().chain(deleted);
@@ -328,18 +348,19 @@ impl State {
         let reserved = self.reservations.values().filter_map(Reservation::sealed);
         let deleted = self.deleted_versions.values().map(|version| &version.0);
         let later = self.versions.values().chain(deleted);
-        // An erased version has nothing.
+        // An erased version has no ciphertext.
         let later = later.map(|version| &version.sealed);
         let later = later.filter(|sealed| !sealed.is_empty());
         let versions = versions.map(|version| &version.sealed);
         versions.chain(reserved).chain(later)
     }
 
-    /// Rebuilds a state from its records: ids and values as bytes, in any order.
+    /// Rebuilds a state from the encoded IDs and values of its records, in any order.
     ///
     /// # Errors
     ///
-    /// As [`Self::load`].
+    /// If [`Self::load`] rejects a record.
+    #[cfg(test)]
     pub fn from_records<I: AsRef<[u8]>, V: AsRef<[u8]>>(
         records: impl IntoIterator<Item = (I, V)>,
     ) -> Result<Self, CodecError> {
@@ -350,12 +371,12 @@ impl State {
         Ok(state)
     }
 
-    /// Takes in one stored record, over the one of that id, which it returns.
+    /// Loads one stored record, replacing any record with the same ID, and returns the parsed ID.
     ///
     /// # Errors
     ///
-    /// [`CodecError::UnknownRecord`] if `id` is not a [`RecordId`], or what is wrong with `value`.
-    /// The state is then as before.
+    /// [`CodecError::UnknownRecord`] if `id` is not a [`RecordId`], or another error if `value` is too large or can't
+    /// be decoded. The state is unchanged after an error.
     pub fn load(&mut self, id: &[u8], value: &[u8]) -> Result<RecordId, CodecError> {
         let id = RecordId::parse(id).ok_or(CodecError::UnknownRecord(id.len()))?;
         codec::check_length(value.len(), RECORD_BYTES_MAX)?;
@@ -393,21 +414,21 @@ impl fmt::Debug for State {
     }
 }
 
-/// A record that there are many of, each under its name.
+/// A record type that the state stores in a map by name.
 pub(super) trait Record: Serialize + DeserializeOwned + Clone {
     const KIND: RecordKind;
 
-    /// How many there may be.
+    /// Maximum number of records of this type.
     const COUNT_MAX: usize;
 
     fn map(state: &mut State) -> &mut Map<Self>;
 
-    /// Whether such a record can have that name.
+    /// Returns whether `name` is valid for a record of this type.
     fn is_name(name: &str) -> bool {
         is_valid_name(name)
     }
 
-    /// Called before the record `name` becomes `new`, or is removed: for what finds records by something else.
+    /// Updates secondary indexes. Called before the record `name` is set to `new`, or removed if `new` is `None`.
     fn index(_state: &mut State, _name: &str, _new: Option<&Self>) {}
 }
 
@@ -458,9 +479,9 @@ impl Record for Reservation {
     }
 }
 
-impl Record for RememberedAnswer {
+impl Record for StoredRequestOutcome {
     const KIND: RecordKind = RecordKind::Answer;
-    const COUNT_MAX: usize = CLUSTER_ANSWERS_MAX;
+    const COUNT_MAX: usize = CLUSTER_RESPONSES_MAX;
 
     fn map(state: &mut State) -> &mut Map<Self> {
         &mut state.answers
@@ -528,17 +549,23 @@ impl Record for DeletedVersion {
     }
 }
 
-fn named<T>(map: &Map<T>) -> impl Iterator<Item = (&str, &T)> {
+fn iter_by_name<T>(map: &Map<T>) -> impl Iterator<Item = (&str, &T)> {
     map.iter().map(|(name, record)| (name.as_str(), record))
 }
 
 fn records_of<T: Record>(map: &Map<T>) -> impl Iterator<Item = (RecordId, Vec<u8>)> {
-    named(map).map(|(name, record)| (RecordId::new(T::KIND, name), encoded(codec::encode(record))))
+    iter_by_name(map).map(|(name, record)| {
+        (
+            RecordId::new(T::KIND, name),
+            expect_encoded(codec::encode(record)),
+        )
+    })
 }
 
-/// The encoding of what is in a state, or is of so few bytes as a header or an answer.
+/// Unwraps an encoded record. Encoding can't fail here: the record is either already stored in a state, or is a small
+/// header or request outcome.
 #[expect(clippy::expect_used, reason = "cannot fail, see below")]
-pub(super) fn encoded(record: Result<Vec<u8>, CodecError>) -> Vec<u8> {
+pub(super) fn expect_encoded(record: Result<Vec<u8>, CodecError>) -> Vec<u8> {
     record.expect("only what was encoded or decoded before, or is bounded, comes here")
 }
 

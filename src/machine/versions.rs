@@ -1,13 +1,14 @@
-//! Versions of keys after the first. Each is a record of its own, so that a key can have many.
+//! Key versions after the first. Each version is a separate record, so that a key can have many.
 //!
 //! ```text
 //! id of the record   name of the key ‖ "." ‖ number in 8 hex digits
 //! ```
 //!
-//! A version is first added and then used: in between all members get it. Numbers ascend, and none is ever given to a second
-//! version of the same key.
+//! A version is first added and only later used for encryption, so that all members can receive it in between. Version
+//! numbers increase and are never reused for the same key.
 //!
-//! The first version is in the record of the key. It has a record here only if it is not in use, for its stage alone.
+//! The first version is stored in the key's record. It has a version record only while it is disabled, removed or
+//! erased, and that record holds only its stage.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -25,38 +26,38 @@ use crate::base::limits::KEY_VERSIONS_MAX;
 use crate::base::name::is_valid_name;
 use crate::crypto::version_mark::FIRST_VERSION;
 
-/// Number of the first version that is in a record of its own.
-const FIRST_LATER: u32 = 2;
+/// Lowest version number whose secret is stored in a separate record.
+const SECOND_VERSION: u32 = 2;
 
-/// A change of what a version is for. New ones go to the end, and need a level.
+/// A lifecycle change to a key version. New variants must be appended, and need a feature level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum VersionChange {
-    /// It decrypts no more.
+    /// Stops the version from decrypting.
     Disable,
-    /// It decrypts again.
+    /// Lets a disabled version decrypt again.
     Enable,
-    /// It can be erased after so many hours.
+    /// Removes a disabled version. It can be erased after this many hours.
     Remove(u32),
-    /// It is disabled again, and stays.
+    /// Undoes a removal. The version is kept, and stays disabled.
     Restore,
 }
 
-/// Digits of a number in an id, so that ids sort by it.
+/// Number of hex digits of the version number in an ID. The fixed width makes IDs sort by number.
 const DIGITS: usize = 8;
 
-/// Under what the version `number` of the key `name` is stored, and sealed. No key has such a name.
+/// Returns the ID that is used to store and encrypt a key version. The ID is never a valid key name.
 pub fn version_id(name: &str, number: u32) -> String {
     format!("{name}.{number:0DIGITS$x}")
 }
 
-/// Undoes [`version_id`]; `None` if `id` is none.
+/// Splits a [`version_id`] into key name and version number. Returns `None` if `id` is malformed.
 pub(super) fn parse_version_id(id: &str) -> Option<(&str, u32)> {
     let (name, digits) = id.split_once('.')?;
     let number = parse_number(digits)?;
     is_valid_name(name).then_some((name, number))
 }
 
-/// The number of a version as it is in an id.
+/// Parses the version number in a version ID. Returns `None` if the number is invalid or not in canonical form.
 pub(super) fn parse_number(digits: &str) -> Option<u32> {
     let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_canonical = digits.len() == DIGITS && digits.bytes().all(is_digit);
@@ -65,26 +66,27 @@ pub(super) fn parse_number(digits: &str) -> Option<u32> {
 }
 
 impl VersionChanges {
-    /// The names of the keys of which that changed after `revision`; `None` if it can be any.
-    pub fn keys_since(&self, revision: u64) -> Option<BTreeSet<&str>> {
+    /// Returns the names of the keys whose versions changed after `revision`, or `None` if any key may have changed.
+    pub fn keys_changed_since(&self, revision: u64) -> Option<BTreeSet<&str>> {
         let changed = self.since(revision)?.into_iter();
-        // No name has a dot.
+        // Key names contain no dot.
         let names = changed.map(|id| id.name.split('.').next().unwrap_or_default());
         Some(names.collect())
     }
 }
 
 impl State {
-    /// The versions of the key `name` after the first, in ascending order of their numbers.
+    /// Iterates over a key's versions in ascending order, skipping the first version.
     pub fn versions_of(
         &self,
         name: &str,
     ) -> impl DoubleEndedIterator<Item = (u32, &VersionRecord)> + use<'_> {
-        self.versions_between(name, FIRST_LATER)
+        self.versions_between(name, SECOND_VERSION)
     }
 
-    /// All records of versions of the key `name`: those, and the stage of the first unless that is in use.
-    pub fn stages_of(
+    /// Iterates over all version records of a key. The first version is only included if it is disabled, removed or
+    /// erased.
+    pub fn version_records_of(
         &self,
         name: &str,
     ) -> impl DoubleEndedIterator<Item = (u32, &VersionRecord)> + use<'_> {
@@ -102,7 +104,7 @@ impl State {
         found.filter_map(|(id, version)| Some((parse_version_id(id)?.1, version)))
     }
 
-    /// What the version `number` of the key `name` is for; `None` if there is none.
+    /// Returns the lifecycle stage of a key version, or `None` if the version doesn't exist.
     pub fn stage(&self, name: &str, number: u32) -> Option<VersionStage> {
         match (self.version(name, number), number) {
             (Some(version), _) => Some(version.stage),
@@ -111,20 +113,20 @@ impl State {
         }
     }
 
-    /// The number of the version of the key `name` that encrypts.
+    /// Returns the version number that the key `name` currently uses for encryption.
     pub fn encrypting_version(&self, name: &str) -> u32 {
         let later = self.versions_of(name).rev();
         let mut used = later.filter(|(_, version)| version.stage == VersionStage::Used);
         used.next().map_or(FIRST_VERSION, |(number, _)| number)
     }
 
-    /// The record of the version `number` of the key `name`. The first has one only if it is not in use.
+    /// Looks up the record for a key version. The first version only has a record if it is disabled, removed or erased.
     pub fn version(&self, name: &str, number: u32) -> Option<&VersionRecord> {
         self.versions.get(&version_id(name, number))
     }
 
-    /// The records of versions of all keys, with the names of the keys, in the order of their ids. `start` is an id, and
-    /// the first one if there is such a record.
+    /// Iterates over all version records in ID order, starting at `start` (inclusive). Yields the key name, version
+    /// number and record.
     pub fn versions_from<'a>(
         &'a self,
         start: &'a str,
@@ -137,21 +139,10 @@ impl State {
         })
     }
 
-    /// The names of all keys that another keystore could not hold as they are: it has one value for each.
-    pub fn keys_of_several_parts(&self) -> BTreeSet<&str> {
-        let versions = self.versions_from("").map(|(name, _, _)| name);
-        let disabled = self.all_settings().filter(|(_, set)| set.is_disabled);
-        let disabled = disabled.map(|(name, _)| name);
-        let deleted = self.deleted_keys_from("");
-        let extended = deleted.filter_map(|(name, _, deleted)| {
-            let key = self.key(name)?.request_id;
-            deleted.is_added_to(key).then_some(name)
-        });
-        versions.chain(disabled).chain(extended).collect()
-    }
-
-    /// The number of the next version of the key `name`; `None` if there is no such key. No deleted key that is part of it
-    /// has that number: a node that lacks the version would take the other for it.
+    /// Returns the next version number for the key `name`, or `None` if there is no such key.
+    ///
+    /// The number also exceeds the version numbers of any removed keys that are part of this key. Otherwise a node that
+    /// lacks the new version would use a removed key's version with the same number.
     pub fn next_version(&self, name: &str) -> Option<u32> {
         let key = self.key(name)?.request_id;
         let added = self.predecessors(name, key);
@@ -161,7 +152,7 @@ impl State {
         Some(latest.saturating_add(1))
     }
 
-    /// The highest number that a version of the key `name` has; `None` if there is no such key.
+    /// Returns the highest version number of the key `name`, or `None` if there is no such key.
     pub fn latest_version(&self, name: &str) -> Option<u32> {
         let first = self.key(name)?.latest().map_or(1, |first| first.version);
         let later = self.versions_of(name).next_back();
@@ -186,7 +177,7 @@ impl Batch<'_> {
             };
         }
         let latest = self.state.latest_version(name);
-        // Numbers may be left out, see `State::next_version`.
+        // Version numbers may have gaps, see `State::next_version`.
         if latest.is_none_or(|latest| number <= latest) {
             return Err(Rejection::Changed);
         }
@@ -211,11 +202,11 @@ impl Batch<'_> {
         self.check_key(name, key)?;
         let known = self.state.version(name, number);
         let known = known.ok_or(Rejection::NotFound)?.clone();
-        // This may come late. Whatever became of the version since, it stays so.
+        // This operation may arrive late. Don't reactivate a version that was disabled or removed in the meantime.
         if known.stage == VersionStage::Added {
             let stage = VersionStage::Used;
             self.put(&version_id(name, number), VersionRecord { stage, ..known })?;
-            // Not before: a rotation that was interrupted is still due.
+            // Postpone the next rotation only now, so that an interrupted rotation remains due.
             self.postpone_rotation(name)?;
         }
         Ok(Outcome::Done)
@@ -252,7 +243,8 @@ impl Batch<'_> {
                 }
                 VersionStage::Disabled
             }
-            // It was never used. Members that have not heard of this would reject what it encrypts.
+            // A version that has never been used for encryption must not become active here. Members that haven't
+            // applied this change would reject its ciphertexts.
             (VersionChange::Enable, VersionStage::Disabled)
                 if number > self.state.encrypting_version(name) =>
             {
@@ -288,7 +280,7 @@ impl Batch<'_> {
     ) -> Result<Outcome, Rejection> {
         self.check_key(name, key)?;
         match self.state.stage(name, number) {
-            // Somebody has restored it and removed it again, since its time was found to be over.
+            // The version was restored and removed again after its erasure was proposed, so it hasn't expired yet.
             Some(VersionStage::Removed { until }) if !wipes && until > self.state.hours() => {
                 return Err(Rejection::Changed);
             }
@@ -298,7 +290,7 @@ impl Batch<'_> {
             None => return Err(Rejection::NotFound),
         }
         if number == FIRST_VERSION {
-            // Its HMAC key, date and owner stay.
+            // The key's HMAC key, creation time and owner are kept.
             let mut record = self.state.key(name).ok_or(Rejection::NotFound)?.clone();
             let sealed = first.ok_or(Rejection::InvalidRecord)?;
             self.check_sealed(sealed)?;
@@ -319,7 +311,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// The first version has a record only if it is not in use.
+    /// Sets the lifecycle stage of a key version. For the first version, `Used` is represented by having no record.
     fn put_stage(&mut self, name: &str, number: u32, stage: VersionStage) -> Result<(), Rejection> {
         let id = version_id(name, number);
         if (number, stage) == (FIRST_VERSION, VersionStage::Used) {
@@ -335,7 +327,8 @@ impl Batch<'_> {
         self.put(&id, VersionRecord { stage, ..known })
     }
 
-    /// Whether the record of a version has a secret key if it should.
+    /// Checks that a version record has a valid encrypted secret. Records for a first version or an erased version must
+    /// have no secret.
     pub(super) fn check_version(
         &self,
         number: u32,
@@ -365,16 +358,19 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// A version never outlives its key.
+    /// Removes all version records of the key `name`, so that none outlives the key.
     pub(super) fn remove_versions(&mut self, name: &str) -> Result<(), Rejection> {
-        let numbers = self.state.stages_of(name).map(|(number, _)| number);
+        let numbers = self
+            .state
+            .version_records_of(name)
+            .map(|(number, _)| number);
         for number in numbers.collect::<Vec<_>>() {
             self.remove::<VersionRecord>(&version_id(name, number))?;
         }
         Ok(())
     }
 
-    /// Whether the key `name` is the one that the request `key` created.
+    /// Checks that the key `name` exists and was created by the request `key`.
     pub(super) fn check_key(&self, name: &str, key: RequestId) -> Result<(), Rejection> {
         let known = self.state.key(name).ok_or(Rejection::NotFound)?;
         match known.request_id == key {

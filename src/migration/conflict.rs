@@ -1,20 +1,22 @@
-//! What becomes of one key that is to be the same in both stores of a migration.
+//! Outcomes of comparing one key between the old and the new keystore of a migration.
 
 use crate::keystore::StoreError;
 use crate::keystore::unavailable::CLUSTER_STORE;
 
-/// What was found when a key was compared.
+/// Result of comparing one key between the old and the new keystore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Reconciled {
-    /// The new store had what the old one has.
+pub(crate) enum ReconcileOutcome {
+    /// Both keystores already had the same key.
     Same,
-    /// It had not.
+    /// The new keystore was updated to match the old one.
     Copied,
-    /// Neither has a key: the name is listed all the same, for its key was deleted by other means, or just now.
+    /// Neither keystore has the key, although its name was listed. The key was deleted by another program or after the
+    /// listing.
     Absent,
 }
 
-/// The new store has a key that did not come from the old one.
+/// Reason why a key can't be migrated: the new keystore has a key that didn't come from the old one, or the old key is
+/// damaged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Conflict {
     #[error("the target keystore has a different key with this name")]
@@ -36,7 +38,7 @@ impl Conflict {
         }
     }
 
-    /// Whether it is one that stopped something.
+    /// Returns the conflict that caused `error`, or `None` if it has another cause.
     pub(crate) fn of(error: &StoreError) -> Option<Self> {
         match error {
             StoreError::Failed { source, .. } => source.downcast_ref().copied(),
@@ -45,7 +47,7 @@ impl Conflict {
     }
 }
 
-/// The store says that it did nothing.
+/// Returns whether `error` guarantees that the keystore was left unchanged.
 pub(crate) fn is_refusal(error: &StoreError) -> bool {
     matches!(
         error,

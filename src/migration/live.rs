@@ -1,20 +1,20 @@
-//! Keys on their way from one external store to another, on a server that serves them meanwhile.
+//! Migrates keys from one external keystore to another while the server keeps serving them.
 //!
-//! The old store counts until the cut-over. The new one never has what the old one has not: a creation
-//! writes the old store first, a deletion removes from the new one first, and whatever is interrupted
-//! leaves something to copy and nothing to remove. So the way back loses nothing, and a process that is
-//! killed goes on by comparing.
+//! The old keystore is authoritative until the cut-over. The new keystore never has a key that the old one lacks: a key
+//! is created in the old keystore first, and deleted from the new keystore first. An interrupted change thus leaves a
+//! key to copy, never one to remove. Aborting the migration therefore loses nothing, and a killed process resumes by
+//! comparing the keystores.
 //!
-//! That holds for what is done in time. A call that was given up and may be carried out later makes its
-//! name a suspect, which is compared again when that is over.
+//! This holds only for calls that finish in time. A keystore may still execute a call that was abandoned, so the key
+//! name becomes a *suspect* and is compared again once the call can no longer be in flight.
 //!
-//! Until the cut-over the new store has a note that it is incomplete, afterwards the old one that its keys have
-//! moved (`notes`): whatever configuration comes next, neither is taken for what it is not.
+//! Marker entries (`notes`) keep a later configuration from serving the wrong keystore. Until the cut-over, the new
+//! keystore is marked as incomplete. Afterwards, the old keystore is marked as moved.
 
 mod beginning;
 mod copying;
 mod ending;
-mod last_look;
+mod fallback;
 mod suspects;
 mod uses;
 
@@ -27,97 +27,108 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, RwLock};
 use tokio::time::timeout;
 
-pub use self::beginning::{NotBegun, ensure_pair};
-pub use self::ending::NotCutOver;
-use self::suspects::{Fingerprint, Suspects};
-use self::uses::Uses;
+pub use self::beginning::{MigrationStartError, ensure_pair};
+pub use self::ending::CutOverError;
+use self::suspects::{Fingerprint, UnsettledKeys};
+use self::uses::KeyUseTracker;
 use super::conflict::{Conflict, is_refusal};
 use super::progress::CopyProgress;
 use super::rounds::other_spellings;
 use crate::base::limits::LIVE_COPY_TIMEOUT;
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
-use crate::keystore::fs::Files;
+use crate::base::task;
+use crate::keystore::command::{ChangeOutcome, KeyCommand};
+use crate::keystore::fs::AsyncDirectory;
 use crate::keystore::remote::{CircuitView, NameLocks};
-use crate::keystore::unavailable::not_now;
-use crate::keystore::{KeyStore, Page, StoreDescription, StoreError, StoreFuture};
+use crate::keystore::unavailable::cluster_unavailable;
+use crate::keystore::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
 
-/// Keys on their way from one store to another.
+/// Progress of a migration between two keystores.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MigrationView {
-    /// Kind and location of the store that they go to.
+    /// Kind and location of the new keystore.
     pub to: String,
-    /// Whether that has all of them.
+    /// Whether the new keystore has all keys.
     pub is_complete: bool,
-    /// Keys that were compared in the current round, or the last one.
+    /// Number of keys compared in the current or last round.
     pub seen: u64,
-    /// Of these, how many had to be copied.
+    /// Number of compared keys that had to be copied.
     pub copied: u64,
-    /// Keys that cannot be copied, or did not come from the old store; not all, if there are many.
+    /// Names of keys that can't be copied or didn't come from the old keystore. Truncated if there are many.
     pub conflicts: Vec<String>,
-    /// Why the last round could not be finished; empty if it could.
+    /// Reason why the last copying round didn't finish. Empty if it finished.
     pub problem: String,
 }
 
-/// Both stores of a migration, as one keystore.
+/// Presents the old and the new keystore of a migration as one keystore.
 pub struct LiveMigration {
     from: Arc<dyn KeyStore>,
     to: Arc<dyn KeyStore>,
-    /// Of names that are changed or copied.
+    /// Locks on the names of keys that are being changed or copied.
     locks: NameLocks,
-    /// Shared by changes while they are made; the cut-over waits for their end.
+    /// Each key change holds a read lock. The cut-over takes the write lock to wait for all changes.
     turn: RwLock<()>,
     is_cut_over: AtomicBool,
-    suspects: Suspects,
+    suspects: UnsettledKeys,
     progress: CopyProgress,
-    /// A round found the same in both stores, and nothing was in doubt since.
+    /// Whether the last full comparison found both keystores equal, and nothing has put that in doubt since.
     is_complete: AtomicBool,
-    /// Something may have been missed by the round that is under way.
+    /// Whether the current comparison round may have missed a key.
     was_missed: AtomicBool,
-    /// What the new store notes on itself; `None` before that, and where it takes no note.
+    /// Contents of the "incomplete" marker in the new keystore. `None` if the marker is not written yet or the keystore
+    /// rejects it.
     note: Mutex<Option<SecretBytes>>,
     is_noted: AtomicBool,
-    /// Keys that a listing of the old store may lack.
-    uses: Arc<Uses>,
-    /// Whoever looks into the old store after the cut-over closes it.
-    is_from_lent: AtomicBool,
-    /// The process ends: nothing is changed any more.
+    /// Tracks keys that clients use, because a listing of the old keystore may omit them.
+    uses: Arc<KeyUseTracker>,
+    /// Whether a `FallbackKeyStore` still reads the old keystore after the cut-over, and is responsible for closing it.
+    is_source_in_fallback: AtomicBool,
+    /// Whether the process is shutting down, so that key changes are rejected.
     is_stopped: AtomicBool,
     is_closed: AtomicBool,
 }
 
 impl LiveMigration {
-    /// Serves from `from` what is copied to `to` in a task on `runtime`, until the store is closed or
-    /// dropped.
+    /// Starts a migration and returns a keystore that serves the keys in `from`. A background task on `runtime` copies
+    /// them to `to` until the returned keystore is closed or dropped.
     pub fn open(from: Arc<dyn KeyStore>, to: Arc<dyn KeyStore>, runtime: &Handle) -> Arc<Self> {
-        let (uses, lag) = (Arc::new(Uses::of(&*from, &*to)), from.listing_lag());
+        let (uses, lag) = (
+            Arc::new(KeyUseTracker::of(&*from, &*to)),
+            from.properties().listing_lag,
+        );
         let migration = Arc::new(Self {
             from,
             to,
             locks: NameLocks::new(),
             turn: RwLock::new(()),
             is_cut_over: AtomicBool::new(false),
-            suspects: Suspects::default(),
+            suspects: UnsettledKeys::default(),
             progress: CopyProgress::default(),
             is_complete: AtomicBool::new(false),
             was_missed: AtomicBool::new(false),
             note: Mutex::new(None),
             is_noted: AtomicBool::new(false),
             uses,
-            is_from_lent: AtomicBool::new(false),
+            is_source_in_fallback: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
         });
-        drop(runtime.spawn(copying::copy_keys(Arc::downgrade(&migration), lag)));
+        drop(task::spawn_on(
+            runtime,
+            copying::copy_keys(Arc::downgrade(&migration), lag),
+        ));
         migration
     }
 
-    /// The migration that `store` is, if it is one.
+    /// Downcasts `store` to a migration. Returns `None` for any other keystore.
     pub fn of(store: &dyn KeyStore) -> Option<&Self> {
         (store as &dyn Any).downcast_ref()
     }
 
-    /// How far keys are on their way; `None` after the cut-over.
+    /// Returns the progress of the migration, or `None` after the cut-over.
     pub fn view(&self) -> Option<MigrationView> {
         if self.is_cut_over() {
             return None;
@@ -133,12 +144,12 @@ impl LiveMigration {
         })
     }
 
-    /// Whether the new store counts.
+    /// Returns whether the new keystore has become authoritative.
     pub fn is_cut_over(&self) -> bool {
         self.is_cut_over.load(Ordering::Acquire)
     }
 
-    /// Copies nothing more. Changes are made in both stores all the same.
+    /// Stops the background copying. Key changes are still made in both keystores.
     pub fn stop_copying(&self) {
         self.is_closed.store(true, Ordering::Release);
     }
@@ -147,45 +158,45 @@ impl LiveMigration {
         self.is_complete.load(Ordering::Acquire) && self.suspects.is_empty()
     }
 
-    /// Something is not known to be the same in both stores: all keys are compared again.
-    fn miss(&self) {
+    /// Marks the migration as incomplete because the keystores may differ, so that all keys are compared again.
+    fn mark_incomplete(&self) {
         self.was_missed.store(true, Ordering::Release);
         self.is_complete.store(false, Ordering::Release);
     }
 
-    /// The store that counts.
-    fn counting(&self) -> &dyn KeyStore {
+    /// Returns the authoritative keystore: the old one before the cut-over, the new one after it.
+    fn authoritative(&self) -> &dyn KeyStore {
         match self.is_cut_over() {
             true => &*self.to,
             false => &*self.from,
         }
     }
 
-    /// Reads from the store that counts, again if another does by then.
+    /// Reads from the authoritative keystore. Repeats the read if the cut-over happened in the meantime.
     async fn read<'a, T>(
         &'a self,
         read: impl Fn(&'a dyn KeyStore) -> StoreFuture<'a, T>,
     ) -> Result<T, StoreError> {
         let was_cut_over = self.is_cut_over();
-        let answer = read(self.counting()).await;
+        let answer = read(self.authoritative()).await;
         match was_cut_over == self.is_cut_over() {
             true => answer,
-            false => read(self.counting()).await,
+            false => read(self.authoritative()).await,
         }
     }
 
-    /// Reads a key, and takes note of it: the listing of what is to be copied may lack it.
+    /// Reads a key and records its use, because the old keystore's listing may omit the key.
     async fn use_key(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let value = self.read(|store| store.get(name)).await?;
-        if !self.is_cut_over() && self.uses.note(name) && self.is_complete() {
-            self.miss();
+        if !self.is_cut_over() && self.uses.record_use(name) && self.is_complete() {
+            self.mark_incomplete();
         }
         Ok(value)
     }
 
     fn ensure_running(&self) -> Result<(), StoreError> {
         match self.is_stopped.load(Ordering::Acquire) {
-            true => Err(not_now("server is shutting down")),
+            true => Err(cluster_unavailable("server is shutting down")),
             false => Ok(()),
         }
     }
@@ -201,7 +212,7 @@ impl LiveMigration {
         }
         self.ensure_running()?;
         let _name = self.locks.lock(name).await;
-        let doubt = self.doubt(name, &value);
+        let doubt = self.begin_change(name, &value);
         match self.from.create(name, value.clone()).await {
             Ok(()) => {}
             Err(error) => {
@@ -211,10 +222,11 @@ impl LiveMigration {
                 return Err(error);
             }
         }
-        // The key is there, and stays whatever the new store says: that is for the copier then.
+        // The key now exists, even if writing to the new keystore fails. In that case, the background task copies it
+        // later.
         match timeout(LIVE_COPY_TIMEOUT, self.write_copy(name, &value)).await {
             Ok(Ok(())) => {
-                self.uses.compared(name);
+                self.uses.record_compared(name);
                 doubt.end();
             }
             Ok(Err(problem)) => {
@@ -232,9 +244,9 @@ impl LiveMigration {
         Ok(())
     }
 
-    /// Stores `value` in the new store, and reads it back.
+    /// Writes `value` to the new keystore, and verifies it by reading it back.
     async fn write_copy(&self, name: KeyName<'_>, value: &SecretBytes) -> Result<(), StoreError> {
-        self.ensure_note().await?;
+        self.ensure_incomplete_marker().await?;
         match self.to.create(name, value.clone()).await {
             Ok(()) | Err(StoreError::Exists) => {}
             Err(error) => return Err(error),
@@ -255,14 +267,15 @@ impl LiveMigration {
         let _name = self.locks.lock(name).await;
         let value = match self.from.get_newest(name).await {
             Ok(value) => value,
-            // Nobody can tell whether what the new store has is a copy of it: that is reported.
+            // The old value is unreadable, so there is no way to tell whether a key in the new keystore is its copy.
+            // The next comparison round reports such a key.
             Err(StoreError::NotAuthentic { .. }) => {
-                self.miss();
+                self.mark_incomplete();
                 return self.from.delete(name).await;
             }
             Err(error) => return Err(error),
         };
-        let doubt = self.doubt(name, &value);
+        let doubt = self.begin_change(name, &value);
         for copy in other_spellings(&*self.from, &*self.to, name).await? {
             if let Some(copy) = KeyName::parse(&copy) {
                 self.remove_copy(copy, |found| *found == value).await?;
@@ -274,7 +287,7 @@ impl LiveMigration {
         Ok(())
     }
 
-    /// Removes from the new store what `is_ours`.
+    /// Deletes the key `name` from the new keystore if the predicate `is_ours` returns true for its value.
     async fn remove_copy(
         &self,
         name: KeyName<'_>,
@@ -293,11 +306,12 @@ impl LiveMigration {
         }
     }
 
-    /// Until it is ended, it is not known what is under `name`, which may be `value` in the new store.
-    fn doubt(&self, name: KeyName<'_>, value: &SecretBytes) -> suspects::Doubt<'_> {
-        let (doubt, is_known) = self.suspects.doubt(name, Fingerprint::of(value));
+    /// Starts tracking a change to the key `name`. The keystores are assumed to possibly differ until `end` is called
+    /// on the returned guard. `value` is what an interrupted call could leave in the new keystore.
+    fn begin_change(&self, name: KeyName<'_>, value: &SecretBytes) -> suspects::ChangeGuard<'_> {
+        let (doubt, is_known) = self.suspects.begin_change(name, Fingerprint::of(value));
         if !is_known {
-            self.miss();
+            self.mark_incomplete();
         }
         doubt
     }
@@ -305,45 +319,37 @@ impl LiveMigration {
 
 impl KeyStore for LiveMigration {
     fn describe(&self) -> StoreDescription {
-        self.counting().describe()
+        self.authoritative().describe()
     }
 
-    fn has_atomic_create(&self) -> bool {
-        self.counting().has_atomic_create()
+    fn properties(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            // Consider both keystores, because a request may be checked before the cut-over and served after it.
+            ignores_case: self.from.properties().ignores_case || self.to.properties().ignores_case,
+            ..self.authoritative().properties()
+        }
     }
 
-    fn ignores_case(&self) -> bool {
-        // A request that is checked before the cut-over may be served after it.
-        self.from.ignores_case() || self.to.ignores_case()
-    }
-
-    fn files(&self) -> Option<&Files> {
-        // The new store is opened anew at the cut-over, and looks itself from then on.
+    fn files(&self) -> Option<&AsyncDirectory> {
+        // The cut-over reopens the new keystore, which then watches its own files.
         (!self.is_cut_over()).then(|| self.from.files())?
     }
 
-    fn listing_lag(&self) -> Duration {
-        self.counting().listing_lag()
-    }
-
     fn status(&self) -> StoreFuture<'_, Duration> {
-        self.counting().status()
+        self.authoritative().status()
     }
 
     fn circuit(&self) -> Option<CircuitView> {
-        self.counting().circuit()
+        self.authoritative().circuit()
     }
 
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        Box::pin(self.create_in_both(name, value))
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        let create = |name, value| self.create_in_both(name, value);
+        command.create_or_delete(self, create, |name| self.delete_in_both(name))
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         Box::pin(self.use_key(name))
-    }
-
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        Box::pin(self.delete_in_both(name))
     }
 
     fn list<'a>(
@@ -358,7 +364,7 @@ impl KeyStore for LiveMigration {
     fn close(&self) -> StoreFuture<'_, ()> {
         self.is_closed.store(true, Ordering::Release);
         Box::pin(async {
-            if self.is_from_lent.load(Ordering::Acquire) {
+            if self.is_source_in_fallback.load(Ordering::Acquire) {
                 return self.to.close().await;
             }
             let (from, to) = tokio::join!(self.from.close(), self.to.close());

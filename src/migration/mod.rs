@@ -1,11 +1,11 @@
-//! Moving keys from one keystore to another. Where one of the two is the cluster, `cluster::migration` does it.
+//! Moves keys from one keystore to another. Migrations into or out of the cluster are in `cluster::migration`.
 
 pub(crate) mod conflict;
 mod live;
-mod notes;
+mod markers;
 pub(crate) mod progress;
 pub(crate) mod rounds;
 
-pub use live::{LiveMigration, MigrationView, NotBegun, NotCutOver, ensure_pair};
-pub use notes::{OutOfUse, check_in_use, ensure_in_use, note_complete, note_incomplete};
+pub use live::{CutOverError, LiveMigration, MigrationStartError, MigrationView, ensure_pair};
+pub use markers::{KeystoreUnusable, check_in_use, ensure_in_use, mark_complete, mark_incomplete};
 pub use progress::{CopyProgress, CopyState};

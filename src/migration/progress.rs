@@ -1,42 +1,45 @@
-//! How far the copying of keys is, for all who look.
+//! Progress of copying keys during a migration.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::conflict::Reconciled;
-use crate::base::limits::COPY_CONFLICTS_TOLD_MAX;
+use super::conflict::ReconcileOutcome;
 use crate::machine::RequestId;
 
-/// How far this node is with copying; shared by all who look.
+/// Maximum number of conflicting keys that a migration reports by name.
+const REPORTED_CONFLICTS_MAX: usize = 100;
+
+/// This node's progress in copying keys, shared between the copying task and status requests.
 #[derive(Default)]
 pub struct CopyProgress {
     state: Mutex<CopyState>,
 }
 
-/// How far the copying of keys is.
+/// Progress of the current or last round of copying keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CopyState {
-    /// Of the proposal that began the migration; `None` if this node does not copy.
+    /// Request ID of the proposal that started the migration, or `None` if this node is not copying.
     id: Option<RequestId>,
-    /// Names seen in this round.
+    /// Number of key names seen in this round.
     pub seen: u64,
-    /// Of these, how many had to be copied.
+    /// Number of keys that had to be copied in this round.
     pub copied: u64,
-    /// Names that are listed and have no key.
+    /// Number of listed names for which no key exists.
     pub(crate) absent: u64,
-    /// Names of keys in the new store that did not come from the old one; not all, if there are many.
+    /// Names of keys that can't be copied or didn't come from the old keystore. Truncated if there are many.
     pub conflicts: Vec<String>,
-    /// Why the last round could not be finished; empty if it could.
+    /// Reason why the last copying round didn't finish. Empty if it finished.
     pub problem: String,
 }
 
 impl CopyProgress {
-    /// How far this node is; `None` if it does not copy.
+    /// Returns the current progress, or `None` if this node is not copying.
     pub fn get(&self) -> Option<CopyState> {
         let state = self.state().clone();
         state.id.is_some().then_some(state)
     }
 
-    /// A round of that migration begins. What the last one found is kept until this one finds it again.
+    /// Resets the progress for a new copying round. The previous round's error message is kept if it belongs to the
+    /// same migration.
     pub(crate) fn begin(&self, id: RequestId) {
         let mut state = self.state();
         let problem = match state.id == Some(id) {
@@ -54,34 +57,34 @@ impl CopyProgress {
         *self.state() = CopyState::default();
     }
 
-    pub(super) fn count(&self, name: &str, reconciled: Reconciled) {
+    pub(super) fn count(&self, name: &str, reconciled: ReconcileOutcome) {
         let mut state = self.state();
         state.seen += 1;
-        state.copied += u64::from(reconciled == Reconciled::Copied);
-        state.absent += u64::from(reconciled == Reconciled::Absent);
-        if reconciled == Reconciled::Absent && state.absent <= COPY_CONFLICTS_TOLD_MAX as u64 {
+        state.copied += u64::from(reconciled == ReconcileOutcome::Copied);
+        state.absent += u64::from(reconciled == ReconcileOutcome::Absent);
+        if reconciled == ReconcileOutcome::Absent && state.absent <= REPORTED_CONFLICTS_MAX as u64 {
             tracing::info!(key = %name, "skipped a key that is listed but was deleted");
         }
     }
 
-    /// A key cannot be copied. Whether there is still room to tell its name.
-    pub(crate) fn conflict(&self, name: &str) -> bool {
+    /// Records that the key `name` can't be copied. Returns false if the list of reported names is full.
+    pub(crate) fn record_conflict(&self, name: &str) -> bool {
         let mut state = self.state();
         state.seen += 1;
-        let has_room = state.conflicts.len() < COPY_CONFLICTS_TOLD_MAX;
+        let has_room = state.conflicts.len() < REPORTED_CONFLICTS_MAX;
         if has_room {
             state.conflicts.push(name.to_owned());
         }
         has_room
     }
 
-    /// Why a round could not be finished.
-    pub(crate) fn problem(&self, problem: String) {
+    /// Records why a copying round didn't finish.
+    pub(crate) fn record_problem(&self, problem: String) {
         self.state().problem = problem;
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, CopyState> {
-        // No operation leaves it half-changed, so that a poisoned lock does no harm.
+        // Ignore poisoning: no operation leaves the state half-updated.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

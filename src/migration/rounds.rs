@@ -1,36 +1,44 @@
-//! Rounds over all keys of a migration: what the new store lacks is copied, the rest compared.
+//! Rounds of a migration. A round copies the keys that the new keystore lacks, and compares all other keys.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
-use super::conflict::{Conflict, Reconciled};
-use super::notes::described;
+use super::conflict::{Conflict, ReconcileOutcome};
+use super::markers::describe_store;
 use super::progress::{CopyProgress, CopyState};
-use crate::base::limits::{COPY_LOG_INTERVAL, COPY_PAGE_NAMES, KEYS_COPIED_AT_ONCE};
+use crate::base::limits::KEY_COPY_CONCURRENCY;
 use crate::base::name::KeyName;
-use crate::keystore::unavailable::not_now;
+use crate::keystore::unavailable::cluster_unavailable;
 use crate::keystore::{KeyStore, StoreError};
 
-/// What copies keys from one store to another while both are in use.
-pub(crate) trait Copying: Sync {
-    /// The store that keys come from.
+/// Page size for listing the keys to copy.
+const COPY_PAGE_NAMES: usize = 250;
+
+/// Interval at which a migration logs its progress.
+const COPY_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Copies keys from one keystore to another while both are in use.
+pub(crate) trait KeyCopier: Sync {
+    /// Returns the old keystore.
     fn source(&self) -> &dyn KeyStore;
 
-    /// The one that they go to.
+    /// Returns the new keystore.
     fn target(&self) -> &dyn KeyStore;
 
-    /// Makes the new store what the old one is under `name`. Fails with a [`Conflict`] if a key is in the way.
+    /// Makes the new keystore match the old one for the key `name`. Fails with a [`Conflict`] if the new keystore has a
+    /// conflicting key.
     fn copy_one(
         &self,
         name: KeyName<'_>,
-    ) -> impl Future<Output = Result<Reconciled, StoreError>> + Send;
+    ) -> impl Future<Output = Result<ReconcileOutcome, StoreError>> + Send;
 
-    /// Fails as soon as there is nothing to copy any more.
-    fn goes_on(&self) -> Result<(), StoreError>;
+    /// Fails if copying should stop because the migration has ended.
+    fn ensure_in_progress(&self) -> Result<(), StoreError>;
 
-    /// Names that the source may have although it does not list them.
+    /// Returns key names that may exist in the old keystore but are missing from its listing.
     fn unlisted(&self) -> Vec<String> {
         Vec::new()
     }
@@ -45,7 +53,7 @@ pub(crate) trait Copying: Sync {
 pub(crate) struct Conflicts(pub(crate) Vec<String>);
 
 impl Conflicts {
-    /// Returns the conflicts that a comparison has failed with; `None` if it failed for another reason.
+    /// Returns the conflicts that caused `error`, or `None` if it has another cause.
     pub(crate) fn of(error: &StoreError) -> Option<&Self> {
         match error {
             StoreError::Unavailable { source, .. } => source.downcast_ref(),
@@ -53,30 +61,30 @@ impl Conflicts {
         }
     }
 
-    /// Fails if there are any in `progress`.
+    /// Returns the current copy progress, or an error if any conflicts were recorded.
     fn check(progress: &CopyProgress) -> Result<CopyState, StoreError> {
         let state = progress.state().clone();
         match state.conflicts.is_empty() {
             true => Ok(state),
-            false => Err(not_now(Self(state.conflicts))),
+            false => Err(cluster_unavailable(Self(state.conflicts))),
         }
     }
 }
 
-/// One round over all keys; what was seen. Fails unless both stores have the same then, if only this changes
-/// them.
+/// Compares all keys once, copies the missing ones and returns statistics. On success the keystores match, unless
+/// something else modifies them.
 pub(crate) async fn compare_all(
-    copying: &impl Copying,
+    copying: &impl KeyCopier,
     progress: &CopyProgress,
 ) -> Result<CopyState, StoreError> {
     let mut round = Round {
         copying,
         progress,
-        told_at: Instant::now(),
+        logged_at: Instant::now(),
     };
     let mut names = BTreeSet::new();
-    round.each_page(|page| names.extend(page)).await?;
-    // What only the new store has would appear with the cut-over.
+    round.copy_listed_keys(|page| names.extend(page)).await?;
+    // Also check keys that only the new keystore has, because clients would see them after the cut-over.
     let known = std::mem::take(&mut names);
     let mut extra = copying.unlisted();
     extra.retain(|name| !known.contains(name));
@@ -88,38 +96,38 @@ pub(crate) async fn compare_all(
     Conflicts::check(progress)
 }
 
-/// Compares the keys `names`, and copies missing ones.
+/// Compares the named keys and copies the missing ones.
 ///
 /// # Errors
 ///
-/// [`StoreError`] unless both keystores have the same keys under these names.
+/// [`StoreError`] if a keystore fails, or if the keystores still differ for one of these names.
 pub(crate) async fn compare_some(
-    copying: &impl Copying,
+    copying: &impl KeyCopier,
     progress: &CopyProgress,
     names: Vec<String>,
 ) -> Result<(), StoreError> {
     let mut round = Round {
         copying,
         progress,
-        told_at: Instant::now(),
+        logged_at: Instant::now(),
     };
     round.copy(names).await?;
     Conflicts::check(progress).map(drop)
 }
 
-/// Why a round that copied everything is followed by another.
-pub(crate) fn listed_late(store: &dyn KeyStore) -> String {
-    let minutes = store.listing_lag().as_secs().div_ceil(60);
+/// Logs that another round of copying is needed because `store` lists new keys with a delay. Returns the message.
+pub(crate) fn report_listing_lag(store: &dyn KeyStore) -> String {
+    let minutes = store.properties().listing_lag.as_secs().div_ceil(60);
     let text = format!(
         "all keys listed by {} are copied; new keys may be listed late, typically by {minutes} \
          minutes, so all keys will be compared again then",
-        described(store)
+        describe_store(store)
     );
     tracing::info!("{text}");
     text
 }
 
-/// All names, page by page.
+/// Lists all key names of `store`, and passes each page to `take`.
 pub(crate) async fn list_all(
     store: &dyn KeyStore,
     mut take: impl FnMut(Vec<String>),
@@ -135,15 +143,15 @@ pub(crate) async fn list_all(
     }
 }
 
-/// Returns the names of keys in the new store `to` that are other spellings of `name` in the old store `from`: copies that
-/// were made because clients use them. There are none unless only the old store ignores case.
+/// Returns the names in the new keystore that differ from `name` only in case. They are copies made for the spellings
+/// that clients use, and only exist if the old keystore is case-insensitive and the new one is case-sensitive.
 pub(crate) async fn other_spellings(
     from: &dyn KeyStore,
     to: &dyn KeyStore,
     name: KeyName<'_>,
 ) -> Result<Vec<String>, StoreError> {
     let mut others = Vec::new();
-    if from.ignores_case() && !to.ignores_case() {
+    if from.properties().ignores_case && !to.properties().ignores_case {
         let is_other =
             |other: &String| other != name.as_str() && other.eq_ignore_ascii_case(name.as_str());
         list_all(to, |page| others.extend(page.into_iter().filter(is_other))).await?;
@@ -151,16 +159,19 @@ pub(crate) async fn other_spellings(
     Ok(others)
 }
 
-/// A round that is under way.
-struct Round<'a, C: Copying> {
+/// A round of copying in progress.
+struct Round<'a, C: KeyCopier> {
     copying: &'a C,
     progress: &'a CopyProgress,
-    told_at: Instant,
+    logged_at: Instant,
 }
 
-impl<C: Copying> Round<'_, C> {
-    /// Copies what the old store has, and tells `take` the names.
-    async fn each_page(&mut self, mut take: impl FnMut(Vec<String>)) -> Result<(), StoreError> {
+impl<C: KeyCopier> Round<'_, C> {
+    /// Copies all keys that the old keystore lists, and passes each page of names to `take`.
+    async fn copy_listed_keys(
+        &mut self,
+        mut take: impl FnMut(Vec<String>),
+    ) -> Result<(), StoreError> {
         let mut start: Option<String> = None;
         loop {
             let from = self.copying.source();
@@ -174,18 +185,19 @@ impl<C: Copying> Round<'_, C> {
         }
     }
 
-    /// Copies some at a time; begins no more when one fails, for the stores are the same for all.
+    /// Copies the named keys, several at a time. Stops when a keystore fails, because the remaining keys would fail
+    /// too.
     async fn copy(&mut self, names: Vec<String>) -> Result<(), StoreError> {
         let (copying, progress) = (self.copying, self.progress);
         let copied = stream::iter(names).map(|name| async move {
             let Some(parsed) = KeyName::parse(&name) else {
-                // No request can be about it.
-                progress.count(&name, Reconciled::Same);
+                // Skip an invalid name, which no request can refer to.
+                progress.count(&name, ReconcileOutcome::Same);
                 return Ok(());
             };
             match copying.copy_one(parsed).await {
                 Ok(reconciled) => progress.count(&name, reconciled),
-                Err(error) if is_of_this_key(&error) && progress.conflict(&name) => {
+                Err(error) if may_be_key_specific(&error) && progress.record_conflict(&name) => {
                     tracing::warn!(key = %name, %error, "failed to copy a key");
                 }
                 Err(error) if Conflict::of(&error).is_some() => {}
@@ -193,18 +205,18 @@ impl<C: Copying> Round<'_, C> {
             }
             Ok(())
         });
-        let mut copied = copied.buffer_unordered(KEYS_COPIED_AT_ONCE);
+        let mut copied = copied.buffer_unordered(KEY_COPY_CONCURRENCY);
         while let Some(result) = copied.next().await {
             result?;
-            self.tell();
-            copying.goes_on()?;
+            self.log_progress();
+            copying.ensure_in_progress()?;
         }
         Ok(())
     }
 
-    fn tell(&mut self) {
-        if self.told_at.elapsed() >= COPY_LOG_INTERVAL {
-            self.told_at = Instant::now();
+    fn log_progress(&mut self) {
+        if self.logged_at.elapsed() >= COPY_LOG_INTERVAL {
+            self.logged_at = Instant::now();
             let state = self.progress.state().clone();
             tracing::info!(
                 seen = state.seen,
@@ -215,9 +227,9 @@ impl<C: Copying> Round<'_, C> {
     }
 }
 
-/// Whether it is the key that cannot be copied, and perhaps not the stores that are in trouble: they answer. One entry
-/// that cannot be read must not keep all others from being copied.
-fn is_of_this_key(error: &StoreError) -> bool {
+/// Returns whether `error` may concern a single key rather than the whole keystore. One unreadable entry must not keep
+/// the other keys from being copied.
+fn may_be_key_specific(error: &StoreError) -> bool {
     matches!(
         error,
         StoreError::Failed { .. }

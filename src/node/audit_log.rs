@@ -1,21 +1,27 @@
-//! Audit records of a node, and the log that keeps them: the section `audit`.
+//! Sets up a node's audit events and its audit log (configuration section `audit`).
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::error::NodeError;
 use super::writable::{check_directory, parent_of};
-use crate::audit::actor::{AuditActor, AuditSettings};
-use crate::audit::{self, AuditSink, Trail, TrailError, TrailSettings, writer};
-use crate::base::exit::DeathWatch;
-use crate::base::limits::{SHUTDOWN_CHANGES, SHUTDOWN_GRACE};
+use crate::audit::actor::{AuditActor, AuditConsoleSettings};
+use crate::audit::{self, AuditLog, AuditLogError, AuditLogSettings, AuditSink, writer};
+use crate::base::exit::ActorExitGuard;
+use crate::base::limits::SHUTDOWN_GRACE;
 use crate::config::Config;
 use crate::telemetry::console::Console;
 use crate::telemetry::metrics::Metrics;
 
-/// The durable audit log, with the name that this node has in a cluster, or that of the host.
-pub(super) fn settings(config: &Config) -> Option<TrailSettings> {
+/// How long shutdown waits for key changes from disconnected clients to finish, so that they reach the audit log. This
+/// is half of the 10 s that Docker allows for the whole shutdown.
+const SHUTDOWN_CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the audit log settings, or `None` if no audit log is configured. The log identifies the node by its cluster
+/// member name, falling back to the hostname.
+pub(super) fn settings(config: &Config) -> Option<AuditLogSettings> {
     let audit = config.audit.clone()?;
     let node = match &config.cluster {
         Some(cluster) => cluster.name.clone(),
@@ -29,8 +35,8 @@ pub(super) fn settings(config: &Config) -> Option<TrailSettings> {
         .cluster
         .as_ref()
         .map(|cluster| cluster.path.clone())
-        .filter(|path| is_on_disk_of(path, &file.path));
-    Some(TrailSettings {
+        .filter(|path| is_on_same_device(path, &file.path));
+    Some(AuditLogSettings {
         mode: audit.mode,
         key: audit.key,
         file,
@@ -39,8 +45,9 @@ pub(super) fn settings(config: &Config) -> Option<TrailSettings> {
     })
 }
 
-/// Whether two paths are on one disk. What is not there yet will be where its directory is.
-fn is_on_disk_of(path: &Path, other: &Path) -> bool {
+/// Returns whether two paths are on the same device. For a path that doesn't exist yet, its nearest existing ancestor
+/// is used.
+fn is_on_same_device(path: &Path, other: &Path) -> bool {
     let device = |path: &Path| {
         let mut found = path.ancestors().filter_map(|path| path.metadata().ok());
         found.next().map(|metadata| metadata.dev())
@@ -48,24 +55,24 @@ fn is_on_disk_of(path: &Path, other: &Path) -> bool {
     device(path).is_some_and(|disk| device(other) == Some(disk))
 }
 
-/// Looks whether the log of `settings` can be opened, and changes nothing; `created` are directories that the start
-/// creates before. Gives what a start would wait for.
+/// Checks that the audit log can be opened, without changing anything. `created` lists the directories that the server
+/// creates first at startup. Returns the transient error that would delay the startup, if any.
 ///
 /// # Errors
 ///
-/// [`NodeError::Audit`], as a start would end with.
+/// [`NodeError::Audit`] if the startup would fail.
 pub(super) fn check(
-    settings: &TrailSettings,
+    settings: &AuditLogSettings,
     created: &[PathBuf],
-) -> Result<Option<TrailError>, NodeError> {
+) -> Result<Option<AuditLogError>, NodeError> {
     audit::check(settings)?;
     let can_create = |operation, path: &Path| {
         let directory = parent_of(path);
-        // With a directory those above it are created.
+        // Creating a directory also creates its parents.
         if !directory.exists() && created.iter().any(|path| path.starts_with(directory)) {
             return Ok(());
         }
-        check_directory(directory).map_err(|source| TrailError::Io {
+        check_directory(directory).map_err(|source| AuditLogError::Io {
             operation,
             path: path.to_owned(),
             source,
@@ -75,47 +82,51 @@ pub(super) fn check(
         can_create("create", &settings.key)?;
     }
     match can_create("write", &settings.file.path) {
-        Err(error) if error.is_passing() => Ok(Some(error)),
+        Err(error) if error.is_transient() => Ok(Some(error)),
         checked => Ok(checked.map(|()| None)?),
     }
 }
 
-/// Starts what records requests: on the `console`, and in the durable log if there are settings for it. `watch` makes
-/// what tells of the end of a part.
+/// Starts auditing requests. Audit events go to `console`, and also to the audit log if `trail` is set. `watch` creates
+/// the guards that stop the node if a component dies.
 ///
 /// # Errors
 ///
-/// [`NodeError::Audit`] if the log cannot be opened.
+/// [`NodeError::Audit`] if the audit log can't be opened.
 pub(super) fn start(
-    (console, shown): (Console, AuditSettings),
-    trail: Option<TrailSettings>,
+    (console, shown): (Console, AuditConsoleSettings),
+    trail: Option<AuditLogSettings>,
     metrics: &Arc<Metrics>,
-    watch: impl Fn(&'static str) -> DeathWatch,
+    watch: impl Fn(&'static str) -> ActorExitGuard,
 ) -> Result<AuditSink, NodeError> {
     let sink = AuditActor::start_with(console, shown, Arc::clone(metrics), watch("audit"));
     let trail = match trail {
         Some(settings) => Some(open(settings, metrics, watch("audit log"))?),
         None => None,
     };
-    Ok(sink.with_trail(trail))
+    Ok(sink.with_audit_log(trail))
 }
 
-/// Opens the durable audit log, and tells with which key its signatures are checked.
-fn open(settings: TrailSettings, metrics: &Metrics, watch: DeathWatch) -> Result<Trail, NodeError> {
+/// Opens the audit log, and logs the public key that verifies its signatures.
+fn open(
+    settings: AuditLogSettings,
+    metrics: &Metrics,
+    watch: ActorExitGuard,
+) -> Result<AuditLog, NodeError> {
     let file = settings.file.path.display().to_string();
-    let started = writer::start(settings, Arc::new(metrics.audit_figures()?), watch)?;
+    let started = writer::start(settings, Arc::new(metrics.register_audit_metrics()?), watch)?;
     tracing::info!(file, public_key = started.public_key, "audit log opened");
     Ok(started.trail)
 }
 
-/// Changes that are under way finish without their clients, and leave their records.
+/// Waits a limited time for changes in flight to finish and be recorded, then closes the audit log.
 pub(super) async fn close(audit: &AuditSink) {
-    let trail = audit.trail();
-    let limit = trail.map_or(SHUTDOWN_GRACE, |_| SHUTDOWN_CHANGES);
-    let drained = tokio::time::timeout(limit, audit.drained()).await;
+    let trail = audit.audit_log();
+    let limit = trail.map_or(SHUTDOWN_GRACE, |_| SHUTDOWN_CHANGES_TIMEOUT);
+    let drained = tokio::time::timeout(limit, audit.wait_until_drained()).await;
     let Some(trail) = trail else { return };
     if drained.is_err() {
-        let changes = audit.waiting();
+        let changes = audit.queue_len();
         tracing::error!(
             changes,
             "shutting down with changes in flight; their audit records will be missing"

@@ -1,18 +1,18 @@
-//! Checks a configuration as a start would, and starts nothing: what `kes server --check` tells.
+//! `kes server --check`: runs the startup checks on a configuration without starting a server.
 //!
-//! Nothing is created or changed. External services are logged in to and asked what can be asked without a change.
+//! Nothing is created or changed. The check logs in to external services, but sends them only read-only requests.
 
 use std::path::{Path, PathBuf};
 
 use super::error::NodeError;
-use super::prepare::{Parts, key_creator};
+use super::prepare::{NonKeystoreConfig, key_creator};
 use super::writable::{check_created_directory, check_directory};
 use super::{audit_log, export, listen_address, open_keystore, routes};
 use crate::base::clock::Timestamp;
 use crate::base::name::KeyName;
 use crate::base::os_error;
 use crate::config::{self, KeystoreConfig};
-use crate::gateway::{KeyCreator, clients_key_warning};
+use crate::gateway::{KeyCreationSettings, clients_key_warning};
 use crate::ingress::expiry;
 use crate::keystore::encrypted_fs::EncryptedFsStore;
 use crate::keystore::kes::KesStore;
@@ -21,29 +21,29 @@ use crate::keystore::{KeyStore, StoreError};
 use crate::migration::check_in_use;
 use crate::storage::{DataDir, DirError};
 
-/// A name that is read and never written, to see whether keys may be read.
+/// Key name used to test read permission. This key is never written.
 const ABSENT_KEY: &str = "kes-server-check";
 
-/// The section of the keystore that keys come from.
+/// Configuration section of a migration's old keystore.
 const MIGRATE_FROM: &str = "migrate.from";
 
-/// What is known of a configuration with which a server can start.
+/// Findings from a configuration check that passed.
 #[derive(Default)]
 pub struct Findings {
-    /// What the operator should look at.
+    /// Problems that the operator should look at.
     pub warnings: Vec<String>,
-    /// What only a start, or a change, would tell.
+    /// Things that can't be checked without starting the server or making a change.
     pub unchecked: Vec<String>,
 }
 
-/// Checks the configuration at `path` for a server that listens on `address`, or where the file says.
+/// Checks the configuration file at `path`. If `address` is set, it overrides the configured listen address.
 ///
 /// # Errors
 ///
-/// [`NodeError`], as a start would end with.
+/// [`NodeError`] if a server would fail to start with this configuration.
 pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeError> {
     let config = config::load(path)?;
-    let parts = Parts::of(&config, Timestamp::now())?;
+    let parts = NonKeystoreConfig::of(&config, Timestamp::now())?;
     let creator = key_creator(&config);
     let trail = audit_log::settings(&config);
     if let Some(address) = address.or(config.address.as_deref()) {
@@ -54,7 +54,7 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
         warnings: parts.warnings,
         unchecked: Vec::new(),
     };
-    let validity = parts.tls.valid_times().and_then(expiry::warning);
+    let validity = parts.tls.validity_seconds().and_then(expiry::warning);
     findings.warnings.extend(validity);
     export::settings(config.telemetry, None)?;
     let data = match parts.cluster {
@@ -80,13 +80,13 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
             format!("{problem}; the server would start, and retry until the file is writable")
         }));
     }
-    // A store that keys are on their way to is not complete yet.
+    // The target keystore of a migration is expected to be incomplete.
     let must_be_complete = config.migrate.is_none() && !config.allow_missing_keys;
     if let Some(migrate) = config.migrate {
-        look_at(MIGRATE_FROM, migrate.from, false, None, &mut findings).await?;
+        check_keystore(MIGRATE_FROM, migrate.from, false, None, &mut findings).await?;
     }
     let clients = Some(&creator);
-    look_at(
+    check_keystore(
         "keystore",
         config.keystore,
         must_be_complete,
@@ -97,7 +97,7 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
     Ok(findings)
 }
 
-/// Looks whether a node could use the data directory at `path`, which may be in use.
+/// Checks that a node could use the data directory at `path`. A running node may be using the directory.
 fn check_data_directory(path: &Path) -> Result<(), DirError> {
     DataDir::check(path)?;
     check_created_directory(path).map_err(|source| DirError::Io {
@@ -110,13 +110,15 @@ fn check_data_directory(path: &Path) -> Result<(), DirError> {
     })
 }
 
-/// Opens the keystore of the section `section`, and looks what this server may do there. One that `must_be_complete` is
-/// refused if it says of itself that it is not. With `clients`, the key of AWS KMS clients is judged.
-async fn look_at(
+/// Opens the keystore configured in `section`, and checks this server's permissions on it.
+///
+/// With `must_be_complete`, fails if a migration has marked the keystore as incomplete or moved. With `clients`, also
+/// checks the key used for AWS KMS clients.
+async fn check_keystore(
     section: &str,
     config: KeystoreConfig,
     must_be_complete: bool,
-    clients: Option<&KeyCreator>,
+    clients: Option<&KeyCreationSettings>,
     findings: &mut Findings,
 ) -> Result<(), NodeError> {
     if matches!(config, KeystoreConfig::Cluster) {
@@ -129,7 +131,7 @@ async fn look_at(
                 .map_err(|error| NodeError::OpenStore(error.to_string()))?;
         }
         if !directory.exists() && section == MIGRATE_FROM {
-            // That is not created.
+            // A missing source directory is an error, because the server doesn't create it for a migration.
             let opened = open_keystore::open_existing(config).await.map(drop);
             return opened.map_err(|error| NodeError::OpenStore(format!("{section}: {error}")));
         }
@@ -152,7 +154,7 @@ async fn look_at(
         }
     }
     let store = open_keystore::open(config).await?;
-    let looked = look_into(section, &*store, findings).await;
+    let looked = check_keystore_access(section, &*store, findings).await;
     let in_use = match must_be_complete {
         true => check_in_use(&*store).await,
         false => Ok(()),
@@ -161,13 +163,13 @@ async fn look_at(
         let warning = clients_key_warning(&*store, creator).await;
         findings.warnings.extend(warning);
     }
-    // Ends its log-in, where there is one.
+    // Close the keystore to end its login session, if it has one.
     let _ = store.close().await;
     looked?;
     Ok(in_use?)
 }
 
-async fn look_into(
+async fn check_keystore_access(
     section: &str,
     store: &dyn KeyStore,
     findings: &mut Findings,
@@ -180,7 +182,7 @@ async fn look_into(
     let Some(name) = KeyName::parse(ABSENT_KEY) else {
         return Ok(());
     };
-    if KesStore::of(store).is_none() {
+    if KesStore::downcast(store).is_none() {
         match store.get(name).await {
             Ok(_) | Err(StoreError::NotFound) => {}
             Err(error) => warn(format!("failed to read keys: {error}")),
@@ -189,8 +191,8 @@ async fn look_into(
     if let Err(error) = store.list("", None, 1).await {
         warn(format!("failed to list keys: {error}"));
     }
-    if let Some(vault) = VaultStore::of(store) {
-        match vault.missing_rights(name).await {
+    if let Some(vault) = VaultStore::downcast(store) {
+        match vault.missing_capabilities(name).await {
             Ok(missing) => missing.into_iter().for_each(warn),
             Err(error) => warn(format!(
                 "failed to check the permissions of the login: {error}"

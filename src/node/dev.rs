@@ -1,4 +1,4 @@
-//! The development server: keys in memory, a certificate and an API key made at its start.
+//! The development server, which keeps keys in memory and generates its certificate and API key at startup.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -10,25 +10,25 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use super::error::NodeError;
 use crate::crypto::api_key::ApiKey;
 
-/// What a development server makes for itself.
-pub struct Development {
-    /// The admin's key.
+/// Credentials that a development server generates at startup.
+pub struct DevCredentials {
+    /// API key of the admin.
     pub api_key: ApiKey,
     /// The server's certificate, self-signed.
     pub certificate: CertificateDer<'static>,
-    /// The key of the certificate.
+    /// Private key of the certificate.
     pub key: PrivateKeyDer<'static>,
 }
 
 /// Lifetime of the certificate.
 const LIFETIME: std::time::Duration = std::time::Duration::from_secs(90 * 24 * 3600);
 
-impl Development {
-    /// Makes a key and a certificate for `addresses`.
+impl DevCredentials {
+    /// Generates an API key, and a certificate for `addresses`.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if there are no random numbers or the certificate cannot be made.
+    /// [`NodeError`] if the random number generator fails or the certificate can't be created.
     pub fn new(addresses: &[IpAddr]) -> Result<Self, NodeError> {
         let certificate_error = |error: rcgen::Error| NodeError::Certificate(error.to_string());
         let mut params = CertificateParams::default();
@@ -54,12 +54,12 @@ impl Development {
     }
 }
 
-/// Addresses at which a server that listens on `address` can be reached: its own, or those of all
-/// interfaces, IPv6 only if there is no IPv4.
+/// Returns the IP addresses at which a server that listens on `address` is reachable. For a wildcard address, these are
+/// the IPv4 addresses of all interfaces, or the IPv6 addresses if there are no IPv4 ones.
 ///
 /// # Errors
 ///
-/// [`NodeError::Address`] if there is none.
+/// [`NodeError::Address`] if there is no usable address.
 pub fn local_addresses(address: SocketAddr) -> Result<Vec<IpAddr>, NodeError> {
     if !address.ip().is_unspecified() {
         return Ok(vec![address.ip()]);

@@ -1,8 +1,8 @@
-//! Why a node does not start, or does not take over a new configuration.
+//! Errors that occur when a node starts or reloads its configuration.
 
 use std::path::PathBuf;
 
-use crate::audit::TrailError;
+use crate::audit::AuditLogError;
 use crate::authz::policy_set::PolicySetError;
 use crate::base::os_error;
 use crate::config::ConfigError;
@@ -12,11 +12,11 @@ use crate::crypto::random::RandomError;
 use crate::gateway::EnsureKeysError;
 use crate::ingress::tls::TlsError;
 use crate::keystore::StoreError;
-use crate::keystore::replacement::LosesKeys;
-use crate::migration::{NotBegun, NotCutOver, OutOfUse};
-use crate::telemetry::otlp::ExportError;
+use crate::keystore::replacement::KeystoreMismatch;
+use crate::migration::{CutOverError, KeystoreUnusable, MigrationStartError};
+use crate::telemetry::otlp::ExportSettingsError;
 
-/// Why a node does not start, or does not take over a new configuration.
+/// Reason why a node can't start or can't reload its configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The configuration is not valid.
@@ -28,9 +28,9 @@ pub enum NodeError {
     /// The address cannot be bound.
     #[error("listen tcp {address}: bind: {reason}")]
     Bind {
-        /// The address.
+        /// The listen address.
         address: String,
-        /// The system's reason.
+        /// Error message from the operating system.
         reason: String,
     },
     /// The TLS files are not usable.
@@ -42,22 +42,22 @@ pub enum NodeError {
     /// The keystore cannot be opened.
     #[error("{0}")]
     OpenStore(String),
-    /// The keystore has not all keys, or others than those in use.
+    /// A migration has marked the keystore as incomplete or moved.
     #[error("keystore: {0}")]
-    OutOfUse(#[from] OutOfUse),
+    OutOfUse(#[from] KeystoreUnusable),
     /// Keys cannot migrate between the configured keystores.
     #[error("migrate: {0}")]
-    NotBegun(#[from] NotBegun),
-    /// The keystore would take the place of another without its keys.
+    NotBegun(#[from] MigrationStartError),
+    /// The new keystore is missing keys that the current keystore has.
     #[error("keystore: {0}")]
-    LosesKeys(#[from] LosesKeys),
-    /// Keys are on their way, and the configuration would end that with keys missing.
+    LosesKeys(#[from] KeystoreMismatch),
+    /// The new configuration would end a running migration before all keys are copied.
     #[error("migrate: {0}")]
-    NotCutOver(#[from] NotCutOver),
-    /// This node's part of the cluster cannot start, or not take over a new configuration.
+    NotCutOver(#[from] CutOverError),
+    /// The cluster components of this node can't start or can't reload their configuration.
     #[error("cluster: {0}")]
     Cluster(String),
-    /// Only people with shares of a root key can open it. What is needed.
+    /// A root key can only be unlocked with key shares. The string says which shares are needed.
     #[error("cluster: {0}; 'kes cluster root-key combine' gives the key itself")]
     SharesNeeded(String),
     /// The keystore cannot be reached.
@@ -71,44 +71,44 @@ pub enum NodeError {
         "kesconf: invalid key config: key name '{0}' is empty, too long or contains invalid characters"
     )]
     PredefinedKeyName(String),
-    /// The settings of an export cannot be used.
+    /// The settings for exporting traces or metrics are not usable.
     #[error("telemetry: {0}")]
-    Export(#[from] ExportError),
-    /// The CA certificates of a receiver of traces or metrics cannot be read.
+    Export(#[from] ExportSettingsError),
+    /// The CA certificates for a trace or metrics collector can't be read.
     #[error("telemetry: open {}: {}", path.display(), os_error::reason(source))]
     ReceiverCa {
-        /// The file.
+        /// Path of the CA file.
         path: PathBuf,
-        /// What happened.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The durable audit log cannot be opened.
+    /// The audit log can't be opened.
     #[error(transparent)]
-    Audit(#[from] TrailError),
-    /// No random numbers.
+    Audit(#[from] AuditLogError),
+    /// The random number generator failed.
     #[error(transparent)]
     Random(#[from] RandomError),
-    /// No development certificate.
+    /// The certificate of a development server can't be created.
     #[error("failed to create a development certificate: {0}")]
     Certificate(String),
-    /// See [`CertificateError`].
+    /// A certificate can't be created, see [`CertificateError`].
     #[error(transparent)]
     CertificateRequest(#[from] CertificateError),
-    /// See [`ApiKeyError`].
+    /// An API key can't be generated or parsed, see [`ApiKeyError`].
     #[error(transparent)]
     ApiKey(#[from] ApiKeyError),
-    /// The operating system refused a thread, a runtime or a socket.
+    /// The operating system failed to create a thread, runtime or socket.
     #[error("failed to initialize {what}: {source}")]
     System {
-        /// What could not be started.
+        /// The resource that couldn't be initialized.
         what: &'static str,
-        /// The system's reason.
+        /// The underlying operating system error.
         source: std::io::Error,
     },
     /// The metrics cannot be registered.
     #[error(transparent)]
     Metrics(#[from] prometheus::Error),
-    /// An actor did not take its message.
+    /// An actor didn't accept or respond to a message.
     #[error("the {0} actor does not respond")]
     ActorUnresponsive(&'static str),
 }

@@ -1,24 +1,25 @@
-//! Where traces and metrics go: the section `telemetry`, with what only the node knows.
+//! Builds the settings for exporting traces and metrics from the `telemetry` section, adding the node's name and
+//! version.
 
 use super::error::NodeError;
 use crate::base::text;
 use crate::config::{ExportConfig, TelemetryConfig};
 use crate::telemetry::metrics::{MetricExport, MetricExportSettings};
 use crate::telemetry::otlp::ExportSettings;
-use crate::telemetry::traces::{TraceSettings, Traces};
+use crate::telemetry::traces::{TraceSettings, TracingState};
 
-/// What a node tells of itself, and to whom.
+/// Settings for exporting a node's traces and metrics.
 #[derive(Default)]
-pub(super) struct Exports {
-    /// `None` if nothing is traced.
+pub(super) struct TelemetryExportSettings {
+    /// `None` if tracing is disabled.
     pub(super) traces: Option<TraceSettings>,
-    /// `None` if metrics are only told to those who ask.
+    /// `None` if metrics are only scraped, not pushed.
     pub(super) metrics: Option<MetricExportSettings>,
 }
 
-impl Exports {
-    /// Exports do not change while the process runs: tells if these are others than those that do.
-    pub(super) fn warn_of_changes(&self, traces: &Traces, metrics: Option<&MetricExport>) {
+impl TelemetryExportSettings {
+    /// Logs a warning if these settings differ from the ones in use, because changing them requires a restart.
+    pub(super) fn warn_of_changes(&self, traces: &TracingState, metrics: Option<&MetricExport>) {
         if !traces.runs_with(self.traces.as_ref()) {
             tracing::warn!("changes to 'telemetry.traces' take effect after a restart");
         }
@@ -30,13 +31,16 @@ impl Exports {
     }
 }
 
-/// The exports of a node of this name. Reads the files with CA certificates.
+/// Builds the export settings for the node named `node`. Reads the files with CA certificates.
 ///
 /// # Errors
 ///
-/// [`NodeError::ReceiverCa`] if one cannot be read.
-pub(super) fn settings(config: TelemetryConfig, node: Option<&str>) -> Result<Exports, NodeError> {
-    let mut exports = Exports::default();
+/// [`NodeError::ReceiverCa`] if a CA file can't be read.
+pub(super) fn settings(
+    config: TelemetryConfig,
+    node: Option<&str>,
+) -> Result<TelemetryExportSettings, NodeError> {
+    let mut exports = TelemetryExportSettings::default();
     if let Some(traces) = config.traces {
         exports.traces = Some(TraceSettings {
             sampling: traces.sampling,

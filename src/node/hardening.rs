@@ -5,24 +5,24 @@ use rustix::process::{
     DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
 };
 
-/// What the platform allowed.
+/// The protections that the platform allowed the process to enable.
 #[derive(Clone, Copy, Debug)]
-pub struct Hardening {
-    /// Memory is never written to swap.
+pub struct EnabledProtections {
+    /// Whether memory is locked, so that it is never written to swap.
     pub memory_locked: bool,
-    /// The process leaves no core dump and cannot be traced by its user.
+    /// Whether core dumps are disabled and the process can't be traced by its user.
     pub undumpable: bool,
-    /// So many files can be open at a time; `None` if that has no limit.
+    /// Maximum number of open files, or `None` if unlimited.
     pub open_files: Option<u64>,
 }
 
-impl Hardening {
-    /// What the operator should know about it.
+impl EnabledProtections {
+    /// Returns a warning if keys may be written to swap.
     pub fn warning(self) -> Option<String> {
         self.warning_with(&std::fs::read_to_string("/proc/swaps").unwrap_or_default())
     }
 
-    /// The same where `swaps` is what the kernel lists of its swap areas.
+    /// Returns a warning if memory is not locked and `swaps`, the content of `/proc/swaps`, lists a swap area.
     fn warning_with(self, swaps: &str) -> Option<String> {
         // The first line is a heading.
         let may_be_swapped = !self.memory_locked && swaps.lines().nth(1).is_some();
@@ -34,8 +34,9 @@ impl Hardening {
     }
 }
 
-/// Applies what can be applied. `lock_memory` is left out for development servers.
-pub fn harden(lock_memory: bool) -> Hardening {
+/// Enables all process protections that the platform allows. Memory is only locked if `lock_memory` is set. Development
+/// servers don't set it.
+pub fn harden(lock_memory: bool) -> EnabledProtections {
     let no_core = Rlimit {
         current: Some(0),
         maximum: Some(0),
@@ -43,22 +44,24 @@ pub fn harden(lock_memory: bool) -> Hardening {
     let limited = setrlimit(Resource::Core, no_core).is_ok();
     let undumpable = set_dumpable_behavior(DumpableBehavior::NotDumpable).is_ok() && limited;
     let open_files = raise_open_files();
-    Hardening {
+    EnabledProtections {
         memory_locked: lock_memory && lock_all(),
         undumpable,
         open_files,
     }
 }
 
-/// Locks all memory if no limit binds this process: under one a later allocation would fail, and with it the process.
-/// Being root, or having `CAP_IPC_LOCK`, says nothing: in a user namespace the limit binds all the same. So the limit is
-/// set to nothing for a moment, under which only those can lock whom it does not bind.
+/// Locks all memory, but only if the memlock limit doesn't apply to this process. Under a limit, a later allocation
+/// would fail and abort the process.
+///
+/// Being root or having `CAP_IPC_LOCK` proves nothing, because the limit still applies in a user namespace. A finite
+/// limit is therefore briefly set to zero, so that locking succeeds only if the process is exempt.
 fn lock_all() -> bool {
     let unlimited = Rlimit {
         current: None,
         maximum: None,
     };
-    // A system that refuses keeps its limit.
+    // Ignore the error: if the limit can't be raised, the old one stays.
     let _ = setrlimit(Resource::Memlock, unlimited);
     let limit = getrlimit(Resource::Memlock);
     let nothing = Rlimit {
@@ -68,17 +71,18 @@ fn lock_all() -> bool {
     if limit.current.is_some() && setrlimit(Resource::Memlock, nothing).is_err() {
         return false;
     }
-    // ONFAULT: pages are locked as they come into use, not all that is reserved for thread stacks.
+    // ONFAULT locks pages when they are first used, rather than all memory reserved for thread stacks.
     let all = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
     let is_locked = mlockall(all).is_ok();
     let _ = setrlimit(Resource::Memlock, limit);
     is_locked
 }
 
-/// As many open files as the system allows: every connection is one. Gives how many that are.
+/// Raises the limit on open files to the maximum, because every connection needs a file descriptor. Returns the
+/// resulting limit, or `None` if unlimited.
 fn raise_open_files() -> Option<u64> {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    // A system that refuses keeps its limit.
+    // Ignore the error: if the limit can't be raised, the old one stays.
     let _ = setrlimit(
         Resource::Nofile,
         Rlimit {
@@ -94,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_that_may_be_swapped_is_warned_of() {
+    fn swappable_memory_causes_a_warning() {
         const NONE: &str = "Filename\tType\tSize\tUsed\tPriority\n";
         let one = format!("{NONE}/dev/vda2\tpartition\t1048572\t0\t-2\n");
         for (memory_locked, swaps, is_warned) in [
@@ -103,7 +107,7 @@ mod tests {
             (false, NONE, false),
             (false, "", false),
         ] {
-            let hardening = Hardening {
+            let hardening = EnabledProtections {
                 memory_locked,
                 undumpable: true,
                 open_files: None,

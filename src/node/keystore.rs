@@ -1,59 +1,62 @@
-//! The keystore of a node: one that is open, two between which keys migrate, or the node's part of a cluster.
+//! Sets up a node's keystore: a single keystore, two keystores in a migration, or the cluster.
 
 use std::sync::Arc;
 
-use super::cluster::{AtStart, External, NextSecrets, PreparedCluster, RunningCluster};
+use super::cluster::{
+    ClusterStartupSettings, ExternalKeystore, PreparedCluster, ReloadedClusterSecrets,
+    RunningCluster,
+};
 use super::error::NodeError;
-use super::migration::{CurrentMigration, StorePrints};
+use super::migration::{CurrentMigration, StoreFingerprints};
 use super::open_keystore;
-use crate::base::exit::DeathWatch;
+use crate::base::exit::ActorExitGuard;
 use crate::base::name::KeyName;
-use crate::cluster::KeyHolders;
+use crate::cluster::KeyShareCollector;
 use crate::config::{KeystoreConfig, MigrateConfig};
-use crate::gateway::{KeyCreator, ensure_keys};
-use crate::keystore::replacement::ensure_successor;
+use crate::gateway::{KeyCreationSettings, ensure_keys};
+use crate::keystore::replacement::ensure_can_replace;
 use crate::keystore::{KeyStore, StoreDescription};
 use crate::migration::{LiveMigration, ensure_in_use};
 
-/// The keystore of a configuration, and what that says about it.
+/// The configured keystore and its related settings.
 pub(super) struct PreparedKeystore {
-    pub(super) store: PreparedStore,
-    pub(super) prints: StorePrints,
-    /// It may take the place of a store whose keys it lacks.
+    pub(super) store: PreparedKeyLocation,
+    pub(super) prints: StoreFingerprints,
+    /// Whether this keystore may replace the current one even if keys would be missing.
     pub(super) allow_missing_keys: bool,
 }
 
-/// Where the keys of a prepared configuration are.
-pub(super) enum PreparedStore {
-    /// In a store that is open.
+/// Where a prepared configuration stores its keys.
+pub(super) enum PreparedKeyLocation {
+    /// A single, opened keystore.
     Open(Arc<dyn KeyStore>),
-    /// In one store that is open, and on their way to another.
+    /// The source and target keystores of a migration, both open.
     Migrating {
-        /// The store that keys come from, which counts.
+        /// The old keystore, which is still authoritative.
         from: Arc<dyn KeyStore>,
-        /// The one that they go to.
+        /// The new keystore.
         to: Arc<dyn KeyStore>,
     },
-    /// In the cluster, which is opened once in the life of a node.
+    /// The cluster, which a node opens only once, at startup.
     Cluster(Box<PreparedCluster>),
 }
 
-/// What a reload leads to.
+/// The keystore to use after a reload.
 pub(super) struct NextKeystore {
     pub(super) store: Arc<dyn KeyStore>,
-    /// What the cluster is opened with, if it is the keystore.
-    pub(super) secrets: Option<NextSecrets>,
-    /// The migration, if it is one.
+    /// New root keys and join secrets, if the node is in a cluster.
+    pub(super) secrets: Option<ReloadedClusterSecrets>,
+    /// Set if `store` is a migration between two keystores.
     pub(super) migration: Option<Arc<LiveMigration>>,
 }
 
-impl PreparedStore {
-    /// Opens the keystore that a configuration names, behind `cluster` if there is one. `names` are keys that are
-    /// probably there.
+impl PreparedKeyLocation {
+    /// Opens the configured keystore, behind `cluster` if there is one. `names` are the predefined keys, which probably
+    /// exist.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if it cannot be opened, or must not be served.
+    /// [`NodeError`] if the keystore can't be opened or must not be served.
     pub(super) async fn open(
         cluster: Option<PreparedCluster>,
         keystore: KeystoreConfig,
@@ -69,23 +72,25 @@ impl PreparedStore {
         }
         let store = open_keystore::open(keystore).await?;
         ensure_in_use(&*store, allow_missing_keys).await?;
-        let external = External {
+        let external = ExternalKeystore {
             store,
             predefined_keys: names.to_vec(),
             allow_missing_keys,
         };
-        Ok(Self::Cluster(Box::new(cluster.in_front_of(external))))
+        Ok(Self::Cluster(Box::new(
+            cluster.with_external_keystore(external),
+        )))
     }
 
-    /// What a node that runs does not take over, if it is in a cluster.
-    pub(super) fn at_start(&self) -> Option<AtStart> {
+    /// Returns the cluster settings that a reload can't change, or `None` without a cluster.
+    pub(super) fn startup_settings(&self) -> Option<ClusterStartupSettings> {
         match self {
-            Self::Cluster(cluster) => Some(cluster.at_start()),
+            Self::Cluster(cluster) => Some(cluster.startup_settings()),
             Self::Open(_) | Self::Migrating { .. } => None,
         }
     }
 
-    /// Kind and location of the keystore, for the banner.
+    /// Returns the kind and location of the keystore, for the startup banner.
     pub(super) fn describe(&self) -> StoreDescription {
         match self {
             Self::Open(store) | Self::Migrating { from: store, .. } => store.describe(),
@@ -97,46 +102,49 @@ impl PreparedStore {
 async fn open(
     keystore: KeystoreConfig,
     migrate_from: Option<KeystoreConfig>,
-) -> Result<PreparedStore, NodeError> {
+) -> Result<PreparedKeyLocation, NodeError> {
     let to = open_keystore::open(keystore).await?;
     let Some(from) = migrate_from else {
-        return Ok(PreparedStore::Open(to));
+        return Ok(PreparedKeyLocation::Open(to));
     };
     let from = open_keystore::open_existing(from).await;
     let from = from.map_err(|error| NodeError::OpenStore(format!("migrate.from: {error}")))?;
-    Ok(PreparedStore::Migrating { from, to })
+    Ok(PreparedKeyLocation::Migrating { from, to })
 }
 
 impl PreparedKeystore {
-    /// The keystore of a node that starts, and the cluster that it is part of. Those of the keys `names` that do not
-    /// exist are created by `creator`. `key_holders` may have to open the root keys of the cluster. `watch` makes what tells
-    /// of the end of a part.
+    /// Starts the keystore, and the cluster if there is one. Also creates any predefined keys (`names`) that don't
+    /// exist yet.
+    ///
+    /// `key_holders` receives key shares, if the root keys need them. `watch` creates the guards that stop the node if
+    /// a component dies.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] names what is wrong.
+    /// [`NodeError`] if the keystore must not be served, the cluster can't start, or a key can't be created.
     pub(super) async fn start(
         self,
         migration: &CurrentMigration,
         names: &[String],
-        creator: &KeyCreator,
-        key_holders: KeyHolders,
-        watch: impl Fn(&'static str) -> DeathWatch + Clone + Send + 'static,
+        creator: &KeyCreationSettings,
+        key_holders: KeyShareCollector,
+        watch: impl Fn(&'static str) -> ActorExitGuard + Clone + Send + 'static,
     ) -> Result<(Arc<dyn KeyStore>, Option<RunningCluster>), NodeError> {
         let store: Arc<dyn KeyStore> = match self.store {
-            PreparedStore::Open(store) => {
+            PreparedKeyLocation::Open(store) => {
                 ensure_in_use(&*store, self.allow_missing_keys).await?;
                 store
             }
-            PreparedStore::Migrating { from, to } => {
-                let next = migration.next(from, to, &self.prints, self.allow_missing_keys);
+            PreparedKeyLocation::Migrating { from, to } => {
+                let next =
+                    migration.resume_or_start(from, to, &self.prints, self.allow_missing_keys);
                 let store = next.await?;
-                migration.follow(Some(Arc::clone(&store)), self.prints);
+                migration.set_current(Some(Arc::clone(&store)), self.prints);
                 store
             }
-            PreparedStore::Cluster(cluster) => {
+            PreparedKeyLocation::Cluster(cluster) => {
                 let (cluster, store) = RunningCluster::start(*cluster, key_holders, watch).await?;
-                if cluster.is_ready_alone() {
+                if cluster.is_ready_single_node() {
                     create_predefined_keys(&*store, names, creator).await?;
                 } else {
                     let (names, creator) = (names.to_vec(), creator.clone());
@@ -149,29 +157,31 @@ impl PreparedKeystore {
         Ok((store, None))
     }
 
-    /// Refuses a keystore without the keys of `current`, which is in use. `names` are probably there.
+    /// Checks that no keys would be lost by switching from the `current` keystore to this one. `names` lists the
+    /// predefined keys, which probably exist.
     ///
     /// # Errors
     ///
-    /// [`NodeError::LosesKeys`], unless the configuration allows it.
-    pub(super) async fn ensure_keys_stay(
+    /// [`NodeError::LosesKeys`] if keys are missing and the configuration doesn't allow that.
+    pub(super) async fn ensure_no_keys_lost(
         &self,
         current: &dyn KeyStore,
         migration: &CurrentMigration,
         names: &[String],
     ) -> Result<(), NodeError> {
         let next = match &self.store {
-            PreparedStore::Open(store) | PreparedStore::Migrating { from: store, .. } => store,
-            // See `RunningCluster::next`.
-            PreparedStore::Cluster(_) => return Ok(()),
+            PreparedKeyLocation::Open(store)
+            | PreparedKeyLocation::Migrating { from: store, .. } => store,
+            // For a cluster, `RunningCluster::prepare_reload` does this check.
+            PreparedKeyLocation::Cluster(_) => return Ok(()),
         };
-        // Where one store hands over to the other, all keys are compared.
-        if migration.is_under_way() {
+        // The cut-over of a migration compares all keys anyway.
+        if migration.is_in_progress() {
             return Ok(());
         }
-        match ensure_successor(current, &**next, &parsed(names)).await {
+        match ensure_can_replace(current, &**next, &parse_key_names(names)).await {
             Err(problem) if self.allow_missing_keys => {
-                let fact = problem.fact();
+                let fact = problem.problem_description();
                 tracing::warn!("replacing the keystore, as `allow_missing_keys` permits: {fact}");
                 Ok(())
             }
@@ -179,19 +189,19 @@ impl PreparedKeystore {
         }
     }
 
-    /// The keystore to use after a reload, in place of that of `migration` or `cluster`.
+    /// Returns the keystore to use after a reload, given the current `migration` and `cluster`.
     ///
     /// # Errors
     ///
     /// [`NodeError`] if keys would be missing, or the node would enter or leave a cluster.
-    pub(super) async fn next(
+    pub(super) async fn prepare_reload(
         self,
         migration: &CurrentMigration,
         cluster: Option<&RunningCluster>,
     ) -> Result<NextKeystore, NodeError> {
         match (self.store, cluster) {
-            (PreparedStore::Open(store), None) => {
-                let store = migration.hand_over(store, &self.prints).await?;
+            (PreparedKeyLocation::Open(store), None) => {
+                let store = migration.cut_over_to(store, &self.prints).await?;
                 ensure_in_use(&*store, self.allow_missing_keys).await?;
                 Ok(NextKeystore {
                     store,
@@ -199,8 +209,9 @@ impl PreparedKeystore {
                     migration: None,
                 })
             }
-            (PreparedStore::Migrating { from, to }, None) => {
-                let next = migration.next(from, to, &self.prints, self.allow_missing_keys);
+            (PreparedKeyLocation::Migrating { from, to }, None) => {
+                let next =
+                    migration.resume_or_start(from, to, &self.prints, self.allow_missing_keys);
                 let migration = next.await?;
                 Ok(NextKeystore {
                     store: Arc::clone(&migration) as Arc<dyn KeyStore>,
@@ -208,8 +219,8 @@ impl PreparedKeystore {
                     migration: Some(migration),
                 })
             }
-            (PreparedStore::Cluster(prepared), Some(cluster)) => {
-                let (store, secrets) = cluster.next(*prepared).await?;
+            (PreparedKeyLocation::Cluster(prepared), Some(cluster)) => {
+                let (store, secrets) = cluster.prepare_reload(*prepared).await?;
                 Ok(NextKeystore {
                     store,
                     secrets: Some(secrets),
@@ -223,21 +234,21 @@ impl PreparedKeystore {
     }
 }
 
-/// Creates those of the keys `names` that do not exist in `store`, by `creator`.
+/// Creates any of the named keys that don't exist in `store` yet, recording `creator` as their creator.
 ///
 /// # Errors
 ///
-/// [`NodeError::PredefinedKey`] with the first that failed.
+/// [`NodeError::PredefinedKey`] for the first key that can't be created.
 pub(super) async fn create_predefined_keys(
     store: &dyn KeyStore,
     names: &[String],
-    creator: &KeyCreator,
+    creator: &KeyCreationSettings,
 ) -> Result<(), NodeError> {
-    Ok(ensure_keys(store, &parsed(names), creator).await?)
+    Ok(ensure_keys(store, &parse_key_names(names), creator).await?)
 }
 
-/// The names of predefined keys, which are valid.
-pub(super) fn parsed(names: &[String]) -> Vec<KeyName<'_>> {
+/// Parses the names of the predefined keys, which have already been validated.
+pub(super) fn parse_key_names(names: &[String]) -> Vec<KeyName<'_>> {
     let names = names.iter().filter_map(|name| KeyName::parse(name));
     names.collect()
 }

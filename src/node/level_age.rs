@@ -1,5 +1,5 @@
-//! For how long programs have run on a data directory that support the same feature level: before that the cluster must
-//! not rely on it, see `raft::levels`.
+//! Tracks how long this node has supported its feature level, across restarts. The cluster raises its level only after
+//! a minimum time, see `raft::levels`.
 
 use std::io;
 use std::path::Path;
@@ -7,10 +7,12 @@ use std::time::{Duration, SystemTime};
 
 use crate::machine::level::supported;
 
-/// Names the level, and is as old as the first start of a program that supports it.
+/// File that stores the supported feature level. Its modification time shows when this node first ran a release that
+/// supports the level.
 const FILE: &str = "supports";
 
-/// For how long. Blocks. What cannot be read or written begins now.
+/// Returns how long this node has supported its feature level. Returns zero if the file that tracks this is missing or
+/// can't be written. Performs blocking I/O.
 pub(super) fn read(data: &Path) -> Duration {
     let path = data.join(FILE);
     read_at(&path, SystemTime::now()).unwrap_or_else(|error| {
@@ -25,7 +27,7 @@ fn read_at(path: &Path, now: SystemTime) -> io::Result<Duration> {
         && known == own
     {
         let since = path.metadata()?.modified()?;
-        // A clock that was wrong costs time, and nothing else.
+        // A modification time in the future only delays raising the level.
         return Ok(now.duration_since(since).unwrap_or_default());
     }
     std::fs::write(path, own)?;
@@ -37,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_goes_on_until_another_level_is_supported() {
+    fn the_age_grows_until_the_supported_level_changes() {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join(FILE);
         let later = SystemTime::now() + Duration::from_secs(3600);

@@ -7,14 +7,14 @@ use super::error::NodeError;
 use crate::base::os_error;
 use crate::ingress::listener;
 
-/// Where a server listens unless it is told.
+/// Listen address if none is configured.
 pub const DEFAULT_ADDRESS: &str = "0.0.0.0:7373";
 
-/// Parses a listen address: an IP literal or nothing, a colon, a port number or a service name.
+/// Parses a listen address of the form `[IP]:PORT`, where the IP is optional and the port may be a service name.
 ///
 /// # Errors
 ///
-/// [`NodeError::Address`] in the words operators know.
+/// [`NodeError::Address`] if the address is invalid, with the wording that operators know from MinIO KES.
 pub fn listen_address(text: &str) -> Result<SocketAddr, NodeError> {
     let Some((host, port)) = text.rsplit_once(':') else {
         return Err(NodeError::Address(format!(
@@ -35,7 +35,7 @@ pub fn listen_address(text: &str) -> Result<SocketAddr, NodeError> {
     Ok(SocketAddr::new(ip, listen_port(port)?))
 }
 
-/// All interfaces, IPv4 and IPv6 if the host has IPv6.
+/// Returns the wildcard address for all interfaces. It covers IPv4 and IPv6 if the host supports IPv6.
 fn unspecified() -> IpAddr {
     match TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)) {
         Ok(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -56,7 +56,7 @@ fn listen_port(port: &str) -> Result<u16, NodeError> {
         .ok_or_else(|| NodeError::Address(format!("listen tcp: lookup tcp/{port}: unknown port")))
 }
 
-/// The port of a service name, as the system knows it.
+/// Looks up the TCP port of a service name, in a built-in list and then in `/etc/services`.
 fn service_port(name: &str) -> Option<u16> {
     let services = std::fs::read_to_string("/etc/services").ok();
     let known = [("http", 80), ("https", 443)];
@@ -74,32 +74,32 @@ fn service_port(name: &str) -> Option<u16> {
     })
 }
 
-/// Binds `address`.
+/// Binds `address` without listening yet.
 ///
 /// # Errors
 ///
-/// [`NodeError::Bind`] with the system's reason.
+/// [`NodeError::Bind`] if the operating system refuses.
 pub(super) fn bind(address: SocketAddr) -> Result<TcpListener, NodeError> {
-    listener::bind(address).map_err(refused(address))
+    listener::bind(address).map_err(bind_error(address))
 }
 
-/// Lets others connect to what is bound to `address`.
+/// Starts listening on the socket that is bound to `address`.
 ///
 /// # Errors
 ///
-/// [`NodeError::Bind`] with the system's reason.
-pub(super) fn open(bound: &TcpListener, address: SocketAddr) -> Result<(), NodeError> {
-    listener::listen(bound).map_err(refused(address))
+/// [`NodeError::Bind`] if the operating system refuses.
+pub(super) fn start_listening(bound: &TcpListener, address: SocketAddr) -> Result<(), NodeError> {
+    listener::listen(bound).map_err(bind_error(address))
 }
 
-fn refused(address: SocketAddr) -> impl FnOnce(std::io::Error) -> NodeError {
+fn bind_error(address: SocketAddr) -> impl FnOnce(std::io::Error) -> NodeError {
     move |error| NodeError::Bind {
         address: address.to_string(),
         reason: os_error::reason(&error),
     }
 }
 
-/// Where `listener` listens: the system chooses the port if none was named.
+/// Returns the address of `listener`, including the port that the system chose for port 0.
 pub(super) fn local_address(listener: &TcpListener) -> Result<SocketAddr, NodeError> {
     listener.local_addr().map_err(|source| NodeError::System {
         what: "the listening socket",

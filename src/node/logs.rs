@@ -1,4 +1,4 @@
-//! What a node writes to, and how that looks: the section `log`.
+//! Log outputs of a node and their format (configuration section `log`).
 
 use crate::base::clock::Timestamp;
 use crate::config::{self, Config};
@@ -7,31 +7,31 @@ use crate::telemetry::error_log::ErrorLog;
 use crate::telemetry::levels::Levels;
 use crate::telemetry::process::Uptime;
 use crate::telemetry::slog::{Format, Severity};
-use crate::telemetry::traces::Traces;
+use crate::telemetry::traces::TracingState;
 
-/// What a node writes to, and since when it runs.
+/// A node's log and trace outputs, along with the process start time.
 pub struct Telemetry {
     /// The error log, already installed.
     pub error_log: ErrorLog,
-    /// Traces, off until a node starts that wants them.
-    pub traces: Traces,
-    /// The console for audit records.
+    /// Trace export. It stays disabled until a node starts with tracing configured.
+    pub traces: TracingState,
+    /// Console output for audit events.
     pub audit_console: Console,
     /// When the process started.
     pub started_at: Timestamp,
-    /// Since when it runs.
+    /// Measures how long the process has been running.
     pub uptime: Uptime,
 }
 
 impl Telemetry {
-    /// Has the logs look as they are configured.
+    /// Applies the configured log levels and format.
     pub(super) fn configure(&self, levels: Levels, format: Format) {
         self.error_log.configure(levels, format);
         self.audit_console.set_format(format);
     }
 }
 
-/// From which severity on the error log keeps records.
+/// Returns the minimum severities for the error log: the default, and overrides per module.
 pub(super) fn error_levels(config: &Config) -> Levels {
     let modules = config.log.modules.iter();
     Levels {
@@ -42,7 +42,7 @@ pub(super) fn error_levels(config: &Config) -> Levels {
     }
 }
 
-/// How the console shows records.
+/// Returns the configured format of console output.
 pub(super) fn format(config: &Config) -> Format {
     match config.log.format {
         config::LogFormat::Text => Format::Text,

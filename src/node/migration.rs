@@ -1,129 +1,137 @@
-//! Keys on their way between two external keystores, over the reloads of a node: the section `migrate`.
+//! Tracks a migration between two external keystores across reloads (configuration section `migrate`).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 
 use super::error::NodeError;
-use crate::base::limits::LIVE_STOP_TIMEOUT;
-use crate::base::snapshot::Published;
-use crate::config::{Config, NodePrint};
+use crate::base::published::Published;
+use crate::config::{Config, YamlSubtreeFingerprint};
 use crate::keystore::KeyStore;
-use crate::migration::{LiveMigration, NotCutOver, ensure_pair};
+use crate::migration::{CutOverError, LiveMigration, ensure_pair};
 
-/// How the stores of a configuration are written there.
+/// Time limit at shutdown for a migration to write the markers that say that both keystores match.
+const LIVE_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Fingerprints of the configured keystores, used to recognize them after a reload.
 #[derive(Clone, Copy, Default)]
-pub(super) struct StorePrints {
-    /// The store that counts.
-    counting: Option<NodePrint>,
-    /// The one that keys go to, or the same.
-    target: Option<NodePrint>,
+pub(super) struct StoreFingerprints {
+    /// Fingerprint of the authoritative keystore.
+    counting: Option<YamlSubtreeFingerprint>,
+    /// Fingerprint of the migration's target keystore. Equal to `counting` if there is no migration.
+    target: Option<YamlSubtreeFingerprint>,
 }
 
-impl StorePrints {
-    /// Those of `config`.
+impl StoreFingerprints {
+    /// Returns the fingerprints of the keystores in `config`.
     pub(super) fn of(config: &Config) -> Self {
         Self {
             counting: match &config.migrate {
-                Some(migrate) => migrate.from_print,
-                None => config.keystore_print,
+                Some(migrate) => migrate.from_fingerprint,
+                None => config.keystore_fingerprint,
             },
-            target: config.keystore_print,
+            target: config.keystore_fingerprint,
         }
     }
 
-    /// Whether `other` surely has the same store that counts.
-    fn counts_as(&self, other: &Self) -> bool {
+    /// Returns whether `other` is known to have the same authoritative keystore.
+    fn has_same_authoritative_store(&self, other: &Self) -> bool {
         self.counting.is_some() && self.counting == other.counting
     }
 
-    /// Whether `other` surely has the same stores.
+    /// Returns whether `other` is known to have the same authoritative keystore and the same target.
     fn is_same(&self, other: &Self) -> bool {
-        self.counts_as(other) && self.target.is_some() && self.target == other.target
+        self.has_same_authoritative_store(other)
+            && self.target.is_some()
+            && self.target == other.target
     }
 }
 
-/// The migration that is under way since the configuration was read, if there is one.
+/// The currently configured migration, if any.
 pub(super) struct CurrentMigration(Published<Option<RunningMigration>>);
 
 struct RunningMigration {
     store: Arc<LiveMigration>,
-    prints: StorePrints,
+    prints: StoreFingerprints,
 }
 
 impl CurrentMigration {
-    /// None.
+    /// Returns the initial state, without a migration.
     pub(super) fn none() -> Self {
         Self(Published::new(None))
     }
 
-    /// Whether the old store still counts.
-    pub(super) fn is_under_way(&self) -> bool {
+    /// Returns whether there is a migration that has not been cut over yet.
+    pub(super) fn is_in_progress(&self) -> bool {
         let running = self.0.load_full();
         (*running)
             .as_ref()
             .is_some_and(|running| !running.store.is_cut_over())
     }
 
-    /// The migration from `from` to `to` as a keystore: the one that is under way, if `prints` are those of its
-    /// stores.
+    /// Starts a migration between two keystores, or reuses the running one if the keystore fingerprints match.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if keys cannot migrate between them.
-    pub(super) async fn next(
+    /// [`NodeError`] if keys can't migrate between these keystores.
+    pub(super) async fn resume_or_start(
         &self,
         from: Arc<dyn KeyStore>,
         to: Arc<dyn KeyStore>,
-        prints: &StorePrints,
+        prints: &StoreFingerprints,
         allows_missing_keys: bool,
     ) -> Result<Arc<LiveMigration>, NodeError> {
-        if let Some(running) = self.same(prints) {
-            // It goes on, with the names that it holds and what it has compared.
+        if let Some(running) = self.matching_migration(prints) {
+            // Keep the running migration with its locks and progress, and close the newly opened keystores.
             let (from, to) = tokio::join!(from.close(), to.close());
             from.and(to)?;
             return Ok(running);
         }
-        let from = self.hand_over(from, prints).await?;
+        let from = self.cut_over_to(from, prints).await?;
         ensure_pair(&*from, &*to, allows_missing_keys).await?;
         Ok(LiveMigration::open(from, to, &Handle::current()))
     }
 
-    /// Ends the migration that is under way, if `next` counts from now on and is not the old store. What to use as
-    /// `next`.
+    /// Ends the running migration by cutting over to the keystore `next`, and returns the keystore to serve. No
+    /// cut-over happens if `next` is the migration's old keystore.
     ///
     /// # Errors
     ///
     /// [`NodeError::NotCutOver`] if keys would be missing.
-    pub(super) async fn hand_over(
+    pub(super) async fn cut_over_to(
         &self,
         next: Arc<dyn KeyStore>,
-        prints: &StorePrints,
+        prints: &StoreFingerprints,
     ) -> Result<Arc<dyn KeyStore>, NodeError> {
         let running = self.0.load_full();
         let Some(running) = &*running else {
             return Ok(next);
         };
-        let is_old = prints.counts_as(&running.prints);
+        let is_old = prints.has_same_authoritative_store(&running.prints);
         match (is_old, running.store.is_cut_over()) {
             (true, false) => return Ok(next),
-            (true, true) => return Err(NotCutOver::Done.into()),
+            (true, true) => return Err(CutOverError::Done.into()),
             (false, true) => {}
             (false, false) => running.store.cut_over(&*next).await?,
         }
-        Ok(running.store.successor(next))
+        Ok(running.store.store_after_cut_over(next))
     }
 
-    /// The migration that is under way, if `prints` are those of its stores.
-    fn same(&self, prints: &StorePrints) -> Option<Arc<LiveMigration>> {
+    /// Returns the running migration if its keystore fingerprints match `prints` and it has not been cut over yet.
+    fn matching_migration(&self, prints: &StoreFingerprints) -> Option<Arc<LiveMigration>> {
         let running = self.0.load_full();
         let running = (*running).as_ref()?;
         let is_same = running.prints.is_same(prints) && !running.store.is_cut_over();
         is_same.then(|| Arc::clone(&running.store))
     }
 
-    /// Follows `migration` from now on, and ends another.
-    pub(super) fn follow(&self, migration: Option<Arc<LiveMigration>>, prints: StorePrints) {
+    /// Makes `migration` the current one. If it replaces another migration, that one stops copying.
+    pub(super) fn set_current(
+        &self,
+        migration: Option<Arc<LiveMigration>>,
+        prints: StoreFingerprints,
+    ) {
         if let Some(ended) = &*self.0.load_full() {
             let goes_on = migration
                 .as_ref()
@@ -136,7 +144,7 @@ impl CurrentMigration {
         self.0.publish(running);
     }
 
-    /// Changes nothing more, for the process ends.
+    /// Stops the running migration at shutdown.
     pub(super) async fn stop(&self) {
         if let Some(running) = &*self.0.load_full() {
             let _ = tokio::time::timeout(LIVE_STOP_TIMEOUT, running.store.stop()).await;

@@ -1,8 +1,9 @@
-//! Wiring. Builds a node from its configuration in the order of the layers, reloads it, and takes it down.
+//! Builds a node from its configuration, layer by layer, reloads it, and shuts it down.
 //!
-//! A section of the configuration has a file here that knows it; `prepare` reads all of them, and `run` starts and
-//! reloads them in their order.
+//! Each configuration section is handled by one file in this folder. `prepare` reads all sections, and `run` starts and
+//! reloads them in order.
 
+mod actor_reply;
 mod audit_log;
 mod check;
 mod cluster;
@@ -27,20 +28,19 @@ mod routes;
 mod run;
 mod runtime;
 mod sealed;
-mod tell;
 mod tls;
 mod unseal;
 mod writable;
 
 pub use check::{Findings, check};
-pub use dev::{Development, local_addresses};
+pub use dev::{DevCredentials, local_addresses};
 pub use error::NodeError;
-pub use hardening::{Hardening, harden};
+pub use hardening::{EnabledProtections, harden};
 pub use listen::{DEFAULT_ADDRESS, listen_address};
 pub use logs::Telemetry;
-pub use prepare::Prepared;
-pub use recover::{Recovery, StoppedNode, recover};
-pub use root_keys::{ToWrap, root_key_in, wrap_root_keys};
-pub use run::{Death, Node};
+pub use prepare::PreparedConfig;
+pub use recover::{RecoveryMode, RecoveryPreview, recover};
+pub use root_keys::{RootKeySelection, read_root_key_file, wrap_root_keys};
+pub use run::{FatalFailure, Node};
 pub use runtime::run_system;
 pub use tls::PreparedTls;

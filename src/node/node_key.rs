@@ -1,8 +1,8 @@
-//! How a node gets its root key back from the others, if only people could open it otherwise: the file `node.key` in the data
-//! directory.
+//! Lets a restarted node fetch its root keys from other members instead of waiting for key shares.
 //!
-//! Its first line is the key of the node. The others are the ids of root keys that the node has had, the mark that each of these
-//! has made of the key, and the secret by which nodes give each other its shares.
+//! The first line of the file `node.key` in the data directory is the node's key. Each further line describes a root
+//! key that the node has had: its ID, a proof (*mark*) that ties the node's key to that root key, and the secret that
+//! encrypts its key shares between nodes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -19,73 +19,81 @@ use tokio::net::TcpListener;
 use zeroize::Zeroizing;
 
 use crate::base::limits::UNSEAL_PAUSE_MIN;
-use crate::cluster::KeyHolders;
-use crate::crypto::at_rest::node_key::{NodeKey, NodeKeyError, encrypt_for, mark};
-use crate::crypto::at_rest::{Keyring, RootKeyId, ShareRelay};
-use crate::raft::{KeyShareSource, OtherMembers, RootKeyRequest};
+use crate::cluster::KeyShareCollector;
+use crate::crypto::at_rest::node_key::{NodeKey, NodeKeyError, encrypt_for, possession_proof};
+use crate::crypto::at_rest::{Keyring, RootKeyId, ShareTransportKey};
+use crate::raft::{KeyShareRequestHandler, RootKeyRequest, SealedNodePeerClient};
 use crate::storage::{DirError, NodeId, replace_file};
 
 const FILE: &str = "node.key";
 
-/// Longest time between two rounds of questions.
+/// Maximum pause between two rounds of requests to the other members.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Who asks for shares after such a pause does so for another reason.
-const TELL_AGAIN: Duration = Duration::from_secs(60);
+/// Minimum interval between log messages about a member's repeated requests for key shares.
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The file cannot be written.
+/// The file `node.key` can't be written.
 #[derive(thiserror::Error, Debug)]
-pub(super) enum KeepError {
+pub(super) enum NodeKeyWriteError {
     #[error(transparent)]
     Key(#[from] NodeKeyError),
     #[error(transparent)]
     File(#[from] DirError),
 }
 
-/// What is in the file.
-pub(super) struct Kept {
+/// Content of the file `node.key`.
+pub(super) struct NodeKeyFile {
     key: NodeKey,
-    root_keys: Vec<Known>,
+    root_keys: Vec<RootKeyEntry>,
 }
 
-/// What is known of a root key that the node has had.
-struct Known {
+/// A `node.key` entry for a root key that this node has held.
+struct RootKeyEntry {
     id: RootKeyId,
     mark: Vec<u8>,
-    /// Missing in what earlier builds have written.
-    relay: Option<ShareRelay>,
+    /// Secret that encrypts key shares between nodes. `None` in files written by older builds.
+    relay: Option<ShareTransportKey>,
 }
 
 fn path(data: &Path) -> PathBuf {
     data.join(FILE)
 }
 
-/// Lets the node `node` with the data directory `data` get `keyring` back after a restart. Blocks.
+/// Writes the `node.key` file to the data directory. It lets the node fetch the root keys in `keyring` from other
+/// members after a restart. Performs blocking I/O.
 ///
 /// # Errors
 ///
-/// [`KeepError`] if the file cannot be written.
-pub(super) fn keep(data: &Path, node: NodeId, keyring: &Keyring) -> Result<(), KeepError> {
+/// [`NodeKeyWriteError`] if the file can't be written.
+pub(super) fn write_file(
+    data: &Path,
+    node: NodeId,
+    keyring: &Keyring,
+) -> Result<(), NodeKeyWriteError> {
     let key = match read(data) {
         Some(kept) => kept.key,
         None => NodeKey::generate()?,
     };
-    // Reserved at once: a text that grows leaves copies behind.
+    // Reserve the capacity up front, because reallocating would leave copies of the secrets in memory.
     let mut text = Zeroizing::new(String::with_capacity(256 + keyring.keys().len() * 256));
     text.push_str(key.to_text().expose());
     text.push('\n');
     for root_key in keyring.keys() {
-        let mark = mark(root_key, node, key.public());
+        let mark = possession_proof(root_key, node, key.public());
         let mark = URL_SAFE_NO_PAD.encode(mark.as_slice());
         text.push_str(&format!("{} {mark} ", root_key.id()));
-        URL_SAFE_NO_PAD.encode_string(ShareRelay::of(root_key).expose(), &mut text);
+        URL_SAFE_NO_PAD.encode_string(
+            ShareTransportKey::from_root_key(root_key).expose(),
+            &mut text,
+        );
         text.push('\n');
     }
     Ok(replace_file(&path(data), text.as_bytes())?)
 }
 
-/// Removes what [`keep`] has written: the disk alone is worth nothing then. Blocks.
-pub(super) fn forget(data: &Path) {
+/// Removes the file written by [`write_file`], so that the disk alone can't be used to obtain a root key. Blocks.
+pub(super) fn remove_file(data: &Path) {
     let path = path(data);
     if let Err(error) = std::fs::remove_file(&path)
         && error.kind() != std::io::ErrorKind::NotFound
@@ -94,8 +102,8 @@ pub(super) fn forget(data: &Path) {
     }
 }
 
-/// What is there; `None` if that is nothing, or of no use.
-pub(super) fn read(data: &Path) -> Option<Kept> {
+/// Reads `node.key` from the data directory. Returns `None` if the file is missing or invalid.
+pub(super) fn read(data: &Path) -> Option<NodeKeyFile> {
     let text = Zeroizing::new(std::fs::read_to_string(path(data)).ok()?);
     let mut lines = text.lines();
     let key = NodeKey::parse(lines.next()?).ok()?;
@@ -106,25 +114,25 @@ pub(super) fn read(data: &Path) -> Option<Kept> {
         let relay = words
             .next()
             .and_then(|word| URL_SAFE_NO_PAD.decode(word).ok());
-        Some(Known {
+        Some(RootKeyEntry {
             id: RootKeyId(id.to_be_bytes()),
             mark,
-            relay: relay.and_then(|relay| ShareRelay::from_slice(&Zeroizing::new(relay))),
+            relay: relay.and_then(|relay| ShareTransportKey::from_slice(&Zeroizing::new(relay))),
         })
     });
-    Some(Kept {
+    Some(NodeKeyFile {
         key,
         root_keys: root_keys.collect(),
     })
 }
 
-/// Gets the root keys that `holders` are waited for from the other members, or shares of them, and gives those at `listener`
-/// the shares that were entered here. Never ends.
-pub(super) async fn ask(
-    kept: Kept,
+/// Asks the other members for missing root keys or their key shares. Meanwhile, serves the key shares entered on this
+/// node to members that connect to `listener`. Never returns.
+pub(super) async fn request_root_keys(
+    kept: NodeKeyFile,
     node: NodeId,
-    others: &OtherMembers,
-    holders: &KeyHolders,
+    others: &SealedNodePeerClient,
+    holders: &KeyShareCollector,
     listener: TcpListener,
 ) -> Infallible {
     let known = kept.root_keys.iter();
@@ -134,19 +142,20 @@ pub(super) async fn ask(
         let (_, relay) = relays.iter().find(|(known, _)| *known == id)?;
         Some(relay.clone())
     };
-    let shares = shares_for_others(holders.clone(), relay);
+    let shares = key_share_handler(holders.clone(), relay);
     tokio::select! {
-        never = others.answer_with_key_shares(listener, shares) => never,
-        never = get_back(&kept, node, others, holders) => never,
+        never = others.serve_key_shares(listener, shares) => never,
+        never = poll_members_for_root_keys(&kept, node, others, holders) => never,
     }
 }
 
-/// Gives members that still wait the shares that were entered here, encrypted by what `relay` has for a root key.
-pub(super) fn shares_for_others(
-    holders: KeyHolders,
-    relay: impl Fn(RootKeyId) -> Option<ShareRelay> + Send + Sync + 'static,
-) -> KeyShareSource {
-    // Who asks does so again and again. When each has asked last:
+/// Returns a handler that sends locally entered key shares to sealed members. `relay` looks up the secret that encrypts
+/// a root key's shares in transit.
+pub(super) fn key_share_handler(
+    holders: KeyShareCollector,
+    relay: impl Fn(RootKeyId) -> Option<ShareTransportKey> + Send + Sync + 'static,
+) -> KeyShareRequestHandler {
+    // Members ask repeatedly. Remember each member's last request, to avoid logging every one.
     let told = Mutex::new(BTreeMap::new());
     Arc::new(move |member, id| {
         let shares = holders.shares(id);
@@ -154,18 +163,18 @@ pub(super) fn shares_for_others(
         let (name, address, count) = (&member.name, &member.cluster_address, shares.len());
         let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
         let last = told.insert((name.clone(), id, count), Instant::now());
-        if last.is_none_or(|last| last.elapsed() >= TELL_AGAIN) {
+        if last.is_none_or(|last| last.elapsed() >= LOG_REPEAT_INTERVAL) {
             tracing::info!("gave {count} shares of root key {id} to member '{name}' ({address})");
         }
         Some(sealed)
     })
 }
 
-async fn get_back(
-    kept: &Kept,
+async fn poll_members_for_root_keys(
+    kept: &NodeKeyFile,
     node: NodeId,
-    others: &OtherMembers,
-    holders: &KeyHolders,
+    others: &SealedNodePeerClient,
+    holders: &KeyShareCollector,
 ) -> Infallible {
     let mut pause = UNSEAL_PAUSE_MIN;
     loop {
@@ -180,7 +189,7 @@ async fn get_back(
                 public: kept.key.public().to_vec(),
                 mark: known.mark.clone(),
             };
-            let answers = others.ask_for_root_key(&request);
+            let answers = others.fetch_root_key(&request);
             let opened = answers.filter_map(|(name, answer)| {
                 let opened = kept.key.open(node, id, &answer);
                 ready(opened.map(|key| (name, key)))
@@ -190,24 +199,28 @@ async fn get_back(
                 received.push(key);
             }
         }
-        // All at once: who waits for the first looks for the others only then.
-        received.iter().for_each(|key| holders.settle(key));
+        // Deliver all root keys together, because startup expects the other keys as soon as it has the first.
+        received.iter().for_each(|key| holders.mark_available(key));
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 
-/// Enters the shares that were entered at others.
-async fn collect_shares(known: &Known, others: &OtherMembers, holders: &KeyHolders) {
+/// Fetches the key shares that were entered on other members, and enters them on this node.
+async fn collect_shares(
+    known: &RootKeyEntry,
+    others: &SealedNodePeerClient,
+    holders: &KeyShareCollector,
+) {
     let (id, Some(relay)) = (known.id, &known.relay) else {
         return;
     };
-    let mut answers = pin!(others.ask_for_key_shares(id));
+    let mut answers = pin!(others.fetch_key_shares(id));
     while let Some((name, answer)) = answers.next().await {
         for share in relay.open(&answer) {
             let number = share.number();
-            // Others may have other ones configured.
-            if let Ok(entered) = holders.enter(share)
+            // Ignore a rejected share: the other member may have a different set of shares configured.
+            if let Ok(entered) = holders.add_share(share)
                 && !entered.is_repeated
             {
                 tracing::info!(
@@ -220,10 +233,15 @@ async fn collect_shares(known: &Known, others: &OtherMembers, holders: &KeyHolde
     }
 }
 
-/// Answers the member `node`, which asks for one of the root keys in `keyring`.
-pub(super) fn answer(keyring: &Keyring, node: NodeId, request: &RootKeyRequest) -> Option<Vec<u8>> {
+/// Handles another member's request for a root key. Returns the key encrypted for that member, or `None` if the key is
+/// unknown or the request is invalid.
+pub(super) fn handle_root_key_request(
+    keyring: &Keyring,
+    node: NodeId,
+    request: &RootKeyRequest,
+) -> Option<Vec<u8>> {
     let key = keyring.get(request.root_key)?;
-    // What is no key of a node proves nothing.
+    // Treat a malformed public key like a failed proof.
     encrypt_for(key, node, &request.public, &request.mark).ok()?
 }
 
@@ -238,23 +256,26 @@ mod tests {
         assert!(read(data.path()).is_none());
         let keyring = || Keyring::new(vec![RootKey::generate().expect("a root key")]);
         let (first, second) = (keyring().expect("a keyring"), keyring().expect("a keyring"));
-        keep(data.path(), 7, &first).expect("written");
+        write_file(data.path(), 7, &first).expect("written");
         let before = read(data.path()).expect("a key");
-        keep(data.path(), 7, &second).expect("written");
+        write_file(data.path(), 7, &second).expect("written");
         let kept = read(data.path()).expect("a key");
         assert_eq!(kept.key.public(), before.key.public());
         let root_key = second.preferred();
-        let expected = mark(root_key, 7, kept.key.public()).to_vec();
+        let expected = possession_proof(root_key, 7, kept.key.public()).to_vec();
         let [known] = &kept.root_keys[..] else {
             panic!("{} root keys", kept.root_keys.len());
         };
         assert_eq!((known.id, &known.mark), (root_key.id(), &expected));
         let relay = known.relay.as_ref().expect("a secret");
-        assert_eq!(relay.expose(), ShareRelay::of(root_key).expose());
+        assert_eq!(
+            relay.expose(),
+            ShareTransportKey::from_root_key(root_key).expose()
+        );
         let text = std::fs::read_to_string(path(data.path())).expect("a file");
         assert!(!text.contains("kes:root"), "{text}");
-        forget(data.path());
-        forget(data.path());
+        remove_file(data.path());
+        remove_file(data.path());
         assert!(read(data.path()).is_none());
     }
 }

@@ -1,4 +1,4 @@
-//! Opens the keystore that a configuration names.
+//! Opens the configured keystore.
 
 #[cfg(feature = "aws")]
 mod aws;
@@ -29,11 +29,12 @@ use crate::keystore::rest::RestOpenError;
 use crate::keystore::vault::{VaultStore, VaultWrappingKey};
 use crate::keystore::wrapping::WrappingKey;
 
-/// Opens the keystore of `config` to read what is there: a mistyped path must not look like a keystore without keys.
+/// Opens the configured keystore without creating its directory, so that a mistyped path doesn't look like an empty
+/// keystore.
 ///
 /// # Errors
 ///
-/// As [`open`], and if there is no such directory.
+/// [`NodeError`] if the directory doesn't exist or [`open`] fails.
 pub async fn open_existing(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
     match config.directory().filter(|directory| !directory.exists()) {
         Some(missing) => Err(NodeError::OpenStore(format!(
@@ -44,14 +45,13 @@ pub async fn open_existing(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, 
     }
 }
 
-/// Opens the keystore of `config`. Stores on other machines are logged in to, and live on the runtime
-/// on which this is called.
+/// Opens the configured keystore. For a remote keystore, this logs in and spawns its tasks on the current runtime.
 ///
 /// # Errors
 ///
-/// [`NodeError`] if the store is not part of this build, or cannot be opened.
+/// [`NodeError`] if this build doesn't include the keystore, or it can't be opened.
 pub async fn open(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
-    config.is_available()?;
+    config.check_supported()?;
     match config {
         KeystoreConfig::Fs(fs) => {
             let store = FsStore::open(&fs.path).map_err(open_error)?;
@@ -92,24 +92,24 @@ pub async fn open(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError
             let store = KesStore::open(kes).await.map_err(open_error)?;
             Ok(Arc::new(store))
         }
-        // The cluster's own store is not opened here, and `is_available` has refused what is left out.
+        // Only the cluster keystore gets here: `check_supported` has rejected keystores that this build doesn't include.
         _ => Err(NodeError::OpenStore(
             "the keys of a cluster can only be reached through its nodes".into(),
         )),
     }
 }
 
-/// The key of another service that `section` of a configuration names. Asks nobody yet; lives on the runtime on which this
-/// is called.
+/// Creates a client for an external service that wraps root keys. `section` names its configuration section. No request
+/// is sent yet. The client runs its tasks on the current runtime.
 ///
 /// # Errors
 ///
-/// [`NodeError::Cluster`] names the setting, or says that the service is not part of this build.
+/// [`NodeError::Cluster`] if a setting is invalid, or this build doesn't include the service.
 pub fn wrapping_key(
     config: WrappingKeyConfig,
     section: &str,
 ) -> Result<Box<dyn WrappingKey>, NodeError> {
-    let invalid = |error: RestOpenError| NodeError::Cluster(error.below(section));
+    let invalid = |error: RestOpenError| NodeError::Cluster(error.message_for_section(section));
     Ok(match config {
         WrappingKeyConfig::Vault(vault) => {
             Box::new(VaultWrappingKey::new(*vault).map_err(invalid)?)
@@ -146,9 +146,9 @@ pub fn wrapping_key(
     })
 }
 
-/// A variable that is set and not empty.
+/// Returns an environment variable, or `None` if it is unset or empty.
 #[cfg(any(feature = "aws", feature = "gcp"))]
-fn variable(name: &str) -> Option<String> {
+fn env_variable(name: &str) -> Option<String> {
     process_variable(name).filter(|value| !value.is_empty())
 }
 

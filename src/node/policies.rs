@@ -1,31 +1,32 @@
-//! The policies in force: those of the configuration, and those that the cluster agreed on, however they change:
-//! by a proposal, by a snapshot from another node, or by a restore.
+//! Applies policies: those from the configuration, and those replicated in the cluster. Replicated policies can change
+//! through a proposal, a Raft snapshot or a restore.
 
 use actix::Addr;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::actor_reply::send_with_reply;
 use super::error::NodeError;
-use super::tell::tell;
-use crate::api::{implied_rights, void_rules};
+use crate::api::{implied_permissions, ineffective_rules};
 use crate::authz::actor::AuthzActor;
-use crate::authz::messages::UpdateReplicated;
+use crate::authz::messages::UpdateReplicatedPolicies;
 use crate::authz::policy::Policy;
 use crate::authz::policy_set::PolicySet;
 use crate::base::clock::Timestamp;
-use crate::base::exit::DeathWatch;
+use crate::base::exit::ActorExitGuard;
 use crate::base::limits::BARRIER_TIMEOUT;
+use crate::base::task;
 use crate::cluster::{replicated_policies, replicated_update};
 use crate::config::Config;
 use crate::raft::{ClusterError, RaftHandle};
 
-/// The policies of `config`, created at `started_at`. Without the identity of a key in `admin.identity` there is no
-/// admin.
+/// Builds the configured policies, with `started_at` as their creation time. An admin is only set if `admin.identity`
+/// is a valid identity (public key hash).
 ///
 /// # Errors
 ///
-/// [`NodeError::Policies`] if they contradict each other.
-pub(super) fn configured(config: &Config, started_at: Timestamp) -> Result<PolicySet, NodeError> {
+/// [`NodeError::Policies`] if the policies contradict each other.
+pub(super) fn from_config(config: &Config, started_at: Timestamp) -> Result<PolicySet, NodeError> {
     let policies = config.policies.iter().map(|policy| {
         (
             policy.name.clone(),
@@ -35,26 +36,29 @@ pub(super) fn configured(config: &Config, started_at: Timestamp) -> Result<Polic
         )
     });
     let policies = PolicySet::new(config.admin.clone(), started_at, policies)?;
-    Ok(match config.admin.is_of_key() {
+    Ok(match config.admin.is_key_hash() {
         true => policies,
         false => policies.without_admin(),
     })
 }
 
-/// What policies that were written for a server without a cluster allow in one.
-pub(super) fn implied_by<'a>(policies: impl Iterator<Item = (&'a str, &'a Policy)>) -> Vec<String> {
+/// Returns a warning for each permission that the policies grant implicitly in a cluster, but not on a standalone
+/// server.
+pub(super) fn implied_rights_warnings<'a>(
+    policies: impl Iterator<Item = (&'a str, &'a Policy)>,
+) -> Vec<String> {
     let implied = policies.flat_map(|(name, policy)| {
-        let rights = implied_rights(policy).into_iter();
+        let rights = implied_permissions(policy).into_iter();
         rights.map(move |right| format!("policy '{name}': {right}"))
     });
     implied.collect()
 }
 
-/// The rules of configured `policies` that match nothing, but for those that look like the globs of older releases: the
-/// configuration tells of them.
-pub(super) fn without_effect(policies: &PolicySet) -> Vec<String> {
+/// Returns a warning for each configured rule that matches no route. Skips rules that look like glob patterns from
+/// older releases, because loading the configuration already warns about those.
+pub(super) fn unmatched_rule_warnings(policies: &PolicySet) -> Vec<String> {
     let void = policies.configured_policies().flat_map(|(name, policy)| {
-        let rules = void_rules(policy).into_iter();
+        let rules = ineffective_rules(policy).into_iter();
         rules
             .filter(|rule| !rule.pattern.looks_like_glob())
             .map(move |rule| format!("policy '{name}': {rule}"))
@@ -62,33 +66,33 @@ pub(super) fn without_effect(policies: &PolicySet) -> Vec<String> {
     void.collect()
 }
 
-/// Tells what policies of the cluster allow that their writer may not have known of: an older release did not say so,
-/// and nor does a restore.
-fn tell_of_implied(raft: &RaftHandle) {
+/// Logs the permissions that the cluster's policies grant implicitly. Operators may be unaware of them, because neither
+/// older releases nor a restore warn about them.
+fn log_implied_rights(raft: &RaftHandle) {
     let replicated = replicated_policies(&raft.state());
     let policies = replicated.policies();
-    let mut implied = implied_by(policies.map(|(name, defined)| (&**name, &*defined.policy)));
+    let mut implied =
+        implied_rights_warnings(policies.map(|(name, defined)| (&**name, &*defined.policy)));
     implied.sort_unstable();
     for text in implied {
         tracing::warn!("{text}");
     }
 }
 
-/// Puts the policies of the cluster in force, and from then on each change of them. The receiver
-/// tells up to which revision they are. `watch` tells if that ends before the cluster does: rights
-/// that were taken away must not stay.
+/// Applies the cluster's policies, now and after each change. Returns a receiver for the revision in force.
+///
+/// `watch` reports if the background task ends before the cluster does, because revoked rights must not stay in force.
 ///
 /// # Errors
 ///
-/// [`NodeError`] if the policies cannot be put in force.
+/// [`NodeError`] if the policies can't be applied.
 pub(super) async fn follow(
     raft: RaftHandle,
     authz: Addr<AuthzActor>,
-    mut watch: DeathWatch,
+    mut watch: ActorExitGuard,
 ) -> Result<watch::Receiver<u64>, NodeError> {
-    // What was agreed on while this node was away should hold from its first request on. Without a
-    // quorum nobody can tell, and what is known here must do.
-    // A node without a past has missed nothing.
+    // Catch up first, so that changes made while this node was down apply from its first request. Without a quorum, use
+    // the local policies. A node that has never been in the cluster has missed nothing.
     let has_past = raft.with_state(|state| state.cluster_id().is_some());
     if let Err(error) = catch_up(&raft).await
         && (has_past || !matches!(error, ClusterError::NotMember))
@@ -97,14 +101,14 @@ pub(super) async fn follow(
     }
     let mut changes = raft.watch_policies();
     changes.mark_unchanged();
-    let mut revision = put_in_force(&raft, &authz, None).await?;
+    let mut revision = apply_policy_changes(&raft, &authz, None).await?;
     let known = raft.clone();
-    drop(tokio::task::spawn_blocking(move || tell_of_implied(&known)));
+    drop(task::spawn_blocking(move || log_implied_rights(&known)));
     let (in_force, receiver) = watch::channel(revision);
-    tokio::spawn(async move {
-        // It ends with Raft.
+    task::spawn(async move {
+        // The loop ends when Raft stops.
         while changes.changed().await.is_ok() {
-            revision = match put_in_force(&raft, &authz, Some(revision)).await {
+            revision = match apply_policy_changes(&raft, &authz, Some(revision)).await {
                 Ok(revision) => revision,
                 Err(error) => {
                     tracing::error!("failed to apply the cluster policies: {error}");
@@ -118,14 +122,14 @@ pub(super) async fn follow(
     Ok(receiver)
 }
 
-/// Applies what was agreed on while this node was away, if that can be known soon.
+/// Waits briefly until this node has applied what the cluster committed while the node was down.
 async fn catch_up(raft: &RaftHandle) -> Result<(), ClusterError> {
     let has_history = raft.with_state(|state| state.cluster_id().is_some());
     let deadline = Instant::now() + BARRIER_TIMEOUT;
     let mut view = raft.watch_view();
     loop {
         match raft.read_barrier().await {
-            // Raft has just been started and has not read yet what it is part of.
+            // Raft has just started and has not loaded its membership yet.
             Err(error @ ClusterError::NotMember) if has_history => {
                 let changed = tokio::time::timeout_at(deadline, view.changed()).await;
                 if !matches!(changed, Ok(Ok(()))) {
@@ -137,22 +141,21 @@ async fn catch_up(raft: &RaftHandle) -> Result<(), ClusterError> {
     }
 }
 
-/// Puts in force what changed since the revision `known`, which is in force, or everything. Gives the revision that is
-/// in force then.
-async fn put_in_force(
+/// Applies the policy changes made since revision `known`, or all policies if it is `None`. Returns the new revision.
+async fn apply_policy_changes(
     raft: &RaftHandle,
     authz: &Addr<AuthzActor>,
     known: Option<u64>,
 ) -> Result<u64, NodeError> {
     let raft = raft.clone();
-    // There may be many.
-    let built = tokio::task::spawn_blocking(move || replicated_update(&raft, known)).await;
+    // Use a blocking thread, because there may be many policies.
+    let built = task::spawn_blocking(move || replicated_update(&raft, known)).await;
     let (update, revision) = built.map_err(|error| NodeError::Cluster(error.to_string()))?;
-    tell(authz, "authorization", |reply| UpdateReplicated {
+    send_with_reply(authz, "authorization", |reply| UpdateReplicatedPolicies {
         update,
         reply,
     })?
-    .arrived()
+    .wait()
     .await?;
     Ok(revision)
 }
@@ -163,7 +166,7 @@ mod tests {
     use crate::config;
 
     #[test]
-    fn only_the_identity_of_a_key_is_the_admins() {
+    fn only_a_valid_identity_can_be_the_admin() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("config.yml");
         let identity = "3ecfcdf38fcbe141ae26a1030f81e96b753365a46760ae6b578698a97c59fd22";
@@ -173,7 +176,7 @@ mod tests {
             );
             std::fs::write(&path, text).expect("written");
             let config = config::load(&path).expect("a configuration");
-            let policies = configured(&config, Timestamp::ZERO).expect("policies");
+            let policies = from_config(&config, Timestamp::ZERO).expect("policies");
             assert_eq!(policies.is_admin(&admin.into()), is_admin, "{admin}");
         }
     }

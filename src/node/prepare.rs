@@ -1,84 +1,83 @@
-//! Everything that can fail about a configuration, done before anything is changed: a node starts
-//! with a prepared configuration, and a reload takes one over as a whole or not at all.
+//! Validates a configuration and loads its resources before anything is changed, so that a reload applies it entirely
+//! or not at all. A node also starts from such a prepared configuration.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use super::cluster::PreparedCluster;
-use super::dev::Development;
+use super::dev::DevCredentials;
 use super::error::NodeError;
-use super::export::{self, Exports};
-use super::keystore::{PreparedKeystore, PreparedStore};
+use super::export::{self, TelemetryExportSettings};
+use super::keystore::{PreparedKeyLocation, PreparedKeystore};
 use super::listen::DEFAULT_ADDRESS;
 use super::logs::{Telemetry, error_levels, format};
-use super::migration::StorePrints;
+use super::migration::StoreFingerprints;
 use super::{audit_log, policies, routes, tls, unseal};
-use crate::api::{AwsSettings, RouteTable};
-use crate::audit::TrailSettings;
+use crate::api::{AwsSettings, RouteSettingsTable};
+use crate::audit::AuditLogSettings;
 use crate::authz::policy_set::PolicySet;
 use crate::base::clock::Timestamp;
 use crate::base::name::KeyName;
-use crate::cache::Expiry;
-use crate::cluster::{InMemoryKeyStore, KeyRules};
+use crate::cache::ExpirySettings;
+use crate::cluster::{InMemoryKeyStore, KeyLifecycleSettings};
 use crate::config::env::process_variable;
-use crate::config::telemetry::telemetry_of_environment;
+use crate::config::telemetry::telemetry_from_environment;
 use crate::config::{self, Config};
-use crate::gateway::KeyCreator;
+use crate::gateway::KeyCreationSettings;
 use crate::ingress::tls::TlsState;
 use crate::keystore::StoreDescription;
 use crate::telemetry::levels::Levels;
 use crate::telemetry::slog::{Format, Severity};
 
-/// A configuration that is ready to be taken over.
-pub struct Prepared {
-    /// `address` of the configuration.
+/// A validated configuration that is ready to be applied.
+pub struct PreparedConfig {
+    /// The configured listen address, if any.
     pub address: Option<String>,
     /// The admin's identity, for the banner.
     pub admin: String,
-    /// From which severity on the error log keeps records.
+    /// Minimum severities for the error log.
     pub error_levels: Levels,
-    /// Severity from which the console shows audit records.
+    /// Minimum severity of audit events on the console.
     pub audit_severity: Severity,
-    /// How the console shows records.
+    /// Format of console output.
     pub format: Format,
-    /// What the operator should know about the configuration.
+    /// Warnings about the configuration.
     pub warnings: Vec<String>,
-    /// Where keys are kept.
     pub(super) keystore: PreparedKeystore,
-    /// The durable audit log, if there is to be one.
-    pub(super) audit: Option<TrailSettings>,
+    /// Settings of the audit log, if it is enabled.
+    pub(super) audit: Option<AuditLogSettings>,
     pub(super) tls: TlsState,
     pub(super) policies: PolicySet,
-    pub(super) routes: RouteTable,
-    /// Where clients of other APIs can connect, too.
+    pub(super) routes: RouteSettingsTable,
+    /// Additional listen addresses, for the Vault transit and AWS KMS APIs.
     pub(super) other_addresses: Vec<String>,
-    pub(super) expiry: Expiry,
+    pub(super) expiry: ExpirySettings,
     pub(super) predefined_keys: Vec<String>,
-    /// Who creates them.
-    pub(super) creator: KeyCreator,
-    pub(super) exports: Exports,
-    /// The uses of so many keys are counted one by one.
+    /// The creator to record for predefined keys.
+    pub(super) creator: KeyCreationSettings,
+    pub(super) exports: TelemetryExportSettings,
+    /// Maximum number of keys that get their own usage metrics.
     pub(super) metric_keys: usize,
 }
 
-/// What a configuration says beside the keystore. Files are read for it, and nothing is opened.
-pub(super) struct Parts {
+/// The parts of a configuration other than the keystore. Building them reads files, but opens no keystore or socket.
+pub(super) struct NonKeystoreConfig {
     pub(super) tls: TlsState,
     pub(super) policies: PolicySet,
     pub(super) cluster: Option<PreparedCluster>,
-    /// What the operator should know.
+    /// Warnings about the configuration.
     pub(super) warnings: Vec<String>,
 }
 
-impl Parts {
-    /// Those of `config`, with policies that were created at `started_at`.
+impl NonKeystoreConfig {
+    /// Builds everything in the configuration except the keystore. Policies get `started_at` as their creation time.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] names what is wrong.
+    /// [`NodeError`] if the TLS files, policies, predefined key names or cluster settings are invalid.
     pub(super) fn of(config: &Config, started_at: Timestamp) -> Result<Self, NodeError> {
         let tls = tls::settings(config)?;
-        let policies = policies::configured(config, started_at)?;
+        let policies = policies::from_config(config, started_at)?;
         for name in &config.keys {
             if KeyName::parse(name).is_none() {
                 return Err(NodeError::PredefinedKeyName(name.clone()));
@@ -86,13 +85,15 @@ impl Parts {
         }
         let mut warnings = config.warnings.clone();
         warnings.extend_from_slice(&config.telemetry.warnings);
-        warnings.extend(policies::without_effect(&policies));
-        warnings.extend(routes::without_effect(config));
+        warnings.extend(policies::unmatched_rule_warnings(&policies));
+        warnings.extend(routes::unmatched_path_warnings(config));
         if let Some(cluster) = &config.cluster {
             let address = config.address.as_deref().unwrap_or(DEFAULT_ADDRESS);
             let port = address.rsplit(':').next().unwrap_or_default();
-            warnings.extend(unseal::depends_on_itself(cluster, port));
-            warnings.extend(policies::implied_by(policies.configured_policies()));
+            warnings.extend(unseal::self_dependency_warnings(cluster, port));
+            warnings.extend(policies::implied_rights_warnings(
+                policies.configured_policies(),
+            ));
         }
         Ok(Self {
             tls,
@@ -103,50 +104,49 @@ impl Parts {
     }
 }
 
-impl Prepared {
-    /// As [`Self::load`], for a node that is to start: from the moment at which it is known how the logs of
-    /// `telemetry` shall look, they do.
+impl PreparedConfig {
+    /// Prepares the configuration at `path` for startup. Unlike [`Self::load`], applies the log settings to `telemetry`
+    /// as soon as the file is parsed.
     ///
     /// # Errors
     ///
-    /// As [`Self::load`].
+    /// [`NodeError`] if the configuration is invalid or the keystore can't be opened.
     pub async fn load_to_start(path: &Path, telemetry: &Telemetry) -> Result<Self, NodeError> {
         let config = config::load(path)?;
         telemetry.configure(error_levels(&config), format(&config));
         Self::of(config, telemetry.started_at).await
     }
 
-    /// Reads the file at `path`, loads the TLS files and opens the keystore. `started_at` is when
-    /// the process started, which policies have as their creation time.
+    /// Reads the configuration file at `path`, loads the TLS files and opens the keystore. Policies get `started_at`,
+    /// the start of the process, as their creation time.
     ///
-    /// Reads files on the thread that it runs on. A keystore on another machine lives on the runtime
-    /// that it runs on.
+    /// Reads files on the calling thread. A remote keystore runs its tasks on the current runtime.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] names what is wrong. Nothing has changed then.
+    /// [`NodeError`] if the configuration is invalid or the keystore can't be opened. Nothing is changed in that case.
     pub async fn load(path: &Path, started_at: Timestamp) -> Result<Self, NodeError> {
         Self::of(config::load(path)?, started_at).await
     }
 
     async fn of(config: Config, started_at: Timestamp) -> Result<Self, NodeError> {
         let (error_levels, format) = (error_levels(&config), format(&config));
-        let Parts {
+        let NonKeystoreConfig {
             tls,
             policies,
             cluster,
             warnings,
-        } = Parts::of(&config, started_at)?;
+        } = NonKeystoreConfig::of(&config, started_at)?;
         let routes = routes::table(&config);
         let creator = key_creator(&config);
         let other_addresses = routes::checked_addresses(&config)?;
-        let prints = StorePrints::of(&config);
+        let prints = StoreFingerprints::of(&config);
         let audit = audit_log::settings(&config);
         let node_name = config.cluster.as_ref().map(|cluster| &*cluster.name);
         let metric_keys = config.telemetry.metric_keys;
         let allow_missing_keys = config.allow_missing_keys;
         let exports = export::settings(config.telemetry, node_name)?;
-        let store = PreparedStore::open(
+        let store = PreparedKeyLocation::open(
             cluster,
             config.keystore,
             config.migrate,
@@ -169,7 +169,7 @@ impl Prepared {
             policies,
             routes,
             other_addresses,
-            expiry: Expiry {
+            expiry: ExpirySettings {
                 any: config.cache.any,
                 unused: config.cache.unused,
                 offline: config.cache.offline,
@@ -183,40 +183,40 @@ impl Prepared {
         })
     }
 
-    /// A development server: keys in memory, nobody but the admin.
+    /// Prepares a development server, which keeps keys in memory and admits only the admin.
     ///
     /// # Errors
     ///
     /// [`NodeError`] if the certificate is not usable.
-    pub fn development(dev: Development, started_at: Timestamp) -> Result<Self, NodeError> {
+    pub fn development(dev: DevCredentials, started_at: Timestamp) -> Result<Self, NodeError> {
         let admin = dev.api_key.identity();
-        let telemetry = telemetry_of_environment(&process_variable)?;
-        let store = InMemoryKeyStore::new(KeyRules::default())
+        let telemetry = telemetry_from_environment(&process_variable)?;
+        let store = InMemoryKeyStore::new(KeyLifecycleSettings::default())
             .map_err(|error| NodeError::OpenStore(error.to_string()))?;
         Ok(Self {
             address: None,
             admin: admin.to_string(),
-            error_levels: Levels::everywhere(Severity::INFO),
+            error_levels: Levels::uniform(Severity::INFO),
             audit_severity: Severity::INFO,
             format: Format::Text,
             warnings: telemetry.warnings.clone(),
             keystore: PreparedKeystore {
-                store: PreparedStore::Open(Arc::new(store)),
-                prints: StorePrints::default(),
+                store: PreparedKeyLocation::Open(Arc::new(store)),
+                prints: StoreFingerprints::default(),
                 allow_missing_keys: true,
             },
             audit: None,
             tls: TlsState::development(vec![dev.certificate], dev.key)?,
             policies: PolicySet::new(admin.clone(), started_at, std::iter::empty())?,
-            routes: RouteTable::new(&[], None, AwsSettings::default()),
+            routes: RouteSettingsTable::new(&[], None, AwsSettings::default()),
             other_addresses: Vec::new(),
-            expiry: Expiry {
+            expiry: ExpirySettings {
                 any: std::time::Duration::from_secs(300),
                 unused: std::time::Duration::from_secs(30),
                 offline: std::time::Duration::ZERO,
             },
             predefined_keys: Vec::new(),
-            creator: KeyCreator {
+            creator: KeyCreationSettings {
                 admin: admin.to_string(),
                 clients_key: AwsSettings::default().clients_key,
                 has_aws_clients: false,
@@ -226,15 +226,15 @@ impl Prepared {
         })
     }
 
-    /// Kind and location of the keystore, for the banner.
+    /// Returns the kind and location of the keystore, for the startup banner.
     pub fn store_description(&self) -> StoreDescription {
         self.keystore.store.describe()
     }
 }
 
-/// Returns who creates the predefined keys of `config`.
-pub(super) fn key_creator(config: &Config) -> KeyCreator {
-    KeyCreator {
+/// Returns the creator to record for predefined keys.
+pub(super) fn key_creator(config: &Config) -> KeyCreationSettings {
+    KeyCreationSettings {
         admin: config.admin.to_string(),
         clients_key: config.aws_kms.clients_key.clone(),
         has_aws_clients: config.aws_kms.is_enabled,

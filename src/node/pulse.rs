@@ -1,18 +1,23 @@
-//! The pulses of the threads that answer no requests: the one of the actors, and those of the runtime.
+//! Liveness heartbeats for the threads that serve no requests: the actor thread and the runtime's workers.
 
-use crate::base::limits::PULSE_INTERVAL;
-use crate::base::pulse::Pulse;
+use std::time::Duration;
 
-/// Starts them. Must be called on the thread of the actors.
-pub(super) fn start() -> Vec<Pulse> {
-    let (actors, runtime) = (Pulse::start(), Pulse::start());
-    // The first runs where the actors do, the second on whichever thread of the runtime is free.
+use crate::base::pulse::ThreadHeartbeat;
+use crate::base::task;
+
+/// Interval between two [thread heartbeats](super::pulse).
+const PULSE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Starts the heartbeats for the actor thread and the runtime. Must be called on the actor thread.
+pub(super) fn start() -> Vec<ThreadHeartbeat> {
+    let (actors, runtime) = (ThreadHeartbeat::start(), ThreadHeartbeat::start());
+    // The first task runs on the actor thread, the second on any free worker of the runtime.
     actix::spawn(beat(actors.clone()));
-    tokio::spawn(beat(runtime.clone()));
+    task::spawn(beat(runtime.clone()));
     vec![actors, runtime]
 }
 
-async fn beat(pulse: Pulse) {
+async fn beat(pulse: ThreadHeartbeat) {
     let mut interval = tokio::time::interval(PULSE_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

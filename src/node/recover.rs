@@ -1,4 +1,4 @@
-//! `kes cluster recover`: what a stopped node of a cluster has, and how it goes on alone.
+//! `kes cluster recover`: inspects a stopped node, or makes it the only member of its cluster.
 
 use std::fs::OpenOptions;
 use std::io::{BufWriter, Write as _};
@@ -8,51 +8,53 @@ use std::sync::Arc;
 
 use super::cluster::PreparedCluster;
 use super::error::NodeError;
-use super::unseal::Patience;
+use super::unseal::UnwrapRetry;
 use crate::base::clock::Timestamp;
 use crate::base::os_error;
-use crate::cluster::{KeyHolders, write_backup};
+use crate::base::task;
+use crate::cluster::{KeyShareCollector, write_backup};
 use crate::config;
 use crate::crypto::at_rest::Keyring;
 use crate::machine::State;
-use crate::raft::{Objection, Remains, go_on_alone};
-use crate::storage::{RealDisk, Storage, WorkingCopy};
+use crate::raft::{RecoveryObjection, StoredClusterInfo, recover_as_single_node};
+use crate::storage::{DataDirCopy, NoopDiskHooks, Storage};
 
 /// What to do with a stopped node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Recovery {
-    /// Only look.
+pub enum RecoveryMode {
+    /// Inspect the node without changing it.
     Inspect,
-    /// Make the node the only member of its cluster, unless a majority answers without it, or a member that has
-    /// excluded it.
-    GoOnAlone,
-    /// The same whoever answers.
-    GoOnAloneByForce,
+    /// Make the node the only member of its cluster. Fails if a majority of the cluster still responds, or if a
+    /// responding member has excluded this node.
+    SingleNode,
+    /// Make the node the only member, even if other members respond.
+    ForceSingleNode,
 }
 
-/// A stopped node, and what it has or would have as the only member.
-pub struct StoppedNode {
-    /// Its id.
+/// A stopped node and the state that it has (or would have) after being recovered as the only member.
+pub struct RecoveryPreview {
+    /// ID of the node.
     pub id: u64,
-    /// What is left of its cluster.
-    pub remains: Remains,
-    /// All that it has.
+    /// What the node knows about its former cluster.
+    pub remains: StoredClusterInfo,
+    /// The node's replicated state.
     pub state: State,
-    /// When its database was written last, as far as the file system tells.
+    /// When the node's database was last modified, if the file system reports it.
     pub written: Option<Timestamp>,
-    /// Where the database is that was replaced, if it is the only member now.
+    /// Path of the replaced database, if the node was made the only member.
     pub replaced: Option<PathBuf>,
     keyring: Keyring,
 }
 
-impl StoppedNode {
-    /// Writes a backup of all that it has to a new file at `path`. Blocks.
+impl RecoveryPreview {
+    /// Writes the node's state to a new snapshot file at `path`. Blocks.
     ///
     /// # Errors
     ///
-    /// [`NodeError`]; there is no file then that was not there before.
+    /// [`NodeError`] if the file exists or can't be written. No partial file is left behind.
     pub fn save(&self, path: &Path) -> Result<(), NodeError> {
-        let named = |error: &dyn std::fmt::Display| failed(format!("{}: {error}", path.display()));
+        let named =
+            |error: &dyn std::fmt::Display| recovery_error(format!("{}: {error}", path.display()));
         let keyring = self.keyring.clone();
         let file = OpenOptions::new()
             .write(true)
@@ -66,59 +68,65 @@ impl StoppedNode {
         let flushed = output.flush().and_then(|()| file.sync_all());
         let flushed = flushed.map_err(|error| named(&os_error::reason(&error)));
         written.and(flushed).inspect_err(|_| {
-            // It was made here, and is no backup.
+            // Remove the incomplete file, which this function created.
             let _ = std::fs::remove_file(path);
         })
     }
 }
 
-/// Looks at the data directory that the configuration at `path` names, or at `data`, or makes its node go on alone.
-/// Works on a copy: the directory is changed at the end, and as a whole.
+/// Inspects a stopped node, or makes it the only member of its cluster. `data` overrides the data directory of the
+/// configuration at `path`.
+///
+/// Works on a copy, which replaces the original data as a whole at the end.
 ///
 /// # Errors
 ///
-/// [`NodeError`] names what is wrong. Nothing has changed then.
+/// [`NodeError`] if the data can't be read, or other members are still running the cluster. Nothing is changed in that
+/// case.
 pub async fn recover(
     path: &Path,
     data: Option<&Path>,
-    recovery: Recovery,
-) -> Result<StoppedNode, NodeError> {
+    recovery: RecoveryMode,
+) -> Result<RecoveryPreview, NodeError> {
     let config = config::load(path)?;
     let cluster = PreparedCluster::load(&config)?;
-    let missing = || failed("the configuration has no section 'cluster'");
-    let (place, root_keys, join_secrets, routes) = cluster.ok_or_else(missing)?.into_disk();
+    let missing = || recovery_error("the configuration has no section 'cluster'");
+    let (place, root_keys, join_secrets, routes) =
+        cluster.ok_or_else(missing)?.into_recovery_parts();
     let place = data.map_or(place, Path::to_owned);
-    let nobody = KeyHolders::default();
+    let nobody = KeyShareCollector::default();
     let keyring = root_keys
-        .keyring(None, &[], &nobody, Patience::Once)
+        .keyring(None, &[], &nobody, UnwrapRetry::Once)
         .await?;
     let seeds = join_secrets.authority_seeds(&keyring);
 
-    let copy = blocking(move || WorkingCopy::of(&place).map_err(failed)).await?;
+    let copy = blocking(move || DataDirCopy::create(&place).map_err(recovery_error)).await?;
     let opened = copy.path().to_owned();
     let recovered = async {
-        let open = move || Storage::open(&opened, Arc::new(RealDisk)).map_err(failed);
+        let open = move || Storage::open(&opened, Arc::new(NoopDiskHooks)).map_err(recovery_error);
         let storage = blocking(open).await?;
         let id = storage.handle.node_id();
-        let (remains, state) = go_on_alone(storage, &seeds).await.map_err(failed)?;
-        if recovery == Recovery::GoOnAlone {
-            let objection = remains.objection(id, &seeds, &routes).await;
-            if let Some(objection) = objection.map_err(failed)? {
-                return Err(failed(explain(&objection, &remains.member.name)));
+        let (remains, state) = recover_as_single_node(storage, &seeds)
+            .await
+            .map_err(recovery_error)?;
+        if recovery == RecoveryMode::SingleNode {
+            let objection = remains.find_objection(id, &seeds, &routes).await;
+            if let Some(objection) = objection.map_err(recovery_error)? {
+                return Err(recovery_error(explain(&objection, &remains.member.name)));
             }
         }
         Ok((id, remains, state))
     };
     let recovered = recovered.await;
-    let written = copy.written().map(Timestamp::from);
-    let is_final = recovered.is_ok() && recovery != Recovery::Inspect;
+    let written = copy.original_modified_time().map(Timestamp::from);
+    let is_final = recovered.is_ok() && recovery != RecoveryMode::Inspect;
     let ended = blocking(move || match is_final {
-        true => copy.put_in_place().map(Some).map_err(failed),
-        false => copy.discard().map(|()| None).map_err(failed),
+        true => copy.replace_original().map(Some).map_err(recovery_error),
+        false => copy.discard().map(|()| None).map_err(recovery_error),
     });
     let ended = ended.await;
     let (id, remains, state) = recovered?;
-    Ok(StoppedNode {
+    Ok(RecoveryPreview {
         id,
         remains,
         state,
@@ -128,15 +136,15 @@ pub async fn recover(
     })
 }
 
-/// Says why the node `name` does not continue alone, and what to do instead.
-fn explain(objection: &Objection, name: &str) -> String {
+/// Explains why the node `name` must not continue alone, and what to do instead.
+fn explain(objection: &RecoveryObjection, name: &str) -> String {
     match objection {
-        Objection::Majority(names) => format!(
+        RecoveryObjection::Majority(names) => format!(
             "{} are responding and form a majority without {name}; start this node as it is, and it will catch up with \
              them. With '--force' it becomes the only member anyway, and the others must be stopped",
             names.join(", ")
         ),
-        Objection::Excluded(member) => format!(
+        RecoveryObjection::Excluded(member) => format!(
             "{member} is responding: the cluster was recovered without {name} and continues there. Save the data of \
              this node with '--save FILE' instead of '--alone', start it with an empty data directory, and add it with \
              'kes cluster join'. 'kes cluster snapshot merge FILE' adds the keys that only this node has"
@@ -144,12 +152,12 @@ fn explain(objection: &Objection, name: &str) -> String {
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> NodeError {
+fn recovery_error(error: impl std::fmt::Display) -> NodeError {
     NodeError::Cluster(error.to_string())
 }
 
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
 ) -> Result<T, NodeError> {
-    tokio::task::spawn_blocking(work).await.map_err(failed)?
+    task::spawn_blocking(work).await.map_err(recovery_error)?
 }

@@ -1,47 +1,52 @@
-//! The root keys that a node is given: read from where the configuration says, and looked after there.
+//! Reads a node's configured root keys, and checks periodically that they would still be available at a restart.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::error::NodeError;
-use super::unseal::{Patience, UnsealServices};
-use crate::base::limits::{
-    ROOT_KEY_LOOK_INTERVAL, UNSEAL_TEST_INTERVAL, UNSEAL_TEST_INTERVAL_AFTER_FAILURE,
-};
+use super::unseal::{UnsealServices, UnwrapRetry};
+use crate::base::limits::ROOT_KEY_CHECK_INTERVAL;
+use crate::base::published::Published;
 use crate::base::secret::SecretString;
-use crate::base::snapshot::Published;
-use crate::cluster::{KeptRootKeys, KeyHolders};
-use crate::config::{self, ClusterConfig, ConfigError, KeyPlace, KeySource};
+use crate::base::task;
+use crate::cluster::{KeyShareCollector, RootKeyAvailability};
+use crate::config::{self, ClusterConfig, ConfigError, KeySource, SharedSecretLocation};
 use crate::crypto::at_rest::{
-    Keyring, RootKey, RootKeyError, RootKeyId, ShareSet, WRAPPED_KEY_PREFIX, WrappedRootKey,
+    Keyring, RootKey, RootKeyError, RootKeyId, ShareSetMetadata, WRAPPED_KEY_PREFIX, WrappedRootKey,
 };
 use crate::raft::RaftHandle;
 
-/// Stands in the place of root keys that are lost, and that the running node still has.
+/// How often a running node test-unwraps its root keys, to check that it could restart.
+const UNSEAL_TEST_INTERVAL: Duration = Duration::from_secs(60 * 60);
+
+/// Delay before the next test-unwrap after one has failed.
+const UNSEAL_TEST_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(60);
+
+/// Placeholder in the root key list for lost keys that the running node still has in memory.
 pub(super) const IN_MEMORY: &str = "in-memory";
 
-/// Root keys as they are written, in their order.
-pub(super) struct GivenRootKeys {
-    keys: Vec<Given>,
-    /// What configures them.
+/// The root keys in configuration order, not yet unwrapped.
+pub(super) struct ConfiguredRootKeys {
+    keys: Vec<RootKeyLine>,
+    /// Name of the setting that provides the keys, for error messages.
     key_path: &'static str,
     file: Option<PathBuf>,
     services: UnsealServices,
 }
 
-/// One line of a file with root keys.
-enum Given {
+/// One line in a root key file.
+enum RootKeyLine {
     Plain(RootKey),
     Wrapped(WrappedRootKey),
-    /// Stands for those that are in memory and nowhere else.
+    /// Placeholder for the root keys that exist only in this node's memory.
     InMemory,
 }
 
-impl Given {
+impl RootKeyLine {
     fn parse(text: &str) -> Result<Self, String> {
         match text {
             IN_MEMORY => Ok(Self::InMemory),
@@ -63,61 +68,68 @@ impl Given {
     }
 }
 
-impl GivenRootKeys {
-    /// Reads those of `cluster`. Unwraps nothing yet. Must be called on a runtime.
+impl ConfiguredRootKeys {
+    /// Reads the root keys of `cluster` without unwrapping them. Must be called on a runtime.
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] if there is none, or one is invalid.
+    /// [`NodeError::Cluster`] if there is no root key, or one is invalid.
     pub(super) fn load(cluster: &ClusterConfig) -> Result<Self, NodeError> {
         let source = &cluster.root_keys;
         Ok(Self {
             keys: read(source)?,
-            key_path: source.key_path(),
+            key_path: source.setting_path(),
             file: match &source.place {
-                KeyPlace::File(path) => Some(path.clone()),
-                KeyPlace::Value(_) => None,
+                SharedSecretLocation::File(path) => Some(path.clone()),
+                SharedSecretLocation::Value(_) => None,
             },
             services: UnsealServices::new(&cluster.unseal)?,
         })
     }
 
-    /// The root keys of a node that has `in_memory`, which is nothing when it starts. What is there needs not be unwrapped,
-    /// nor what `holders` have opened with their shares. If it is known which keys are `used`, the others may stay closed.
+    /// Builds the keyring, unwrapping root keys as needed.
+    ///
+    /// Keys that are already in memory (`in_memory`, which is `None` at startup) or were rebuilt from key shares need
+    /// no unwrapping. The first key is required, as are the keys that the cluster uses (`used`). If `used` is empty,
+    /// all keys are required.
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] if that is none, or nobody opens one.
+    /// [`NodeError::Cluster`] if the keyring would be empty, or a required key can't be unwrapped.
     pub(super) async fn keyring(
         &self,
         in_memory: Option<&Keyring>,
         used: &[RootKeyId],
-        holders: &KeyHolders,
-        patience: Patience,
+        holders: &KeyShareCollector,
+        retry_policy: UnwrapRetry,
     ) -> Result<Keyring, NodeError> {
-        let named: Vec<RootKeyId> = self.keys.iter().filter_map(Given::id).collect();
+        let named: Vec<RootKeyId> = self.keys.iter().filter_map(RootKeyLine::id).collect();
         let known = in_memory.map(Keyring::keys).unwrap_or_default();
-        // Whoever has a share may enter it in any order.
+        // Register all keys first, so that their shares can be entered in any order.
         for (wrapped, shares) in self.with_shares() {
-            holders.expect(wrapped.id(), shares);
+            holders.accept_shares_of(wrapped.id(), shares);
         }
         let mut keys: Vec<RootKey> = Vec::new();
         for (place, key) in self.keys.iter().enumerate() {
             match key {
-                Given::Plain(key) => keys.push(key.clone()),
-                Given::Wrapped(wrapped) => {
+                RootKeyLine::Plain(key) => keys.push(key.clone()),
+                RootKeyLine::Wrapped(wrapped) => {
                     let known = known.iter().find(|key| key.id() == wrapped.id());
                     if let Some(known) = known {
-                        holders.settle(known);
+                        holders.mark_available(known);
                         keys.push(known.clone());
                         continue;
                     }
-                    // By the first one the other nodes may know each other already.
+                    // The first key is always needed, because the other nodes may already authenticate with it.
                     let is_needed = place == 0 || used.is_empty() || used.contains(&wrapped.id());
-                    let patience = if is_needed { patience } else { Patience::Once };
+                    let retry_policy = if is_needed {
+                        retry_policy
+                    } else {
+                        UnwrapRetry::Once
+                    };
                     let opened = match wrapped.shares() {
-                        Some(shares) => self.opened(wrapped, shares, holders, patience).await,
-                        None => self.services.unwrap(wrapped, patience).await,
+                        Some(shares) => self.unlock(wrapped, shares, holders, retry_policy).await,
+                        None => self.services.unwrap(wrapped, retry_policy).await,
                     };
                     match opened {
                         Ok(key) => keys.push(key),
@@ -129,7 +141,7 @@ impl GivenRootKeys {
                         Err(error) => tracing::warn!("{error}; the cluster does not use this key"),
                     }
                 }
-                Given::InMemory => {
+                RootKeyLine::InMemory => {
                     let unnamed = known.iter().filter(|key| !named.contains(&key.id()));
                     keys.extend(unnamed.cloned());
                 }
@@ -138,36 +150,36 @@ impl GivenRootKeys {
         Keyring::new(keys).map_err(|error| invalid(self.key_path, 1, error))
     }
 
-    /// Whether people can open one.
+    /// Returns whether any root key can be unlocked with key shares.
     pub(super) fn have_shares(&self) -> bool {
         self.with_shares().next().is_some()
     }
 
-    /// Those that people can open.
-    fn with_shares(&self) -> impl Iterator<Item = (&WrappedRootKey, &ShareSet)> {
+    /// Iterates over the root keys that can be unlocked with key shares.
+    fn with_shares(&self) -> impl Iterator<Item = (&WrappedRootKey, &ShareSetMetadata)> {
         self.keys.iter().filter_map(|key| match key {
-            Given::Wrapped(wrapped) => Some((wrapped, wrapped.shares()?)),
+            RootKeyLine::Wrapped(wrapped) => Some((wrapped, wrapped.shares()?)),
             _ => None,
         })
     }
 
-    /// The root key in `wrapped`, which services or the holders of its shares open, whoever is first.
-    async fn opened(
+    /// Unlocks a wrapped root key with an unseal service or with key shares, whichever succeeds first.
+    async fn unlock(
         &self,
         wrapped: &WrappedRootKey,
-        shares: &ShareSet,
-        holders: &KeyHolders,
-        patience: Patience,
+        shares: &ShareSetMetadata,
+        holders: &KeyShareCollector,
+        retry_policy: UnwrapRetry,
     ) -> Result<RootKey, NodeError> {
         let id = wrapped.id();
         if let Some(key) = holders.key(id) {
             return Ok(key);
         }
-        let has_service = self.services.know(wrapped);
+        let has_service = self.services.has_service_for(wrapped);
         let problem = match has_service {
-            true => match self.services.unwrap(wrapped, Patience::Once).await {
+            true => match self.services.unwrap(wrapped, UnwrapRetry::Once).await {
                 Ok(key) => {
-                    holders.settle(&key);
+                    holders.mark_available(&key);
                     return Ok(key);
                 }
                 Err(error) => format!("{error}; it"),
@@ -176,7 +188,7 @@ impl GivenRootKeys {
         };
         let (required, count) = (shares.threshold(), shares.count());
         let problem = format!("{problem} needs {required} of its {count} key shares");
-        if patience == Patience::Once {
+        if retry_policy == UnwrapRetry::Once {
             return Err(NodeError::SharesNeeded(problem));
         }
         tracing::warn!(
@@ -184,31 +196,31 @@ impl GivenRootKeys {
         );
         let unwrapped = async {
             match has_service {
-                true => self.services.unwrap(wrapped, patience).await,
+                true => self.services.unwrap(wrapped, retry_policy).await,
                 false => std::future::pending().await,
             }
         };
         tokio::select! {
-            key = holders.opened(id) => Ok(key),
+            key = holders.wait_for_key(id) => Ok(key),
             key = unwrapped => {
                 let key = key?;
-                holders.settle(&key);
+                holders.mark_available(&key);
                 Ok(key)
             }
         }
     }
 
-    /// Has the services of the configuration, or those `chosen`, wrap all of them: one text for each.
+    /// Wraps each root key with all configured unseal services, or only with those in `chosen`.
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] if there is no service, or one does not.
-    pub(super) async fn wrapped(
+    /// [`NodeError::Cluster`] if there is no service, or a service fails.
+    pub(super) async fn wrap_all(
         &self,
         chosen: &[String],
     ) -> Result<Vec<WrappedRootKey>, NodeError> {
-        let nobody = KeyHolders::default();
-        let keyring = self.keyring(None, &[], &nobody, Patience::Once).await?;
+        let nobody = KeyShareCollector::default();
+        let keyring = self.keyring(None, &[], &nobody, UnwrapRetry::Once).await?;
         let mut wrapped = Vec::with_capacity(keyring.keys().len());
         for key in keyring.keys() {
             wrapped.push(self.services.wrap(key, chosen).await?);
@@ -216,12 +228,12 @@ impl GivenRootKeys {
         Ok(wrapped)
     }
 
-    /// Looks whether a node could start with them. Gives what is wrong with services although others unwrap the root keys,
-    /// and keys that are not wrapped.
+    /// Checks that a node could start with these root keys. Returns warnings about failing unseal services and about
+    /// keys that are not wrapped.
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] if there is none, or nobody could open one.
+    /// [`NodeError::Cluster`] if there is no root key, or one can't be unwrapped in any way.
     pub(super) async fn check(&self) -> Result<Vec<String>, NodeError> {
         if self.keys.iter().all(|key| key.id().is_none()) {
             return Err(invalid(self.key_path, 1, RootKeyError::Missing));
@@ -229,14 +241,14 @@ impl GivenRootKeys {
         let mut warnings = Vec::new();
         for key in &self.keys {
             match key {
-                Given::Wrapped(wrapped) => {
+                RootKeyLine::Wrapped(wrapped) => {
                     let (can_open, problems) = self.services.test(wrapped).await;
                     if !can_open {
                         return Err(NodeError::Cluster(problems.join("; ")));
                     }
                     warnings.extend(problems);
                 }
-                Given::Plain(key) if !self.services.is_empty() => warnings.push(format!(
+                RootKeyLine::Plain(key) if !self.services.is_empty() => warnings.push(format!(
                     "{}: root key {} is not wrapped, although `cluster.root_key.unseal` names a service; run 'kes \
                      cluster root-key wrap'",
                     self.key_path,
@@ -248,13 +260,13 @@ impl GivenRootKeys {
         Ok(warnings)
     }
 
-    /// What is to be looked after while the node runs.
-    pub(super) fn kept(&self) -> KeptPlace {
+    /// Returns the sources of the root keys, for the periodic check that they would be available at a restart.
+    pub(super) fn restart_source(&self) -> RootKeySource {
         let wrapped = self.keys.iter().filter_map(|key| match key {
-            Given::Wrapped(wrapped) => Some(wrapped.clone()),
+            RootKeyLine::Wrapped(wrapped) => Some(wrapped.clone()),
             _ => None,
         });
-        KeptPlace {
+        RootKeySource {
             file: self.file.clone(),
             wrapped: wrapped.collect(),
             services: self.services.clone(),
@@ -262,55 +274,56 @@ impl GivenRootKeys {
     }
 }
 
-/// What is to be wrapped.
+/// Selects the root keys to wrap.
 #[derive(Clone, Copy)]
-pub enum ToWrap<'a> {
-    /// This one.
+pub enum RootKeySelection<'a> {
+    /// The given root key.
     Key(&'a RootKey),
     /// The root keys of the configuration.
     Configured,
-    /// Those in this file.
+    /// The root keys in the given file.
     In(&'a Path),
 }
 
-/// Has the services that the configuration at `path` names, or only those that are `chosen`, wrap root keys. Must be called on a runtime.
+/// Wraps root keys with the unseal services of the configuration at `path`, or only with those in `chosen`. Must be
+/// called on a runtime.
 ///
 /// # Errors
 ///
-/// [`NodeError`] names what is wrong.
+/// [`NodeError`] if the configuration or a key is invalid, or a service fails.
 pub async fn wrap_root_keys(
     path: &Path,
-    keys: ToWrap<'_>,
+    keys: RootKeySelection<'_>,
     chosen: &[String],
 ) -> Result<Vec<WrappedRootKey>, NodeError> {
     let mut config = config::load(path)?;
     let missing = "the configuration has no section 'cluster'";
     let cluster = config.cluster.as_mut();
     let cluster = cluster.ok_or_else(|| NodeError::Cluster(missing.to_owned()))?;
-    if let ToWrap::In(file) = keys {
-        cluster.root_keys = KeySource::root_keys_in(file);
+    if let RootKeySelection::In(file) = keys {
+        cluster.root_keys = KeySource::root_keys_from_file(file);
     }
-    if let ToWrap::Key(key) = keys {
+    if let RootKeySelection::Key(key) = keys {
         let services = UnsealServices::new(&cluster.unseal)?;
         return Ok(vec![services.wrap(key, chosen).await?]);
     }
-    let wrapped = async { GivenRootKeys::load(cluster)?.wrapped(chosen).await };
+    let wrapped = async { ConfiguredRootKeys::load(cluster)?.wrap_all(chosen).await };
     wrapped.await.map_err(|error| match keys {
-        ToWrap::In(_) => of_flag(&error),
+        RootKeySelection::In(_) => as_key_flag_error(&error),
         _ => error,
     })
 }
 
-/// The only root key in the file at `path`, which is not wrapped.
+/// Reads one plaintext root key from the file at `path`.
 ///
 /// # Errors
 ///
-/// [`NodeError::Cluster`] if there is none, or another.
-pub fn root_key_in(path: &Path) -> Result<RootKey, NodeError> {
-    let given = read(&KeySource::root_keys_in(path));
-    let mut given = given.map_err(|error| of_flag(&error))?;
+/// [`NodeError::Cluster`] if the file doesn't contain exactly one root key, or the key is wrapped.
+pub fn read_root_key_file(path: &Path) -> Result<RootKey, NodeError> {
+    let given = read(&KeySource::root_keys_from_file(path));
+    let mut given = given.map_err(|error| as_key_flag_error(&error))?;
     match (given.pop(), given.is_empty()) {
-        (Some(Given::Plain(key)), true) => Ok(key),
+        (Some(RootKeyLine::Plain(key)), true) => Ok(key),
         _ => Err(NodeError::Cluster(format!(
             "--key: {}: expected one root key that is not wrapped",
             path.display()
@@ -318,19 +331,19 @@ pub fn root_key_in(path: &Path) -> Result<RootKey, NodeError> {
     }
 }
 
-/// An error of a file that is not in the configuration.
-fn of_flag(error: &NodeError) -> NodeError {
+/// Rewrites an error about a root key file to name the flag `--key` instead of the setting.
+fn as_key_flag_error(error: &NodeError) -> NodeError {
     let told = error.to_string();
     NodeError::Cluster(told.replace("cluster.root_key.file", "--key"))
 }
 
-/// The keys of `source` in their order.
-fn read(source: &KeySource) -> Result<Vec<Given>, NodeError> {
+/// Reads and parses the root keys from `source`, preserving their order.
+fn read(source: &KeySource) -> Result<Vec<RootKeyLine>, NodeError> {
     let texts: Vec<SecretString> = source.read()?;
     let numbered = (1..).zip(&texts);
     let keys = numbered.map(|(number, text)| {
-        let key = Given::parse(text.expose());
-        key.map_err(|error| invalid(source.key_path(), number, error))
+        let key = RootKeyLine::parse(text.expose());
+        key.map_err(|error| invalid(source.setting_path(), number, error))
     });
     keys.collect()
 }
@@ -339,40 +352,44 @@ fn invalid(key_path: &str, number: usize, error: impl Display) -> NodeError {
     NodeError::Cluster(format!("{key_path}: root key {number}: {error}"))
 }
 
-/// Where the root keys of a running node are.
+/// Where a running node would get its root keys from at a restart.
 #[derive(Clone)]
-pub(super) struct KeptPlace {
-    /// `None` if they are in the configuration itself, which is not looked at.
+pub(super) struct RootKeySource {
+    /// File with the root keys. `None` if they are in the configuration itself, which is not monitored.
     file: Option<PathBuf>,
-    /// Those that somebody else has to unwrap at the next start.
+    /// Root keys that must be unwrapped at the next start.
     wrapped: Vec<WrappedRootKey>,
     services: UnsealServices,
 }
 
-/// Looks again and again whether the node would find the root keys of its cluster if it started now.
-pub(super) fn keep_watch(raft: RaftHandle, place: Published<KeptPlace>, kept: Arc<KeptRootKeys>) {
+/// Spawns tasks that check periodically whether this node would get the cluster's root keys if it restarted now.
+pub(super) fn monitor_root_keys(
+    raft: RaftHandle,
+    place: Published<RootKeySource>,
+    kept: Arc<RootKeyAvailability>,
+) {
     let (services, seen) = (place.clone(), Arc::clone(&kept));
-    drop(Handle::current().spawn(async move {
+    drop(task::spawn(async move {
         loop {
-            tokio::time::sleep(ROOT_KEY_LOOK_INTERVAL).await;
+            tokio::time::sleep(ROOT_KEY_CHECK_INTERVAL).await;
             let Some(path) = place.load().file.clone() else {
                 continue;
             };
             let place = path.display().to_string();
-            let look = move || found_in(&path);
-            // It ends with the runtime.
-            let Ok(found) = tokio::task::spawn_blocking(look).await else {
+            let look = move || root_key_ids_in_file(&path);
+            // This fails when the runtime shuts down.
+            let Ok(found) = task::spawn_blocking(look).await else {
                 return;
             };
-            raft.with_state(|state| kept.note(state, &place, &found));
+            raft.with_state(|state| kept.record_stored_keys(state, &place, &found));
         }
     }));
-    drop(Handle::current().spawn(test_services(services, seen)));
+    drop(task::spawn(test_services(services, seen)));
 }
 
-/// Has the wrapped keys unwrapped again and again, and at once if there are others.
-async fn test_services(place: Published<KeptPlace>, kept: Arc<KeptRootKeys>) {
-    let mut tested = None::<(Arc<KeptPlace>, Instant)>;
+/// Test-unwraps the wrapped root keys periodically, and right after each reload.
+async fn test_services(place: Published<RootKeySource>, kept: Arc<RootKeyAvailability>) {
+    let mut tested = None::<(Arc<RootKeySource>, Instant)>;
     loop {
         let now = place.load_full();
         let is_due = tested
@@ -385,20 +402,20 @@ async fn test_services(place: Published<KeptPlace>, kept: Arc<KeptRootKeys>) {
                 can_start &= is_open;
                 problems.extend(found);
             }
-            kept.note_services(can_start, &problems);
+            kept.record_unwrap_result(can_start, &problems);
             let pause = match problems.is_empty() {
                 true => UNSEAL_TEST_INTERVAL,
                 false => UNSEAL_TEST_INTERVAL_AFTER_FAILURE,
             };
             tested = Some((now, Instant::now() + pause));
         }
-        tokio::time::sleep(ROOT_KEY_LOOK_INTERVAL).await;
+        tokio::time::sleep(ROOT_KEY_CHECK_INTERVAL).await;
     }
 }
 
-fn found_in(path: &Path) -> Result<Vec<RootKeyId>, String> {
-    match read(&KeySource::root_keys_in(path)) {
-        Ok(given) => Ok(given.iter().filter_map(Given::id).collect()),
+fn root_key_ids_in_file(path: &Path) -> Result<Vec<RootKeyId>, String> {
+    match read(&KeySource::root_keys_from_file(path)) {
+        Ok(given) => Ok(given.iter().filter_map(RootKeyLine::id).collect()),
         Err(NodeError::Config(ConfigError::Cluster { problem, .. })) => {
             let prefix = format!("{}: ", path.display());
             Err(problem.strip_prefix(&prefix).unwrap_or(&problem).to_owned())
@@ -410,24 +427,24 @@ fn found_in(path: &Path) -> Result<Vec<RootKeyId>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::KeyKind;
+    use crate::config::SharedSecretKind;
 
-    fn given(text: &str) -> Result<GivenRootKeys, String> {
+    fn given(text: &str) -> Result<ConfiguredRootKeys, String> {
         let source = KeySource {
-            kind: KeyKind::RootKey,
-            place: KeyPlace::Value(SecretString::new(text.to_owned())),
+            kind: SharedSecretKind::RootKey,
+            place: SharedSecretLocation::Value(SecretString::new(text.to_owned())),
         };
         let keys = read(&source).map_err(|error| error.to_string())?;
-        Ok(GivenRootKeys {
+        Ok(ConfiguredRootKeys {
             keys,
-            key_path: source.key_path(),
+            key_path: source.setting_path(),
             file: None,
             services: UnsealServices::new(&[]).expect("no services"),
         })
     }
 
     #[tokio::test]
-    async fn keys_in_memory_take_the_place_that_names_them() {
+    async fn in_memory_keys_take_the_position_of_their_placeholder() {
         let (old, new) = (RootKey::generate(), RootKey::generate());
         let (old, new) = (old.expect("a root key"), new.expect("a root key"));
         let text = new.to_text();
@@ -449,7 +466,12 @@ mod tests {
         ] {
             let given = given(&line).expect("root keys");
             let keyring = given
-                .keyring(memory, &[], &KeyHolders::default(), Patience::Once)
+                .keyring(
+                    memory,
+                    &[],
+                    &KeyShareCollector::default(),
+                    UnwrapRetry::Once,
+                )
                 .await;
             let keyring = keyring.expect("a keyring");
             let ids: Vec<_> = keyring.keys().iter().map(RootKey::id).collect();
@@ -457,7 +479,7 @@ mod tests {
         }
         let nothing = given("in-memory").expect("a word");
         let nothing = nothing
-            .keyring(None, &[], &KeyHolders::default(), Patience::Once)
+            .keyring(None, &[], &KeyShareCollector::default(), UnwrapRetry::Once)
             .await;
         let error = nothing.err().map(|error| error.to_string());
         assert!(error.is_some_and(|error| error.contains("no root key specified")));
@@ -470,11 +492,21 @@ mod tests {
         let given = given(&wrapped.to_text()).expect("a wrapped key");
         let memory = Keyring::new(vec![key.clone()]).expect("a keyring");
         let keyring = given
-            .keyring(Some(&memory), &[], &KeyHolders::default(), Patience::Once)
+            .keyring(
+                Some(&memory),
+                &[],
+                &KeyShareCollector::default(),
+                UnwrapRetry::Once,
+            )
             .await;
         assert_eq!(keyring.expect("a keyring").preferred().id(), key.id());
         let lost = given
-            .keyring(None, &[], &KeyHolders::default(), Patience::UntilItAnswers)
+            .keyring(
+                None,
+                &[],
+                &KeyShareCollector::default(),
+                UnwrapRetry::UntilSuccess,
+            )
             .await;
         let lost = lost.err().expect("no service").to_string();
         let expected =

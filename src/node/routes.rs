@@ -1,12 +1,12 @@
-//! The routes that a node serves: the sections `api`, `transit` and `aws_kms`.
+//! The routes that a node serves (configuration sections `api`, `transit` and `aws_kms`).
 
 use super::error::NodeError;
 use super::listen::listen_address;
-use crate::api::{AwsSettings, RouteOverride, RouteTable, TransitSettings};
+use crate::api::{AwsSettings, RouteOverride, RouteSettingsTable, TransitSettings};
 use crate::config::Config;
 
-/// The routes, as `config` changes them.
-pub(super) fn table(config: &Config) -> RouteTable {
+/// Builds the route table with the overrides from `config`.
+pub(super) fn table(config: &Config) -> RouteSettingsTable {
     let overrides = config.api.iter().map(|api| RouteOverride {
         path: api.path.clone(),
         skip_auth: api.skip_auth,
@@ -19,10 +19,11 @@ pub(super) fn table(config: &Config) -> RouteTable {
         is_enabled: config.aws_kms.is_enabled,
         clients_key: config.aws_kms.clients_key.clone(),
     };
-    RouteTable::new(&overrides.collect::<Vec<_>>(), transit, aws)
+    RouteSettingsTable::new(&overrides.collect::<Vec<_>>(), transit, aws)
 }
 
-/// For each of the other APIs that are enabled its own address, if it has one.
+/// Yields the listen address of each enabled compatibility API (Vault transit, AWS KMS). Yields `None` for an API that
+/// shares the main port.
 fn addresses(config: &Config) -> impl Iterator<Item = Option<&String>> {
     let transit = config.transit.as_ref();
     let transit = transit.map(|transit| transit.address.as_ref());
@@ -31,11 +32,11 @@ fn addresses(config: &Config) -> impl Iterator<Item = Option<&String>> {
     transit.into_iter().chain(aws_kms)
 }
 
-/// As [`other_addresses`], if a server can listen there.
+/// Validates and returns the [`other_addresses`], on which APIs other than the KES API listen.
 ///
 /// # Errors
 ///
-/// [`NodeError::Address`] if one is no address, or that of the KES API.
+/// [`NodeError::Address`] if an address is invalid, or equals that of the KES API.
 pub(super) fn checked_addresses(config: &Config) -> Result<Vec<String>, NodeError> {
     let others = other_addresses(config);
     for other in &others {
@@ -49,7 +50,7 @@ pub(super) fn checked_addresses(config: &Config) -> Result<Vec<String>, NodeErro
     Ok(others)
 }
 
-/// The addresses that other APIs have for themselves.
+/// Returns the separate listen addresses of the Vault transit and AWS KMS APIs, without duplicates.
 pub(super) fn other_addresses(config: &Config) -> Vec<String> {
     let mut addresses: Vec<String> = addresses(config).flatten().cloned().collect();
     addresses.sort();
@@ -57,21 +58,22 @@ pub(super) fn other_addresses(config: &Config) -> Vec<String> {
     addresses
 }
 
-/// Whether the port of the KES API has something for clients without a certificate.
-pub(super) fn is_main_port_open(config: &Config) -> bool {
+/// Returns whether the main KES API port serves any route to clients without a certificate.
+pub(super) fn main_port_allows_anonymous(config: &Config) -> bool {
     table(config).is_any_open() || addresses(config).any(|address| address.is_none())
 }
 
-/// The paths of the section `api` that no route has. Most lack the slash at the end, or have one too many.
-pub(super) fn without_effect(config: &Config) -> Vec<String> {
+/// Returns a warning for each path in the `api` section that matches no route. The usual cause is a missing or extra
+/// trailing slash.
+pub(super) fn unmatched_path_warnings(config: &Config) -> Vec<String> {
     let paths = config.api.iter().map(|api| api.path.as_str());
-    let unknown = paths.filter(|path| !RouteTable::has(path));
+    let unknown = paths.filter(|path| !RouteSettingsTable::has(path));
     let told = unknown.map(|path| {
         let meant = match path.strip_suffix('/') {
             Some(shorter) => shorter.to_owned(),
             None => format!("{path}/"),
         };
-        let hint = match RouteTable::has(&meant) {
+        let hint = match RouteSettingsTable::has(&meant) {
             true => format!("; did you mean '{meant}'?"),
             false => String::new(),
         };

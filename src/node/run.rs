@@ -1,4 +1,4 @@
-//! A running node: its actors, and what can be done to it as a whole.
+//! A running node: starts its actors, reloads its configuration and shuts it down.
 
 use std::future::ready;
 use std::net::SocketAddr;
@@ -10,35 +10,36 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
+use super::actor_reply::send_with_reply;
 use super::cluster::RunningCluster;
 use super::error::NodeError;
 use super::keystore::{NextKeystore, create_predefined_keys};
 use super::listen::{DEFAULT_ADDRESS, listen_address};
 use super::logs::Telemetry;
 use super::migration::CurrentMigration;
-use super::prepare::Prepared;
+use super::prepare::PreparedConfig;
 use super::sealed::SealedServer;
-use super::tell::tell;
 use super::tls::PreparedTls;
 use super::{audit_log, listen, pulse};
-use crate::api::{self, Api, DrainSignal, RouteTable};
-use crate::audit::actor::AuditSettings;
-use crate::audit::{AuditSink, TrailSettings};
+use crate::api::{self, Api, DrainSignal, RouteSettingsTable};
+use crate::audit::actor::AuditConsoleSettings;
+use crate::audit::{AuditLogSettings, AuditSink};
 use crate::authz::actor::AuthzActor;
-use crate::authz::messages::ReplacePolicies;
+use crate::authz::messages::ReplaceConfiguredPolicies;
 use crate::authz::policy_set::PolicySet;
-use crate::authz::{Authorizer, PolicySource};
+use crate::authz::{Authorizer, ClusterPolicySource};
 use crate::base::clock::Timestamp;
-use crate::base::exit::DeathWatch;
+use crate::base::exit::ActorExitGuard;
 use crate::base::limits::SHUTDOWN_GRACE;
-use crate::base::snapshot::Published;
+use crate::base::published::Published;
+use crate::base::task;
 use crate::cache::KeyCache;
 use crate::cache::actor::KeyCacheActor;
 use crate::cache::messages::ReplaceExpiry;
-use crate::cluster::{InMemoryKeyStore, KeyHolders};
+use crate::cluster::{InMemoryKeyStore, KeyShareCollector};
 use crate::gateway::actor::GatewayActor;
 use crate::gateway::messages::ReplaceStore;
-use crate::gateway::{self, Gateway};
+use crate::gateway::{self, KeystoreHandle};
 use crate::ingress::actor::IngressActor;
 use crate::ingress::listener::Listeners;
 use crate::ingress::messages::{Drain, ReplaceTls};
@@ -46,12 +47,12 @@ use crate::ingress::tls::{TlsState, Validity};
 use crate::telemetry::metrics::{MetricExport, MetricExportSettings, Metrics};
 use crate::telemetry::process::usable_processors;
 
-/// What a node died of.
+/// The failure that forces a node to stop.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Death {
-    /// An actor died. Its name.
+pub enum FatalFailure {
+    /// The actor with this name died.
     Actor(&'static str),
-    /// The disk failed. What it said.
+    /// The storage failed with this error message.
     Storage(String),
 }
 
@@ -59,9 +60,9 @@ pub enum Death {
 pub struct Node {
     address: SocketAddr,
     telemetry: Telemetry,
-    audit_settings: AuditSettings,
-    routes: Published<RouteTable>,
-    gateway: Gateway,
+    audit_settings: AuditConsoleSettings,
+    routes: Published<RouteSettingsTable>,
+    gateway: KeystoreHandle,
     metrics: Arc<Metrics>,
     metric_export: Option<MetricExport>,
     authz: Addr<AuthzActor>,
@@ -69,43 +70,43 @@ pub struct Node {
     cache: KeyCache,
     cache_actor: Addr<KeyCacheActor>,
     ingress: Addr<IngressActor>,
-    /// That of the certificate which the ingress shows.
+    /// Validity period of the certificate that the server presents to clients.
     validity: Published<Validity>,
     draining: DrainSignal,
     deaths: watch::Receiver<Option<&'static str>>,
     audit: AuditSink,
-    trail_settings: Option<TrailSettings>,
+    trail_settings: Option<AuditLogSettings>,
     cluster: Option<RunningCluster>,
-    at_start: AtStart,
+    at_start: StartupSettings,
     migration: CurrentMigration,
 }
 
-fn configured_address(prepared: &Prepared) -> &str {
+fn configured_address(prepared: &PreparedConfig) -> &str {
     prepared.address.as_deref().unwrap_or(DEFAULT_ADDRESS)
 }
 
-/// What a reload does not change.
-struct AtStart {
-    cluster: Option<super::cluster::AtStart>,
-    /// `address`, if the node listens there, and not where the command line says.
+/// Settings that a reload doesn't change.
+struct StartupSettings {
+    cluster: Option<super::cluster::ClusterStartupSettings>,
+    /// The configured `address`, or `None` if the command line overrides it.
     address: Option<String>,
     other_addresses: Vec<String>,
 }
 
-impl AtStart {
-    fn new(prepared: &Prepared, address: SocketAddr) -> Self {
+impl StartupSettings {
+    fn new(prepared: &PreparedConfig, address: SocketAddr) -> Self {
         let configured = configured_address(prepared);
         let is_in_use = listen_address(configured).is_ok_and(|listen| listen == address);
         Self {
-            cluster: prepared.keystore.store.at_start(),
+            cluster: prepared.keystore.store.startup_settings(),
             address: is_in_use.then(|| configured.to_owned()),
             other_addresses: prepared.other_addresses.clone(),
         }
     }
 
-    /// What to tell of a configuration that is taken over.
-    fn warnings(&self, prepared: &Prepared) -> Vec<&'static str> {
-        let cluster = prepared.keystore.store.at_start();
+    /// Returns a warning for each configuration change that requires a restart.
+    fn warnings(&self, prepared: &PreparedConfig) -> Vec<&'static str> {
+        let cluster = prepared.keystore.store.startup_settings();
         let mut warnings = Vec::new();
         if self.cluster.is_some() && cluster.is_some() && self.cluster != cluster {
             warnings.push(
@@ -128,18 +129,18 @@ impl AtStart {
 }
 
 impl Node {
-    /// Binds `address`, creates the predefined keys, starts the actors in the order of their layers
-    /// and serves. Must run on an actix system. The logs look as configured already.
+    /// Binds `address`, creates the predefined keys, starts the actors layer by layer, and begins serving. Must run on
+    /// an actix system. The log settings must already be applied.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] names what is wrong.
+    /// [`NodeError`] if an address can't be bound, or the keystore, the cluster or another component can't start.
     pub async fn start(
-        prepared: Prepared,
+        prepared: PreparedConfig,
         address: SocketAddr,
         telemetry: Telemetry,
     ) -> Result<Self, NodeError> {
-        let at_start = AtStart::new(&prepared, address);
+        let at_start = StartupSettings::new(&prepared, address);
         let traces = telemetry.traces.clone();
         if let Some(settings) = prepared.exports.traces {
             traces.start(settings, &Handle::current())?;
@@ -150,18 +151,18 @@ impl Node {
         let watch = move |actor| death_watch(actor, &death_sender);
         let migration = CurrentMigration::none();
         let (names, creator) = (&prepared.predefined_keys, &prepared.creator);
-        let key_holders = KeyHolders::default();
+        let key_holders = KeyShareCollector::default();
         let keystore = prepared.keystore;
         let holders = key_holders.clone();
         let starting = keystore.start(&migration, names, creator, holders, watch.clone());
         let mut starting = Box::pin(starting);
         let started = tokio::select! {
             started = &mut starting => Some(started?),
-            () = key_holders.until_asked() => None,
+            () = key_holders.until_shares_needed() => None,
         };
-        let audit_settings = AuditSettings::new();
+        let audit_settings = AuditConsoleSettings::new();
         audit_settings.configure(prepared.audit_severity, prepared.format);
-        let metrics = metrics_of(&telemetry, prepared.metric_keys)?;
+        let metrics = create_metrics(&telemetry, prepared.metric_keys)?;
         let console = (telemetry.audit_console.clone(), audit_settings.clone());
         let audit = audit_log::start(console, prepared.audit.clone(), &metrics, &watch)?;
         let routes = Published::new(prepared.routes);
@@ -173,7 +174,7 @@ impl Node {
             }
             None => {
                 let context = |cache: KeyCache, draining| api::Context {
-                    authorizer: of_configuration_alone(&prepared.policies),
+                    authorizer: sealed_authorizer(&prepared.policies),
                     gateway: cache.gateway().clone(),
                     cache,
                     cluster: None,
@@ -203,13 +204,13 @@ impl Node {
             }
             None => None,
         };
-        let gateway = Gateway::new(store, Handle::current());
+        let gateway = KeystoreHandle::new(store, Handle::current());
         let gateway_actor = GatewayActor::new(gateway.clone(), watch("gateway")).start();
         let cache = match &cluster {
             Some(cluster) => cluster.cache(gateway.clone()),
             None => {
                 let cache = KeyCache::new(gateway.clone());
-                keep_memory(&cache);
+                spawn_memory_store_maintenance(&cache);
                 cache
             }
         };
@@ -274,35 +275,36 @@ impl Node {
         })
     }
 
-    /// Where the node listens.
+    /// Returns the address that the node listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Since when the process runs.
+    /// Returns when the process started.
     pub fn started_at(&self) -> Timestamp {
         self.telemetry.started_at
     }
 
-    /// Takes over a configuration as a whole. Where a keystore has them, the predefined keys are created
-    /// first; if that fails, nothing changes. Requests under way go on with what they began with.
+    /// Applies a new configuration as a whole. Requests in flight finish with the old configuration.
+    ///
+    /// A standalone server creates the predefined keys first, and changes nothing if that fails.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if clients would refuse the new certificate, a predefined key cannot be created, or an actor does
-    /// not respond.
-    pub async fn reload(&self, prepared: Prepared) -> Result<(), NodeError> {
+    /// [`NodeError`] if clients would reject the new certificate, a predefined key can't be created, or an actor
+    /// doesn't respond.
+    pub async fn reload(&self, prepared: PreparedConfig) -> Result<(), NodeError> {
         self.check_certificate(&prepared.tls)?;
         let not_taken_over = self.at_start.warnings(&prepared);
         let (current, names) = (self.gateway.store(), &prepared.predefined_keys);
         let kept = prepared
             .keystore
-            .ensure_keys_stay(&*current, &self.migration, names);
+            .ensure_no_keys_lost(&*current, &self.migration, names);
         kept.await?;
         let prints = prepared.keystore.prints;
         let next = prepared
             .keystore
-            .next(&self.migration, self.cluster.as_ref());
+            .prepare_reload(&self.migration, self.cluster.as_ref());
         let NextKeystore {
             store,
             secrets,
@@ -312,39 +314,37 @@ impl Node {
         match (&self.cluster, &secrets) {
             (Some(cluster), Some(secrets)) => {
                 cluster.use_secrets(secrets)?;
-                // Not before: it may be these root keys that this node needs to reach the others.
+                // Create the keys only now, because this node may need the new root keys to reach the other nodes.
                 RunningCluster::create_keys_when_possible(&store, names.clone(), creator.clone());
             }
             _ => create_predefined_keys(&*store, names, creator).await?,
         }
-        let Prepared {
+        let PreparedConfig {
             expiry,
             policies,
             tls,
             ..
         } = prepared;
         let validity = tls.validity().clone();
-        // All are told before the first answer is waited for: none keeps its old setting because
-        // another is slow.
+        // Send all messages before waiting for any reply, so that a slow actor doesn't delay the others.
         let replies = [
-            tell(&self.gateway_actor, "gateway", |reply| ReplaceStore {
+            send_with_reply(&self.gateway_actor, "gateway", |reply| ReplaceStore {
                 store,
                 reply,
             }),
-            tell(&self.cache_actor, "cache", |reply| ReplaceExpiry {
+            send_with_reply(&self.cache_actor, "cache", |reply| ReplaceExpiry {
                 expiry,
                 reply,
             }),
-            tell(&self.authz, "authorization", |reply| ReplacePolicies {
-                policies,
-                reply,
+            send_with_reply(&self.authz, "authorization", |reply| {
+                ReplaceConfiguredPolicies { policies, reply }
             }),
-            tell(&self.ingress, "ingress", |reply| ReplaceTls { tls, reply }),
+            send_with_reply(&self.ingress, "ingress", |reply| ReplaceTls { tls, reply }),
         ];
-        self.migration.follow(migration, prints);
+        self.migration.set_current(migration, prints);
         self.validity.publish(validity);
         self.routes.publish(prepared.routes);
-        self.metrics.count_keys(prepared.metric_keys);
+        self.metrics.set_max_counted_keys(prepared.metric_keys);
         self.telemetry
             .configure(prepared.error_levels, prepared.format);
         self.audit_settings
@@ -362,49 +362,49 @@ impl Node {
             tracing::warn!("changes to 'audit' require a restart");
         }
         for reply in replies {
-            reply?.arrived().await?;
+            reply?.wait().await?;
         }
         Ok(())
     }
 
-    /// Takes over new TLS settings.
+    /// Applies new TLS settings.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if clients would refuse the new certificate, or the ingress does not respond.
+    /// [`NodeError`] if clients would reject the new certificate, or the ingress actor doesn't respond.
     pub async fn reload_tls(&self, prepared: PreparedTls) -> Result<(), NodeError> {
         let tls = prepared.0;
         self.check_certificate(&tls)?;
         let validity = tls.validity().clone();
-        let reply = tell(&self.ingress, "ingress", |reply| ReplaceTls { tls, reply })?;
+        let reply = send_with_reply(&self.ingress, "ingress", |reply| ReplaceTls { tls, reply })?;
         self.validity.publish(validity);
-        reply.arrived().await
+        reply.wait().await
     }
 
-    /// Clients must not be locked out by a certificate that is no longer, or not yet, valid.
+    /// Checks that the new certificate is currently valid, so that switching to it won't lock clients out.
     fn check_certificate(&self, next: &TlsState) -> Result<(), NodeError> {
         let current = self.validity.load();
         Ok(next
             .validity()
-            .check_in_place_of(&current, Timestamp::now())?)
+            .check_can_replace(&current, Timestamp::now())?)
     }
 
-    /// Waits until a part of the node dies. The node must stop then.
-    pub async fn died(&self) -> Death {
+    /// Waits until a component of the node dies. The node must then stop.
+    pub async fn until_fatal_failure(&self) -> FatalFailure {
         let mut deaths = self.deaths.clone();
-        // The actors hold senders: the channel ends only with all of them.
+        // Each actor holds a sender, so the channel closes only when all actors are gone.
         let died = deaths.wait_for(Option::is_some).await;
         let part = died.ok().and_then(|died| *died).unwrap_or("last");
-        // Which of the parts that end with the storage is named is chance.
+        // Prefer reporting a storage failure, because it makes several components die in no fixed order.
         let storage = self
             .cluster
             .as_ref()
             .and_then(RunningCluster::storage_failure);
-        storage.map_or(Death::Actor(part), Death::Storage)
+        storage.map_or(FatalFailure::Actor(part), FatalFailure::Storage)
     }
 
-    /// Takes the node down: no new connections, active requests get their time, then the store is
-    /// closed and the logs are written out.
+    /// Shuts the node down: stops accepting connections, gives active requests time to finish, closes the keystore and
+    /// flushes the logs.
     pub async fn shut_down(self) {
         self.draining.begin();
         let (reply, drained) = oneshot::channel();
@@ -417,7 +417,7 @@ impl Node {
         let closed = gateway::actor::close(&self.gateway_actor, &self.gateway);
         let _ = tokio::time::timeout(SHUTDOWN_GRACE, closed).await;
         if let Some(cluster) = self.cluster {
-            cluster.tell_uses(self.cache.uses()).await;
+            cluster.report_key_uses(self.cache.uses()).await;
             cluster.stop().await;
         }
         let metric_export = async {
@@ -431,17 +431,17 @@ impl Node {
     }
 }
 
-/// Decides by the policies of the configuration, of which the cluster may have more.
-fn of_configuration_alone(policies: &PolicySet) -> Authorizer {
+/// Returns an authorizer for a sealed node. It knows the configured policies, but not the ones stored in the cluster.
+fn sealed_authorizer(policies: &PolicySet) -> Authorizer {
     let authorizer = Authorizer::new(Published::new(policies.clone()));
-    authorizer.follow(UnknownPolicies);
+    authorizer.set_policy_source(SealedPolicyPlaceholder);
     authorizer
 }
 
-/// The policies of a cluster that this node cannot open yet.
-struct UnknownPolicies;
+/// Stands in for the cluster's policies while this node is sealed.
+struct SealedPolicyPlaceholder;
 
-impl PolicySource for UnknownPolicies {
+impl ClusterPolicySource for SealedPolicyPlaceholder {
     fn is_outdated(&self) -> bool {
         true
     }
@@ -451,21 +451,21 @@ impl PolicySource for UnknownPolicies {
     }
 }
 
-/// Has keys in memory rotated and forgotten when their time has come.
-fn keep_memory(cache: &KeyCache) {
+/// If the keystore is in memory, spawns the task that rotates and purges its keys when they are due.
+fn spawn_memory_store_maintenance(cache: &KeyCache) {
     let store = cache.gateway().store();
-    if let Some(memory) = InMemoryKeyStore::of(&*store) {
+    if let Some(memory) = InMemoryKeyStore::downcast(&*store) {
         let (uses, forgets) = (Arc::clone(cache.uses()), cache.clone());
-        let kept = memory.keep_time(uses, move |name: &str| forgets.forget(name));
-        drop(Handle::current().spawn(kept));
+        let kept = memory.run_key_maintenance(uses, move |name: &str| forgets.invalidate(name));
+        drop(task::spawn(kept));
     }
 }
 
-/// The figures of a node that counts the uses of so many keys.
-fn metrics_of(telemetry: &Telemetry, keys: usize) -> Result<Arc<Metrics>, NodeError> {
+/// Creates the node's metrics, with separate usage counters for up to `keys` keys.
+fn create_metrics(telemetry: &Telemetry, keys: usize) -> Result<Arc<Metrics>, NodeError> {
     let metrics = Metrics::new(telemetry.uptime, api::measured_routes())?;
-    metrics.show_spans(telemetry.traces.counters())?;
-    metrics.count_keys(keys);
+    metrics.register_span_counters(telemetry.traces.counters())?;
+    metrics.set_max_counted_keys(keys);
     Ok(Arc::new(metrics))
 }
 
@@ -481,7 +481,7 @@ fn export_metrics(
         settings,
         metrics,
         since,
-        api.snapshots(),
+        api.metrics_snapshot_fn(),
         &runtime,
     )?)
 }
@@ -490,7 +490,7 @@ pub(super) fn serve(
     listeners: Listeners,
     api: Api,
     tls: TlsState,
-    watch: DeathWatch,
+    watch: ActorExitGuard,
 ) -> Result<Addr<IngressActor>, NodeError> {
     let started = IngressActor::start_with(listeners, usable_processors(), api, tls, watch);
     started.map_err(|source| NodeError::System {
@@ -499,10 +499,13 @@ pub(super) fn serve(
     })
 }
 
-fn death_watch(actor: &'static str, deaths: &watch::Sender<Option<&'static str>>) -> DeathWatch {
+fn death_watch(
+    actor: &'static str,
+    deaths: &watch::Sender<Option<&'static str>>,
+) -> ActorExitGuard {
     let deaths = deaths.clone();
-    DeathWatch::new(actor, move |actor| {
-        // The first death is the one to name: others follow from it.
+    ActorExitGuard::new(actor, move |actor| {
+        // Report only the first actor that dies, because later failures are a consequence of it.
         deaths.send_if_modified(|died| died.replace(actor).is_none());
     })
 }

@@ -1,6 +1,6 @@
-//! Threads: one multi-thread runtime for background work, and the actors on the main thread.
+//! Sets up the threads: a multi-thread runtime for background work, and the actors on the main thread.
 //!
-//! The HTTP workers bring threads of their own.
+//! The HTTP workers start their own threads.
 
 use std::future::Future;
 
@@ -8,14 +8,14 @@ use tokio::runtime::Builder;
 
 use super::error::NodeError;
 
-/// Threads of the background runtime: probes, keystore calls, predefined keys.
+/// Number of threads for background work, such as probes, keystore calls and creating predefined keys.
 const BACKGROUND_THREADS: usize = 2;
 
-/// Runs `main` on an actix system over a multi-thread runtime, until it ends.
+/// Runs `main` to completion on an actix system with a multi-thread runtime.
 ///
 /// # Errors
 ///
-/// [`NodeError::System`] if the runtime cannot be built.
+/// [`NodeError::System`] if the runtime can't be built.
 pub fn run_system<T>(main: impl Future<Output = T>) -> Result<T, NodeError> {
     let runtime = Builder::new_multi_thread()
         .worker_threads(BACKGROUND_THREADS)
@@ -33,8 +33,8 @@ pub fn run_system<T>(main: impl Future<Output = T>) -> Result<T, NodeError> {
         None => unreachable!("the runtime is asked for once"),
     });
     let outcome = system.block_on(main);
-    // The process ends now. Dropping the runtime would wait for file operations, which on a volume
-    // that hangs is for ever.
+    // Leak the runtime, since the process is about to exit. Dropping it would wait for file operations, which never
+    // finish on a hung volume.
     std::mem::forget(system);
     Ok(outcome)
 }

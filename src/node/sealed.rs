@@ -1,5 +1,5 @@
-//! A node whose root keys are opened by people: until enough of them have entered their shares, it takes these, tells how it is,
-//! and answers everything else with 503.
+//! The server of a sealed node, which waits for key shares. It accepts shares, reports its status, and responds to all
+//! other requests with 503.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -12,37 +12,40 @@ use tokio::sync::oneshot;
 use super::error::NodeError;
 use super::run::serve;
 use crate::api::{self, Api, DrainSignal};
-use crate::base::exit::DeathWatch;
+use crate::base::exit::ActorExitGuard;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::cache::KeyCache;
-use crate::cluster::KeyHolders;
-use crate::gateway::Gateway;
+use crate::cluster::KeyShareCollector;
+use crate::gateway::KeystoreHandle;
 use crate::ingress::actor::IngressActor;
 use crate::ingress::messages::Drain;
 use crate::ingress::tls::TlsState;
-use crate::keystore::unavailable::not_now;
-use crate::keystore::{KeyStore, Page, StoreDescription, StoreError, StoreFuture};
+use crate::keystore::command::{ChangeOutcome, KeyCommand};
+use crate::keystore::unavailable::cluster_unavailable;
+use crate::keystore::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
 
-/// What a sealed node serves. Ends when it is dropped, or in order with [`Self::stop`].
+/// HTTPS server of a sealed node. Stops when dropped, or gracefully with [`Self::stop`].
 pub(super) struct SealedServer {
     ingress: Addr<IngressActor>,
     draining: DrainSignal,
 }
 
 impl SealedServer {
-    /// Serves at `listener`, to which the node goes on to listen. `context` makes the API of a store, and of who hears that
-    /// the server ends.
+    /// Starts serving on a clone of `listener`, so that the unsealed node can keep using the socket. `context` builds
+    /// the API context from a key cache and the drain signal.
     ///
     /// # Errors
     ///
-    /// [`NodeError::System`] if the socket cannot be used.
+    /// [`NodeError::System`] if the socket can't be used.
     pub(super) fn start(
         listener: &TcpListener,
         tls: TlsState,
-        key_holders: &KeyHolders,
-        watch: DeathWatch,
+        key_holders: &KeyShareCollector,
+        watch: ActorExitGuard,
         context: impl FnOnce(KeyCache, api::Draining) -> api::Context,
     ) -> Result<Self, NodeError> {
         let listener = listener.try_clone().map_err(|source| NodeError::System {
@@ -50,7 +53,7 @@ impl SealedServer {
             source,
         })?;
         let store = SealedKeyStore(key_holders.clone());
-        let gateway = Gateway::new(Arc::new(store), Handle::current());
+        let gateway = KeystoreHandle::new(Arc::new(store), Handle::current());
         let (draining, draining_seen) = api::drain_signal();
         let api = Api::new(context(KeyCache::new(gateway), draining_seen));
         Ok(Self {
@@ -59,7 +62,7 @@ impl SealedServer {
         })
     }
 
-    /// Ends the requests under way, and leaves the clients that come next to the node.
+    /// Drains the requests in flight and stops accepting connections. New clients are then served by the unsealed node.
     pub(super) async fn stop(self) {
         self.draining.begin();
         let (reply, drained) = oneshot::channel();
@@ -69,12 +72,12 @@ impl SealedServer {
     }
 }
 
-/// The keystore of a node that cannot open it.
-struct SealedKeyStore(KeyHolders);
+/// Keystore of a sealed node, which rejects every request as unavailable.
+struct SealedKeyStore(KeyShareCollector);
 
 impl SealedKeyStore {
     fn sealed<T: Send + 'static>(&self) -> StoreFuture<'_, T> {
-        let error = not_now(self.0.sealed());
+        let error = cluster_unavailable(self.0.sealed());
         Box::pin(std::future::ready(Err(error)))
     }
 }
@@ -87,27 +90,19 @@ impl KeyStore for SealedKeyStore {
         }
     }
 
-    fn has_atomic_create(&self) -> bool {
-        true
-    }
-
-    fn ignores_case(&self) -> bool {
-        false
+    fn properties(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees::STRICT
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {
         self.sealed()
     }
 
-    fn create<'a>(&'a self, _: KeyName<'a>, _: SecretBytes) -> StoreFuture<'a, ()> {
+    fn change<'a>(&'a self, _: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
         self.sealed()
     }
 
     fn get<'a>(&'a self, _: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        self.sealed()
-    }
-
-    fn delete<'a>(&'a self, _: KeyName<'a>) -> StoreFuture<'a, ()> {
         self.sealed()
     }
 

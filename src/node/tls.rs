@@ -1,4 +1,4 @@
-//! What clients are shown, and what is asked of them: the section `tls`.
+//! The server certificate and client authentication (configuration section `tls`).
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use super::routes;
 use crate::config::{self, Config};
 use crate::ingress::tls::{ClientAuth, ProxySettings, TlsFiles, TlsState};
 
-/// The part of a configuration that is taken over without a signal.
+/// Loaded TLS settings. They are the only part of the configuration that is reloaded without a signal.
 pub struct PreparedTls(pub(super) TlsState);
 
 impl PreparedTls {
@@ -15,7 +15,7 @@ impl PreparedTls {
     ///
     /// # Errors
     ///
-    /// [`NodeError`] names what is wrong. Nothing has changed then.
+    /// [`NodeError`] if the configuration or a TLS file is invalid. Nothing is changed in that case.
     pub fn load(path: &Path) -> Result<Self, NodeError> {
         settings(&config::load(path)?).map(Self)
     }
@@ -28,9 +28,9 @@ pub(super) fn settings(config: &Config) -> Result<TlsState, NodeError> {
         password: config.tls.password.clone(),
         client_ca: config.tls.ca.clone(),
     };
-    // A route that is open to everybody needs handshakes without a certificate.
+    // Routes without authentication require the handshake to accept clients that have no certificate.
     let clients = ClientAuth {
-        required: !routes::is_main_port_open(config),
+        required: !routes::main_port_allows_anonymous(config),
         verified: config.tls.verify_clients,
         has_open_ports: !routes::other_addresses(config).is_empty(),
     };

@@ -1,38 +1,42 @@
-//! The services that unwrap root keys, and what they are asked for.
+//! Unseal services: external services that wrap and unwrap root keys.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::error::NodeError;
 use super::open_keystore::wrapping_key;
-use crate::base::limits::{UNSEAL_PAUSE_MAX, UNSEAL_PAUSE_MIN, UNSEAL_REMINDER_INTERVAL};
+use crate::base::backoff::with_jitter;
+use crate::base::limits::{UNSEAL_PAUSE_MAX, UNSEAL_PAUSE_MIN};
 use crate::config::ClusterConfig;
 use crate::config::keystore::WrappingKeyConfig;
 use crate::crypto::at_rest::{RootKey, WrappedRootKey};
 use crate::keystore::StoreError;
-use crate::keystore::remote::spread;
 use crate::keystore::wrapping::WrappingKey;
 
-/// Whether somebody waits for a service that does not answer.
+/// How often a node logs again that it is still waiting for an unseal service.
+const UNSEAL_REMINDER_INTERVAL: Duration = Duration::from_secs(5 * 60);
+
+/// Whether to retry when a root key can't be unwrapped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Patience {
-    /// Who starts: there is nothing else to do.
-    UntilItAnswers,
-    /// Who can go on as before, or asks for somebody at a terminal.
+pub(super) enum UnwrapRetry {
+    /// Retry until it succeeds. Used at startup, when the node can do nothing else.
+    UntilSuccess,
+    /// Try once. Used for reloads, which can keep the old configuration, and for interactive commands.
     Once,
 }
 
-/// The services of a configuration, by their names there. Clones are the same.
+/// The configured unseal services by name. Clones share the clients.
 #[derive(Clone)]
 pub(super) struct UnsealServices(Arc<[(String, Box<dyn WrappingKey>)]>);
 
 impl UnsealServices {
-    /// Those of a configuration. Asks nobody yet. Must be called on a runtime.
+    /// Creates the clients of the configured services without contacting them. Must be called on a runtime.
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] names the setting.
+    /// [`NodeError::Cluster`] if a setting is invalid.
     pub(super) fn new(configs: &[(String, WrappingKeyConfig)]) -> Result<Self, NodeError> {
         let services = configs.iter().map(|(name, config)| {
             let section = format!("cluster.root_key.unseal.{name}.{}", config.section());
@@ -43,22 +47,22 @@ impl UnsealServices {
         Ok(Self(services?.into()))
     }
 
-    /// Whether there is none.
+    /// Returns whether no service is configured.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether one of them has wrapped this root key.
-    pub(super) fn know(&self, wrapped: &WrappedRootKey) -> bool {
-        let has_copy = |(name, _): &(String, _)| wrapped.copy_of(name).is_some();
+    /// Returns whether this root key was wrapped by one of the configured unseal services.
+    pub(super) fn has_service_for(&self, wrapped: &WrappedRootKey) -> bool {
+        let has_copy = |(name, _): &(String, _)| wrapped.ciphertext_for(name).is_some();
         self.0.iter().any(has_copy)
     }
 
-    /// Has each service wrap `key`, or only those that are `chosen`, if any are.
+    /// Wraps `key` with the services in `chosen`, or with all services if `chosen` is empty.
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] if there is no such service, or names the first that does not.
+    /// [`NodeError::Cluster`] if no service is configured, a chosen one is unknown, or a service fails.
     pub(super) async fn wrap(
         &self,
         key: &RootKey,
@@ -79,23 +83,26 @@ impl UnsealServices {
             let wrapped = service.wrap(key.expose()).await;
             log_out(&**service).await;
             let wrapped = wrapped.map_err(|error| {
-                NodeError::Cluster(format!("cluster.root_key.unseal.{name}: {}", told(&error)))
+                NodeError::Cluster(format!(
+                    "cluster.root_key.unseal.{name}: {}",
+                    format_service_error(&error)
+                ))
             })?;
             copies.push((name.clone(), wrapped));
         }
         Ok(WrappedRootKey::new(key.id(), copies))
     }
 
-    /// The root key in `wrapped`, from the first service that opens it.
+    /// Unwraps `wrapped` with the first service that succeeds.
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] tells what each service says. Who has patience gets one only if no service could ever open it:
-    /// whatever a service says, somebody may mend it.
+    /// [`NodeError::Cluster`] with the error of each service. `UntilSuccess` keeps retrying instead, because an
+    /// operator may fix the cause. It only fails if no configured service has wrapped the key.
     pub(super) async fn unwrap(
         &self,
         wrapped: &WrappedRootKey,
-        patience: Patience,
+        retry_policy: UnwrapRetry,
     ) -> Result<RootKey, NodeError> {
         let failed = |problem: &str| {
             let id = wrapped.id();
@@ -117,23 +124,23 @@ impl UnsealServices {
                 }
             }
             if problems.is_empty() {
-                return Err(failed(&no_service(wrapped)));
+                return Err(failed(&no_service_message(wrapped)));
             }
             let problem = failed(&problems.join("; "));
-            if patience == Patience::Once {
+            if retry_policy == UnwrapRetry::Once {
                 return Err(problem);
             }
             if told.is_none_or(|told| told.elapsed() >= UNSEAL_REMINDER_INTERVAL) {
                 tracing::error!("{problem}; the node waits, and serves nothing until then");
                 told = Some(Instant::now());
             }
-            sleep(spread(pause, 0.5)).await;
+            sleep(with_jitter(pause, 0.5)).await;
             pause = (pause * 2).min(UNSEAL_PAUSE_MAX);
         }
     }
 
-    /// Has each service unwrap its copy. Gives whether one of them does, or people could with their shares, and what is wrong
-    /// with the others.
+    /// Tries to unwrap a root key with every unseal service. Returns whether a service or key shares can unlock the
+    /// key, along with the errors from any failing services.
     pub(super) async fn test(&self, wrapped: &WrappedRootKey) -> (bool, Vec<String>) {
         let (mut can_open, mut problems) = (wrapped.shares().is_some(), Vec::new());
         for (name, service) in &*self.0 {
@@ -142,7 +149,7 @@ impl UnsealServices {
                 Some(Err(problem)) => {
                     problems.push(format!("root key {}: {problem}", wrapped.id()));
                 }
-                // Services are added before keys are wrapped for them.
+                // Not a problem: a new service is configured before the keys are wrapped with it.
                 None => {}
             }
         }
@@ -150,14 +157,14 @@ impl UnsealServices {
             problems.push(format!(
                 "root key {}: {}",
                 wrapped.id(),
-                no_service(wrapped)
+                no_service_message(wrapped)
             ));
         }
         (can_open, problems)
     }
 }
 
-fn no_service(wrapped: &WrappedRootKey) -> String {
+fn no_service_message(wrapped: &WrappedRootKey) -> String {
     let known: Vec<_> = wrapped.services().collect();
     format!(
         "it was wrapped for '{}', and `cluster.root_key.unseal` has no such service",
@@ -165,8 +172,8 @@ fn no_service(wrapped: &WrappedRootKey) -> String {
     )
 }
 
-/// What the operator has to know of an error. Its section is not the one that the keystore would have.
-fn told(error: &StoreError) -> String {
+/// Formats an unseal service error for the operator, dropping any keystore-specific wording.
+fn format_service_error(error: &StoreError) -> String {
     match error {
         StoreError::Unreachable { source, .. } => format!("service unreachable: {source}"),
         StoreError::Unavailable { source, .. }
@@ -176,31 +183,31 @@ fn told(error: &StoreError) -> String {
     }
 }
 
-/// What the service `name` says of its copy of `wrapped`; `None` if it has none.
+/// Unwraps a root key with the named unseal service. Returns `None` if that service didn't wrap the key.
 async fn unwrap(
     name: &str,
     service: &dyn WrappingKey,
     wrapped: &WrappedRootKey,
 ) -> Option<Result<RootKey, String>> {
-    let unwrapped = service.unwrap(wrapped.copy_of(name)?).await;
+    let unwrapped = service.unwrap(wrapped.ciphertext_for(name)?).await;
     log_out(service).await;
     Some(match unwrapped {
         Ok(key) => wrapped
-            .opened(key.expose())
+            .verify_unwrapped(key.expose())
             .ok_or_else(|| format!("{name}: the service returned another key")),
-        Err(error) => Err(format!("{name}: {}", told(&error))),
+        Err(error) => Err(format!("{name}: {}", format_service_error(&error))),
     })
 }
 
-/// A service is needed once in a long time, and each time proves that the credentials are still good.
+/// Logs out of `service` after each use. Uses are rare, and each new login proves that the credentials still work.
 async fn log_out(service: &dyn WrappingKey) {
-    // A token that is not revoked expires by itself.
+    // Ignore the error: a token that is not revoked expires eventually.
     let _ = service.close().await;
 }
 
-/// The services that are probably nodes of the cluster itself: after a loss of power each would wait for the other. `port` is
-/// where this node serves clients.
-pub(super) fn depends_on_itself(cluster: &ClusterConfig, port: &str) -> Vec<String> {
+/// Returns a warning for each unseal service that seems to be a node of this cluster. After a power failure, such nodes
+/// would wait for each other. `port` is this node's client port.
+pub(super) fn self_dependency_warnings(cluster: &ClusterConfig, port: &str) -> Vec<String> {
     let addresses = cluster.members.iter().map(|(_, address)| address);
     let addresses = addresses.chain([&cluster.advertise]);
     let hosts: Vec<&str> = addresses
@@ -240,7 +247,7 @@ mod tests {
     use crate::config;
 
     #[test]
-    fn a_cluster_that_would_wait_for_itself_is_noticed() {
+    fn an_unseal_service_in_the_same_cluster_causes_a_warning() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("config.yml");
         let warnings = |endpoint: &str| {
@@ -260,7 +267,7 @@ cluster:
             );
             std::fs::write(&path, text).expect("written");
             let config = config::load(&path).expect("a configuration");
-            depends_on_itself(config.cluster.as_ref().expect("a cluster"), "7373")
+            self_dependency_warnings(config.cluster.as_ref().expect("a cluster"), "7373")
         };
         for endpoint in ["https://NODE2.example.org:7373/", "node1.example.org:7373"] {
             let found = warnings(endpoint);

@@ -1,11 +1,11 @@
-//! Whether this process may create files somewhere, found out without a change.
+//! Checks whether this process may create files in a directory, without changing anything.
 
 use std::io;
 use std::path::Path;
 
 use rustix::fs::{Access, access};
 
-/// Fails if no file can be created in `directory`, with the reason that the system would have.
+/// Checks that files can be created in `directory`. Fails with the error that creating a file would cause.
 pub(super) fn check_directory(directory: &Path) -> io::Result<()> {
     match directory.metadata()?.is_dir() {
         true => Ok(access(directory, Access::WRITE_OK | Access::EXEC_OK)?),
@@ -13,7 +13,7 @@ pub(super) fn check_directory(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// The same for a directory that is created if it is not there, with those above it.
+/// Checks that files can be created in `directory`. If it doesn't exist, checks its nearest existing ancestor instead.
 pub(super) fn check_created_directory(directory: &Path) -> io::Result<()> {
     let mut place = directory;
     loop {
@@ -26,7 +26,7 @@ pub(super) fn check_created_directory(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// The directory that `path` is in.
+/// Returns the directory that contains `path`, or `.` if `path` has no parent.
 pub(super) fn parent_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_says_what_the_system_would_say() {
+    fn the_check_fails_with_the_same_error_as_a_real_write() {
         let root = tempfile::tempdir().expect("a directory");
         let place = root.path().join("place");
         let kind = |checked: io::Result<()>| checked.err().map(|error| error.kind());
@@ -53,7 +53,7 @@ mod tests {
 
         std::fs::create_dir(&place).expect("created");
         std::fs::set_permissions(&place, Permissions::from_mode(0o500)).expect("read-only");
-        // The superuser may write there all the same.
+        // The superuser can write to a read-only directory, so compare with a real write.
         let created = kind(std::fs::write(place.join("x"), ""));
         assert_eq!(kind(check_directory(&place)), created);
         assert_eq!(kind(check_created_directory(&below)), created);

@@ -1,11 +1,11 @@
-//! The actor of the replicated store: it is the group commit.
+//! The actor that batches proposals into Raft log entries (group commit).
 //!
-//! While entries are on their way it collects what is proposed; when one is done the collection
-//! becomes the next entry. One fsync on each node then serves many clients. A node that does not lead collects them alike,
-//! and sends them to the leader in one call.
+//! While an entry is in flight, the actor queues new proposals, and they form the next entry. One fsync on each node
+//! thus serves many clients. A follower batches proposals in the same way, and forwards each batch to the leader in one
+//! call.
 //!
-//! Clients that have just been answered often have the next proposal ready. If the next entry did not wait for them, there
-//! would be two groups of clients, and twice as many entries.
+//! Clients that have just received a response often send their next proposal immediately, so the next entry waits
+//! briefly for them. Otherwise the clients would split into two groups and cause twice as many entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,40 +21,49 @@ use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::oneshot;
 use tracing::{Instrument as _, Span};
 
-use super::deposed::until_deposed;
 use super::error::{ClusterError, ProposeError};
-use super::figures::RaftFigures;
-use super::messages::{Committed, Propose, Stop};
+use super::leadership_loss::until_leadership_lost;
+use super::messages::{CommittedBatch, Propose, Stop};
 use super::peers::PeerFuture;
-use crate::base::exit::DeathWatch;
-use crate::base::limits::{
-    BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX, ENTRIES_IN_FLIGHT_MAX, GATHER_AFTER, GATHER_PAUSE,
-    MAILBOX_CAPACITY, PROPOSALS_WAITING_MAX,
-};
+use super::stats::RaftStats;
+use crate::base::exit::ActorExitGuard;
+use crate::base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX, MAILBOX_CAPACITY};
 use crate::machine::{Command, Outcome, Proposal, Reply};
 use crate::storage::{Member, NodeId, TypeConfig};
 
+/// Maximum number of log entries in flight. With one, all proposals that arrive in the meantime form the next entry.
+const ENTRIES_IN_FLIGHT_MAX: usize = 1;
+
+/// How long to wait for another proposal before sending a batch. This equals the timer resolution.
+const GATHER_PAUSE: Duration = Duration::from_millis(1);
+
+/// A batch is only delayed to collect more proposals if the previous batch took longer than this to commit.
+const GATHER_AFTER: Duration = Duration::from_millis(3);
+
+/// Maximum number of proposals queued for a log entry.
+const PROPOSALS_WAITING_MAX: usize = 8 << 10;
+
 type Raft = openraft::Raft<TypeConfig>;
 
-type Forwarding = PeerFuture<'static, Result<Committed, ProposeError>>;
+type ForwardFuture = PeerFuture<'static, Result<CommittedBatch, ProposeError>>;
 
-/// Has another node write a command, which leads, within a time.
-pub(super) type Forward =
-    Arc<dyn Fn((NodeId, Member), Command, Duration) -> Forwarding + Send + Sync>;
+/// Function that forwards a command to the given leader, with a timeout.
+pub(super) type ForwardFn =
+    Arc<dyn Fn((NodeId, Member), Command, Duration) -> ForwardFuture + Send + Sync>;
 
-/// What a caller of the actor holds.
+/// Handle for submitting proposals to the batching actor.
 #[derive(Clone)]
 pub(super) struct Proposer(Addr<RaftStoreActor>);
 
 impl Proposer {
-    /// Hands proposals over, to be written by `leader` if that is another node. Those that are on their way are written
-    /// whether or not the caller waits for the answer.
+    /// Queues `proposals`, to be forwarded to `leader` if another node is the leader. Once in flight, proposals are
+    /// written even if the caller stops waiting.
     pub(super) fn propose(
         &self,
         proposals: Vec<Proposal>,
         leader: Option<(NodeId, Member)>,
         timeout: Duration,
-    ) -> Result<oneshot::Receiver<Result<Committed, ProposeError>>, ClusterError> {
+    ) -> Result<oneshot::Receiver<Result<CommittedBatch, ProposeError>>, ClusterError> {
         let (reply, replied) = oneshot::channel();
         let propose = Propose {
             proposals,
@@ -72,48 +81,48 @@ impl Proposer {
         }
     }
 
-    /// Takes no more proposals, and waits for those under way.
+    /// Stops accepting proposals, and waits for those that are queued or in flight.
     pub(super) async fn stop(&self) {
         let (reply, replied) = oneshot::channel();
         if self.0.try_send(Stop { reply }).is_ok() {
-            // Without an answer the actor is gone, which is what was wanted.
+            // Ignore the error: it means that the actor has already stopped.
             let _ = replied.await;
         }
     }
 }
 
-/// Why the next entry waits.
-struct Gathering {
-    /// With so many proposals it does not wait any more.
+/// Tracks a short delay that collects more proposals before the next batch is sent.
+struct BatchDelay {
+    /// The delay ends once this many proposals are queued.
     expected: usize,
-    /// How many there were when somebody looked last.
+    /// Number of queued proposals at the last check.
     seen: usize,
     until: Instant,
     timer: SpawnHandle,
 }
 
-/// Owns the queue of proposals of one node.
+/// Actor that owns this node's proposal queue.
 pub(crate) struct RaftStoreActor {
     raft: Raft,
-    forward: Forward,
+    forward: ForwardFn,
     waiting: VecDeque<Propose>,
-    /// Proposals of all `waiting`.
+    /// Total number of proposals in `waiting`.
     proposals_waiting: usize,
     entries_in_flight: usize,
-    /// Whom the next entry waits for.
-    gathering: Option<Gathering>,
+    /// Set while the next batch is delayed to collect more proposals.
+    gathering: Option<BatchDelay>,
     stopping: Option<oneshot::Sender<()>>,
-    figures: Arc<RaftFigures>,
-    watch: DeathWatch,
+    figures: Arc<RaftStats>,
+    watch: ActorExitGuard,
 }
 
 impl RaftStoreActor {
-    /// Starts the actor in front of `raft`; `forward` reaches the other nodes.
+    /// Starts the actor that writes proposals to `raft`, or sends them to the leader with `forward`.
     pub(super) fn start_with(
         raft: Raft,
-        forward: Forward,
-        figures: Arc<RaftFigures>,
-        watch: DeathWatch,
+        forward: ForwardFn,
+        figures: Arc<RaftStats>,
+        watch: ActorExitGuard,
     ) -> Proposer {
         let actor = Self {
             raft,
@@ -129,7 +138,8 @@ impl RaftStoreActor {
         Proposer(actor.start())
     }
 
-    /// Sends what is waiting, as long as there may be another entry on its way.
+    /// Sends queued proposals, up to the limit on in-flight log entries. If a stop was requested, completes it once all
+    /// proposals have finished.
     fn pump(&mut self, context: &mut Context<Self>) {
         if let Some(gathering) = &self.gathering {
             if self.proposals_waiting < gathering.expected {
@@ -153,26 +163,28 @@ impl RaftStoreActor {
         }
     }
 
-    /// Waits with the next entry for those that have just been `answered`, as long as they come.
-    fn gather(&mut self, answered: usize, took: Duration, context: &mut Context<Self>) {
+    /// Delays the next batch so that clients that just got a response can submit new proposals. `answered` is the
+    /// number of such clients. The delay ends when proposals stop arriving, and lasts no longer than the previous
+    /// commit (`took`).
+    fn delay_next_batch(&mut self, answered: usize, took: Duration, context: &mut Context<Self>) {
         let expected = (answered + self.proposals_waiting).min(BATCH_PROPOSALS_MAX);
         if expected > self.proposals_waiting.max(1) && took > GATHER_AFTER {
-            self.gathering = Some(Gathering {
+            self.gathering = Some(BatchDelay {
                 expected,
                 seen: self.proposals_waiting,
                 until: Instant::now() + took,
-                timer: Self::look_again(context),
+                timer: Self::schedule_batch_check(context),
             });
         }
     }
 
-    fn look_again(context: &mut Context<Self>) -> SpawnHandle {
+    fn schedule_batch_check(context: &mut Context<Self>) -> SpawnHandle {
         context.run_later(GATHER_PAUSE, |actor, context| {
             let waiting = actor.proposals_waiting;
             match &mut actor.gathering {
                 Some(gathering) if waiting > gathering.seen && Instant::now() < gathering.until => {
                     gathering.seen = waiting;
-                    gathering.timer = Self::look_again(context);
+                    gathering.timer = Self::schedule_batch_check(context);
                 }
                 _ => {
                     actor.gathering = None;
@@ -182,8 +194,8 @@ impl RaftStoreActor {
         })
     }
 
-    /// The oldest waiter. Those before it who were told that it failed are forgotten: if it came true later it would
-    /// surprise them.
+    /// Returns the oldest queued request whose caller is still waiting. Drops older, abandoned requests, because their
+    /// callers don't expect them to take effect.
     fn next_waiting(&mut self) -> Option<&Propose> {
         let is_abandoned = |waiter: &Propose| waiter.reply.is_closed();
         while self.waiting.front().is_some_and(is_abandoned)
@@ -194,21 +206,21 @@ impl RaftStoreActor {
         self.waiting.front()
     }
 
-    /// Tells all who wait for `leader` that it cannot be reached: the next call would take as long to find out.
-    fn give_up(&mut self, leader: NodeId, error: &ClusterError) {
+    /// Fails all requests queued for this leader, because another call would take just as long to fail.
+    fn fail_queued_for(&mut self, leader: NodeId, error: &ClusterError) {
         let waiting = std::mem::take(&mut self.waiting).into_iter();
         let is_lost =
             |waiter: &Propose| waiter.leader.as_ref().is_some_and(|(id, _)| *id == leader);
         let (lost, others): (VecDeque<_>, VecDeque<_>) = waiting.partition(is_lost);
         for waiter in lost {
             self.proposals_waiting -= waiter.proposals.len();
-            // Who has gone does not wait for the answer.
+            // Ignore the error: the caller has stopped waiting.
             let _ = waiter.reply.send(Err(error.clone().into()));
         }
         self.waiting = others;
     }
 
-    /// Makes an entry of the oldest waiters that have the same leader.
+    /// Batches the oldest queued requests for the same leader into one log entry, and sends it.
     fn send(&mut self, context: &mut Context<Self>) {
         let Some(first) = self.next_waiting() else {
             return;
@@ -252,18 +264,22 @@ impl RaftStoreActor {
         let sent = write.into_actor(self);
         context.spawn(sent.map(move |written, actor, context| {
             if let (Some(leader), Err(ProposeError::Cluster(error))) = (leader_id, &written) {
-                actor.give_up(leader, error);
+                actor.fail_queued_for(leader, error);
             }
             distribute(written, replies);
             actor.entries_in_flight -= 1;
-            actor.gather(count, started.elapsed(), context);
+            actor.delay_next_batch(count, started.elapsed(), context);
             actor.pump(context);
         }));
     }
 }
 
-/// Waits for the answer of the node `leader`, as long as that leads.
-async fn forward(raft: Raft, leader: NodeId, call: Forwarding) -> Result<Committed, ProposeError> {
+/// Waits for the response to a forwarded command. Fails with `NotLeader` if `leader` loses leadership first.
+async fn forward(
+    raft: Raft,
+    leader: NodeId,
+    call: ForwardFuture,
+) -> Result<CommittedBatch, ProposeError> {
     let mut metrics = raft.metrics();
     let deposed = metrics.wait_for(|metrics| metrics.current_leader != Some(leader));
     tokio::select! {
@@ -273,18 +289,18 @@ async fn forward(raft: Raft, leader: NodeId, call: Forwarding) -> Result<Committ
     }
 }
 
-async fn write(raft: &Raft, command: Command) -> Result<Committed, ClusterError> {
-    let deposed = until_deposed(raft.metrics());
+async fn write(raft: &Raft, command: Command) -> Result<CommittedBatch, ClusterError> {
+    let deposed = until_leadership_lost(raft.metrics());
     let written = tokio::select! {
         biased;
         written = raft.client_write(command.into()) => written,
-        // Nobody answers for an entry that a snapshot replaced. What became of it tells whoever leads now.
+        // openraft never responds if a Raft snapshot has replaced the entry. Only the new leader knows the outcome.
         () = deposed => return Err(ClusterError::NotLeader),
     };
     match written {
         Ok(response) => {
             let Reply(outcomes) = response.data;
-            Ok(Committed {
+            Ok(CommittedBatch {
                 outcomes,
                 log_id: response.log_id,
             })
@@ -293,17 +309,17 @@ async fn write(raft: &Raft, command: Command) -> Result<Committed, ClusterError>
             Err(ClusterError::NotLeader)
         }
         Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
-            // Only changes of the membership are answered so.
+            // Only membership changes can cause this error.
             Err(ClusterError::Stopped(error.to_string()))
         }
         Err(RaftError::Fatal(error)) => Err(ClusterError::Stopped(error.to_string())),
     }
 }
 
-/// Gives each waiter its share of the outcomes.
+/// Sends each caller the outcomes of its own proposals.
 fn distribute(
-    written: Result<Committed, ProposeError>,
-    replies: Vec<(usize, oneshot::Sender<Result<Committed, ProposeError>>)>,
+    written: Result<CommittedBatch, ProposeError>,
+    replies: Vec<(usize, oneshot::Sender<Result<CommittedBatch, ProposeError>>)>,
 ) {
     let (mut outcomes, log_id) = match written {
         Ok(committed) => (committed.outcomes.into_iter(), committed.log_id),
@@ -317,14 +333,16 @@ fn distribute(
     for (count, reply) in replies {
         let share: Vec<Outcome> = outcomes.by_ref().take(count).collect();
         let answer = if share.len() == count {
-            Ok(Committed {
+            Ok(CommittedBatch {
                 outcomes: share,
                 log_id,
             })
         } else {
-            Err(ProposeError::Garbled("an outcome is missing".to_owned()))
+            Err(ProposeError::InvalidResponse(
+                "an outcome is missing".to_owned(),
+            ))
         };
-        // Who has gone does not wait for the answer.
+        // Ignore the error: the caller has stopped waiting.
         let _ = reply.send(answer);
     }
 }

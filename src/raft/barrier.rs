@@ -1,4 +1,5 @@
-//! Proofs: that a leader still leads, and that a node has applied all that was acknowledged anywhere.
+//! Read barriers: the leader confirms that it is still the leader, and a node waits until it has applied everything
+//! that the leader has committed.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -7,19 +8,20 @@ use openraft::error::{CheckIsLeaderError, RaftError};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::contradiction::RefusedLeader;
 use super::error::ClusterError;
 use super::handle::Raft;
-use super::peers::Peers;
-use super::retry::Patience;
-use super::rounds::Rounds;
-use super::view::{ClusterView, Contact};
+use super::log_divergence::LeaderRejectionTracker;
+use super::peers::PeerClient;
+use super::query_batcher::QueryBatcher;
+use super::retry::LeaderRetryPolicy;
+use super::view::{ClusterView, QuorumContactTracker};
 use crate::base::limits::{BARRIER_TIMEOUT, READ_INDEX_TIMEOUT};
+use crate::base::task;
 use crate::storage::{DbError, LogId, StorageHandle};
 
-/// Starts the rounds in which a leader proves that it leads: one heartbeat to a quorum each.
-pub(super) fn leadership_rounds(runtime: &Handle, raft: Raft) -> Rounds<Option<LogId>> {
-    Rounds::start(runtime, move || {
+/// Starts the task that confirms that this node is still the leader. Each round sends one heartbeat to a quorum.
+pub(super) fn leadership_rounds(runtime: &Handle, raft: Raft) -> QueryBatcher<Option<LogId>> {
+    QueryBatcher::start(runtime, move || {
         let raft = raft.clone();
         async move {
             match tokio::time::timeout(READ_INDEX_TIMEOUT, raft.get_read_log_id()).await {
@@ -36,22 +38,22 @@ pub(super) fn leadership_rounds(runtime: &Handle, raft: Raft) -> Rounds<Option<L
     })
 }
 
-/// How often a node that was just started looks whether its leader is confirmed.
+/// How often a newly started node checks whether it has verified its leader's log.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(2);
 
-/// How far the parts of this node have come that keep copies of the applied state.
+/// Tracks how far the key cache and the active policies have caught up with the Raft log.
 #[derive(Default)]
-pub(super) struct Copies {
-    /// Index of the last log entry whose changes the cached keys follow.
+pub(super) struct CacheCatchUpTracker {
+    /// Index of the last log entry that the key cache reflects.
     pub(super) keys: OnceLock<watch::Receiver<u64>>,
-    /// Revision of the policies in force.
+    /// Revision of the active policies.
     pub(super) policies: OnceLock<watch::Receiver<u64>>,
 }
 
-impl Copies {
-    /// Waits until the cached keys and the policies in force are as new as the state at `index` and `revision`. Returns false if
-    /// one of them will never be.
-    async fn follow(&self, index: u64, revision: u64) -> bool {
+impl CacheCatchUpTracker {
+    /// Waits until the key cache has caught up to log entry `index` and the active policies to `revision`. Returns
+    /// false if either has stopped updating.
+    async fn until_caught_up(&self, index: u64, revision: u64) -> bool {
         for (copy, wanted) in [(&self.keys, index), (&self.policies, revision)] {
             let Some(mut copy) = copy.get().cloned() else {
                 continue;
@@ -64,40 +66,41 @@ impl Copies {
     }
 }
 
-/// What a barrier needs.
+/// The components that a read barrier uses.
 #[derive(Clone)]
 pub(super) struct BarrierParts {
-    pub(super) leadership: Rounds<Option<LogId>>,
-    pub(super) peers: Arc<dyn Peers>,
+    pub(super) leadership: QueryBatcher<Option<LogId>>,
+    pub(super) peers: Arc<dyn PeerClient>,
     pub(super) view: watch::Receiver<Arc<ClusterView>>,
     pub(super) storage: StorageHandle,
-    pub(super) contact: Arc<Contact>,
-    pub(super) copies: Arc<Copies>,
-    pub(super) refused: Arc<RefusedLeader>,
-    pub(super) patience: Patience,
+    pub(super) contact: Arc<QuorumContactTracker>,
+    pub(super) copies: Arc<CacheCatchUpTracker>,
+    pub(super) refused: Arc<LeaderRejectionTracker>,
+    pub(super) retry_policy: LeaderRetryPolicy,
 }
 
-/// Starts the rounds of this node's read barriers.
-pub(super) fn barrier_rounds(runtime: &Handle, parts: BarrierParts) -> Rounds<()> {
-    Rounds::start(runtime, move || {
+/// Starts the task that runs this node's read barriers. Concurrent callers share a round.
+pub(super) fn barrier_rounds(runtime: &Handle, parts: BarrierParts) -> QueryBatcher<()> {
+    QueryBatcher::start(runtime, move || {
         let parts = parts.clone();
-        async move { parts.pass().await }
+        async move { parts.run_barrier().await }
     })
 }
 
 impl BarrierParts {
-    async fn pass(&self) -> Result<(), ClusterError> {
+    async fn run_barrier(&self) -> Result<(), ClusterError> {
         self.refused.check()?;
         let deadline = Instant::now() + BARRIER_TIMEOUT;
-        let began = self.contact.now();
+        let (began, applied) = (self.contact.now(), self.storage.applied().load().index());
         let read_index = loop {
             match self.read_index().await {
                 Ok(read_index) => break read_index,
-                Err(error) => self.patience.until_due(error, deadline).await?,
+                Err(error) => self.retry_policy.wait_before_retry(error, deadline).await?,
             }
         };
-        self.patience.answered();
+        self.retry_policy.reset_failures();
         if let Some(log_id) = read_index {
+            check_leader_not_behind(applied, log_id.index)?;
             until_applied(&self.storage, log_id.index, deadline).await?;
         }
         self.until_confirmed(deadline).await?;
@@ -105,27 +108,29 @@ impl BarrierParts {
         Ok(())
     }
 
-    /// Ends a gap in the contact: this node has everything that was committed at the time `began`. The contact counts when the
-    /// cached keys and the policies in force follow. Otherwise a deleted key could be used because the state is up to date.
+    /// Records that this node is in touch with the leader again after an interruption. The node now has everything that
+    /// was committed at time `began`.
+    ///
+    /// This is recorded only once the key cache and the policies have caught up. Otherwise the node would count as up
+    /// to date while it still served a deleted key.
     fn confirm_contact(&self, began: Duration) {
         if self.contact.is_continuous() {
             return;
         }
         let (index, revision) = {
             let applied = self.storage.applied().load();
-            let index = applied.last_applied.map_or(0, |log_id| log_id.index);
-            (index, applied.policies.revision())
+            (applied.index(), applied.policies.revision())
         };
         let (contact, copies) = (Arc::clone(&self.contact), Arc::clone(&self.copies));
-        drop(tokio::spawn(async move {
-            if copies.follow(index, revision).await {
-                contact.note(contact.now().saturating_sub(began));
+        drop(task::spawn(async move {
+            if copies.until_caught_up(index, revision).await {
+                contact.record_confirmed(contact.now().saturating_sub(began));
             }
         }));
     }
 
-    /// Waits until it is known that the leader has all that is committed here. After a start that takes some
-    /// messages, and until then what is here may be another cluster's past.
+    /// Waits until the leader is known to have all entries that this node has committed. This takes a few messages
+    /// after startup. Until then, the local state may have diverged from the cluster's history.
     async fn until_confirmed(&self, deadline: Instant) -> Result<(), ClusterError> {
         while !self.view.borrow().is_leader() && self.contact.age().is_none() {
             if Instant::now() + CONFIRM_PAUSE > deadline {
@@ -147,7 +152,22 @@ impl BarrierParts {
     }
 }
 
-/// Waits until this node has applied the entry at `index`, but not beyond `deadline`.
+/// Checks that the leader's commit index is not behind the index that this node had applied before the request.
+///
+/// Raft guarantees this, unless the leader runs on an older copy of its data directory. The leader's indexes then refer
+/// to different entries, so waiting for an index proves nothing. This node rejects such a leader at its first
+/// heartbeat, but the response to a request can arrive earlier.
+pub(super) fn check_leader_not_behind(applied: u64, committed: u64) -> Result<(), ClusterError> {
+    if committed >= applied {
+        return Ok(());
+    }
+    Err(ClusterError::Contradicted(format!(
+        "this node has applied log entry {applied}, but the leader has committed only the entries up to \
+         {committed}: the data directory of one of the two nodes is an older copy"
+    )))
+}
+
+/// Waits until this node has applied the entry at `index`. Fails at `deadline`.
 pub(super) async fn until_applied(
     storage: &StorageHandle,
     index: u64,
@@ -169,22 +189,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_state_is_followed_when_keys_and_policies_are() {
-        let copies = Copies::default();
-        assert!(copies.follow(7, 3).await, "nobody has copies");
+    async fn catching_up_waits_for_both_keys_and_policies() {
+        let copies = CacheCatchUpTracker::default();
+        assert!(copies.until_caught_up(7, 3).await, "nobody has copies");
         let (keys, policies) = (watch::Sender::new(6), watch::Sender::new(2));
         copies.keys.set(keys.subscribe()).expect("the first");
         copies
             .policies
             .set(policies.subscribe())
             .expect("the first");
-        let mut followed = std::pin::pin!(copies.follow(7, 3));
+        let mut followed = std::pin::pin!(copies.until_caught_up(7, 3));
         for copy in [&keys, &policies] {
             assert!(followed.as_mut().now_or_never().is_none());
             copy.send_modify(|reached| *reached += 1);
         }
         assert!(followed.await);
         drop(keys);
-        assert!(!copies.follow(8, 3).await, "its end");
+        assert!(!copies.until_caught_up(8, 3).await, "its end");
     }
 }

@@ -1,14 +1,13 @@
-//! How a cluster begins: without a command, and never twice.
+//! Bootstraps a cluster automatically, and ensures that this happens only once.
 //!
-//! Every disk draws a random node id, so a node that lost its disk is a stranger to its cluster. A
-//! fresh node asks all founders who they are. Only if *all* of them answer and are fresh does the
-//! one with the smallest name found the cluster, with exactly the node ids that answered. One
-//! founder that has data, or does not answer, is reason enough not to: it may be the one that
-//! remembers. So a second cluster could arise only after the disks of all founders are lost, when
-//! there is nothing left to contradict.
+//! Each data directory gets a random node ID, so a node that lost its disk is unknown to its cluster. A fresh node (one
+//! without data) queries all founders, the initial members in the configuration. If *all* of them respond and are
+//! fresh, the founder with the smallest name bootstraps the cluster with their node IDs. A single founder that has data
+//! or doesn't respond prevents this, because it may hold an existing cluster. A second cluster can thus only arise
+//! after all founders have lost their disks, when nothing is left to conflict with.
 //!
-//! A founder that crashes half-way either has not written the membership, and begins again, or has,
-//! and goes on as any member.
+//! If a founder crashes during the bootstrap, it either has not written the membership and starts over, or has written
+//! it and continues like any member.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,108 +18,112 @@ use openraft::error::{InitializeError, RaftError};
 
 use super::error::ClusterError;
 use super::handle::Raft;
-use super::levels::Support;
-use super::peers::{Description, Peers};
+use super::levels::LevelSupport;
+use super::peers::{NodeDescription, PeerClient};
 use super::settings::Settings;
-use crate::base::limits::{BOOTSTRAP_PAUSE, DESCRIBE_TIMEOUT};
-use crate::base::snapshot::Published;
+use crate::base::limits::DESCRIBE_TIMEOUT;
+use crate::base::published::Published;
 use crate::crypto::at_rest::RootKeyId;
 use crate::storage::{Member, NodeId};
 
-/// How often the same must keep a node waiting before it is told.
-const ROUNDS_UNTIL_TOLD: u32 = 4;
+/// Pause between two attempts to query the initial members.
+const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(500);
 
-/// The same for a cluster that this node is no member of: the founder knows of a new one before the others do.
-const ROUNDS_UNTIL_LEFT_OUT: u32 = 20;
+/// Number of consecutive query rounds that must be blocked for the same reason before that reason is reported.
+const ROUNDS_UNTIL_REPORT: u32 = 4;
 
-/// What keeps a fresh node waiting. The texts tell an operator what to do.
+/// Number of query rounds before reporting that a cluster exists without this node. The value is generous, because the
+/// bootstrapping node learns of a new cluster before the other nodes do.
+const ROUNDS_UNTIL_NOT_MEMBER_REPORT: u32 = 20;
+
+/// Reason why a node without data is not a member yet. The messages tell the operator what to do.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(super) enum Waiting {
-    /// It is not among the founders.
+pub(super) enum BootstrapWaitReason {
+    /// This node is not configured as an initial member.
     #[error(
         "this node is not a cluster member and not listed in `cluster.members`; add it with \
          `kes cluster join {name} {address}`"
     )]
     NotAFounder {
-        /// Its name.
+        /// This node's name.
         name: String,
-        /// Its address.
+        /// This node's cluster address.
         address: String,
     },
-    /// Founders do not answer.
+    /// Some initial members don't respond.
     #[error(
         "waiting for {}: the cluster is bootstrapped once all initial members are reachable",
-        .0.iter().map(Missing::to_string).collect::<Vec<_>>().join(", ")
+        .0.iter().map(UnreachableFounder::to_string).collect::<Vec<_>>().join(", ")
     )]
-    ForFounders(Vec<Missing>),
-    /// There is a cluster already.
+    ForFounders(Vec<UnreachableFounder>),
+    /// A cluster already exists.
     #[error(
         "{member} already belongs to a cluster, but the data directory of this node is empty; if \
          this node lost its disk, remove the old member with `kes cluster remove {name}`, then add \
          this node again with `kes cluster join {name} {address}`"
     )]
     ClusterExists {
-        /// The founder that belongs to one.
+        /// Name of the initial member that already belongs to a cluster.
         member: String,
         /// This node's name.
         name: String,
-        /// This node's address.
+        /// This node's cluster address.
         address: String,
     },
-    /// Another founder goes first.
+    /// This node is waiting for the named member to bootstrap the cluster.
     #[error("waiting for {0} to bootstrap the cluster")]
     ForFounder(String),
-    /// A founder could not read what the cluster writes.
+    /// An initial member lacks the root key that the cluster would use.
     #[error(
         "{node} does not have root key {key}; `cluster.root_key` must be the same on all nodes"
     )]
     OtherRootKey {
-        /// Its name.
+        /// Name of the member that lacks the root key.
         node: String,
-        /// The root key of this node.
+        /// ID of this node's preferred root key.
         key: RootKeyId,
     },
-    /// A founder is not who it should be.
+    /// The node at an initial member's address reports a different name than the configured one.
     #[error(
         "the node at {address} is named '{found}', expected '{wanted}'; check `cluster.members`"
     )]
     WrongName {
-        /// Where it answered.
+        /// Address at which the node responded.
         address: String,
-        /// Its name in `cluster.members`.
+        /// Name configured in `cluster.members`.
         wanted: String,
-        /// The name it gave.
+        /// Name that the node reported.
         found: String,
     },
 }
 
-impl Waiting {
-    fn rounds_until_told(&self) -> u32 {
+impl BootstrapWaitReason {
+    fn rounds_until_report(&self) -> u32 {
         match self {
-            Self::ClusterExists { .. } => ROUNDS_UNTIL_LEFT_OUT,
-            _ => ROUNDS_UNTIL_TOLD,
+            Self::ClusterExists { .. } => ROUNDS_UNTIL_NOT_MEMBER_REPORT,
+            _ => ROUNDS_UNTIL_REPORT,
         }
     }
 }
 
-/// A founder that is not there.
+/// An initial cluster member that doesn't respond.
 #[derive(Clone, Debug)]
-pub(super) struct Missing {
+pub(super) struct UnreachableFounder {
     name: String,
-    /// Why it does not answer, if that is known.
+    /// Why the member doesn't respond, if known.
     reason: Option<String>,
 }
 
-/// The same is missing, although the text of the reason changes with the time.
-impl PartialEq for Missing {
+/// Compares only the names, because the error text changes over time.
+impl PartialEq for UnreachableFounder {
     fn eq(&self, other: &Self) -> bool {
         self.name == other.name
     }
 }
 
-impl Eq for Missing {}
+impl Eq for UnreachableFounder {}
 
-impl fmt::Display for Missing {
+impl fmt::Display for UnreachableFounder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.reason {
             Some(reason) => write!(f, "{} ({reason})", self.name),
@@ -129,47 +132,47 @@ impl fmt::Display for Missing {
     }
 }
 
-/// What a founder answers: its name, its address, and the answer, or why there is none.
-type Asked = (String, String, Result<Description, String>);
+/// An initial member's name, address, and response or error message.
+type FounderResponse = (String, String, Result<NodeDescription, String>);
 
-/// What to do next, given what the founders answered. Pure.
+/// What a node without data does next, based on the initial members' responses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Step {
     Found(BTreeMap<NodeId, Member>),
-    Wait(Waiting),
+    Wait(BootstrapWaitReason),
 }
 
-/// Founds the cluster, or waits until this node is part of one. `tell` hears what is waited for,
-/// whenever that changes.
+/// Bootstraps the cluster, or waits until this node has become a member. If the wait lasts several rounds, each reason
+/// for it is reported once through `tell`.
 ///
 /// # Errors
 ///
-/// [`ClusterError::Stopped`] if consensus has stopped.
+/// [`ClusterError::Stopped`] if Raft has stopped.
 pub(super) async fn until_member(
     raft: &Raft,
     own: (NodeId, &Member),
     root_keys: &Published<Vec<RootKeyId>>,
     settings: &Settings,
-    peers: &Arc<dyn Peers>,
-    tell: impl Fn(&Waiting),
+    peers: &Arc<dyn PeerClient>,
+    tell: impl Fn(&BootstrapWaitReason),
 ) -> Result<(), ClusterError> {
     let mut last = None;
     let mut rounds = 0;
     while !is_initialized(raft).await? {
-        let answers = ask_founders(settings, own, root_keys, peers).await;
+        let answers = query_founders(settings, own, root_keys, peers).await;
         match decide(settings, own.0, &answers) {
             Step::Found(members) => match raft.initialize(members).await {
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Ok(()),
                 Err(error) => return Err(ClusterError::Stopped(error.to_string())),
             },
             Step::Wait(waiting) => {
-                // What passes by itself within seconds, as in every ordinary start, is no news.
+                // Don't report a wait that ends within seconds, as in every normal start.
                 rounds = if last.as_ref() == Some(&waiting) {
                     rounds + 1
                 } else {
                     1
                 };
-                if rounds == waiting.rounds_until_told() {
+                if rounds == waiting.rounds_until_report() {
                     tell(&waiting);
                 }
                 last = Some(waiting);
@@ -186,23 +189,23 @@ async fn is_initialized(raft: &Raft) -> Result<bool, ClusterError> {
         .map_err(|error| ClusterError::Stopped(error.to_string()))
 }
 
-/// Somebody may have made this node a member meanwhile.
+/// Sleeps for `at_most`, but wakes up when the Raft state changes, because another node may have added this one.
 async fn until_changed(raft: &Raft, at_most: Duration) {
     let mut metrics = raft.metrics();
     metrics.mark_unchanged();
     let _ = tokio::time::timeout(at_most, metrics.changed()).await;
 }
 
-/// What each founder answers.
-async fn ask_founders(
+/// Queries all initial members concurrently. This node's own response is built locally.
+async fn query_founders(
     settings: &Settings,
     (own_id, own): (NodeId, &Member),
     root_keys: &Published<Vec<RootKeyId>>,
-    peers: &Arc<dyn Peers>,
-) -> Vec<Asked> {
+    peers: &Arc<dyn PeerClient>,
+) -> Vec<FounderResponse> {
     let asked = settings.founders.iter().map(|(name, address)| async move {
         if *name == settings.name {
-            let own = Description {
+            let own = NodeDescription {
                 id: own_id,
                 member: own.clone(),
                 is_fresh: true,
@@ -210,7 +213,7 @@ async fn ask_founders(
                 used_root_keys: Vec::new(),
                 is_disk_full: false,
                 can_migrate: false,
-                support: Support::default(),
+                support: LevelSupport::default(),
                 applied: None,
                 version: String::new(),
                 phase: String::new(),
@@ -222,7 +225,7 @@ async fn ask_founders(
         }
         let answer = peers.describe(address, DESCRIBE_TIMEOUT).await;
         let answer = answer.map_err(|error| match error {
-            // It leads nobody yet.
+            // Omit "the leader cannot be reached" from the message, because there is no leader yet.
             ClusterError::LeaderUnreachable(reason) => reason,
             error => error.to_string(),
         });
@@ -231,38 +234,38 @@ async fn ask_founders(
     futures_util::future::join_all(asked).await
 }
 
-fn decide(settings: &Settings, own_id: NodeId, answers: &[Asked]) -> Step {
+fn decide(settings: &Settings, own_id: NodeId, answers: &[FounderResponse]) -> Step {
     let (name, address) = (settings.name.clone(), settings.cluster_address.clone());
-    // A cluster that exists decides everything, whoever else is missing.
+    // An existing cluster takes precedence, even if other initial members don't respond.
     let exists = answers
         .iter()
         .find(|(_, _, answer)| answer.as_ref().is_ok_and(|answer| !answer.is_fresh));
     if let Some((member, _, _)) = exists {
-        return Step::Wait(Waiting::ClusterExists {
+        return Step::Wait(BootstrapWaitReason::ClusterExists {
             member: member.clone(),
             name,
             address,
         });
     }
     if !answers.iter().any(|(founder, _, _)| *founder == name) {
-        return Step::Wait(Waiting::NotAFounder { name, address });
+        return Step::Wait(BootstrapWaitReason::NotAFounder { name, address });
     }
     let missing = answers.iter().filter_map(|(name, _, answer)| {
         let reason = answer.as_ref().err()?;
-        Some(Missing {
+        Some(UnreachableFounder {
             name: name.clone(),
             reason: Some(reason.clone()),
         })
     });
-    let missing: Vec<Missing> = missing.collect();
+    let missing: Vec<UnreachableFounder> = missing.collect();
     if !missing.is_empty() {
-        return Step::Wait(Waiting::ForFounders(missing));
+        return Step::Wait(BootstrapWaitReason::ForFounders(missing));
     }
     let mut members = BTreeMap::new();
     for (wanted, address, answer) in answers {
         let Ok(answer) = answer else { continue };
         if answer.member.name != *wanted {
-            return Step::Wait(Waiting::WrongName {
+            return Step::Wait(BootstrapWaitReason::WrongName {
                 address: address.clone(),
                 wanted: wanted.clone(),
                 found: answer.member.name.clone(),
@@ -270,36 +273,40 @@ fn decide(settings: &Settings, own_id: NodeId, answers: &[Asked]) -> Step {
         }
         members.insert(answer.id, answer.member.clone());
     }
-    // Two names at one address would make a smaller cluster than configured.
+    // Two names for the same node would make the cluster smaller than configured.
     if members.len() != answers.len() || !members.contains_key(&own_id) {
-        let all = answers.iter().map(|(name, _, _)| Missing {
+        let all = answers.iter().map(|(name, _, _)| UnreachableFounder {
             name: name.clone(),
             reason: None,
         });
-        return Step::Wait(Waiting::ForFounders(all.collect()));
+        return Step::Wait(BootstrapWaitReason::ForFounders(all.collect()));
     }
-    if let Some(waiting) = other_root_key(own_id, answers) {
+    if let Some(waiting) = find_root_key_mismatch(own_id, answers) {
         return Step::Wait(waiting);
     }
     match answers.iter().map(|(founder, _, _)| founder).min() {
         Some(first) if *first == name => Step::Found(members),
-        Some(first) => Step::Wait(Waiting::ForFounder(first.clone())),
-        None => Step::Wait(Waiting::NotAFounder { name, address }),
+        Some(first) => Step::Wait(BootstrapWaitReason::ForFounder(first.clone())),
+        None => Step::Wait(BootstrapWaitReason::NotAFounder { name, address }),
     }
 }
 
-/// The founder that lacks the root key with which this node would found the cluster. One that names none at all is of a release that
-/// does not tell.
-fn other_root_key(own_id: NodeId, answers: &[Asked]) -> Option<Waiting> {
+/// Looks for an initial member that lacks the root key that this node would bootstrap the cluster with. Members that
+/// list no root keys are skipped, because older releases don't report them.
+fn find_root_key_mismatch(
+    own_id: NodeId,
+    answers: &[FounderResponse],
+) -> Option<BootstrapWaitReason> {
     let answers = answers
         .iter()
         .filter_map(|(_, _, answer)| answer.as_ref().ok());
     let own = answers.clone().find(|answer| answer.id == own_id)?;
     let key = *own.root_keys.first()?;
-    let lacks =
-        |answer: &&Description| !answer.root_keys.is_empty() && !answer.root_keys.contains(&key);
+    let lacks = |answer: &&NodeDescription| {
+        !answer.root_keys.is_empty() && !answer.root_keys.contains(&key)
+    };
     let other = answers.clone().find(lacks)?;
-    Some(Waiting::OtherRootKey {
+    Some(BootstrapWaitReason::OtherRootKey {
         node: other.member.name.clone(),
         key,
     })
@@ -325,8 +332,8 @@ mod tests {
         }
     }
 
-    fn answer(name: &str, id: NodeId, is_fresh: bool) -> Asked {
-        let description = Description {
+    fn founder_response(name: &str, id: NodeId, is_fresh: bool) -> FounderResponse {
+        let description = NodeDescription {
             id,
             member: Member {
                 name: name.to_owned(),
@@ -337,7 +344,7 @@ mod tests {
             used_root_keys: Vec::new(),
             is_disk_full: false,
             can_migrate: false,
-            support: Support::default(),
+            support: LevelSupport::default(),
             applied: None,
             version: String::new(),
             phase: String::new(),
@@ -348,17 +355,17 @@ mod tests {
         (name.to_owned(), format!("{name}:1"), Ok(description))
     }
 
-    fn silent(name: &str) -> Asked {
+    fn silent(name: &str) -> FounderResponse {
         let reason = "it has another root key".to_owned();
         (name.to_owned(), format!("{name}:1"), Err(reason))
     }
 
     #[test]
-    fn nodes_with_different_root_keys_found_nothing() {
+    fn nodes_with_different_root_keys_do_not_bootstrap() {
         let with = |name, id, keys: &[u8]| {
-            let (name, address, answer) = answer(name, id, true);
+            let (name, address, answer) = founder_response(name, id, true);
             let root_keys = keys.iter().map(|byte| RootKeyId([*byte; 8])).collect();
-            let answer = answer.map(|answer| Description {
+            let answer = answer.map(|answer| NodeDescription {
                 root_keys,
                 ..answer
             });
@@ -372,7 +379,7 @@ mod tests {
             ];
             decide(&settings("a"), 7, &all)
         };
-        let other = Step::Wait(Waiting::OtherRootKey {
+        let other = Step::Wait(BootstrapWaitReason::OtherRootKey {
             node: "b".to_owned(),
             key: RootKeyId([1; 8]),
         });
@@ -384,40 +391,48 @@ mod tests {
     #[test]
     fn the_first_founder_founds_when_all_are_fresh() {
         let all = [
-            answer("a", 7, true),
-            answer("b", 8, true),
-            answer("c", 9, true),
+            founder_response("a", 7, true),
+            founder_response("b", 8, true),
+            founder_response("c", 9, true),
         ];
         let Step::Found(members) = decide(&settings("a"), 7, &all) else {
             panic!("the cluster can be founded");
         };
         assert_eq!(members.into_keys().collect::<Vec<_>>(), [7, 8, 9]);
-        let waiting = Step::Wait(Waiting::ForFounder("a".to_owned()));
+        let waiting = Step::Wait(BootstrapWaitReason::ForFounder("a".to_owned()));
         assert_eq!(decide(&settings("b"), 8, &all), waiting);
     }
 
     #[test]
-    fn nobody_founds_while_one_is_silent_or_has_data() {
+    fn no_bootstrap_while_a_founder_is_unreachable_or_has_data() {
         for own in ["a", "b", "c"] {
-            let all = [answer("a", 7, true), silent("b"), answer("c", 9, true)];
+            let all = [
+                founder_response("a", 7, true),
+                silent("b"),
+                founder_response("c", 9, true),
+            ];
             let all = if own == "b" {
-                [silent("a"), answer("b", 8, true), answer("c", 9, true)]
+                [
+                    silent("a"),
+                    founder_response("b", 8, true),
+                    founder_response("c", 9, true),
+                ]
             } else {
                 all
             };
             let step = decide(&settings(own), 7, &all);
-            let Step::Wait(waiting @ Waiting::ForFounders(_)) = step else {
+            let Step::Wait(waiting @ BootstrapWaitReason::ForFounders(_)) = step else {
                 panic!("{own}: {step:?}");
             };
             let text = waiting.to_string();
             assert!(text.contains(" (it has another root key): "), "{text}");
             let all = [
-                answer("a", 7, own != "b"),
+                founder_response("a", 7, own != "b"),
                 silent("b"),
-                answer("c", 9, own == "b"),
+                founder_response("c", 9, own == "b"),
             ];
             let step = decide(&settings(own), 7, &all);
-            let Step::Wait(waiting @ Waiting::ClusterExists { .. }) = step else {
+            let Step::Wait(waiting @ BootstrapWaitReason::ClusterExists { .. }) = step else {
                 panic!("{own}: {step:?}");
             };
             assert!(
@@ -431,36 +446,36 @@ mod tests {
     #[test]
     fn names_and_nodes_must_be_as_configured() {
         let wrong = [
-            answer("a", 7, true),
-            answer("b", 8, true),
-            answer("x", 9, true),
+            founder_response("a", 7, true),
+            founder_response("b", 8, true),
+            founder_response("x", 9, true),
         ];
         let mut wrong = wrong;
         "c".clone_into(&mut wrong[2].0);
         let step = decide(&settings("a"), 7, &wrong);
         assert!(
-            matches!(step, Step::Wait(Waiting::WrongName { .. })),
+            matches!(step, Step::Wait(BootstrapWaitReason::WrongName { .. })),
             "{step:?}"
         );
         let twice = [
-            answer("a", 7, true),
-            answer("b", 8, true),
-            answer("c", 8, true),
+            founder_response("a", 7, true),
+            founder_response("b", 8, true),
+            founder_response("c", 8, true),
         ];
         let step = decide(&settings("a"), 7, &twice);
         assert!(
-            matches!(step, Step::Wait(Waiting::ForFounders(_))),
+            matches!(step, Step::Wait(BootstrapWaitReason::ForFounders(_))),
             "{step:?}"
         );
         let stranger = settings("d");
         let all = [
-            answer("a", 7, true),
-            answer("b", 8, true),
-            answer("c", 9, true),
+            founder_response("a", 7, true),
+            founder_response("b", 8, true),
+            founder_response("c", 9, true),
         ];
         let step = decide(&stranger, 10, &all);
         assert!(
-            matches!(step, Step::Wait(Waiting::NotAFounder { .. })),
+            matches!(step, Step::Wait(BootstrapWaitReason::NotAFounder { .. })),
             "{step:?}"
         );
     }

@@ -1,44 +1,49 @@
-//! Finds a second cluster with the same id, which exists if two former members have continued alone.
+//! Detects a second cluster with the same ID, which exists if two former members were each recovered alone.
 //!
-//! `kes cluster recover --alone` excludes all other members from the cluster. If it runs on two of them while they can't
-//! reach each other, each excludes the other one, and both clusters create keys. A name can then stand for two
-//! different keys. So a recovered cluster looks for the nodes that it excludes. If one of them excludes this node in
-//! turn, both clusters create no keys until one of them is stopped.
+//! `kes cluster recover --alone` excludes all other members from the cluster. If it runs on two members that can't
+//! reach each other, each excludes the other and both clusters create keys. One name can then refer to two different
+//! keys. A recovered cluster therefore looks for the nodes that it has excluded. If one of them has excluded this node
+//! in turn, neither cluster creates keys until one of them is stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::error::ClusterError;
 use super::handle::RaftHandle;
-use crate::base::limits::{
-    CLUSTER_NODES_MAX, DESCRIBE_TIMEOUT, DUPLICATE_INTERVAL, DUPLICATE_MEMORY,
-};
-use crate::machine::{Op, Proposal, ReservedChange};
+use crate::base::limits::{CLUSTER_NODES_MAX, DESCRIBE_TIMEOUT};
+use crate::machine::{Op, PendingKeyChange, Proposal};
 
-/// Names of nodes of other clusters with the same id, and when each was last seen.
+/// How often a recovered cluster looks for a second cluster with the same ID.
+const DUPLICATE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a second cluster with the same ID counts as running after it was last seen.
+const DUPLICATE_EXPIRY: Duration = Duration::from_secs(30);
+
+/// Nodes that belong to another cluster with the same ID, and when each was last seen.
 #[derive(Default)]
-pub(super) struct Duplicates {
-    /// Nodes that this node has talked to.
+pub(super) struct DuplicateClusters {
+    /// Nodes of a second cluster that this node has contacted.
     seen: Mutex<BTreeMap<String, Instant>>,
-    /// Nodes that other members have talked to.
+    /// Nodes of a second cluster that other members have reported.
     reported: Mutex<BTreeMap<String, Instant>>,
 }
 
-impl Duplicates {
-    /// Notes that the node `name` excludes this one, and is excluded itself.
-    pub(super) fn note(&self, name: &str) {
+impl DuplicateClusters {
+    /// Records that the node `name` and this node have excluded each other.
+    pub(super) fn record(&self, name: &str) {
         insert(&self.seen, name);
     }
 
-    /// Returns the nodes that this node has talked to recently.
+    /// Returns the nodes of a second cluster that this node has talked to recently.
     pub(super) fn seen(&self) -> BTreeSet<String> {
         recent(&self.seen)
     }
 
-    /// Returns the nodes that any member has talked to recently.
+    /// Returns the nodes of a second cluster that any member has talked to recently.
     fn all(&self) -> BTreeSet<String> {
         let mut names = self.seen();
         names.append(&mut recent(&self.reported));
@@ -55,27 +60,30 @@ fn insert(names: &Mutex<BTreeMap<String, Instant>>, name: &str) {
 
 fn recent(names: &Mutex<BTreeMap<String, Instant>>) -> BTreeSet<String> {
     let mut names = lock(names);
-    names.retain(|_, seen_at| seen_at.elapsed() < DUPLICATE_MEMORY);
+    names.retain(|_, seen_at| seen_at.elapsed() < DUPLICATE_EXPIRY);
     names.keys().cloned().collect()
 }
 
 fn lock(names: &Mutex<BTreeMap<String, Instant>>) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-    // Held for operations of the map, which leave nothing half-changed.
+    // Ignore poisoning: no operation leaves the map half-updated.
     names.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns whether `proposal` gives a name, or a version of a key, a new value.
-fn creates(proposal: &Proposal) -> bool {
+/// Returns whether `proposal` creates a key or a key version.
+fn creates_key_or_version(proposal: &Proposal) -> bool {
     match &proposal.op {
         Op::CreateKey { .. } | Op::AddVersion { .. } => true,
-        Op::Reserve { reservation, .. } => matches!(reservation.change, ReservedChange::Create(_)),
+        Op::MergeKeys { .. } | Op::MergeVersion { .. } => true,
+        Op::Reserve { reservation, .. } => {
+            matches!(reservation.change, PendingKeyChange::Create(_))
+        }
         _ => false,
     }
 }
 
 impl RaftHandle {
-    /// Returns [`ClusterError::Duplicated`] if there is a second cluster with the same id, otherwise `None`.
-    pub fn duplicate(&self) -> Option<ClusterError> {
+    /// Returns [`ClusterError::Duplicated`] if there is a second cluster with the same ID, otherwise `None`.
+    pub fn duplicate_cluster_error(&self) -> Option<ClusterError> {
         let names = self.shared.duplicates.all();
         let text = names.into_iter().collect::<Vec<_>>().join(", ");
         (!text.is_empty()).then_some(ClusterError::Duplicated(text))
@@ -88,14 +96,15 @@ impl RaftHandle {
     /// [`ClusterError::Duplicated`] if one of the proposals creates a key, or a version of a key, and there is a second
     /// cluster with the same id.
     pub(super) fn check_duplicate(&self, proposals: &[Proposal]) -> Result<(), ClusterError> {
-        match proposals.iter().any(creates) {
-            true => self.duplicate().map_or(Ok(()), Err),
+        match proposals.iter().any(creates_key_or_version) {
+            true => self.duplicate_cluster_error().map_or(Ok(()), Err),
             false => Ok(()),
         }
     }
 
-    /// Looks for a second cluster where the configuration names other members, and asks the members what they have seen.
-    async fn look_for_duplicates(&self) {
+    /// Probes the initial members' addresses for a second cluster with the same ID. Also asks the current members
+    /// whether they have seen one.
+    async fn detect_duplicates(&self) {
         let (settings, duplicates) = (self.settings(), &self.shared.duplicates);
         let others = settings.founders.iter();
         let others = others.filter(|(name, _)| *name != settings.name);
@@ -104,10 +113,10 @@ impl RaftHandle {
             let dialer = &self.shared.dialer;
             let asked = dialer.is_duplicate(address, &settings.name, excludes, DESCRIBE_TIMEOUT);
             if asked.await {
-                duplicates.note(name);
+                duplicates.record(name);
             }
         });
-        let (members, _) = tokio::join!(self.ask_members(), join_all(asked));
+        let (members, _) = tokio::join!(self.query_members(), join_all(asked));
         for (_, answer) in members {
             for name in answer.into_iter().flat_map(|answer| answer.duplicates) {
                 insert(&duplicates.reported, &name);
@@ -116,14 +125,14 @@ impl RaftHandle {
     }
 }
 
-/// Looks for a second cluster again and again if this cluster was ever recovered. Never ends.
+/// Periodically looks for a second cluster with the same ID, if this cluster was ever recovered. Never returns.
 pub(super) async fn watch_for_duplicates(handle: RaftHandle) {
     let mut was_found = false;
     loop {
         if handle.with_state(|state| state.excludes_any()) {
-            handle.look_for_duplicates().await;
+            handle.detect_duplicates().await;
         }
-        let found = handle.duplicate();
+        let found = handle.duplicate_cluster_error();
         match &found {
             Some(duplicate) if !was_found => tracing::error!("{duplicate}"),
             None if was_found => {
@@ -135,5 +144,17 @@ pub(super) async fn watch_for_duplicates(handle: RaftHandle) {
         }
         was_found = found.is_some();
         tokio::time::sleep(DUPLICATE_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_merge_counts_as_a_creation() {
+        let (name, keys) = ("key".to_owned(), Vec::new());
+        let (request_id, op) = (1, Op::MergeKeys { name, keys });
+        assert!(creates_key_or_version(&Proposal { request_id, op }));
     }
 }

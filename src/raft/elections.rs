@@ -1,10 +1,12 @@
-//! When this node stands for election, and when it stops leading.
+//! Decides when this node campaigns for leadership, and when it steps down as leader.
 //!
-//! openraft 0.9 stands by its own clock, and asks nobody before: a node that was cut off would come back with a later
-//! term and depose the leader, and one that the others cannot reach would lead all the same. So its clock is off. This
-//! node stands when it has heard no leader for long enough, and a majority would vote for it ([`super::pre_vote`]).
-//! A leader without a majority stops leading: whoever still hears it would keep others from an election, and serve what
-//! was deleted elsewhere.
+//! openraft 0.9 starts elections on its own timer and without a pre-vote. A node that was partitioned would return with
+//! a later term and force the leader to step down, and a node that the other nodes can't reach could become leader. The
+//! election timer of openraft is therefore disabled. This node campaigns when it has not heard from a leader for long
+//! enough and a majority would vote for it ([`super::pre_vote`]).
+//!
+//! A leader without a majority steps down. Otherwise the nodes that still hear from it would block an election, and
+//! would serve keys that were deleted elsewhere.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,144 +15,146 @@ use std::time::{Duration, Instant};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, RaftMetrics, ServerState};
 
-use super::error::{ClusterError, Turnout};
+use super::error::{ClusterError, RespondingVoterCount};
 use super::handle::Raft;
-use super::peers::Peers;
-use super::pre_vote::{Electorate, PreElection, PreVote};
-use super::view::Contact;
+use super::peers::PeerClient;
+use super::pre_vote::{Electorate, PreVoteOutcome, PreVoteReply};
+use super::view::QuorumContactTracker;
+use crate::base::backoff::random_up_to;
 use crate::base::clock::{SystemClock, Timestamp};
-use crate::base::limits::LEADER_PATIENCE;
-use crate::crypto::random;
-use crate::storage::{AfterVote, LogId, Member, NodeId, Vote};
+use crate::base::limits::LEADER_QUORUM_TIMEOUT;
+use crate::storage::{AfterVoteHook, LogId, Member, NodeId, Vote};
 
-/// No node has this id, and all have later ones.
-const NOBODY: NodeId = 0;
+/// Placeholder node ID, lower than the ID of every real node.
+const PLACEHOLDER_NODE_ID: NodeId = 0;
 
-/// Questions in a row that too few voters have answered.
+/// A series of pre-votes (trial elections) in which no majority of the voters responded.
 #[derive(Clone, Copy)]
-struct Alone {
-    turnout: Turnout,
+struct FailedPreVoteStreak {
+    turnout: RespondingVoterCount,
     last: Instant,
-    /// For how long they were asked.
+    /// Total duration of the series.
     time: Duration,
 }
 
-/// How long whom is waited for.
+/// Timeouts for elections.
 #[derive(Clone, Copy)]
 pub(super) struct Timing {
-    /// For how long after the last sign of a leader nobody votes for another one.
+    /// How long a node refuses to vote for other nodes after it last heard from a leader.
     pub(super) lease: Duration,
-    /// The shortest silence of a leader whose process may still be there, after which this node stands.
-    pub(super) patience: Duration,
+    /// How long the leader must be silent before this node campaigns, if the leader's process may still be running.
+    pub(super) election_timeout: Duration,
 }
 
-/// Decides whether this node stands for election when it hears no leader. Clones are the same.
+/// Decides whether this node campaigns when it doesn't hear from a leader. Clones share their state.
 #[derive(Clone)]
-pub(super) struct Elections(Arc<Inner>);
+pub(super) struct CampaignController(Arc<Inner>);
 
 struct Inner {
     raft: Raft,
-    peers: Arc<dyn Peers>,
+    peers: Arc<dyn PeerClient>,
     timing: Timing,
     started: Instant,
-    /// When a leader was heard last.
-    heard: Contact<SystemClock>,
+    /// When this node last heard from a leader.
+    heard: QuorumContactTracker<SystemClock>,
     paused_until: Mutex<Option<Instant>>,
-    /// How many voters answer while they are no majority, and since when.
-    alone: Mutex<Option<Alone>>,
-    /// Not until something else changes.
+    /// Set while fewer than a majority of the voters respond to this node.
+    alone: Mutex<Option<FailedPreVoteStreak>>,
+    /// Whether this node rejects the current leader and must not campaign against it.
     is_barred: AtomicBool,
-    /// For good.
+    /// Whether this node must never campaign again.
     is_retired: AtomicBool,
-    /// At least once since the start.
-    has_stood: AtomicBool,
+    /// Whether this node has campaigned since it started.
+    has_campaigned: AtomicBool,
 }
 
-/// What there is to do.
-enum Next {
-    /// Nothing for this long.
+/// Result of one iteration of the election loop.
+enum ElectionStep {
+    /// There is nothing to do for this long.
     Wait(Duration),
-    /// It was tried, and others would not vote for this node.
+    /// No majority would vote for this node.
     Refused,
-    /// This node stands.
+    /// This node has started an election.
     Stands,
 }
 
-impl Elections {
-    pub(super) fn new(raft: Raft, peers: Arc<dyn Peers>, timing: Timing) -> Self {
+impl CampaignController {
+    pub(super) fn new(raft: Raft, peers: Arc<dyn PeerClient>, timing: Timing) -> Self {
         Self(Arc::new(Inner {
             raft,
             peers,
             timing,
             started: Instant::now(),
-            heard: Contact::with_clock(SystemClock::start()),
+            heard: QuorumContactTracker::with_clock(SystemClock::start()),
             paused_until: Mutex::new(None),
             alone: Mutex::new(None),
             is_barred: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
-            has_stood: AtomicBool::new(false),
+            has_campaigned: AtomicBool::new(false),
         }))
     }
 
-    /// Somebody leads, who may be at work on something that takes long, as a snapshot.
-    pub(super) fn heard_leader(&self) {
-        self.0.heard.note(Duration::ZERO);
+    /// Records that this node has heard from the leader, which may be busy sending a snapshot.
+    pub(super) fn record_leader_contact(&self) {
+        self.0.heard.record_confirmed(Duration::ZERO);
     }
 
-    /// This node has voted for another one, which may be about to lead. It would still vote for a later one.
-    pub(super) fn voted(&self) {
-        // It stands because it has asked a majority.
-        self.note_alone(None);
+    /// Records that this node has voted for another node, and delays its own campaign. This node can still vote for a
+    /// later candidate.
+    pub(super) fn record_vote(&self) {
+        // A node only campaigns after it has reached a majority, so a quorum is available.
+        self.record_turnout(None);
         self.pause(self.0.timing.lease);
     }
 
-    /// Whether this node does not lead, and has heard no leader for a while.
-    fn is_free(&self) -> bool {
+    /// Returns whether this node may vote. It may if it is not the leader and the last leader's lease has expired.
+    fn may_vote(&self) -> bool {
         let is_leader = self.0.raft.metrics().borrow().state == ServerState::Leader;
-        !is_leader && self.silence() >= self.0.timing.lease
+        !is_leader && self.time_since_leader_contact() >= self.0.timing.lease
     }
 
-    /// Whether nobody leads as far as this node can hear, which openraft does not notice: it names the last leader until
-    /// there is another.
+    /// Returns whether this node has not heard from any leader for a long time. openraft doesn't notice this: it
+    /// reports the last leader until there is a new one.
     pub(super) fn is_leaderless(&self) -> bool {
         let silence = self.0.heard.age();
-        silence.unwrap_or_else(|| self.0.started.elapsed()) >= 2 * self.0.timing.patience
+        silence.unwrap_or_else(|| self.0.started.elapsed()) >= 2 * self.0.timing.election_timeout
     }
 
-    /// How many voters answer, if they were no majority whenever they were asked for longer than `limit`.
-    pub(super) fn alone_for(&self, limit: Duration) -> Option<Turnout> {
-        let alone = (*self.alone())?;
-        let is_heard = self.silence() < self.0.timing.lease;
+    /// Returns the number of responding voters if a majority has been unreachable for longer than `limit`, or `None`
+    /// otherwise.
+    pub(super) fn quorum_lost_for(&self, limit: Duration) -> Option<RespondingVoterCount> {
+        let alone = (*self.quorum_loss())?;
+        let is_heard = self.time_since_leader_contact() < self.0.timing.lease;
         (!is_heard && alone.time > limit).then_some(alone.turnout)
     }
 
-    /// Notes how many voters answer if they are no majority.
-    fn note_alone(&self, turnout: Option<Turnout>) {
+    /// Records how many voters responded when no majority was reached. Pass `None` if a majority is reachable.
+    fn record_turnout(&self, turnout: Option<RespondingVoterCount>) {
         let now = Instant::now();
-        // The longest from one question to the next. A process that stood still has asked nobody meanwhile.
+        // Cap the time that is counted between two pre-votes. A longer interval means that the process was suspended.
         let longest = self.0.timing.lease * 3;
-        let mut alone = self.alone();
+        let mut alone = self.quorum_loss();
         let time = alone.map_or(Duration::ZERO, |alone| {
             alone.time + now.duration_since(alone.last).min(longest)
         });
-        *alone = turnout.map(|turnout| Alone {
+        *alone = turnout.map(|turnout| FailedPreVoteStreak {
             turnout,
             last: now,
             time,
         });
     }
 
-    fn alone(&self) -> MutexGuard<'_, Option<Alone>> {
-        // It is set as a whole.
+    fn quorum_loss(&self) -> MutexGuard<'_, Option<FailedPreVoteStreak>> {
+        // Ignore poisoning: the value is always replaced as a whole.
         self.0.alone.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long ago a leader was heard.
-    pub(super) fn silence(&self) -> Duration {
+    /// Returns how long ago this node last heard from a leader, or `Duration::MAX` if it never has.
+    pub(super) fn time_since_leader_contact(&self) -> Duration {
         self.0.heard.age().unwrap_or(Duration::MAX)
     }
 
-    /// Does not stand for this time.
+    /// Prevents this node from campaigning for the given duration.
     pub(super) fn pause(&self, time: Duration) {
         let until = Instant::now() + time;
         let mut paused_until = self.paused_until();
@@ -158,22 +162,22 @@ impl Elections {
     }
 
     fn paused_until(&self) -> MutexGuard<'_, Option<Instant>> {
-        // It is set as a whole.
+        // Ignore poisoning: the value is always replaced as a whole.
         let paused_until = self.0.paused_until.lock();
         paused_until.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does not stand against a leader that is refused until this is taken back. One that is not heard any more has
-    /// no followers.
-    pub(super) fn bar(&self, is_barred: bool) {
+    /// Forbids or allows campaigning against a leader that this node rejects. The ban is lifted if that leader goes
+    /// silent, because it then has no followers.
+    pub(super) fn set_campaign_ban(&self, is_barred: bool) {
         self.0.is_barred.store(is_barred, Ordering::SeqCst);
     }
 
-    /// Never stands again, and does not lead any more.
+    /// Steps down if this node is the leader, and never campaigns again.
     pub(super) async fn retire(&self) {
         self.0.is_retired.store(true, Ordering::SeqCst);
         if self.0.raft.metrics().borrow().state == ServerState::Leader {
-            // Consensus has ended otherwise, which others tell.
+            // Ignore the error: it means that Raft has stopped, which is reported elsewhere.
             let _ = self.forget_leader().await;
         }
     }
@@ -182,95 +186,103 @@ impl Elections {
         self.0.is_retired.load(Ordering::SeqCst)
     }
 
-    /// Keeps a node whose disk is slow from standing again before it has looked at what the others said meanwhile:
-    /// openraft waits for the disk where it does everything else.
+    /// Delays the next campaign after a vote was slow to persist. openraft handles no messages while it waits for the
+    /// disk, and the node should first process the responses that arrived in the meantime.
     ///
-    /// The log keeps a handle of Raft from then on, so that only [`Raft::shutdown`] ends it.
-    pub(super) fn pause_after_slow_votes(&self, after_vote: &AfterVote) {
+    /// The log store holds a Raft handle from now on, so only [`Raft::shutdown`] stops Raft.
+    pub(super) fn pause_after_slow_votes(&self, after_vote: &AfterVoteHook) {
         let elections = self.clone();
         let pause_if_slow = move |took: Duration| {
             if took >= elections.0.timing.lease {
-                elections.pause(elections.0.timing.patience);
+                elections.pause(elections.0.timing.election_timeout);
             }
         };
-        // It is set once, here.
+        // This can't fail, because the hook is only set here.
         let _ = after_vote.set(Box::new(pause_if_slow));
     }
 
-    /// Stands whenever that is due, and stops leading without a majority. Never ends.
+    /// Campaigns when an election is due, and steps down as leader without a majority. Never returns.
     pub(super) async fn run(self) {
         let lease = self.0.timing.lease;
         let (mut refusals, mut led_since) = (0, None);
         loop {
             let pause = match self.next(refusals, &mut led_since).await {
-                Next::Wait(time) => {
+                ElectionStep::Wait(time) => {
                     refusals = 0;
                     time
                 }
-                Next::Refused => {
+                ElectionStep::Refused => {
                     refusals += 1;
                     let longest = lease * (1 << refusals.min(3)) / 4;
-                    longest / 2 + random_part(longest / 2)
+                    longest / 2 + random_up_to(longest / 2)
                 }
-                // An election takes less, and two candidates must not stand in step.
-                Next::Stands => lease + random_part(lease),
+                // Wait longer than an election takes, plus jitter, so that two candidates don't campaign at the same
+                // time.
+                ElectionStep::Stands => lease + random_up_to(lease),
             };
             tokio::time::sleep(pause).await;
         }
     }
 
-    async fn next(&self, refusals: u32, led_since: &mut Option<Instant>) -> Next {
-        let Timing { lease, patience } = self.0.timing;
+    async fn next(&self, refusals: u32, led_since: &mut Option<Instant>) -> ElectionStep {
+        let Timing {
+            lease,
+            election_timeout,
+        } = self.0.timing;
         let metrics = self.0.raft.metrics().borrow().clone();
         if metrics.state == ServerState::Leader {
             let since = *led_since.get_or_insert_with(Instant::now);
-            self.note_alone(None);
-            self.keep_leading(&metrics, since).await;
-            return Next::Wait(lease);
+            self.record_turnout(None);
+            self.step_down_if_needed(&metrics, since).await;
+            return ElectionStep::Wait(lease);
         }
         *led_since = None;
         let electorate = Electorate::new(&metrics);
         let electorate = electorate.filter(|_| !self.is_retired());
         let Some(electorate) = electorate else {
-            return Next::Wait(lease);
+            return ElectionStep::Wait(lease);
         };
         let now = Instant::now();
         if let Some(until) = *self.paused_until()
             && until > now
         {
-            return Next::Wait(until - now);
+            return ElectionStep::Wait(until - now);
         }
-        let silence = self.silence();
-        if self.0.is_barred.load(Ordering::SeqCst) && silence < patience {
-            return Next::Wait(lease);
+        let silence = self.time_since_leader_contact();
+        if self.0.is_barred.load(Ordering::SeqCst) && silence < election_timeout {
+            return ElectionStep::Wait(lease);
         }
         if silence < lease {
-            self.note_alone(None);
-            // Not all at once.
-            return Next::Wait(lease - silence + random_part(lease / 4));
+            self.record_turnout(None);
+            // Add jitter, so that the nodes don't all campaign at the same time.
+            return ElectionStep::Wait(lease - silence + random_up_to(lease / 4));
         }
-        let patience = patience + random_part(patience / 3);
-        if silence < patience && !self.is_gone(&metrics).await {
-            return Next::Wait(patience.saturating_sub(self.silence()));
+        let election_timeout = election_timeout + random_up_to(election_timeout / 3);
+        if silence < election_timeout && !self.is_leader_down(&metrics).await {
+            return ElectionStep::Wait(
+                election_timeout.saturating_sub(self.time_since_leader_contact()),
+            );
         }
         let last_log_id = self.0.raft.data_metrics().borrow().last_log;
         let peers = &*self.0.peers;
-        let asked = electorate.ask(peers, last_log_id, lease, refusals).await;
-        self.note_alone(match asked {
-            PreElection::Alone(turnout) => Some(turnout),
-            PreElection::Won | PreElection::Refused => None,
+        let asked = electorate
+            .run_pre_vote(peers, last_log_id, lease, refusals)
+            .await;
+        self.record_turnout(match asked {
+            PreVoteOutcome::Alone(turnout) => Some(turnout),
+            PreVoteOutcome::Won | PreVoteOutcome::Refused => None,
         });
         match asked {
-            PreElection::Refused | PreElection::Alone(_) => {
+            PreVoteOutcome::Refused | PreVoteOutcome::Alone(_) => {
                 tracing::debug!(
                     "no contact with a leader, and no majority would vote for this node"
                 );
-                Next::Refused
+                ElectionStep::Refused
             }
-            PreElection::Won => {
+            PreVoteOutcome::Won => {
                 tracing::debug!("no contact with a leader, starting an election");
-                self.stand().await;
-                Next::Stands
+                self.campaign().await;
+                ElectionStep::Stands
             }
         }
     }
@@ -280,7 +292,7 @@ impl Elections {
     /// # Errors
     ///
     /// [`ClusterError::Stopped`] if this node must not lead, or if Raft has ended.
-    pub(super) async fn stand_for_leader(&self) -> Result<(), ClusterError> {
+    pub(super) async fn campaign_for_transfer(&self) -> Result<(), ClusterError> {
         if self.is_retired() || self.0.is_barred.load(Ordering::SeqCst) {
             let reason = "this node cannot lead: it does not serve";
             return Err(ClusterError::Stopped(reason.to_owned()));
@@ -289,17 +301,19 @@ impl Elections {
         elected.map_err(|error| ClusterError::Stopped(error.to_string()))
     }
 
-    /// Stands, in a term that no earlier history of the cluster had: if a majority comes back on older disks, it has
-    /// forgotten the terms since, and a node that remembers them would depose its leaders. So the first term after a start
-    /// is the time.
-    pub(super) async fn stand(&self) {
+    /// Starts an election.
+    ///
+    /// If this node has not heard from a leader since startup, its first campaign uses the Unix time as the term. The
+    /// cluster has never used that term. This matters if a majority restarts on older disks and has lost the latest
+    /// terms: a node that remembers them would otherwise force the new leaders to step down.
+    pub(super) async fn campaign(&self) {
         if self.is_retired() {
             return;
         }
         let now = u64::try_from(Timestamp::now().seconds).unwrap_or(0);
         let is_first =
-            !self.0.has_stood.swap(true, Ordering::SeqCst) && self.0.heard.age().is_none();
-        // Both fail if consensus has ended, which others tell.
+            !self.0.has_campaigned.swap(true, Ordering::SeqCst) && self.0.heard.age().is_none();
+        // Ignore both errors: they mean that Raft has stopped, which is reported elsewhere.
         if is_first && self.term() + 1 < now {
             let _ = self.forget_leader_of(now - 1).await;
         }
@@ -310,9 +324,9 @@ impl Elections {
         self.0.raft.metrics().borrow().current_term
     }
 
-    /// Whether the leader is certainly not there: nobody is at its address. Its silence alone may be that of the
-    /// network, or of a machine that is busy.
-    async fn is_gone(&self, metrics: &RaftMetrics<NodeId, Member>) -> bool {
+    /// Returns whether the leader is definitely down: contacting it fails without a timeout, or another node responds
+    /// at its address. A timeout is not enough, because the network or a busy machine may cause it.
+    async fn is_leader_down(&self, metrics: &RaftMetrics<NodeId, Member>) -> bool {
         let membership = metrics.membership_config.membership();
         let leader = metrics
             .current_leader
@@ -328,16 +342,17 @@ impl Elections {
         }
     }
 
-    /// Steps down as leader if this node has retired, or if no majority of the voters has responded for
-    /// [`LEADER_PATIENCE`]. A retired node can be elected if an earlier release transfers leadership to it.
-    async fn keep_leading(&self, metrics: &RaftMetrics<NodeId, Member>, since: Instant) {
+    /// Steps down as leader if this node must never lead again, or if no majority of the voters has responded for
+    /// [`LEADER_QUORUM_TIMEOUT`]. A node that must not lead can still be elected if an older release transfers leadership to
+    /// it.
+    async fn step_down_if_needed(&self, metrics: &RaftMetrics<NodeId, Member>, since: Instant) {
         let is_alone = metrics.membership_config.membership().voter_ids().count() == 1;
-        // As old as when openraft told it last, which it does not while it waits for a disk: it sends nothing then.
+        // openraft doesn't update this value while it waits for the disk, but it sends no heartbeats then either.
         let unanswered = metrics.millis_since_quorum_ack.map(Duration::from_millis);
         let unanswered = unanswered.unwrap_or(Duration::MAX).min(since.elapsed());
         let reason = match self.is_retired() {
             true => "this node does not serve",
-            false if is_alone || unanswered < LEADER_PATIENCE => return,
+            false if is_alone || unanswered < LEADER_QUORUM_TIMEOUT => return,
             false => "no response from a majority of the voters",
         };
         tracing::warn!("stepping down as leader: {reason}");
@@ -346,18 +361,21 @@ impl Elections {
         }
     }
 
-    /// Has this node forget who leads, itself included, so that it votes for whoever stands next.
+    /// Makes this node forget its leader, or step down if it is the leader, so that it votes for the next candidate.
     ///
-    /// To Raft this is a message of a later term. openraft takes that only with entries behind others, and there is
-    /// none at that place: they are refused, and nothing else changes.
+    /// This sends Raft an `AppendEntries` request with a later term and a previous log ID that doesn't exist. openraft
+    /// adopts the term and rejects the request, so nothing else changes.
     pub(super) async fn forget_leader(&self) -> Result<(), ClusterError> {
         self.forget_leader_of(self.term() + 1).await
     }
 
     async fn forget_leader_of(&self, next_term: u64) -> Result<(), ClusterError> {
-        let nowhere = LogId::new(CommittedLeaderId::new(next_term, NOBODY), u64::MAX / 2);
+        let nowhere = LogId::new(
+            CommittedLeaderId::new(next_term, PLACEHOLDER_NODE_ID),
+            u64::MAX / 2,
+        );
         let asked = self.0.raft.append_entries(AppendEntriesRequest {
-            vote: Vote::new(next_term, NOBODY),
+            vote: Vote::new(next_term, PLACEHOLDER_NODE_ID),
             prev_log_id: Some(nowhere),
             entries: Vec::new(),
             leader_commit: None,
@@ -368,11 +386,16 @@ impl Elections {
             .map_err(|error| ClusterError::Stopped(error.to_string()))
     }
 
-    /// Whether this node would vote for `candidate`, whose log ends with `last_log_id`.
-    pub(super) async fn pre_vote(&self, candidate: NodeId, last_log_id: Option<LogId>) -> PreVote {
+    /// Answers a pre-vote (trial election). Reports whether this node can reach the candidate and would vote for it,
+    /// given the candidate's last log ID.
+    pub(super) async fn pre_vote(
+        &self,
+        candidate: NodeId,
+        last_log_id: Option<LogId>,
+    ) -> PreVoteReply {
         let own = self.0.raft.data_metrics().borrow().last_log;
-        let is_granted = self.is_free() && last_log_id >= own;
-        PreVote {
+        let is_granted = self.may_vote() && last_log_id >= own;
+        PreVoteReply {
             is_granted,
             can_reach: is_granted && self.can_reach(candidate).await,
         }
@@ -391,8 +414,12 @@ impl Elections {
         answer.is_ok_and(|answer| answer.id == node)
     }
 
-    /// As [`Self::forget_leader`], if `leader` is whom this node follows.
-    pub(super) async fn forget(&self, leader: NodeId) -> Result<(), ClusterError> {
+    /// Calls [`Self::forget_leader`] so that this node can vote again. Fails if this node follows a leader other than
+    /// `leader`.
+    pub(super) async fn forget_leader_if_current(
+        &self,
+        leader: NodeId,
+    ) -> Result<(), ClusterError> {
         let known = self.0.raft.metrics().borrow().current_leader;
         match known.is_none_or(|known| known == leader) {
             true => self.forget_leader().await,
@@ -400,17 +427,10 @@ impl Elections {
         }
     }
 
-    /// Begins as a node that needs nobody else to lead, if it is one.
-    pub(super) async fn begin(&self, is_only_voter: bool) {
+    /// Campaigns immediately at startup if this node is the only voter.
+    pub(super) async fn campaign_if_only_voter(&self, is_only_voter: bool) {
         if is_only_voter {
-            self.stand().await;
+            self.campaign().await;
         }
     }
-}
-
-/// A random part of `time`.
-fn random_part(time: Duration) -> Duration {
-    // Without random numbers nodes may stand in step for longer, and nothing worse.
-    let [byte] = random::array::<1>().unwrap_or_default();
-    time * u32::from(byte) / 256
 }

@@ -1,21 +1,21 @@
-//! Why the cluster could not do what it was asked. Each is a passing condition: nothing here says
-//! that something does not exist.
+//! Errors returned by cluster operations. They mean that the cluster is unavailable or can't be trusted, never that a
+//! record doesn't exist.
 
 use std::fmt;
 
 use crate::machine::codec::CodecError;
 use crate::machine::{Outcome, Rejection};
 
-/// How many of those who vote answer.
+/// How many voters respond to this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Turnout {
-    /// Those who do, this node included.
+pub struct RespondingVoterCount {
+    /// Number of voters that respond, including this node.
     pub answering: usize,
-    /// All of them.
+    /// Total number of voters.
     pub voters: usize,
 }
 
-impl fmt::Display for Turnout {
+impl fmt::Display for RespondingVoterCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { answering, voters } = self;
         let verb = if *answering == 1 { "answers" } else { "answer" };
@@ -23,53 +23,52 @@ impl fmt::Display for Turnout {
     }
 }
 
-/// The cluster gives no answer, or none that may be believed.
+/// The cluster can't respond to a request, or its response can't be trusted.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// Nobody leads, as far as this node can see.
+    /// This node knows of no leader.
     #[error("the cluster has no leader at the moment")]
     NoLeader,
     /// The leader cannot reach a quorum.
     #[error("cannot reach a quorum of the cluster")]
     NoQuorum,
-    /// Too few members answer this node, for longer than an election takes.
+    /// This node has been unable to reach a majority of the voters for longer than an election takes.
     #[error("no quorum: {0}")]
-    LostQuorum(Turnout),
-    /// This node does not lead (any more): ask the one that does.
+    LostQuorum(RespondingVoterCount),
+    /// This node is not, or no longer, the leader. The request should be sent to the current leader.
     #[error("this node is not the leader")]
     NotLeader,
-    /// The node that leads cannot be reached.
+    /// The leader can't be reached.
     #[error("the leader cannot be reached: {0}")]
     LeaderUnreachable(String),
-    /// There was no answer in time. What was asked for may have happened, or may yet.
+    /// The request timed out. It may have taken effect, or may still do so.
     #[error("request to the cluster timed out")]
     TimedOut,
-    /// Too much is waiting.
+    /// Too many requests are queued.
     #[error("cluster is overloaded")]
     Overloaded,
-    /// This node belongs to no cluster yet, or not any more.
+    /// This node is not yet, or no longer, a member of a cluster.
     #[error("this node is not a member of the cluster")]
     NotMember,
-    /// A backup is being restored: what is there is not complete.
+    /// A snapshot file is being restored, so the state is incomplete.
     #[error("a snapshot is being restored")]
     Restoring,
-    /// The disk of the node that leads has no room for changes.
+    /// The leader's disk has no space for changes.
     #[error("the disk of node '{0}' is nearly full")]
     DiskFull(String),
-    /// This node and the cluster's leader have different data: one of them runs on an older copy of its data
-    /// directory.
+    /// This node's log conflicts with the leader's, because one of the two runs on an old copy of its data directory.
     #[error("{0}")]
     Contradicted(String),
-    /// The cluster has decided what this node's program does not know.
+    /// The cluster has committed an entry that this node's release doesn't understand.
     #[error("this node must be updated to {0}")]
     Outdated(String),
-    /// The cluster went on without this node for good.
+    /// A disaster recovery rebuilt the cluster without this node and excluded it permanently.
     #[error(
         "the cluster was recovered without this node, which must no longer serve keys; keep its \
          data directory until it is certain that no data is missing"
     )]
     Excluded,
-    /// Another cluster has the same id, because the named nodes have continued alone as well.
+    /// A second cluster has the same ID, because disaster recovery was also run on the named nodes.
     #[error(
         "there are two clusters with the same id: {0} also continued alone after a failure. No keys can be created \
          until one of the clusters is stopped. To keep the keys of both, see 'Two clusters after a recovery' in \
@@ -81,29 +80,29 @@ pub enum ClusterError {
     Stopped(String),
 }
 
-/// A change that was not made.
+/// Reason why a proposal failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// The cluster gave no answer.
+    /// A cluster error occurred, so the proposal's outcome is unknown.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The cluster refused it, and nothing changed.
+    /// The cluster rejected the proposal, and nothing changed.
     #[error("{0}")]
     Rejected(Rejection),
-    /// What another node answered cannot be understood.
+    /// Another node sent an invalid response.
     #[error("invalid response from another node: {0}")]
-    Garbled(String),
+    InvalidResponse(String),
 }
 
 impl ProposeError {
-    /// An outcome that does not belong to what was proposed.
+    /// Returns the error for an outcome that doesn't match the proposed operation.
     pub fn unexpected(outcome: &Outcome) -> Self {
-        Self::Garbled(format!("unexpected outcome {outcome:?}"))
+        Self::InvalidResponse(format!("unexpected outcome {outcome:?}"))
     }
 }
 
 impl From<CodecError> for ProposeError {
     fn from(error: CodecError) -> Self {
-        Self::Garbled(error.to_string())
+        Self::InvalidResponse(error.to_string())
     }
 }

@@ -1,5 +1,6 @@
-//! Whether another node sees the same external keystore. What is asked and answered passes through here; only those
-//! who have the keystores understand it.
+//! Checks whether other nodes use the same external keystore as this node.
+//!
+//! This module only sends and receives the probes. The keystore code creates and verifies them.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -7,53 +8,57 @@ use std::pin::Pin;
 use super::handle::RaftHandle;
 use crate::base::limits::KEYSTORE_PROBE_TIMEOUT;
 
-/// What only a node can find that sees the same keystore as the one that asks.
+/// A challenge that a node can only pass if it uses the same external keystore as the sender.
 #[derive(Clone, Default)]
-pub struct KeystoreProbe {
-    /// Name of a file that was left there a moment ago; empty if the keystore has no room for one.
+pub struct SharedKeystoreChallenge {
+    /// Name of a marker file that the sender has just written to the keystore. Empty if the keystore doesn't support
+    /// marker files.
     pub mark: String,
-    /// Makes each question another one.
+    /// Random value that makes each probe unique.
     pub nonce: Vec<u8>,
-    /// Names of some keys that are there, and what proves that their values are known.
+    /// A sample of key names from the keystore, each with proof that the sender knows the key material.
     pub keys: Vec<(String, Vec<u8>)>,
-    /// There is certainly no key.
+    /// Whether the sender's keystore is known to have no keys.
     pub is_empty: bool,
 }
 
-/// What another node finds.
+/// A node's response to a keystore probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum KeystoreAnswer {
-    /// It sees the same keystore.
+pub enum KeystoreProbeResult {
+    /// The node uses the same keystore.
     Same,
-    /// It sees another one.
+    /// The node uses a different keystore.
     Other,
-    /// It cannot tell: its program is older, or there is nothing to compare.
+    /// The node can't tell, because it runs an older release or there is nothing to compare.
     Unknown,
-    /// It does not answer, or has not opened its keystore yet.
+    /// The node doesn't respond, or has not opened its keystore yet.
     Away,
 }
 
-/// Answers a probe.
-pub(super) type Answering = Pin<Box<dyn Future<Output = KeystoreAnswer> + Send>>;
+/// Future that resolves to the result of a keystore probe.
+pub(super) type ProbeFuture = Pin<Box<dyn Future<Output = KeystoreProbeResult> + Send>>;
 
-/// Answers all probes.
-pub(super) type Prober = Box<dyn Fn(KeystoreProbe) -> Answering + Send + Sync>;
+/// Handler for keystore probes.
+pub(super) type ProbeHandler = Box<dyn Fn(SharedKeystoreChallenge) -> ProbeFuture + Send + Sync>;
 
 impl RaftHandle {
-    /// Has `answer` answer other nodes. Only the first counts.
-    pub fn answer_probes<F>(&self, answer: impl Fn(KeystoreProbe) -> F + Send + Sync + 'static)
-    where
-        F: Future<Output = KeystoreAnswer> + Send + 'static,
+    /// Sets the handler for keystore probes from other nodes. Only the first call has an effect.
+    pub fn set_probe_handler<F>(
+        &self,
+        answer: impl Fn(SharedKeystoreChallenge) -> F + Send + Sync + 'static,
+    ) where
+        F: Future<Output = KeystoreProbeResult> + Send + 'static,
     {
-        let prober: Prober = Box::new(move |probe| Box::pin(answer(probe)));
+        let prober: ProbeHandler = Box::new(move |probe| Box::pin(answer(probe)));
         let _ = self.shared.prober.set(prober);
     }
 
-    /// Asks all other members at once; their names and answers. `None` as long as this node is not one.
+    /// Sends `probe` to all other members concurrently, and returns their names and responses. Returns `None` if this
+    /// node is not a member.
     pub async fn probe_members(
         &self,
-        probe: &KeystoreProbe,
-    ) -> Option<Vec<(String, KeystoreAnswer)>> {
+        probe: &SharedKeystoreChallenge,
+    ) -> Option<Vec<(String, KeystoreProbeResult)>> {
         let view = self.view();
         if !view.is_member() {
             return None;
@@ -70,10 +75,10 @@ impl RaftHandle {
         Some(futures_util::future::join_all(asked).await)
     }
 
-    pub(super) async fn answer_probe(&self, probe: KeystoreProbe) -> KeystoreAnswer {
+    pub(super) async fn handle_probe(&self, probe: SharedKeystoreChallenge) -> KeystoreProbeResult {
         match self.shared.prober.get() {
             Some(prober) => prober(probe).await,
-            None => KeystoreAnswer::Away,
+            None => KeystoreProbeResult::Away,
         }
     }
 }

@@ -1,61 +1,68 @@
-//! Raises the feature level of the cluster once all its members can read what comes with it.
+//! Raises the cluster's feature level, which enables newer data formats, once all members support it.
 //!
-//! Afterwards no older program can take the place of a node's. So the leader waits for as long as
-//! `cluster.raise_level_after` says, in which an upgrade can be taken back.
+//! After that, no node can be downgraded to a release without that level. The leader therefore first waits for
+//! `cluster.raise_level_after`, during which an upgrade can be rolled back.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::error::ProposeError;
 use super::handle::RaftHandle;
-use super::peers::Description;
+use super::peers::NodeDescription;
 use super::view::MemberView;
-use crate::base::limits::{LEVEL_INTERVAL, LEVEL_INTERVAL_AT_FIRST};
 use crate::machine::Op;
 use crate::machine::level::{Level, supported};
 
-/// Which level a node's program supports.
+/// How often a leader checks whether the feature level can be raised.
+const LEVEL_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Shorter interval between feature level checks right after startup, so that a new cluster doesn't have to wait.
+const LEVEL_INTERVAL_AT_FIRST: Duration = Duration::from_millis(200);
+
+/// The feature level that a node's release supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Support {
-    /// The highest one.
+pub(super) struct LevelSupport {
+    /// Highest supported level.
     pub(super) level: Level,
-    /// For how long it has done so.
+    /// How long the node has supported this level.
     pub(super) age: Duration,
 }
 
-/// What the feature level of a cluster is, and could be.
+/// The current and the next feature level of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LevelView {
-    /// The present one.
+pub struct FeatureLevelStatus {
+    /// The current level.
     pub level: Level,
-    /// A higher one that this node knows, and what it waits for.
-    pub next: Option<(Level, Waiting)>,
+    /// The next feature level that this node supports, and why it is not active yet. `None` if there is no higher
+    /// level.
+    pub next: Option<(Level, LevelWaitReason)>,
 }
 
-/// What the next level waits for.
+/// Reason why the next feature level is not active yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Waiting {
-    /// These members do not support it, or do not answer.
+pub enum LevelWaitReason {
+    /// These members don't support the level, or don't respond.
     Members(Vec<String>),
-    /// For this long all members must go on to support it.
+    /// Remaining waiting time before the level is raised. All members must support the level throughout.
     Time(Duration),
-    /// For an order: the configuration holds it back.
+    /// The configuration disables automatic raising, so an operator must raise the level.
     Order,
 }
 
-/// How the level is raised, and since when this node could.
+/// Tracks how long this node has supported its feature level, and when the cluster may raise its level.
 #[derive(Debug)]
-pub(super) struct Levels {
+pub(super) struct FeatureLevelTracker {
     since: Instant,
     age_at_start: Duration,
-    /// All members must have supported a level for so long; without it only an order raises it.
+    /// How long all members must support a feature level before it is raised automatically. `None` disables automatic
+    /// raising.
     after: Option<Duration>,
-    /// This node has founded the cluster since its start: no older program has ever been there.
+    /// Whether this process founded the cluster. If so, no older release has ever been a member.
     is_new: AtomicBool,
 }
 
-impl Levels {
-    /// `age` is for how long this node has supported its level at its start.
+impl FeatureLevelTracker {
+    /// Creates the tracker. `age` is how long this node had already supported its feature level at startup.
     pub(super) fn new(age: Duration, after: Option<Duration>) -> Self {
         Self {
             since: Instant::now(),
@@ -65,20 +72,20 @@ impl Levels {
         }
     }
 
-    /// What this node supports.
-    pub(super) fn support(&self) -> Support {
-        Support {
+    /// Returns this node's highest supported feature level, and how long the node has supported it.
+    pub(super) fn support(&self) -> LevelSupport {
+        LevelSupport {
             level: supported(),
             age: self.age_at_start + self.since.elapsed(),
         }
     }
 
-    /// This node has founded the cluster.
-    pub(super) fn founded(&self) {
+    /// Records that this node has founded the cluster, so the level can be raised without a delay.
+    pub(super) fn record_founding(&self) {
         self.is_new.store(true, Ordering::Relaxed);
     }
 
-    fn after(&self) -> Option<Duration> {
+    fn raise_delay(&self) -> Option<Duration> {
         match self.is_new.load(Ordering::Relaxed) {
             true => self.after.map(|_| Duration::ZERO),
             false => self.after,
@@ -86,22 +93,25 @@ impl Levels {
     }
 }
 
-/// The level above `level` that all members support, if there is one, and what keeps it back; nothing keeps back what
-/// is due. `others` are the other members, and what they answer.
+/// Returns the next feature level and the reason to wait for it. The reason is `None` if the level can be raised now.
+/// Returns `None` if this node supports nothing above `level`.
+///
+/// `others` lists each other member's name and, if it responded, its supported level.
 fn next_level(
     level: Level,
-    own: Support,
-    others: &[(String, Option<Support>)],
+    own: LevelSupport,
+    others: &[(String, Option<LevelSupport>)],
     after: Option<Duration>,
-) -> Option<(Level, Option<Waiting>)> {
+) -> Option<(Level, Option<LevelWaitReason>)> {
     if own.level <= level {
         return None;
     }
-    let lacks = |support: &Option<Support>| support.is_none_or(|support| support.level <= level);
+    let lacks =
+        |support: &Option<LevelSupport>| support.is_none_or(|support| support.level <= level);
     let lacking = others.iter().filter(|(_, support)| lacks(support));
     let lacking: Vec<_> = lacking.map(|(name, _)| name.clone()).collect();
     if !lacking.is_empty() {
-        return Some((level + 1, Some(Waiting::Members(lacking))));
+        return Some((level + 1, Some(LevelWaitReason::Members(lacking))));
     }
     let all = others
         .iter()
@@ -110,14 +120,16 @@ fn next_level(
     let next = all.clone().map(|support| support.level).min()?;
     let age = all.map(|support| support.age).min()?;
     let waiting = match after {
-        None => Some(Waiting::Order),
-        Some(after) if age < after => Some(Waiting::Time(after - age)),
+        None => Some(LevelWaitReason::Order),
+        Some(after) if age < after => Some(LevelWaitReason::Time(after - age)),
         Some(_) => None,
     };
     Some((next, waiting))
 }
 
-fn supports(asked: &[(MemberView, Option<Description>)]) -> Vec<(String, Option<Support>)> {
+fn supported_levels(
+    asked: &[(MemberView, Option<NodeDescription>)],
+) -> Vec<(String, Option<LevelSupport>)> {
     let asked = asked.iter();
     asked
         .map(|(member, answer)| {
@@ -128,39 +140,44 @@ fn supports(asked: &[(MemberView, Option<Description>)]) -> Vec<(String, Option<
 }
 
 impl RaftHandle {
-    /// The feature level, and what the next one waits for. Asks the other members if there is one.
-    pub async fn level_view(&self) -> LevelView {
+    /// Returns the current feature level, and why the next one is not active yet. Queries the other members if this
+    /// node supports a higher level.
+    pub async fn level_view(&self) -> FeatureLevelStatus {
         let levels = &self.shared.levels;
-        let (level, next) = self.next_level(levels.after()).await;
-        // What is due is raised in a moment.
-        let next =
-            next.map(|(next, waiting)| (next, waiting.unwrap_or(Waiting::Time(Duration::ZERO))));
-        LevelView { level, next }
+        let (level, next) = self.next_level(levels.raise_delay()).await;
+        // If the level is about to be raised, report a remaining time of zero.
+        let next = next.map(|(next, waiting)| {
+            (
+                next,
+                waiting.unwrap_or(LevelWaitReason::Time(Duration::ZERO)),
+            )
+        });
+        FeatureLevelStatus { level, next }
     }
 
     async fn next_level(
         &self,
         after: Option<Duration>,
-    ) -> (Level, Option<(Level, Option<Waiting>)>) {
+    ) -> (Level, Option<(Level, Option<LevelWaitReason>)>) {
         let level = self.with_state(|state| state.level());
         let own = self.shared.levels.support();
         if own.level <= level {
             return (level, None);
         }
-        let others = supports(&self.ask_members().await);
+        let others = supported_levels(&self.query_members().await);
         (level, next_level(level, own, &others, after))
     }
 
-    /// Raises the level to the highest one that all members support, at once. Gives the level, and the members that
-    /// keep it from a higher one.
+    /// Immediately raises the feature level to the highest one that all members support. Returns the resulting level,
+    /// and the members that prevented raising it.
     ///
     /// # Errors
     ///
-    /// As [`Self::propose`].
+    /// [`ProposeError`] if the read barrier or [`Self::propose`] fails.
     pub async fn raise_level(&self) -> Result<(Level, Vec<String>), ProposeError> {
         self.read_barrier().await?;
         match self.next_level(Some(Duration::ZERO)).await {
-            (level, Some((_, Some(Waiting::Members(lacking))))) => Ok((level, lacking)),
+            (level, Some((_, Some(LevelWaitReason::Members(lacking))))) => Ok((level, lacking)),
             (_, Some((next, _))) => {
                 self.propose(Op::RaiseLevel { level: next }).await?;
                 tracing::info!(level = next, "feature level of the cluster raised");
@@ -170,43 +187,45 @@ impl RaftHandle {
         }
     }
 
-    /// Raises the level if this node leads and that is due.
+    /// Raises the feature level if this node is the leader and the next level is due.
     async fn raise_level_if_due(&self) {
         if !self.view().is_leader() || self.with_state(|state| state.cluster_id().is_none()) {
             return;
         }
-        let after = self.shared.levels.after();
+        let after = self.shared.levels.raise_delay();
         if let (_, Some((_, None))) = self.next_level(after).await
             && let Err(error) = self.raise_level().await
         {
             tracing::warn!(%error, "failed to raise the feature level of the cluster; will retry");
         }
         #[cfg(debug_assertions)]
-        self.use_level_of_tests().await;
+        self.write_test_level_record().await;
     }
 
-    /// Writes what only the level of tests permits.
+    /// Writes a record that requires the test-only feature level, once the cluster has reached that level.
     #[cfg(debug_assertions)]
-    async fn use_level_of_tests(&self) {
+    async fn write_test_level_record(&self) {
         let is_due = |state: &crate::machine::State| {
-            state.level() >= crate::machine::level::OF_TESTS && state.note().is_empty()
+            state.level() >= crate::machine::level::TEST_ONLY_LEVEL && state.note().is_empty()
         };
         if self.with_state(is_due) {
             let text = format!("written by {}", self.settings().name);
-            // Whoever leads next tries again.
+            // Ignore the error: the leader retries at its next check.
             let _ = self.propose(Op::Note { text }).await;
         }
     }
 }
 
-/// Raises the level whenever that is due, and has a node that cannot apply what the cluster has decided neither lead nor
-/// stand for election. Never ends.
-pub(super) async fn keep_levels(handle: RaftHandle) {
+/// Background task that raises the feature level when it is due.
+///
+/// If this release can't apply a committed entry, the task makes the node step down and stop campaigning, and then
+/// exits.
+pub(super) async fn manage_feature_level(handle: RaftHandle) {
     let began = Instant::now();
     let (storage, elections) = (&handle.shared.storage, &handle.shared.elections);
     loop {
         handle.raise_level_if_due().await;
-        // Those who found a cluster are there soon after each other.
+        // Check often at first, because the nodes of a new cluster start at about the same time.
         let pause = match began.elapsed() < LEVEL_INTERVAL {
             true => LEVEL_INTERVAL_AT_FIRST,
             false => LEVEL_INTERVAL,
@@ -225,14 +244,14 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    fn support(level: Level, hours: u32) -> Support {
-        Support {
+    fn support(level: Level, hours: u32) -> LevelSupport {
+        LevelSupport {
             level,
             age: HOUR * hours,
         }
     }
 
-    fn others(supports: &[Option<Support>]) -> Vec<(String, Option<Support>)> {
+    fn others(supports: &[Option<LevelSupport>]) -> Vec<(String, Option<LevelSupport>)> {
         let named = (1..).zip(supports);
         named
             .map(|(number, support)| (format!("node{number}"), *support))
@@ -240,14 +259,14 @@ mod tests {
     }
 
     #[test]
-    fn a_level_waits_for_all_members_and_then_for_its_time() {
+    fn a_level_is_raised_after_all_members_support_it_long_enough() {
         let day = Some(24 * HOUR);
         let own = support(2, 30);
         let next =
-            |supports: &[Option<Support>], after| next_level(0, own, &others(supports), after);
+            |supports: &[Option<LevelSupport>], after| next_level(0, own, &others(supports), after);
         let members = |names: &[&str]| {
             let names = names.iter().map(|name| (*name).to_owned());
-            Some((1, Some(Waiting::Members(names.collect()))))
+            Some((1, Some(LevelWaitReason::Members(names.collect()))))
         };
         assert_eq!(
             next(&[None, Some(support(2, 99))], day),
@@ -259,23 +278,26 @@ mod tests {
             members(&["node1", "node3"])
         );
         let late = [Some(support(2, 23)), Some(support(3, 99))];
-        assert_eq!(next(&late, day), Some((2, Some(Waiting::Time(HOUR)))));
-        assert_eq!(next(&late, None), Some((2, Some(Waiting::Order))));
+        assert_eq!(
+            next(&late, day),
+            Some((2, Some(LevelWaitReason::Time(HOUR))))
+        );
+        assert_eq!(next(&late, None), Some((2, Some(LevelWaitReason::Order))));
         assert_eq!(next(&late, Some(23 * HOUR)), Some((2, None)));
-        // The highest that all support.
+        // The next level is the highest one that all members support.
         assert_eq!(next(&[Some(support(1, 99))], day), Some((1, None)));
         assert_eq!(next(&[], day), Some((2, None)));
         assert_eq!(next_level(2, own, &others(&[None]), day), None);
     }
 
     #[test]
-    fn a_new_cluster_need_not_wait_unless_it_is_held_back() {
-        let levels = Levels::new(Duration::ZERO, Some(HOUR));
-        assert_eq!(levels.after(), Some(HOUR));
-        levels.founded();
-        assert_eq!(levels.after(), Some(Duration::ZERO));
-        let held = Levels::new(Duration::ZERO, None);
-        held.founded();
-        assert_eq!(held.after(), None);
+    fn a_new_cluster_raises_its_level_immediately_unless_disabled() {
+        let levels = FeatureLevelTracker::new(Duration::ZERO, Some(HOUR));
+        assert_eq!(levels.raise_delay(), Some(HOUR));
+        levels.record_founding();
+        assert_eq!(levels.raise_delay(), Some(Duration::ZERO));
+        let held = FeatureLevelTracker::new(Duration::ZERO, None);
+        held.record_founding();
+        assert_eq!(held.raise_delay(), None);
     }
 }

@@ -1,5 +1,5 @@
-//! Whether those who would vote after a change of the membership are there. Without a majority of them the
-//! change could be neither finished nor taken back, and nothing else could be changed any more.
+//! Checks that a majority of the new voters is available before a membership change. Otherwise the change could be
+//! neither completed nor undone, and would block all other changes.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -7,30 +7,30 @@ use std::time::Instant;
 use super::error::ClusterError;
 use super::handle::RaftHandle;
 use super::membership::MembershipError;
-use super::peers::Description;
+use super::peers::NodeDescription;
 use super::retry;
 use super::view::MemberView;
 use crate::base::limits::{FORWARD_RETRY_PAUSE, PROPOSE_TIMEOUT};
 use crate::storage::NodeId;
 
-/// What a change of the voters is for.
+/// The membership change that is being checked.
 #[derive(Clone, Copy)]
-pub(super) enum Wanted<'a> {
-    /// This node shall vote.
+pub(super) enum VoterChange<'a> {
+    /// The node with this ID becomes a voter.
     Voter(NodeId),
-    /// The member of this name shall be gone.
+    /// The member with this name is removed.
     Without(&'a str),
 }
 
-/// Why a voter does not help to decide anything.
+/// Reason why a voter doesn't count towards a majority.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Absence {
+enum UnavailableReason {
     Silent,
     DiskFull,
     Behind,
 }
 
-impl Absence {
+impl UnavailableReason {
     fn as_str(self) -> &'static str {
         match self {
             Self::Silent => "is not responding",
@@ -40,43 +40,43 @@ impl Absence {
     }
 }
 
-/// A voter to be, and what keeps it from being one.
+/// A current or future voter, and its availability.
 struct Voter {
     id: NodeId,
     name: String,
-    absence: Option<Absence>,
+    absence: Option<UnavailableReason>,
 }
 
 impl RaftHandle {
-    /// Whether a majority of `voters` is there. This node must lead, which it proves first. Voters have
-    /// [`PROPOSE_TIMEOUT`] to answer and to catch up.
+    /// Checks that a majority of `voters` is available, after confirming that this node is the leader. The voters have
+    /// [`PROPOSE_TIMEOUT`] to respond and to catch up.
     ///
     /// # Errors
     ///
-    /// [`MembershipError::Conflict`] names those who are missing.
+    /// [`MembershipError::Conflict`] with the names of the unavailable voters.
     pub(super) async fn check_majority(
         &self,
         voters: &BTreeSet<NodeId>,
-        wanted: Wanted<'_>,
+        wanted: VoterChange<'_>,
     ) -> Result<(), MembershipError> {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
-        while let Err(error) = self.read_index_here().await {
-            // Who has no majority now cannot change anything, and must not begin to.
+        while let Err(error) = self.read_index_as_leader().await {
+            // A leader without a majority couldn't complete a change, so it must not start one.
             let is_passing = matches!(error, ClusterError::NoQuorum | ClusterError::TimedOut);
             if !is_passing && self.view().leader.is_some() {
                 return Err(error.into());
             }
-            if !retry::is_due(&self.shared.view, &error, deadline).await {
-                return Err(self.no_majority(error).await);
+            if !retry::wait_if_retryable(&self.shared.view, &error, deadline).await {
+                return Err(self.no_majority_error(error).await);
             }
         }
         let newest = self.applied_index();
         loop {
-            let asked = self.ask_members().await;
+            let asked = self.query_members().await;
             let asked = asked.iter().map(|(member, answer)| Voter {
                 id: member.id,
                 name: member.member.name.clone(),
-                absence: absence(answer.as_ref(), newest),
+                absence: unavailable_reason(answer.as_ref(), newest),
             });
             let own = Voter {
                 id: self.shared.storage.node_id(),
@@ -93,9 +93,9 @@ impl RaftHandle {
         }
     }
 
-    /// `error`, with who is missing.
-    pub(super) async fn no_majority(&self, error: ClusterError) -> MembershipError {
-        let silent = self.silent_voters().await;
+    /// Adds the names of the unresponsive voters to `error`, if there are any.
+    pub(super) async fn no_majority_error(&self, error: ClusterError) -> MembershipError {
+        let silent = self.unresponsive_voters().await;
         if silent.is_empty() {
             return error.into();
         }
@@ -106,33 +106,34 @@ impl RaftHandle {
         ))
     }
 
-    /// The other voters that do not answer, in words; empty if all do.
-    pub(super) async fn silent_voters(&self) -> String {
-        let asked = self.ask_members().await.into_iter();
+    /// Returns the comma-separated names of the other voters that don't respond. Empty if all respond.
+    pub(super) async fn unresponsive_voters(&self) -> String {
+        let asked = self.query_members().await.into_iter();
         let silent = asked.filter(|(member, answer)| member.is_voter && answer.is_none());
         let names = silent.map(|(MemberView { member, .. }, _)| member.name);
         names.collect::<Vec<_>>().join(", ")
     }
 }
 
-fn absence(answer: Option<&Description>, newest: u64) -> Option<Absence> {
+fn unavailable_reason(answer: Option<&NodeDescription>, newest: u64) -> Option<UnavailableReason> {
     match answer {
-        None => Some(Absence::Silent),
-        Some(answer) if answer.is_disk_full => Some(Absence::DiskFull),
+        None => Some(UnavailableReason::Silent),
+        Some(answer) if answer.is_disk_full => Some(UnavailableReason::DiskFull),
         Some(answer) if answer.applied.is_some_and(|applied| applied < newest) => {
-            Some(Absence::Behind)
+            Some(UnavailableReason::Behind)
         }
         Some(_) => None,
     }
 }
 
-/// Whether `voters` could go on. Otherwise what is in the way, and the way forward.
-fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: Wanted<'_>) -> Result<(), String> {
-    if let Wanted::Voter(id) = wanted {
+/// Checks that a majority of `voters` is available, as well as any node that is being promoted. The error names the
+/// unavailable voters and suggests a fix.
+fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: VoterChange<'_>) -> Result<(), String> {
+    if let VoterChange::Voter(id) = wanted {
         let found = all.iter().find(|voter| voter.id == id);
         let (name, absence) = match found {
             Some(voter) => (voter.name.as_str(), voter.absence),
-            None => ("the node", Some(Absence::Silent)),
+            None => ("the node", Some(UnavailableReason::Silent)),
         };
         if let Some(absence) = absence {
             return Err(format!(
@@ -144,10 +145,10 @@ fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: Wanted<'_>) -> Resul
     }
     let needed = voters.len() / 2 + 1;
     let left = all.iter().filter(|voter| voters.contains(&voter.id));
-    let missing: Vec<(&str, Absence)> = left
+    let missing: Vec<(&str, UnavailableReason)> = left
         .filter_map(|voter| Some((voter.name.as_str(), voter.absence?)))
         .collect();
-    // Who is not known does not answer either.
+    // Count a voter that is not in `all` as unavailable.
     let known = all.iter().filter(|voter| voters.contains(&voter.id));
     let present = known.count() - missing.len();
     if present >= needed {
@@ -161,8 +162,8 @@ fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: Wanted<'_>) -> Resul
     let names: Vec<&str> = missing.iter().map(|(name, _)| *name).collect();
     let names = names.join(", ");
     let what = match wanted {
-        Wanted::Without(name) => format!("without {name}"),
-        Wanted::Voter(_) => "after this change".to_owned(),
+        VoterChange::Without(name) => format!("without {name}"),
+        VoterChange::Voter(_) => "after this change".to_owned(),
     };
     Err(format!(
         "{what}, {needed} of the {} voters must be available to change anything, but {reasons}; \
@@ -176,9 +177,9 @@ fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: Wanted<'_>) -> Resul
 mod tests {
     use super::*;
 
-    fn voters(absences: &[Option<Absence>]) -> Vec<Voter> {
+    fn voters(absences: &[Option<UnavailableReason>]) -> Vec<Voter> {
         let numbered = (1..).zip(absences);
-        let voter = |(id, absence): (NodeId, &Option<Absence>)| Voter {
+        let voter = |(id, absence): (NodeId, &Option<UnavailableReason>)| Voter {
             id,
             name: format!("node{id}"),
             absence: *absence,
@@ -187,32 +188,40 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_must_be_left() {
-        const DEAD: Option<Absence> = Some(Absence::Silent);
-        /// What the voters answer, who votes afterwards, and whether a majority is left.
-        type Case<'a> = (&'a [Option<Absence>], &'a [NodeId], bool);
+    fn a_change_must_leave_an_available_majority() {
+        const DEAD: Option<UnavailableReason> = Some(UnavailableReason::Silent);
+        /// Availability of each voter, the voters after the change, and whether a majority remains.
+        type Case<'a> = (&'a [Option<UnavailableReason>], &'a [NodeId], bool);
         let cases: &[Case<'_>] = &[
             (&[None, None, None], &[1, 3], true),
             (&[None, None, DEAD], &[1, 2], true),
             (&[None, None, DEAD], &[1, 3], false),
             (&[None, None, DEAD], &[1], true),
-            (&[None, None, Some(Absence::DiskFull)], &[1, 3], false),
-            (&[None, None, Some(Absence::Behind)], &[1, 3], false),
+            (
+                &[None, None, Some(UnavailableReason::DiskFull)],
+                &[1, 3],
+                false,
+            ),
+            (
+                &[None, None, Some(UnavailableReason::Behind)],
+                &[1, 3],
+                false,
+            ),
             (&[None, None, None, DEAD, DEAD], &[1, 2, 3, 4], true),
             (&[None, None, None, DEAD, DEAD], &[1, 2, 4, 5], false),
             (&[None, None, None], &[1, 9], false),
         ];
         for (absences, left, expected) in cases {
             let left = left.iter().copied().collect();
-            let decided = decide(&voters(absences), &left, Wanted::Without("x"));
+            let decided = decide(&voters(absences), &left, VoterChange::Without("x"));
             assert_eq!(decided.is_ok(), *expected, "{absences:?} {left:?}");
         }
     }
 
     #[test]
-    fn a_refusal_names_who_is_missing_and_the_way_forward() {
-        let all = voters(&[None, None, Some(Absence::Silent)]);
-        let refused = decide(&all, &BTreeSet::from([1, 3]), Wanted::Without("node2"));
+    fn a_refusal_names_the_unavailable_voters_and_the_remedy() {
+        let all = voters(&[None, None, Some(UnavailableReason::Silent)]);
+        let refused = decide(&all, &BTreeSet::from([1, 3]), VoterChange::Without("node2"));
         assert_eq!(
             refused.err().as_deref(),
             Some(
@@ -225,15 +234,15 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_there_gets_no_vote() {
-        let all = voters(&[None, None, None, Some(Absence::Behind)]);
+    fn an_unavailable_node_does_not_become_a_voter() {
+        let all = voters(&[None, None, None, Some(UnavailableReason::Behind)]);
         let four = BTreeSet::from([1, 2, 3, 4]);
-        let refused = decide(&all, &four, Wanted::Voter(4)).err();
+        let refused = decide(&all, &four, VoterChange::Voter(4)).err();
         let refused = refused.expect("a refusal");
         assert!(
             refused.starts_with("node4 has not caught up with the other members: "),
             "{refused}"
         );
-        assert_eq!(decide(&all, &four, Wanted::Voter(3)), Ok(()));
+        assert_eq!(decide(&all, &four, VoterChange::Voter(3)), Ok(()));
     }
 }

@@ -1,8 +1,7 @@
-//! Changes of the membership, made by the leader: admit, promote, remove.
+//! Admits, promotes and removes cluster members. The leader makes all of these changes.
 //!
-//! The new voters decide about their own change, too: one that leaves no majority of voters that are there
-//! could be neither finished nor taken back. So the leader asks them before it writes anything
-//! (`super::majority`).
+//! A change also needs a majority of the new voters. Without one, it can be neither completed nor undone. The leader
+//! therefore queries the new voters before it writes anything (`super::majority`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,58 +12,60 @@ use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::sync::OwnedMutexGuard;
 
 use super::barrier::until_applied;
-use super::deposed::until_deposed;
 use super::error::ClusterError;
 use super::handle::RaftHandle;
-use super::majority::Wanted;
-use super::peers::Description;
+use super::leadership_loss::until_leadership_lost;
+use super::majority::VoterChange;
+use super::peers::NodeDescription;
 use super::retry;
 use super::view::MemberView;
 use crate::base::limits::{
     DESCRIBE_TIMEOUT, FORWARD_RETRY_PAUSE, MEMBERSHIP_TIMEOUT, PROPOSE_TIMEOUT,
 };
+use crate::base::task;
 use crate::crypto::at_rest::RootKeyId;
-use crate::machine::Requirement;
+use crate::machine::MinimumRelease;
 use crate::storage::{LogId, Member, NodeId};
 
-/// The right to change the membership, as the leader.
-type Turn = OwnedMutexGuard<()>;
+/// Lock that the leader holds while it changes the membership.
+type MembershipGuard = OwnedMutexGuard<()>;
 
-/// Why the membership was not changed. The texts are for the operator who asked.
+/// Reason why a membership change failed. The messages are written for the operator.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MembershipError {
-    /// The cluster gives no answer.
+    /// The cluster is unavailable.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     /// There is no such member.
     #[error("{0}")]
     NoSuchMember(String),
-    /// The membership, or the node in question, does not allow it.
+    /// The current membership, or the state of the affected node, doesn't allow the change.
     #[error("{0}")]
     Conflict(String),
-    /// The node in question does not answer.
+    /// The affected node, or a majority of the voters, doesn't respond.
     #[error("{0}")]
     Unreachable(String),
 }
 
-/// Who is to be taken out.
+/// Request to remove a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Removal {
+pub(super) struct RemovalRequest {
     pub(super) name: String,
-    /// Only if it is this node: a name can have gone over to another one.
+    /// If set, the member is removed only if it has this ID. Another node may have taken over the name.
     pub(super) id: Option<NodeId>,
-    /// Whoever else answers or not.
+    /// Whether to remove the member even if no majority of the remaining voters is available.
     pub(super) force: bool,
 }
 
 impl RaftHandle {
-    /// Admits the fresh node at `address`, through whichever node leads: first as a learner, and as
-    /// a voter when it has caught up, unless it shall stay a learner. For a member that has moved,
-    /// `address` is where it is reached from now on.
+    /// Asks the leader to add the node at `address` to the cluster. The node must have an empty data directory. It
+    /// joins as a learner. If `as_voter` is set, it becomes a voter once it has caught up.
+    ///
+    /// If the node is already a member, updates its address.
     ///
     /// # Errors
     ///
-    /// [`MembershipError`].
+    /// [`MembershipError`] if the node is unreachable or unsuitable, or the cluster is unavailable.
     pub async fn admit(
         &self,
         name: &str,
@@ -72,10 +73,11 @@ impl RaftHandle {
         as_voter: bool,
     ) -> Result<(), MembershipError> {
         let log_id = match self.leader_for_changes().await? {
-            None => self.admit_here(name, address, as_voter).await?,
+            None => self.admit_as_leader(name, address, as_voter).await?,
             Some((id, mut member)) => {
                 if member.name == name {
-                    // It can be the leader that has moved: it reaches the others, and they do not reach it.
+                    // The leader's own address has changed. It can reach the other nodes, but they can't reach its old
+                    // address.
                     address.clone_into(&mut member.cluster_address);
                 }
                 let (dialer, leader) = (&self.shared.dialer, (id, &member));
@@ -83,18 +85,18 @@ impl RaftHandle {
                 dialer.admit(leader, name, address, as_voter, limit).await?
             }
         };
-        self.until_seen(log_id).await;
+        self.until_applied_locally(log_id).await;
         Ok(())
     }
 
-    /// Makes the learner `name` a voter; with `force` also if it does not answer.
+    /// Promotes the learner named `name` to a voter. If `force` is set, the learner doesn't have to be available.
     ///
     /// # Errors
     ///
-    /// [`MembershipError`].
+    /// [`MembershipError`] if the learner is unknown or unavailable, or the cluster is unavailable.
     pub async fn promote(&self, name: &str, force: bool) -> Result<(), MembershipError> {
         let log_id = match self.leader_for_changes().await? {
-            None => self.promote_here(name, force).await?,
+            None => self.promote_as_leader(name, force).await?,
             Some((id, member)) => {
                 let dialer = &self.shared.dialer;
                 dialer
@@ -102,18 +104,18 @@ impl RaftHandle {
                     .await?
             }
         };
-        self.until_seen(log_id).await;
+        self.until_applied_locally(log_id).await;
         Ok(())
     }
 
-    /// Takes the member `name` out, whether it lives or not; with `force` also if too few of the others
-    /// answer for anything to be changed afterwards.
+    /// Removes the member named `name`, whether or not it is running. `force` skips the check that a majority of the
+    /// remaining voters is available.
     ///
     /// # Errors
     ///
-    /// [`MembershipError`].
+    /// [`MembershipError`] if the member is unknown, too few voters would remain, or the cluster is unavailable.
     pub async fn remove(&self, name: &str, force: bool) -> Result<(), MembershipError> {
-        self.take_out(&Removal {
+        self.request_removal(&RemovalRequest {
             name: name.to_owned(),
             id: None,
             force,
@@ -121,13 +123,14 @@ impl RaftHandle {
         .await
     }
 
-    /// Takes this node out, and no other that has its name by now; `force` as in [`Self::remove`].
+    /// Removes this node from the cluster. Never removes another node that now has the same name. `force` skips the
+    /// majority check, as in [`Self::remove`].
     ///
     /// # Errors
     ///
-    /// [`MembershipError`].
+    /// [`MembershipError`] if this node is not a member, too few voters would remain, or the cluster is unavailable.
     pub async fn leave(&self, force: bool) -> Result<(), MembershipError> {
-        self.take_out(&Removal {
+        self.request_removal(&RemovalRequest {
             name: self.settings().name.clone(),
             id: Some(self.shared.storage.node_id()),
             force,
@@ -135,9 +138,9 @@ impl RaftHandle {
         .await
     }
 
-    async fn take_out(&self, removal: &Removal) -> Result<(), MembershipError> {
+    async fn request_removal(&self, removal: &RemovalRequest) -> Result<(), MembershipError> {
         let log_id = match self.leader_for_changes().await? {
-            None => self.remove_here(removal).await?,
+            None => self.remove_as_leader(removal).await?,
             Some((id, member)) => {
                 let dialer = &self.shared.dialer;
                 dialer
@@ -145,21 +148,22 @@ impl RaftHandle {
                     .await?
             }
         };
-        // Whoever is taken out hears no more of it.
+        // A removed node receives no more log entries, so it can't wait for its own removal.
         if removal.name != self.settings().name {
-            self.until_seen(log_id).await;
+            self.until_applied_locally(log_id).await;
         }
         Ok(())
     }
 
-    /// Waits until this node knows of the change, so that its status shows it to whoever has asked for it.
-    async fn until_seen(&self, log_id: LogId) {
+    /// Waits briefly until this node has applied the membership change, so that the client sees it in this node's
+    /// status.
+    async fn until_applied_locally(&self, log_id: LogId) {
         let deadline = Instant::now() + DESCRIBE_TIMEOUT;
-        // It happened, whether this node is late or not.
+        // Ignore a timeout: the change is committed even if this node lags.
         let _ = until_applied(&self.shared.storage, log_id.index, deadline).await;
     }
 
-    /// The leader, `None` if it is this node. Waits for an election that is under way.
+    /// Returns the leader, or `None` if this node is the leader. Waits for an election in progress.
     async fn leader_for_changes(&self) -> Result<Option<(NodeId, Member)>, MembershipError> {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         loop {
@@ -169,20 +173,20 @@ impl RaftHandle {
                 Some(leader) => return Ok(Some(leader.clone())),
                 None if !view.is_member() => return Err(ClusterError::NotMember.into()),
                 None if Instant::now() > deadline => {
-                    return Err(self.no_majority(ClusterError::NoLeader).await);
+                    return Err(self.no_majority_error(ClusterError::NoLeader).await);
                 }
                 None => retry::until_view_changes(&self.shared.view, FORWARD_RETRY_PAUSE).await,
             }
         }
     }
 
-    /// Admits the fresh node at `address`: first as a learner, and as a voter when it has caught up,
-    /// unless it shall stay a learner. This node must lead.
+    /// Adds the node at `address` as a learner and, with `as_voter`, makes it a voter once it has caught up. This node
+    /// must be the leader.
     ///
     /// # Errors
     ///
-    /// [`MembershipError`].
-    pub(super) async fn admit_here(
+    /// [`MembershipError`] if the node is unreachable or unsuitable, or the change fails.
+    pub(super) async fn admit_as_leader(
         &self,
         name: &str,
         address: &str,
@@ -203,7 +207,7 @@ impl RaftHandle {
         };
         let (id, view) = (described.id, self.view());
         match view.member(name) {
-            // A member can move, and an admission that was interrupted goes on.
+            // The node is already a member: it has moved, or an interrupted admission is being resumed.
             Some(known) if known.id == id && known.member != member => {
                 self.readdress(id, member.clone()).await?;
             }
@@ -229,7 +233,8 @@ impl RaftHandle {
         self.make_voter(id, false).await
     }
 
-    /// As [`Self::check_root_keys`], for a learner. One that does not answer is for others to judge.
+    /// Checks that the learner `id` has all of the cluster's root keys (see [`Self::check_root_keys`]). Succeeds if the
+    /// learner doesn't respond, because the majority check handles that case.
     async fn ensure_root_keys(&self, id: NodeId) -> Result<(), MembershipError> {
         let view = self.view();
         let Some(learner) = view.members.iter().find(|member| member.id == id) else {
@@ -250,7 +255,8 @@ impl RaftHandle {
         }
     }
 
-    /// A voter that lacks a root key would count for the majority and open nothing. A node that names none at all is of a release that does not tell.
+    /// Checks that a node has all of the cluster's root keys. A voter that lacks one would count towards the majority,
+    /// but couldn't decrypt records. An empty `known` list is accepted, because older releases don't report their keys.
     fn check_root_keys(&self, name: &str, known: &[RootKeyId]) -> Result<(), MembershipError> {
         let is_missing = |id: &RootKeyId| !known.is_empty() && !known.contains(id);
         let missing = self.with_state(|state| {
@@ -265,13 +271,15 @@ impl RaftHandle {
         }
     }
 
-    /// A node that cannot read what the cluster writes would neither serve nor count for anything.
-    fn check_level(&self, described: &Description) -> Result<(), MembershipError> {
+    /// Checks that a node supports the cluster's feature level. Otherwise it could neither serve keys nor contribute to
+    /// a majority.
+    fn check_level(&self, described: &NodeDescription) -> Result<(), MembershipError> {
         let level = self.with_state(|state| state.level());
         if described.support.level >= level {
             return Ok(());
         }
-        let required = Requirement::of(level).map_or_else(String::new, |needed| needed.to_string());
+        let required =
+            MinimumRelease::of(level).map_or_else(String::new, |needed| needed.to_string());
         let version = match described.version.as_str() {
             "" => "an older release",
             version => version,
@@ -283,21 +291,21 @@ impl RaftHandle {
         )))
     }
 
-    /// Makes a member reachable at another address. Nobody can take its place: a node proves its id to
-    /// whoever dials it.
+    /// Changes a member's address. Another node at that address can't impersonate the member, because nodes prove their
+    /// ID on every connection.
     async fn readdress(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
         tracing::info!(
             "changing the address of member '{}' to {}",
             member.name,
             member.cluster_address
         );
-        let turn = self.turn().await?;
+        let turn = self.lock_membership().await?;
         let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, member)]));
         self.change(turn, moved, true).await
     }
 
     async fn add_learner(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
-        // Waits until the learner has caught up.
+        // The last argument makes openraft wait until the learner has caught up.
         let added = self.shared.raft.add_learner(id, member, true);
         match tokio::time::timeout(MEMBERSHIP_TIMEOUT, added).await {
             Ok(Ok(response)) => Ok(response.log_id),
@@ -307,28 +315,28 @@ impl RaftHandle {
     }
 
     async fn make_voter(&self, id: NodeId, force: bool) -> Result<LogId, MembershipError> {
-        let turn = self.turn().await?;
+        let turn = self.lock_membership().await?;
         let mut voters = self.voters();
         let is_news = voters.insert(id);
         if is_news && !force {
             self.ensure_root_keys(id).await?;
-            let wanted = Wanted::Voter(id);
+            let wanted = VoterChange::Voter(id);
             self.check_majority(&voters, wanted).await?;
         }
         let added = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
         let log_id = self.change(turn, added, true).await?;
         if is_news {
-            tell_of_two(&voters);
+            warn_if_two_voters(&voters);
         }
         Ok(log_id)
     }
 
-    /// Makes the learner `name` a voter. This node must lead.
+    /// Promotes the learner named `name` to a voter. This node must be the leader.
     ///
     /// # Errors
     ///
-    /// [`MembershipError`].
-    pub(super) async fn promote_here(
+    /// [`MembershipError`] if the learner is unknown or unavailable, or the change fails.
+    pub(super) async fn promote_as_leader(
         &self,
         name: &str,
         force: bool,
@@ -337,13 +345,16 @@ impl RaftHandle {
         self.make_voter(id, force).await
     }
 
-    /// Takes a member out, whether it lives or not. This node must lead.
+    /// Removes a member, whether or not it is running. This node must be the leader.
     ///
     /// # Errors
     ///
-    /// [`MembershipError`].
-    pub(super) async fn remove_here(&self, removal: &Removal) -> Result<LogId, MembershipError> {
-        let turn = self.turn().await?;
+    /// [`MembershipError`] if the member is unknown, too few voters would remain, or the change fails.
+    pub(super) async fn remove_as_leader(
+        &self,
+        removal: &RemovalRequest,
+    ) -> Result<LogId, MembershipError> {
+        let turn = self.lock_membership().await?;
         let name = &removal.name;
         let member = self.member(name)?;
         if removal.id.is_some_and(|id| id != member.id) {
@@ -358,18 +369,19 @@ impl RaftHandle {
             return self.change(turn, removed, false).await;
         }
         if voters.is_empty() {
-            return Err(last_voter());
+            return Err(last_voter_error());
         }
         if !removal.force {
-            self.check_majority(&voters, Wanted::Without(name)).await?;
+            self.check_majority(&voters, VoterChange::Without(name))
+                .await?;
         }
         let removed = ChangeMembers::RemoveVoters(ids);
         let log_id = self.change(turn, removed, false).await?;
-        tell_of_two(&voters);
+        warn_if_two_voters(&voters);
         Ok(log_id)
     }
 
-    /// Who votes once every change that was begun has ended.
+    /// Returns the IDs of the voters. During a membership change, returns the new voters.
     fn voters(&self) -> BTreeSet<NodeId> {
         let metrics = self.shared.raft.metrics();
         let metrics = metrics.borrow();
@@ -384,28 +396,31 @@ impl RaftHandle {
             .ok_or_else(|| MembershipError::NoSuchMember(format!("member '{name}' not found")))
     }
 
-    /// Waits until no other change is under way that this node made as the leader.
-    async fn turn(&self) -> Result<Turn, MembershipError> {
+    /// Takes the lock for membership changes, waiting for this node's previous change to finish.
+    async fn lock_membership(&self) -> Result<MembershipGuard, MembershipError> {
         let turn = Arc::clone(&self.shared.membership).lock_owned();
         match tokio::time::timeout(PROPOSE_TIMEOUT, turn).await {
             Ok(turn) => Ok(turn),
-            Err(_elapsed) => Err(self.unfinished("an earlier membership change").await),
+            Err(_elapsed) => Err(self
+                .change_timeout_error("an earlier membership change")
+                .await),
         }
     }
 
     pub(super) async fn change(
         &self,
-        turn: Turn,
+        turn: MembershipGuard,
         change: ChangeMembers<NodeId, Member>,
         keeps_removed: bool,
     ) -> Result<LogId, MembershipError> {
         let raft = self.shared.raft.clone();
-        // It goes on without its caller: a change has two steps, and between them two majorities are needed.
-        let changed = tokio::spawn(async move {
+        // Spawn a task, so that the change completes even if the caller is cancelled. A half-finished change would
+        // leave the cluster needing majorities of both the old and the new voters.
+        let changed = task::spawn(async move {
             let _turn = turn;
             let deposed = async {
-                until_deposed(raft.metrics()).await;
-                // Who removes himself ends so, too.
+                until_leadership_lost(raft.metrics()).await;
+                // A leader that removes itself also loses leadership, so give the change time to return.
                 tokio::time::sleep(PROPOSE_TIMEOUT).await;
             };
             tokio::select! {
@@ -417,13 +432,13 @@ impl RaftHandle {
         match tokio::time::timeout(MEMBERSHIP_TIMEOUT, changed).await {
             Ok(Ok(answer)) => answer.map(|response| response.log_id),
             Ok(Err(aborted)) => Err(ClusterError::Stopped(aborted.to_string()).into()),
-            Err(_elapsed) => Err(self.unfinished("this membership change").await),
+            Err(_elapsed) => Err(self.change_timeout_error("this membership change").await),
         }
     }
 
-    /// What a change that does not end waits for.
-    async fn unfinished(&self, what: &str) -> MembershipError {
-        let silent = self.silent_voters().await;
+    /// Builds the error for a membership change that timed out, naming the voters that don't respond.
+    async fn change_timeout_error(&self, what: &str) -> MembershipError {
+        let silent = self.unresponsive_voters().await;
         if silent.is_empty() {
             return ClusterError::TimedOut.into();
         }
@@ -438,14 +453,14 @@ fn membership_error(error: RaftError<NodeId, ClientWriteError<NodeId, Member>>) 
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => ClusterError::NotLeader.into(),
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => match error {
-            ChangeMembershipError::EmptyMembership(_) => last_voter(),
+            ChangeMembershipError::EmptyMembership(_) => last_voter_error(),
             other => MembershipError::Conflict(other.to_string()),
         },
         RaftError::Fatal(error) => ClusterError::Stopped(error.to_string()).into(),
     }
 }
 
-/// The node that is to join does not answer, which says nothing of the leader.
+/// Converts an error from calling the joining node, so that the message blames that node instead of the leader.
 fn unreachable_at(address: &str, error: ClusterError) -> MembershipError {
     match error {
         ClusterError::LeaderUnreachable(reason) => MembershipError::Unreachable(format!(
@@ -458,8 +473,9 @@ fn unreachable_at(address: &str, error: ClusterError) -> MembershipError {
     }
 }
 
-/// Two voters are less than one: each of them has to be there.
-fn tell_of_two(voters: &BTreeSet<NodeId>) {
+/// Warns if there are exactly two voters. Such a cluster is less available than a single node, because both voters must
+/// be running.
+fn warn_if_two_voters(voters: &BTreeSet<NodeId>) {
     if voters.len() == 2 {
         tracing::warn!(
             "the cluster has two voters now: while one of them is unreachable, nothing can be \
@@ -469,6 +485,6 @@ fn tell_of_two(voters: &BTreeSet<NodeId>) {
     }
 }
 
-fn last_voter() -> MembershipError {
+fn last_voter_error() -> MembershipError {
     MembershipError::Conflict("cannot remove the last voting member".to_owned())
 }

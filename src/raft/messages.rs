@@ -1,4 +1,4 @@
-//! What the actor of the replicated store is told.
+//! Messages of the actor that batches proposals.
 
 use std::time::Instant;
 
@@ -10,32 +10,32 @@ use super::error::ProposeError;
 use crate::machine::{Outcome, Proposal};
 use crate::storage::{LogId, Member, NodeId};
 
-/// Write these proposals, with others in one entry of the log, or have the leader do so.
+/// Asks the actor to append proposals to the log in a batch, or to forward them to the leader.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Propose {
-    /// At most [`crate::base::limits::BATCH_PROPOSALS_MAX`].
+    /// The proposals, at most [`crate::base::limits::BATCH_PROPOSALS_MAX`].
     pub(crate) proposals: Vec<Proposal>,
-    /// Who leads, if that is another node.
+    /// The leader, or `None` if this node is the leader.
     pub(crate) leader: Option<(NodeId, Member)>,
-    /// Nobody waits for longer.
+    /// Time at which the caller stops waiting.
     pub(crate) until: Instant,
-    /// What the call to the leader belongs to.
+    /// Parent span for the call to the leader.
     pub(crate) span: Span,
-    /// One outcome for each, and where they stand in the log.
-    pub(crate) reply: oneshot::Sender<Result<Committed, ProposeError>>,
+    /// Receives one outcome per proposal, and the ID of the log entry.
+    pub(crate) reply: oneshot::Sender<Result<CommittedBatch, ProposeError>>,
 }
 
 /// Proposals that were committed and applied.
 #[derive(Clone, Debug)]
-pub(crate) struct Committed {
-    /// One for each proposal.
+pub(crate) struct CommittedBatch {
+    /// One outcome per proposal.
     pub(crate) outcomes: Vec<Outcome>,
-    /// Their entry.
+    /// ID of the log entry that contains the proposals.
     pub(crate) log_id: LogId,
 }
 
-/// Take no more proposals; answer when the last one is done.
+/// Asks the actor to stop accepting proposals. It replies once the pending ones have finished.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Stop {

@@ -1,51 +1,53 @@
-//! Consensus: who leads, what is committed, and how nodes talk to each other.
+//! Raft consensus: elections, committing changes, and communication between nodes.
 //!
-//! [`RaftHandle`] is what others hold: it makes changes through whichever node leads, proves that
-//! nothing was missed, and lends the applied state. The actor groups proposals into entries.
+//! Other modules use [`RaftHandle`] to propose changes through the leader, to wait for read barriers, and to read the
+//! applied state. An actor batches proposals into log entries.
 
 pub(crate) mod actor;
 mod barrier;
 mod bootstrap;
-mod contradiction;
-mod deposed;
+mod disk_space;
 mod duplicate;
 mod elections;
 mod error;
-mod figures;
-mod forgetful;
-mod half_change;
-mod hand_over;
 mod handle;
+mod joint_consensus;
 mod keystore_probe;
+mod leadership_loss;
+mod leadership_transfer;
 mod levels;
+mod log_divergence;
+mod log_loss;
 mod majority;
 mod membership;
 pub(crate) mod messages;
 mod old_records;
 mod peers;
 mod pre_vote;
+mod propose;
+mod query_batcher;
 mod recovery;
 mod removal;
 mod retry;
-mod room;
 mod root_key_request;
-mod rounds;
 mod service;
 mod settings;
-mod spread;
 mod start;
+mod stats;
 pub mod transport;
 mod used_root_keys;
 mod view;
+mod wait_applied;
 
-pub use error::{ClusterError, ProposeError, Turnout};
-pub use handle::{RaftHandle, new_proposals, request_id};
-pub use keystore_probe::{KeystoreAnswer, KeystoreProbe};
-pub use levels::{LevelView, Waiting};
+pub use error::{ClusterError, ProposeError, RespondingVoterCount};
+pub use handle::RaftHandle;
+pub use keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
+pub use levels::{FeatureLevelStatus, LevelWaitReason};
 pub use membership::MembershipError;
-pub use recovery::{Objection, RecoveryError, Remains, go_on_alone};
-pub use root_key_request::{KeyShareSource, OtherMembers, RootKeyRequest};
+pub use propose::{new_proposals, request_id};
+pub use recovery::{RecoveryError, RecoveryObjection, StoredClusterInfo, recover_as_single_node};
+pub use root_key_request::{KeyShareRequestHandler, RootKeyRequest, SealedNodePeerClient};
 pub use settings::{Settings, TimingError};
-pub use start::{ClusterNode, Found, Parts, StartError};
+pub use start::{ClusterNode, FoundingOpFn, RaftNodeParts, StartError};
 pub use used_root_keys::MemberRootKeys;
-pub use view::{ClusterView, MemberView, ReachableMember, Role};
+pub use view::{ClusterView, MemberView, ReportedMemberStatus, Role};

@@ -1,9 +1,9 @@
-//! Removes from the disk of this node what is sealed under an older root key, and what is left of purged keys: after a
-//! rotation the old root key opens nothing, and after a purge no root key does.
+//! Erases *old records* from this node's disk. These are records encrypted with an old root key, and leftovers of
+//! purged keys. Erasing them ensures that an old root key decrypts nothing, and that a purged key can't be recovered.
 //!
-//! The log and the snapshots from before have to go, and the database is renewed (`storage::renewal`). For a moment
-//! nobody can write to the disk then. So one node does it at a time, only while a majority does without it, and the
-//! leader last, which lets another node lead before.
+//! The node deletes old log entries and Raft snapshots, and rewrites its database (`storage::renewal`). This briefly
+//! blocks disk writes, so nodes take turns, and only while the other voters form a majority. The leader goes last, and
+//! transfers leadership first.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,32 +11,46 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::hand_over::hand_over;
 use super::handle::RaftHandle;
-use super::peers::Description;
+use super::leadership_transfer::transfer_leadership;
+use super::peers::NodeDescription;
 use super::view::MemberView;
-use crate::base::limits::{
-    OLD_RECORDS_INTERVAL, OLD_RECORDS_PAUSE, OLD_RECORDS_PAUSE_MAX, OLD_RECORDS_TIMEOUT,
-    OLD_RECORDS_TURNS_LEFT, PROPOSE_TIMEOUT, VIEW_INTERVAL,
-};
+use crate::base::backoff::random_up_to;
+use crate::base::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
+use crate::base::task;
 use crate::crypto::at_rest::Epoch;
-use crate::crypto::random;
 use crate::machine::State;
-use crate::storage::{DbError, LogId, OldRecords, RenewalError};
+use crate::storage::{DbError, LogId, OldRecordLocation, RenewalError};
 
-/// Why there still are older records.
+/// How often a node checks whether its disk needs cleaning after a root key rotation or key purge.
+const OLD_RECORDS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Initial delay before a failed disk cleanup is retried.
+const OLD_RECORDS_PAUSE: Duration = Duration::from_secs(10);
+
+/// Maximum pause before a retry. The pause doubles with each failed attempt.
+const OLD_RECORDS_PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
+
+/// Timeout for removing old log entries during a disk cleanup.
+const OLD_RECORDS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How many times the leader postpones its disk cleanup to let other nodes go first. Going last means that leadership
+/// is transferred only once.
+const LEADER_DEFERRALS_MAX: u32 = 30;
+
+/// Reason why the disk couldn't be cleaned after a root key rotation or key purge.
 #[derive(Debug, thiserror::Error)]
-enum Kept {
-    /// Somebody may need these files.
+enum CleanupError {
+    /// Old records remain in these files, which are kept because an operator may need them.
     #[error("they are in {}: remove that as soon as nobody needs it any more", list(.0))]
     Left(Vec<PathBuf>),
-    /// The database could not be renewed.
+    /// The database couldn't be rewritten.
     #[error(transparent)]
     Renewal(#[from] RenewalError),
-    /// Without this node nothing could be decided for a moment.
+    /// Pausing this node would leave the cluster without a majority.
     #[error("too few other members answer")]
     Needed,
-    /// The log is still in use.
+    /// The old log entries were not purged in time.
     #[error("the log was not removed within {} s", OLD_RECORDS_TIMEOUT.as_secs())]
     Late,
     /// This node is stopping.
@@ -50,19 +64,22 @@ fn list(paths: &[PathBuf]) -> String {
 }
 
 impl RaftHandle {
-    /// The epoch of the current root key if nothing on the disk of this node is sealed under an older one; else 0.
+    /// Returns the current root key epoch if this node's disk is clean, and 0 otherwise. A clean disk holds no purged
+    /// keys and nothing encrypted with an old root key.
     pub fn clean_epoch(&self) -> Epoch {
         self.with_state(|state| {
             match (state.current_root(), self.shared.storage.old_records(state)) {
-                (Some(root), OldRecords::Nowhere) => root.epoch,
+                (Some(root), OldRecordLocation::Nowhere) => root.epoch,
                 _ => 0,
             }
         })
     }
 
-    /// Whether this node can remove older records: its state is complete and has none.
+    /// Returns whether this node can clean its disk now. It must be a healthy member and know a leader. No root key
+    /// rotation or restore may be in progress.
     fn can_remove_old_records(&self) -> bool {
-        let has_none = |state: &State| state.roots().len() == 1 && state.restoring().is_none();
+        let has_none =
+            |state: &State| state.roots().len() == 1 && state.restore_in_progress().is_none();
         let view = self.view();
         self.with_state(has_none)
             && view.is_member()
@@ -73,46 +90,49 @@ impl RaftHandle {
     }
 }
 
-/// Does so after each rotation and each purge, until the storage is closed.
+/// Background task that erases obsolete records from the disk after each root key rotation or key purge. Exits when the
+/// storage is closed.
 pub(super) async fn remove_old_records(handle: RaftHandle) {
-    let mut turns_left = OLD_RECORDS_TURNS_LEFT;
-    // What is in the way, as it was told last.
+    let mut turns_left = LEADER_DEFERRALS_MAX;
+    // The last cleanup error that was logged.
     let mut told = String::new();
     let mut has_removed = false;
     let mut pause_after_failure = OLD_RECORDS_PAUSE;
     loop {
         let storage = &handle.shared.storage;
         let outcome = match handle.with_state(|state| storage.old_records(state)) {
-            OldRecords::Nowhere => {
+            OldRecordLocation::Nowhere => {
                 if std::mem::take(&mut has_removed) {
                     tracing::info!("old records have been removed from the disk of this node");
                 }
-                turns_left = OLD_RECORDS_TURNS_LEFT;
+                turns_left = LEADER_DEFERRALS_MAX;
                 pause_after_failure = OLD_RECORDS_PAUSE;
                 told.clear();
                 Ok(())
             }
-            OldRecords::Left(left) => {
+            OldRecordLocation::Left(left) => {
                 has_removed = true;
                 let storage = storage.clone();
                 let look = move || {
-                    // If this fails the next start does it.
+                    // Ignore the error: the next start retries the removal.
                     let _ = storage.remove_unfinished_renewal();
-                    storage.look_for_old_files();
+                    storage.prune_leftover_paths();
                 };
-                // It fails only if the runtime ends.
-                let _ = tokio::task::spawn_blocking(look).await;
-                Err(Kept::Left(left))
+                // Ignore the error: it only occurs when the runtime shuts down.
+                let _ = task::spawn_blocking(look).await;
+                Err(CleanupError::Left(left))
             }
-            OldRecords::InDatabase if handle.can_remove_old_records() => {
-                let removed = take_turn(&handle, &mut turns_left).await;
+            OldRecordLocation::InDatabase if handle.can_remove_old_records() => {
+                let removed = try_remove_old_records(&handle, &mut turns_left).await;
                 removed.map(|removed| has_removed |= removed)
             }
-            OldRecords::InDatabase => Ok(()),
+            OldRecordLocation::InDatabase => Ok(()),
         };
         let pause = match outcome {
             Ok(()) => OLD_RECORDS_INTERVAL,
-            Err(Kept::Ended | Kept::Renewal(RenewalError::Db(DbError::Closed))) => return,
+            Err(CleanupError::Ended | CleanupError::Renewal(RenewalError::Db(DbError::Closed))) => {
+                return;
+            }
             Err(kept) => {
                 let reason = kept.to_string();
                 if reason != told {
@@ -122,8 +142,8 @@ pub(super) async fn remove_old_records(handle: RaftHandle) {
                     told = reason;
                 }
                 match kept {
-                    Kept::Left(_) => OLD_RECORDS_PAUSE,
-                    // Each attempt writes a copy of the database.
+                    CleanupError::Left(_) => OLD_RECORDS_PAUSE,
+                    // Back off, because each attempt writes a copy of the database.
                     _ => {
                         let longer = (pause_after_failure * 2).min(OLD_RECORDS_PAUSE_MAX);
                         std::mem::replace(&mut pause_after_failure, longer)
@@ -131,22 +151,22 @@ pub(super) async fn remove_old_records(handle: RaftHandle) {
                 }
             }
         };
-        tokio::time::sleep(spread(pause)).await;
+        // Add jitter, so that two nodes that started at the same time don't collide again.
+        tokio::time::sleep(pause + random_up_to(pause)).await;
     }
 }
 
-/// Up to twice as long: two nodes that gave way to each other shall not meet again.
-fn spread(pause: Duration) -> Duration {
-    let [part] = random::array().unwrap_or([0_u8]);
-    pause + pause * u32::from(part) / 256
-}
-
-/// Removes them if it is this node's turn. Whether it was.
-async fn take_turn(handle: &RaftHandle, turns_left: &mut u32) -> Result<bool, Kept> {
-    // First this, then the questions: of two nodes that begin at once, one sees the other at least.
-    let _turn = Turn::begin(&handle.shared.renews_database);
-    let others = ask_others(handle).await;
-    if !is_dispensable(&others) || others.iter().any(|other| other.renews_database) {
+/// Erases purged keys and records encrypted with old root keys from the disk. Returns `false` if this node has to wait
+/// for its turn.
+async fn try_remove_old_records(
+    handle: &RaftHandle,
+    turns_left: &mut u32,
+) -> Result<bool, CleanupError> {
+    // Announce the rewrite before querying the other nodes. If two nodes start at the same time, at least one then sees
+    // the other.
+    let _turn = RewriteGuard::begin(&handle.shared.renews_database);
+    let others = query_peers(handle).await;
+    if !can_pause_safely(&others) || others.iter().any(|other| other.renews_database) {
         return Ok(false);
     }
     let is_anybody_before = others.iter().any(|other| other.has_old_records);
@@ -154,44 +174,45 @@ async fn take_turn(handle: &RaftHandle, turns_left: &mut u32) -> Result<bool, Ke
         *turns_left -= 1;
         return Ok(false);
     }
-    let renewed = renew(handle).await;
+    let renewed = rewrite_database(handle).await;
     if renewed.is_err() {
         let storage = handle.shared.storage.clone();
-        // Else the next start does it, or the next attempt.
-        let _ = tokio::task::spawn_blocking(move || storage.remove_unfinished_renewal()).await;
+        // Ignore the error: the next start or the next attempt cleans up.
+        let _ = task::spawn_blocking(move || storage.remove_unfinished_renewal()).await;
     }
     renewed.map(|()| true)
 }
 
-/// Tells other nodes, while it lives, that this one renews its database.
-struct Turn<'a>(&'a AtomicBool);
+/// While this guard exists, the node reports to its peers that it is rewriting its database.
+struct RewriteGuard<'a>(&'a AtomicBool);
 
-impl<'a> Turn<'a> {
+impl<'a> RewriteGuard<'a> {
     fn begin(renews_database: &'a AtomicBool) -> Self {
         renews_database.store(true, Ordering::SeqCst);
         Self(renews_database)
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for RewriteGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::SeqCst);
     }
 }
 
-/// Another member, as far as it matters here.
+/// Status of another member, used to decide which node may rewrite its database next.
 #[derive(Clone, Copy, Debug)]
-struct Other {
+struct PeerRewriteStatus {
     is_voter: bool,
-    /// Whether it can write what the leader sends.
+    /// Whether the member responds and has disk space for new entries.
     takes_entries: bool,
     renews_database: bool,
-    /// Whether it says so. Older programs say nothing, and remove nothing.
+    /// Whether the member still has to clean its disk after a root key rotation or key purge. Always `false` for older
+    /// releases, which don't support the cleanup.
     has_old_records: bool,
 }
 
-impl Other {
-    fn new(member: &MemberView, answer: Option<&Description>, epoch: Option<Epoch>) -> Self {
+impl PeerRewriteStatus {
+    fn new(member: &MemberView, answer: Option<&NodeDescription>, epoch: Option<Epoch>) -> Self {
         let clean_epoch = answer.and_then(|answer| answer.clean_epoch);
         Self {
             is_voter: member.is_voter,
@@ -202,37 +223,38 @@ impl Other {
     }
 }
 
-async fn ask_others(handle: &RaftHandle) -> Vec<Other> {
+async fn query_peers(handle: &RaftHandle) -> Vec<PeerRewriteStatus> {
     let epoch = handle.with_state(|state| state.current_root().map(|root| root.epoch));
-    let asked = handle.ask_members().await;
+    let asked = handle.query_members().await;
     let others = asked.iter();
-    let others = others.map(|(member, answer)| Other::new(member, answer.as_ref(), epoch));
+    let others =
+        others.map(|(member, answer)| PeerRewriteStatus::new(member, answer.as_ref(), epoch));
     others.collect()
 }
 
-/// Whether the cluster goes on without this node for a moment: the others are a majority. Of two voters both are needed,
-/// and wait for each other; then it is enough that both are there.
-fn is_dispensable(others: &[Other]) -> bool {
+/// Returns whether this node can safely pause for a moment. That is the case if the other voters form a majority, or if
+/// all of them are available. The latter allows for a two-voter cluster, which simply waits.
+fn can_pause_safely(others: &[PeerRewriteStatus]) -> bool {
     let voters = others.iter().filter(|other| other.is_voter);
     let there = voters.clone().filter(|voter| voter.takes_entries).count();
     let all = voters.count();
     there == all || 2 * there > all + 1
 }
 
-async fn renew(handle: &RaftHandle) -> Result<(), Kept> {
+async fn rewrite_database(handle: &RaftHandle) -> Result<(), CleanupError> {
     let mut renewal = handle.shared.storage.begin_renewal().await?;
     let deadline = Instant::now() + OLD_RECORDS_TIMEOUT;
-    // As long as there is an entry the node remembers what those before it were, and notices a leader with others.
+    // Try to keep the last entry. With it, the node can still detect a leader whose log diverges.
     let mut entries_left = 1;
     loop {
         if let Err(kept) = prepare(handle, entries_left, deadline).await {
-            // That closes a database.
-            let _ = tokio::task::spawn_blocking(move || drop(renewal)).await;
+            // Drop it on a blocking thread, because this closes a database.
+            let _ = task::spawn_blocking(move || drop(renewal)).await;
             return Err(kept);
         }
         match renewal.finish().await? {
             None => return Ok(()),
-            // Even the last entry has something, from a node that was away.
+            // Even the last entry contains an old record, which can happen after a node was unreachable.
             Some(unfinished) => renewal = unfinished,
         }
         entries_left = 0;
@@ -240,17 +262,21 @@ async fn renew(handle: &RaftHandle) -> Result<(), Kept> {
     }
 }
 
-/// Lets another node lead, and has Raft replace the log by a snapshot: all that is applied now, but for some entries at
-/// its end.
-async fn prepare(handle: &RaftHandle, entries_left: u64, deadline: Instant) -> Result<(), Kept> {
-    // Some time has passed since this node was free to begin.
-    while !is_dispensable(&ask_others(handle).await) {
+/// Prepares the database rewrite by giving up leadership and compacting the log into a Raft snapshot. Keeps the last
+/// `entries_left` applied entries.
+async fn prepare(
+    handle: &RaftHandle,
+    entries_left: u64,
+    deadline: Instant,
+) -> Result<(), CleanupError> {
+    // Check again, because members may have failed since this node's turn began.
+    while !can_pause_safely(&query_peers(handle).await) {
         if Instant::now() >= deadline {
-            return Err(Kept::Needed);
+            return Err(CleanupError::Needed);
         }
         tokio::time::sleep(VIEW_INTERVAL).await;
     }
-    let_another_lead(handle).await;
+    yield_leadership(handle).await;
     let raft = &handle.shared.raft;
     let mut metrics = raft.metrics();
     let applied = metrics.borrow().last_applied;
@@ -260,36 +286,36 @@ async fn prepare(handle: &RaftHandle, entries_left: u64, deadline: Instant) -> R
             let metrics = metrics.borrow_and_update();
             (metrics.snapshot, metrics.purged)
         };
-        // Each does nothing while it is under way.
+        // Triggering again is harmless, because openraft ignores it while the operation is in progress.
         let asked = match end.checked_sub(1) {
             _ if snapshot < applied => raft.trigger().snapshot().await,
             Some(last) if next_index(purged) < end => raft.trigger().purge_log(last).await,
             _ => return Ok(()),
         };
-        asked.map_err(|_| Kept::Ended)?;
+        asked.map_err(|_| CleanupError::Ended)?;
         if let Ok(Err(_ended)) = tokio::time::timeout(VIEW_INTERVAL, metrics.changed()).await {
-            return Err(Kept::Ended);
+            return Err(CleanupError::Ended);
         }
     }
-    Err(Kept::Late)
+    Err(CleanupError::Late)
 }
 
-/// The index after an entry.
+/// Returns the index after `log_id`, or 0 for `None`.
 fn next_index(log_id: Option<LogId>) -> u64 {
     log_id.map_or(0, |log_id| log_id.index + 1)
 }
 
-async fn let_another_lead(handle: &RaftHandle) {
+async fn yield_leadership(handle: &RaftHandle) {
     let view = handle.view();
     if !view.is_leader() || view.voters().count() < 2 {
         return;
     }
-    hand_over(handle).await;
-    // If it did not work out, this node goes on to lead.
+    transfer_leadership(handle).await;
+    // Re-enable heartbeats in case the transfer failed and this node is still the leader.
     handle.shared.raft.runtime_config().heartbeat(true);
     let mut views = handle.watch_view();
     let follows = views.wait_for(|view| view.leader.is_some() && !view.is_leader());
-    // Else the others elect somebody if this node is silent for too long.
+    // Ignore a timeout: the other nodes elect a new leader if this one is silent for too long.
     let _ = tokio::time::timeout(PROPOSE_TIMEOUT, follows).await;
 }
 
@@ -297,42 +323,42 @@ async fn let_another_lead(handle: &RaftHandle) {
 mod tests {
     use super::*;
 
-    const THERE: Other = Other {
+    const AVAILABLE: PeerRewriteStatus = PeerRewriteStatus {
         is_voter: true,
         takes_entries: true,
         renews_database: false,
         has_old_records: true,
     };
-    const GONE: Other = Other {
+    const UNAVAILABLE: PeerRewriteStatus = PeerRewriteStatus {
         takes_entries: false,
-        ..THERE
+        ..AVAILABLE
     };
-    const LEARNER: Other = Other {
+    const LEARNER: PeerRewriteStatus = PeerRewriteStatus {
         is_voter: false,
-        ..GONE
+        ..UNAVAILABLE
     };
 
     #[test]
-    fn a_node_is_dispensable_if_the_others_are_a_majority() {
-        let cases: [(&[Other], bool); 8] = [
+    fn a_node_can_pause_if_the_other_voters_are_a_majority() {
+        let cases: [(&[PeerRewriteStatus], bool); 8] = [
             (&[], true),
-            (&[THERE], true),
-            (&[GONE], false),
-            (&[THERE, THERE], true),
-            (&[THERE, GONE], false),
-            (&[THERE, THERE, LEARNER], true),
-            (&[THERE, THERE, THERE, GONE], true),
-            (&[THERE, THERE, GONE, GONE], false),
+            (&[AVAILABLE], true),
+            (&[UNAVAILABLE], false),
+            (&[AVAILABLE, AVAILABLE], true),
+            (&[AVAILABLE, UNAVAILABLE], false),
+            (&[AVAILABLE, AVAILABLE, LEARNER], true),
+            (&[AVAILABLE, AVAILABLE, AVAILABLE, UNAVAILABLE], true),
+            (&[AVAILABLE, AVAILABLE, UNAVAILABLE, UNAVAILABLE], false),
         ];
         for (others, expected) in cases {
-            assert_eq!(is_dispensable(others), expected, "{others:?}");
+            assert_eq!(can_pause_safely(others), expected, "{others:?}");
         }
     }
 
     #[test]
-    fn others_learn_whose_turn_it_is() {
+    fn the_rewrite_flag_is_set_while_the_guard_exists() {
         let renews_database = AtomicBool::new(false);
-        let turn = Turn::begin(&renews_database);
+        let turn = RewriteGuard::begin(&renews_database);
         assert!(renews_database.load(Ordering::SeqCst));
         drop(turn);
         assert!(!renews_database.load(Ordering::SeqCst));

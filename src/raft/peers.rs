@@ -1,93 +1,95 @@
-//! How this node asks others, seen from consensus: the transport does it for real, tests by a call.
+//! Trait for calling other nodes. The transport implements it over the network, and tests implement it with direct
+//! calls.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
 use super::error::{ClusterError, ProposeError};
-use super::levels::Support;
-use super::messages::Committed;
-use super::pre_vote::PreVote;
+use super::levels::LevelSupport;
+use super::messages::CommittedBatch;
+use super::pre_vote::PreVoteReply;
 use crate::base::phase::Phase;
 use crate::crypto::at_rest::{Epoch, RootKeyId};
 use crate::machine::Command;
 use crate::machine::level::Level;
 use crate::storage::{LogId, Member, NodeId};
 
-/// A call of another node.
+/// Future returned by a call to another node.
 pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What a node says of itself.
+/// Status that a node reports about itself.
 #[derive(Clone, Debug)]
-pub(super) struct Description {
-    /// Who it is, proven by its certificate.
+pub(super) struct NodeDescription {
+    /// ID of the node, proven by its certificate.
     pub id: NodeId,
-    /// How it is called and reached.
+    /// Name and addresses of the node.
     pub member: Member,
-    /// Whether it has never been part of a cluster.
+    /// Whether the node has never been part of a cluster.
     pub is_fresh: bool,
     /// Root keys that the node has loaded, in the order of its configuration.
     pub root_keys: Vec<RootKeyId>,
-    /// Root keys that the cluster has used, as far as the node knows. Empty if it does not report them.
+    /// Root keys that the cluster has used, as far as the node knows. Empty if the node doesn't report them.
     pub used_root_keys: Vec<RootKeyId>,
-    /// Whether its disk has no room for changes.
+    /// Whether the node's disk is too full to accept changes.
     pub is_disk_full: bool,
-    /// Whether it can take part in a migration of the keys.
+    /// Whether the node can take part in a key migration.
     pub can_migrate: bool,
-    /// Index of the last entry that it has applied, if it says so.
+    /// Index of the last log entry that the node has applied, if reported.
     pub applied: Option<u64>,
-    /// Version of its program; empty if it does not say.
+    /// Version of the node's release. Empty if not reported.
     pub version: String,
-    /// What it can do, in the words of [`Phase`]; empty if it does not say. One of a newer version may have
-    /// others.
+    /// Readiness of the node, as the name of a [`Phase`]. Empty if not reported. A newer release may report unknown
+    /// names.
     pub phase: String,
-    /// Which feature level it supports.
-    pub support: Support,
-    /// The epoch of the current root key if nothing on its disk is sealed under an older one, else 0; `None` if it does
-    /// not say.
+    /// Feature level that the node supports.
+    pub support: LevelSupport,
+    /// The current root key epoch if the node's disk is clean, 0 if it isn't, or `None` if not reported. A clean disk
+    /// holds no purged keys and nothing encrypted with an old root key.
     pub clean_epoch: Option<Epoch>,
-    /// Whether it renews its database, or is about to.
+    /// Whether the node is rewriting its database to erase obsolete records, or is about to.
     pub renews_database: bool,
-    /// Names of nodes of a second cluster with the same id that it has talked to.
+    /// Names of peers that the node has found to belong to a second cluster with the same ID.
     pub duplicates: Vec<String>,
 }
 
-impl Description {
-    /// Returns whether the node can serve, and so lead, a cluster of the feature level `level`.
+impl NodeDescription {
+    /// Returns whether the node is ready to lead a cluster with the feature level `level`.
     pub(super) fn can_lead(&self, level: Level) -> bool {
-        // Older releases report no phase.
+        // Older releases don't report their readiness, so assume that they are ready.
         let is_ready = self.phase.is_empty() || self.phase == Phase::Ready.as_str();
         is_ready && self.support.level >= level && !self.is_disk_full
     }
 }
 
-/// Calls of other nodes. Each ends in `timeout`.
-pub(crate) trait Peers: Send + Sync + 'static {
-    /// Asks whoever answers at `address` who it is.
+/// Calls to other nodes. Each call ends within its `timeout`.
+pub(crate) trait PeerClient: Send + Sync + 'static {
+    /// Queries the status of whichever node listens at `address`.
     fn describe<'a>(
         &'a self,
         address: &'a str,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<Description, ClusterError>>;
+    ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>>;
 
-    /// Asks the member `node` who it is, over the connection that other calls use.
+    /// Queries the status of the member `node`, reusing the existing connection to it.
     fn describe_member<'a>(
         &'a self,
         node: NodeId,
         member: &'a Member,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<Description, ClusterError>>;
+    ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>>;
 
-    /// Has the leader `leader` write `command`.
+    /// Forwards `command` to `leader`, which writes it to the log.
     fn propose<'a>(
         &'a self,
         leader: NodeId,
         member: &'a Member,
         command: &'a Command,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<Committed, ProposeError>>;
+    ) -> PeerFuture<'a, Result<CommittedBatch, ProposeError>>;
 
-    /// Asks the leader `leader` up to where a node must have applied to miss nothing.
+    /// Asks the leader for the read index: the log ID that a node must have applied before it can serve a linearizable
+    /// read.
     fn read_index<'a>(
         &'a self,
         leader: NodeId,
@@ -95,16 +97,16 @@ pub(crate) trait Peers: Send + Sync + 'static {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<Option<LogId>, ClusterError>>;
 
-    /// Asks `node` whether it would vote for this one, whose log ends with `last_log_id`.
+    /// Asks `node` whether it would vote for this node, whose log ends with `last_log_id`.
     fn pre_vote<'a>(
         &'a self,
         node: NodeId,
         member: &'a Member,
         last_log_id: Option<LogId>,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<PreVote, ClusterError>>;
+    ) -> PeerFuture<'a, Result<PreVoteReply, ClusterError>>;
 
-    /// Has `node`, which follows this one, vote for whoever stands next.
+    /// Asks the follower `node` to stop following its leader, so that it can vote for the next candidate.
     fn forget_leader<'a>(
         &'a self,
         node: NodeId,
@@ -112,7 +114,7 @@ pub(crate) trait Peers: Send + Sync + 'static {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<(), ClusterError>>;
 
-    /// Asks `node` to stand for election.
+    /// Asks `node` to campaign immediately.
     fn trigger_election<'a>(
         &'a self,
         node: NodeId,

@@ -1,5 +1,5 @@
-//! What a node asks before it stands for election: whether the others would vote for it, and can reach it. Nothing is
-//! promised, and no term begins (Ongaro's thesis on Raft, 9.6).
+//! Pre-vote: before a node campaigns, it asks the voters whether they would vote for it and can reach it. The voters
+//! promise nothing, and no new term begins (Ongaro's thesis on Raft, 9.6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,43 +8,45 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::RaftMetrics;
 
-use super::error::{ClusterError, Turnout};
-use super::peers::Peers;
+use super::error::{ClusterError, RespondingVoterCount};
+use super::peers::PeerClient;
 use crate::storage::{LogId, Member, NodeId};
 
-/// After so many refusals it does not matter any more whether the others can reach a node: nobody better stands.
+/// Number of failed pre-votes after which a node campaigns even if the voters can't connect to it. By then, a better
+/// candidate is unlikely to appear.
 const REFUSALS_MAX: u32 = 6;
 
-/// What a voter answers.
+/// A voter's response to a pre-vote (trial election).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct PreVote {
-    /// It hears no leader, and its log has nothing that the other's lacks.
+pub(crate) struct PreVoteReply {
+    /// Whether the voter would vote for the candidate. It does if it has no active leader and the candidate's log is at
+    /// least as recent as its own.
     pub(crate) is_granted: bool,
-    /// It can call the node that asks. Whoever leads is called by the others with every change.
+    /// Whether the voter can connect to the candidate. Followers must call the leader for every change.
     pub(crate) can_reach: bool,
 }
 
-/// What came of asking the voters.
+/// Result of a pre-vote (trial election).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum PreElection {
+pub(super) enum PreVoteOutcome {
     /// A majority would vote for this node.
     Won,
-    /// A majority is there, and would not.
+    /// A majority responded, but wouldn't elect this node.
     Refused,
-    /// There is no majority.
-    Alone(Turnout),
+    /// Fewer than a majority of the voters responded.
+    Alone(RespondingVoterCount),
 }
 
-/// Who decides an election.
+/// The voters of an election.
 pub(super) struct Electorate {
     own: NodeId,
     others: Vec<(NodeId, Member)>,
-    /// Of each of these a majority is needed; there are two while voters change.
+    /// Voter sets that must each reach a majority. There are two during a membership change.
     configs: Vec<BTreeSet<NodeId>>,
 }
 
 impl Electorate {
-    /// Those who vote, if this node does.
+    /// Returns the current voters, or `None` if this node is not a voter.
     pub(super) fn new(metrics: &RaftMetrics<NodeId, Member>) -> Option<Self> {
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
@@ -57,15 +59,15 @@ impl Electorate {
         })
     }
 
-    /// Asks whether a majority would vote for this node, whose log ends with `last_log_id`. Each has `timeout` to
-    /// answer.
-    pub(super) async fn ask(
+    /// Asks the voters whether they would elect this node, whose log ends with `last_log_id`. Each voter has `timeout`
+    /// to respond. `refusals` is the number of consecutive failed pre-votes.
+    pub(super) async fn run_pre_vote(
         &self,
-        peers: &dyn Peers,
+        peers: &dyn PeerClient,
         last_log_id: Option<LogId>,
         timeout: Duration,
         refusals: u32,
-    ) -> PreElection {
+    ) -> PreVoteOutcome {
         let mut granted = BTreeSet::from([self.own]);
         let mut reached = granted.clone();
         let mut answering = granted.clone();
@@ -77,14 +79,14 @@ impl Electorate {
         loop {
             let is_reached = refusals >= REFUSALS_MAX || self.is_majority(&reached);
             if self.is_majority(&granted) && is_reached {
-                return PreElection::Won;
+                return PreVoteOutcome::Won;
             }
             let Some((id, answer)) = answers.next().await else {
-                return self.not_won(&answering);
+                return self.failure_outcome(&answering);
             };
             let answer = match answer {
                 Ok(answer) => answer,
-                // There is a connection, which ends soon after its other end is gone: whoever is there is only late.
+                // Count the voter as slow, not as unreachable. If it were down, the connection would have closed.
                 Err(ClusterError::TimedOut) => {
                     answering.insert(id);
                     continue;
@@ -101,10 +103,10 @@ impl Electorate {
         }
     }
 
-    fn not_won(&self, answering: &BTreeSet<NodeId>) -> PreElection {
+    fn failure_outcome(&self, answering: &BTreeSet<NodeId>) -> PreVoteOutcome {
         match self.is_majority(answering) {
-            true => PreElection::Refused,
-            false => PreElection::Alone(Turnout {
+            true => PreVoteOutcome::Refused,
+            false => PreVoteOutcome::Alone(RespondingVoterCount {
                 answering: answering.len(),
                 voters: self.others.len() + 1,
             }),
@@ -148,14 +150,17 @@ mod tests {
     }
 
     #[test]
-    fn who_refuses_is_there() {
+    fn a_voter_that_refuses_counts_as_reachable() {
         let mut three = electorate(&[&[1, 2, 3]]);
         three.others = vec![(2, Member::default()), (3, Member::default())];
-        let alone = PreElection::Alone(Turnout {
+        let alone = PreVoteOutcome::Alone(RespondingVoterCount {
             answering: 1,
             voters: 3,
         });
-        assert_eq!(three.not_won(&BTreeSet::from([1])), alone);
-        assert_eq!(three.not_won(&BTreeSet::from([1, 3])), PreElection::Refused);
+        assert_eq!(three.failure_outcome(&BTreeSet::from([1])), alone);
+        assert_eq!(
+            three.failure_outcome(&BTreeSet::from([1, 3])),
+            PreVoteOutcome::Refused
+        );
     }
 }

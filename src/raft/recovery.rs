@@ -1,8 +1,8 @@
-//! A node that goes on alone, after a majority of the disks of its cluster was lost.
+//! Disaster recovery: turns one node into a single-member cluster after most of the cluster's disks were lost.
 //!
-//! No majority is left that could change the membership, so the node writes it itself, into the log of a stopped node.
-//! All that is in this log counts from then on, also what no majority had confirmed: nothing that this disk has is lost.
-//! The others must never be heard again, for they may have promised something else: the cluster excludes their ids.
+//! No majority is left to change the membership, so the change is written directly into the stopped node's log. All
+//! entries in that log become committed, even unconfirmed ones, so nothing on this disk is lost. The other members are
+//! excluded permanently, because they may have acknowledged conflicting entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,14 +13,15 @@ use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader as _};
 use tokio::runtime::Handle;
 
 use super::error::ClusterError;
-use super::handle::{Raft, request_id};
-use super::peers::Peers as _;
+use super::handle::Raft;
+use super::peers::PeerClient as _;
+use super::propose::request_id;
 use super::start::authorities;
-use super::transport::dial::{Dialer, Routes};
+use super::transport::dial::{DialAddressOverrides, Dialer};
 use super::transport::network::Network;
 use super::transport::tls::{ClusterTls, TlsError};
-use super::view::Contact;
-use crate::base::limits::{DESCRIBE_TIMEOUT, RECOVERY_ATTEMPTS, RECOVERY_TIMEOUT};
+use super::view::QuorumContactTracker;
+use crate::base::limits::DESCRIBE_TIMEOUT;
 use crate::base::secret::Key256;
 use crate::machine::level::supported;
 use crate::machine::{Command, Op, Outcome, Proposal, State};
@@ -28,19 +29,25 @@ use crate::storage::{
     DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageError, Vote,
 };
 
-/// A node cannot go on alone.
+/// Number of attempts to reach another member before a recovery considers it lost.
+const RECOVERY_ATTEMPTS: u32 = 4;
+
+/// Timeout for a recovered node to apply its whole log.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Reason why recovering a node as a single-member cluster failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    /// Its data directory was never part of a cluster.
+    /// The data directory was never part of a cluster.
     #[error("the data directory was never part of a cluster: nothing to recover")]
     NotMember,
-    /// Its log has changes that this program does not know.
+    /// The log contains changes that this release doesn't understand.
     #[error("the data requires {0}")]
     Outdated(String),
-    /// The certificates between nodes cannot be made.
+    /// The certificates for connections between nodes can't be created.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// Something else failed.
+    /// Any other failure, such as a storage error.
     #[error("{0}")]
     Failed(String),
 }
@@ -51,78 +58,80 @@ impl From<StorageError> for RecoveryError {
     }
 }
 
-/// What a stopped node has.
+/// Information that a stopped node has stored about its cluster.
 #[derive(Clone, Debug)]
-pub struct Remains {
-    /// Who it is in its cluster.
+pub struct StoredClusterInfo {
+    /// The node's own name and addresses.
     pub member: Member,
-    /// The last entry of its log: of copies of one log, the one with the highest has all that the others have.
+    /// ID of the last log entry. When comparing nodes, the one with the highest ID has the most complete log.
     pub last: LogId,
-    /// The other members that it knows, and whether they vote.
+    /// The other members that the node knows, and whether each is a voter.
     pub others: Vec<(NodeId, Member, bool)>,
-    /// How many members vote. This node may be none of them.
+    /// Number of voters. This node is not necessarily one of them.
     voters: usize,
 }
 
-/// Why a node must not continue alone.
+/// Reason why it is unsafe to recover a node as a single-member cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Objection {
-    /// These voters respond, and are a majority without the node.
+pub enum RecoveryObjection {
+    /// These voters respond, and form a majority without the node.
     Majority(Vec<String>),
-    /// This member responds that the cluster was already recovered without the node.
+    /// The named member reports that the cluster was already recovered without this node.
     Excluded(String),
 }
 
-/// What another member responds to a node that is to continue alone.
-enum Answer {
+/// Result of contacting another member before a disaster recovery.
+enum MemberResponse {
     Present,
     Excludes,
     Absent,
 }
 
-impl Remains {
-    /// Asks the other members, and returns what they have against it that `node` continues alone. `routes` are those of
-    /// the configuration.
+impl StoredClusterInfo {
+    /// Asks the other members whether it is safe to recover `node` as a single-member cluster. Returns `None` if there
+    /// is no objection. `routes` are the configured routes to other nodes.
     ///
     /// # Errors
     ///
-    /// [`RecoveryError::Tls`] if the certificates between nodes cannot be made.
-    pub async fn objection(
+    /// [`RecoveryError::Tls`] if the certificates for connections between nodes can't be created.
+    pub async fn find_objection(
         &self,
         node: NodeId,
         authority_seeds: &[Key256],
         routes: &[(String, String)],
-    ) -> Result<Option<Objection>, RecoveryError> {
+    ) -> Result<Option<RecoveryObjection>, RecoveryError> {
         let dialer = dialer(node, authority_seeds, routes)?;
         let asked = self.others.iter().map(|(id, member, is_voter)| {
             let dialer = dialer.clone();
-            async move { (member, *is_voter, ask(&dialer, *id, member).await) }
+            async move { (member, *is_voter, query_member(&dialer, *id, member).await) }
         });
         let mut present = Vec::new();
         for (member, is_voter, answer) in futures_util::future::join_all(asked).await {
             match answer {
-                Answer::Excludes => return Ok(Some(Objection::Excluded(member.name.clone()))),
-                Answer::Present if is_voter => present.push(member.name.clone()),
-                Answer::Present | Answer::Absent => {}
+                MemberResponse::Excludes => {
+                    return Ok(Some(RecoveryObjection::Excluded(member.name.clone())));
+                }
+                MemberResponse::Present if is_voter => present.push(member.name.clone()),
+                MemberResponse::Present | MemberResponse::Absent => {}
             }
         }
-        Ok((2 * present.len() > self.voters).then_some(Objection::Majority(present)))
+        Ok((2 * present.len() > self.voters).then_some(RecoveryObjection::Majority(present)))
     }
 }
 
-async fn ask(dialer: &Dialer, id: NodeId, member: &Member) -> Answer {
-    // One that is only busy must not be taken for lost.
+async fn query_member(dialer: &Dialer, id: NodeId, member: &Member) -> MemberResponse {
+    // Retry, so that a busy member is not mistaken for a lost one.
     for _ in 0..RECOVERY_ATTEMPTS {
         let answer = dialer.describe(&member.cluster_address, DESCRIBE_TIMEOUT);
         match answer.await {
-            Ok(answer) if answer.id == id => return Answer::Present,
-            // One with an empty disk has another id.
-            Ok(_) => return Answer::Absent,
-            Err(ClusterError::Excluded) => return Answer::Excludes,
+            Ok(answer) if answer.id == id => return MemberResponse::Present,
+            // A node whose disk was replaced has a different ID.
+            Ok(_) => return MemberResponse::Absent,
+            Err(ClusterError::Excluded) => return MemberResponse::Excludes,
             Err(_) => {}
         }
     }
-    Answer::Absent
+    MemberResponse::Absent
 }
 
 fn dialer(
@@ -131,20 +140,21 @@ fn dialer(
     routes: &[(String, String)],
 ) -> Result<Dialer, RecoveryError> {
     let tls = ClusterTls::new(node, authorities(authority_seeds)?)?;
-    let routes = Arc::new(Routes::new(routes, &[]));
+    let routes = Arc::new(DialAddressOverrides::new(routes, &[]));
     Ok(Dialer::new(tls, Handle::current(), routes))
 }
 
-/// Makes the node of `storage` the only member of its cluster, and closes it; gives what it had, and the state that it
-/// goes on with.
+/// Makes this node the only member of its cluster, and closes `storage`. Returns the former membership and the
+/// recovered state.
 ///
 /// # Errors
 ///
-/// [`RecoveryError`]; `storage` is half-way then, and must not be used.
-pub async fn go_on_alone(
+/// [`RecoveryError`] if the node was never a member, or its log can't be applied. `storage` may then be partly changed,
+/// and must not be used.
+pub async fn recover_as_single_node(
     storage: Storage,
     authority_seeds: &[Key256],
-) -> Result<(Remains, State), RecoveryError> {
+) -> Result<(StoredClusterInfo, State), RecoveryError> {
     let Storage {
         mut log,
         state,
@@ -163,7 +173,7 @@ pub async fn go_on_alone(
     let others = others.map(|(id, member)| (*id, member.clone(), voters.contains(id)));
     let mut others: Vec<_> = others.collect();
     others.sort_by(|(_, one, _), (_, other, _)| one.name.cmp(&other.name));
-    let remains = Remains {
+    let remains = StoredClusterInfo {
         member: member.clone(),
         last,
         others,
@@ -184,35 +194,38 @@ pub async fn go_on_alone(
     log.blocking_append([alone]).await?;
 
     let network = Network::new(
-        // Nobody is called.
+        // This dialer is never used, because there are no other members.
         dialer(node, authority_seeds, &[])?,
         &handle,
-        Arc::new(Contact::new()),
+        Arc::new(QuorumContactTracker::new()),
         Arc::default(),
     );
     let raft = Raft::new(node, Arc::new(config()), network, log, state).await;
-    let raft = raft.map_err(failed)?;
-    let led = lead(&raft, &remains, until);
+    let raft = raft.map_err(recovery_error)?;
+    let led = lead_and_exclude_others(&raft, &remains, until);
     let led = tokio::select! {
         led = led => led,
         () = handle.until_outdated() => {
-            let required = handle.outdated().map(|required| required.to_string());
+            let required = handle.required_update().map(|required| required.to_string());
             Err(RecoveryError::Outdated(required.unwrap_or_default()))
         }
     };
     let state = handle.applied().load().state.clone();
-    // What failed first is told.
-    let ended = raft.shutdown().await.map_err(failed);
-    let closed = handle.close().await.map_err(|error: DbError| failed(error));
+    // Shut down Raft and close the storage even after an error. Report the first error.
+    let ended = raft.shutdown().await.map_err(recovery_error);
+    let closed = handle
+        .close()
+        .await
+        .map_err(|error: DbError| recovery_error(error));
     led.and(ended).and(closed)?;
     Ok((remains, state))
 }
 
-fn failed(error: impl std::fmt::Display) -> RecoveryError {
+fn recovery_error(error: impl std::fmt::Display) -> RecoveryError {
     RecoveryError::Failed(error.to_string())
 }
 
-/// The last membership in the log, if there is one.
+/// Returns the last membership in the log, if there is one.
 async fn last_membership(
     log: &mut LogStore,
 ) -> Result<Option<Membership<NodeId, Member>>, RecoveryError> {
@@ -244,21 +257,25 @@ fn config() -> openraft::Config {
     }
 }
 
-/// Leads, applies all entries up to `until`, and excludes the others.
-async fn lead(raft: &Raft, remains: &Remains, until: u64) -> Result<(), RecoveryError> {
-    raft.trigger().elect().await.map_err(failed)?;
+/// Makes this node the leader, applies all entries up to `until`, and excludes the other members.
+async fn lead_and_exclude_others(
+    raft: &Raft,
+    remains: &StoredClusterInfo,
+    until: u64,
+) -> Result<(), RecoveryError> {
+    raft.trigger().elect().await.map_err(recovery_error)?;
     let applied = raft.wait(Some(RECOVERY_TIMEOUT));
     let applied = applied.applied_index_at_least(Some(until + 1), "all log entries are applied");
-    applied.await.map_err(failed)?;
+    applied.await.map_err(recovery_error)?;
     let nodes = remains.others.iter().map(|(id, _, _)| *id).collect();
     for op in [Op::RaiseLevel { level: supported() }, Op::Exclude { nodes }] {
-        let request_id = request_id().map_err(failed)?;
+        let request_id = request_id().map_err(recovery_error)?;
         let proposals = vec![Proposal { request_id, op }];
         let written = raft.client_write(Command { proposals }.into());
         let written = tokio::time::timeout(Duration::from_secs(60), written).await;
-        let mut written = written.map_err(failed)?.map_err(failed)?;
+        let mut written = written.map_err(recovery_error)?.map_err(recovery_error)?;
         if written.data.0.pop() != Some(Outcome::Done) {
-            return Err(failed("too many nodes to exclude from the cluster"));
+            return Err(recovery_error("too many nodes to exclude from the cluster"));
         }
     }
     Ok(())

@@ -1,20 +1,25 @@
-//! Finds out whether the cluster has removed this node: a removed node gets no more messages, so it has to ask.
+//! Detects when this node has been removed from the cluster. A removed node receives no more messages, so it must poll
+//! the voters.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 
 use super::error::ClusterError;
 use super::handle::RaftHandle;
-use crate::base::limits::{READ_INDEX_TIMEOUT, REMOVAL_CHECK_INTERVAL};
+use crate::base::limits::READ_INDEX_TIMEOUT;
+
+/// How often a node that can't reach a quorum asks the other voters whether it was removed.
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl RaftHandle {
-    /// Returns whether a majority of the other voters says that this node is not a member.
+    /// Returns whether a majority of the other voters reports that this node is not a member.
     pub fn is_removed(&self) -> bool {
         self.shared.is_removed.load(Ordering::Relaxed)
     }
 
-    async fn ask_whether_removed(&self) -> bool {
+    async fn query_removal(&self) -> bool {
         let view = self.view();
         let others = view.voters().filter(|voter| voter.id != view.node_id);
         let asked = others.map(|voter| {
@@ -29,13 +34,13 @@ impl RaftHandle {
     }
 }
 
-/// Asks the other voters whenever this node is without contact to a quorum. Never ends.
+/// Asks the other voters whether this node was removed, whenever it has no contact with a quorum. Never returns.
 pub(super) async fn watch_removal(handle: RaftHandle) {
     let silence_max = handle.settings().election_timeout_max();
     loop {
         tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
         let has_contact = handle.contact_age().is_some_and(|age| age <= silence_max);
-        let is_removed = !has_contact && handle.ask_whether_removed().await;
+        let is_removed = !has_contact && handle.query_removal().await;
         let was_removed = handle.shared.is_removed.swap(is_removed, Ordering::Relaxed);
         if is_removed && !was_removed {
             tracing::error!(

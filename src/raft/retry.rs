@@ -1,32 +1,34 @@
-//! When what the cluster could not do is tried again, and for how long.
+//! Decides when, and for how long, failed cluster requests are retried.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use super::elections::Elections;
+use super::elections::CampaignController;
 use super::error::ClusterError;
 use super::view::ClusterView;
 use crate::base::limits::{FORWARD_RETRY_PAUSE, MEMBER_SILENCE_MAX, PROPOSE_TIMEOUT};
 
-/// Waits for a leader as long as there may be one soon. An election is waited for; without a majority there is none,
-/// and a client that hears so at once can ask another node. Clones are the same.
+/// Retry policy for requests to the leader. Clones share their state.
+///
+/// A request waits for an election, but fails immediately if no majority is available, so that the client can try
+/// another node.
 #[derive(Clone)]
-pub(super) struct Patience(Arc<Inner>);
+pub(super) struct LeaderRetryPolicy(Arc<Inner>);
 
 struct Inner {
     view: watch::Receiver<Arc<ClusterView>>,
-    elections: Elections,
-    /// Without a majority for this long, no election is under way.
+    elections: CampaignController,
+    /// Upper bound on how long an election takes. A longer time without a majority means that the quorum is lost.
     election: Duration,
-    failures: Mutex<Failures>,
+    failures: Mutex<LeaderOutageTracker>,
 }
 
-impl Patience {
+impl LeaderRetryPolicy {
     pub(super) fn new(
         view: watch::Receiver<Arc<ClusterView>>,
-        elections: Elections,
+        elections: CampaignController,
         election: Duration,
     ) -> Self {
         Self(Arc::new(Inner {
@@ -37,73 +39,76 @@ impl Patience {
         }))
     }
 
-    /// A leader has done what it was asked.
-    pub(super) fn answered(&self) {
-        *self.failures() = Failures::default();
+    /// Resets the failure tracking. Called after a leader has handled a request.
+    pub(super) fn reset_failures(&self) {
+        *self.failures() = LeaderOutageTracker::default();
     }
 
-    /// Waits until another try may end otherwise than with `error`.
+    /// Waits until a request that failed with `error` is worth retrying.
     ///
     /// # Errors
     ///
-    /// What to tell if none would before `deadline`.
-    pub(super) async fn until_due(
+    /// The error to report if no retry could succeed before `deadline`.
+    pub(super) async fn wait_before_retry(
         &self,
         error: ClusterError,
         deadline: Instant,
     ) -> Result<(), ClusterError> {
-        if is_about_leader(&error) {
-            if let Some(turnout) = self.0.elections.alone_for(self.0.election) {
-                // When they are back there is an election to wait for.
-                self.answered();
+        if is_leader_unavailable(&error) {
+            if let Some(turnout) = self.0.elections.quorum_lost_for(self.0.election) {
+                // Reset the failures, so that requests wait for the election once the voters are back.
+                self.reset_failures();
                 return Err(ClusterError::LostQuorum(turnout));
             }
-            // Who says that it has no quorum has answered, and stops leading if that lasts.
+            // `NoQuorum` means that the leader was reached. It steps down by itself if the quorum doesn't return.
             let is_reached = matches!(error, ClusterError::NoQuorum);
-            let (term, silence) = (self.0.view.borrow().term, self.0.elections.silence());
-            if !is_reached && self.failures().note(term, silence, Instant::now()) {
+            let (term, silence) = (
+                self.0.view.borrow().term,
+                self.0.elections.time_since_leader_contact(),
+            );
+            if !is_reached && self.failures().record(term, silence, Instant::now()) {
                 return Err(error);
             }
         }
-        match is_due(&self.0.view, &error, deadline).await {
+        match wait_if_retryable(&self.0.view, &error, deadline).await {
             true => Ok(()),
             false => Err(error),
         }
     }
 
-    fn failures(&self) -> MutexGuard<'_, Failures> {
-        // Nothing is left half-changed.
+    fn failures(&self) -> MutexGuard<'_, LeaderOutageTracker> {
+        // Ignore poisoning: no operation leaves the value half-updated.
         let failures = self.0.failures.lock();
         failures.unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Since when no leader has answered this node, whose way to it may be cut while others reach it.
+/// Tracks how long this node has failed to reach a leader. Other nodes may still be able to reach it.
 #[derive(Default)]
-struct Failures(Option<Failing>);
+struct LeaderOutageTracker(Option<FailureStreak>);
 
-/// Failures in one term, with no answer in between.
+/// A series of consecutive request failures within one Raft term.
 #[derive(Clone, Copy)]
-struct Failing {
+struct FailureStreak {
     term: u64,
     first: Instant,
     last: Instant,
-    /// For how long no leader had been heard at the last one.
+    /// How long the leader had been silent at the time of the last failure.
     silence: Duration,
 }
 
-impl Failures {
-    /// Notes one at `now`, and gives whether there was nothing else for longer than anybody waits. What failed long
-    /// ago, or before the last election, says nothing of now.
-    fn note(&mut self, term: u64, silence: Duration, now: Instant) -> bool {
-        let is_same = |failing: &Failing| {
+impl LeaderOutageTracker {
+    /// Records a failure at `now`, and returns whether requests have failed continuously for longer than
+    /// `PROPOSE_TIMEOUT`. Failures from long ago or from an earlier term don't count.
+    fn record(&mut self, term: u64, silence: Duration, now: Instant) -> bool {
+        let is_same = |failing: &FailureStreak| {
             let since = now.duration_since(failing.last);
-            // It was not heard then, and has been since.
+            // The leader was silent at the last failure, but has been heard from since.
             let is_back = failing.silence > MEMBER_SILENCE_MAX && silence < since;
             failing.term == term && since <= 2 * PROPOSE_TIMEOUT && !is_back
         };
         let first = self.0.filter(is_same).map_or(now, |failing| failing.first);
-        self.0 = Some(Failing {
+        self.0 = Some(FailureStreak {
             term,
             first,
             last: now,
@@ -113,38 +118,40 @@ impl Failures {
     }
 }
 
-/// Waits until another try may end otherwise than with `error`; false if none would before `deadline`.
-pub(super) async fn is_due(
+/// Waits until a request that failed with `error` is worth retrying. Returns false if the error is not retryable, or
+/// `deadline` is too close.
+pub(super) async fn wait_if_retryable(
     view: &watch::Receiver<Arc<ClusterView>>,
     error: &ClusterError,
     deadline: Instant,
 ) -> bool {
-    if !is_worth_another_try(error) || Instant::now() + FORWARD_RETRY_PAUSE > deadline {
+    if !is_retryable(error) || Instant::now() + FORWARD_RETRY_PAUSE > deadline {
         return false;
     }
     until_view_changes(view, FORWARD_RETRY_PAUSE).await;
     true
 }
 
-/// Waits until the cluster looks otherwise to this node, but not for long.
+/// Waits until this node's view of the cluster changes, or `at_most` has passed.
 pub(super) async fn until_view_changes(
     view: &watch::Receiver<Arc<ClusterView>>,
     at_most: Duration,
 ) {
     let mut view = view.clone();
     view.mark_unchanged();
-    // Whether it changed or not: another try is due.
+    // Ignore a timeout: the caller retries in either case.
     let _ = tokio::time::timeout(at_most, view.changed()).await;
 }
 
-/// Whether the cluster may answer otherwise in a moment. A change that may have happened is tried
-/// again, too: its request id makes that harmless.
-fn is_worth_another_try(error: &ClusterError) -> bool {
-    is_about_leader(error) || matches!(error, ClusterError::TimedOut)
+/// Returns whether a retry may succeed shortly. Retrying a change that may have taken effect is safe, because of its
+/// request ID.
+fn is_retryable(error: &ClusterError) -> bool {
+    is_leader_unavailable(error) || matches!(error, ClusterError::TimedOut)
 }
 
-/// Whether it takes another leader, or another way to it. One that is slow is there.
-fn is_about_leader(error: &ClusterError) -> bool {
+/// Returns whether `error` can only be resolved by a new leader or a working connection to it. A timeout doesn't count:
+/// the leader may just be slow.
+fn is_leader_unavailable(error: &ClusterError) -> bool {
     match error {
         ClusterError::NoLeader
         | ClusterError::NotLeader
@@ -169,27 +176,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_leader_that_never_answers_is_given_up() {
+    fn retries_stop_only_after_continuous_failures() {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
-        let mut failures = Failures::default();
+        let mut failures = LeaderOutageTracker::default();
         for (seconds, is_over) in [(0, false), (5, false), (10, false), (11, true), (30, true)] {
-            // It is heard, and cannot be called.
-            let noted = failures.note(1, Duration::ZERO, after(seconds));
+            // This node hears from the leader, but can't call it.
+            let noted = failures.record(1, Duration::ZERO, after(seconds));
             assert_eq!(noted, is_over, "{seconds}");
         }
-        // Nobody has asked meanwhile: it may have been there.
-        assert!(!failures.note(1, Duration::ZERO, after(60)));
-        assert!(failures.note(1, Duration::ZERO, after(75)));
-        assert!(!failures.note(2, Duration::ZERO, after(76)), "an election");
-        let mut failures = Failures::default();
+        // No request was made for a long time, so the leader may have been reachable in between.
+        assert!(!failures.record(1, Duration::ZERO, after(60)));
+        assert!(failures.record(1, Duration::ZERO, after(75)));
+        assert!(
+            !failures.record(2, Duration::ZERO, after(76)),
+            "an election"
+        );
+        let mut failures = LeaderOutageTracker::default();
         for (seconds, is_over) in [(0, false), (5, false), (11, true)] {
             let silence = Duration::from_secs(seconds);
-            assert_eq!(failures.note(1, silence, after(seconds)), is_over);
+            assert_eq!(failures.record(1, silence, after(seconds)), is_over);
         }
         let heard = Duration::from_millis(500);
         assert!(
-            !failures.note(1, heard, after(26)),
+            !failures.record(1, heard, after(26)),
             "it was there meanwhile"
         );
     }

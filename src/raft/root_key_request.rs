@@ -1,5 +1,6 @@
-//! Root keys for members that were restarted. What is asked and answered passes through here; only those who have root keys
-//! understand it.
+//! Lets a restarted member fetch root keys and key shares from other members.
+//!
+//! This module only sends and receives the messages. Their content is handled by the code that manages the root keys.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use super::error::ClusterError;
 use super::handle::RaftHandle;
 use super::settings::Settings;
 use super::start::{authorities, moved_members};
-use super::transport::dial::{Dialer, Routes};
+use super::transport::dial::{DialAddressOverrides, Dialer};
 use super::transport::key_shares::SealedServer;
 use super::transport::tls::{ClusterTls, TlsError};
 use crate::base::limits::DESCRIBE_TIMEOUT;
@@ -23,39 +24,41 @@ use crate::base::secret::Key256;
 use crate::crypto::at_rest::RootKeyId;
 use crate::storage::{Member, NodeId, StorageHandle};
 
-/// What a member shows to get a root key back that it has had.
+/// Request in which a restarted member asks for a root key that it previously held.
 #[derive(Clone)]
 pub struct RootKeyRequest {
-    /// Which root key.
+    /// ID of the requested root key.
     pub root_key: RootKeyId,
-    /// What the answer is to be encrypted for.
+    /// Public key with which to encrypt the response.
     pub public: Vec<u8>,
-    /// Proves that who asks has had the root key.
+    /// Proof that the member previously held the root key.
     pub mark: Vec<u8>,
 }
 
-/// Answers the requests of members; `None` if the root key is not theirs, or not here.
-pub(super) type Answerer = Box<dyn Fn(NodeId, &RootKeyRequest) -> Option<Vec<u8>> + Send + Sync>;
+/// Handler for root key requests. Returns `None` if this node lacks the key, or the member's proof is invalid.
+pub(super) type RootKeyRequestHandler =
+    Box<dyn Fn(NodeId, &RootKeyRequest) -> Option<Vec<u8>> + Send + Sync>;
 
-/// Gives a member the shares of a root key that were entered at this node, encrypted; `None` if there are none.
-pub type KeyShareSource = Arc<dyn Fn(&Member, RootKeyId) -> Option<Vec<u8>> + Send + Sync>;
+/// Handler that returns the root key shares entered on this node, encrypted for the requesting member. Returns `None`
+/// if there are none.
+pub type KeyShareRequestHandler = Arc<dyn Fn(&Member, RootKeyId) -> Option<Vec<u8>> + Send + Sync>;
 
 impl RaftHandle {
-    /// Has `source` answer members that still wait for key shares. Only the first counts.
-    pub fn share_key_shares(&self, source: KeyShareSource) {
+    /// Sets the handler for key share requests from sealed members. Only the first call has an effect.
+    pub fn set_key_share_source(&self, source: KeyShareRequestHandler) {
         let _ = self.shared.key_shares.set(source);
     }
 
-    /// Has `answer` answer the members that lack a root key. Only the first counts.
-    pub fn answer_root_key_requests(
+    /// Sets the handler for root key requests from other members. Only the first call has an effect.
+    pub fn set_root_key_request_handler(
         &self,
         answer: impl Fn(NodeId, &RootKeyRequest) -> Option<Vec<u8>> + Send + Sync + 'static,
     ) {
         let _ = self.shared.answerer.set(Box::new(answer));
     }
 
-    /// Answers `node`, if it still is a member: one that was removed may be in other hands.
-    pub(super) async fn answer_root_key_request(
+    /// Handles a root key request from `node`. Refuses former members, because they may be compromised.
+    pub(super) async fn handle_root_key_request(
         &self,
         node: NodeId,
         request: &RootKeyRequest,
@@ -64,7 +67,7 @@ impl RaftHandle {
         let applied = self.shared.storage.applied().load();
         let id = request.root_key;
         let refuse = |who: &str| {
-            // It asks again and again.
+            // Log only the first refusal, because the node keeps retrying.
             if self.shared.refused_root_key.swap(node, Ordering::Relaxed) != node {
                 tracing::warn!("refused root key {id} to {who}");
             }
@@ -94,21 +97,22 @@ impl RaftHandle {
     }
 }
 
-/// The members of a cluster, for a node of it that does not take part yet.
-pub struct OtherMembers {
+/// Connections to the other members, for a sealed node that has not started Raft yet.
+pub struct SealedNodePeerClient {
     tls: ClusterTls,
     storage: StorageHandle,
     dialer: Dialer,
     members: Vec<(NodeId, Member)>,
 }
 
-impl OtherMembers {
-    /// Those that the stopped node of `storage` knows. They know each other by `authority_seeds`.
+impl SealedNodePeerClient {
+    /// Creates a client for the members listed in `storage`. Nodes authenticate with certificates derived from
+    /// `authority_seeds`.
     ///
     /// # Errors
     ///
-    /// [`TlsError`] if the certificates cannot be made.
-    pub fn known_to(
+    /// [`TlsError`] if the certificates can't be created.
+    pub fn from_storage(
         storage: &StorageHandle,
         settings: &Settings,
         authority_seeds: &[Key256],
@@ -119,7 +123,7 @@ impl OtherMembers {
         let members = members.filter(|(id, _)| **id != own);
         let tls = ClusterTls::new(own, authorities(authority_seeds)?)?;
         let moved = moved_members(storage, settings);
-        let routes = Arc::new(Routes::new(&settings.routes, &moved));
+        let routes = Arc::new(DialAddressOverrides::new(&settings.routes, &moved));
         Ok(Self {
             dialer: Dialer::new(tls.clone(), Handle::current(), routes),
             tls,
@@ -128,8 +132,9 @@ impl OtherMembers {
         })
     }
 
-    /// Asks all of them at once; gives the names and answers of those that know the root key, the fastest first.
-    pub fn ask_for_root_key<'a>(
+    /// Requests a root key from all members concurrently. Yields the name and response of each member that provides it,
+    /// in order of arrival.
+    pub fn fetch_root_key<'a>(
         &'a self,
         request: &'a RootKeyRequest,
     ) -> impl Stream<Item = (&'a str, Vec<u8>)> {
@@ -142,9 +147,9 @@ impl OtherMembers {
         answers.filter_map(ready)
     }
 
-    /// Asks all of them at once for the shares of a root key that were entered there; gives names and answers, the fastest
-    /// first.
-    pub fn ask_for_key_shares(&self, root_key: RootKeyId) -> impl Stream<Item = (&str, Vec<u8>)> {
+    /// Asks all members concurrently for their shares of `root_key`. Yields the name and response of each member that
+    /// has shares, in order of arrival.
+    pub fn fetch_key_shares(&self, root_key: RootKeyId) -> impl Stream<Item = (&str, Vec<u8>)> {
         let asked = self.members.iter().map(move |(id, member)| async move {
             let node = (*id, member);
             let answer = self
@@ -157,11 +162,11 @@ impl OtherMembers {
         answers.filter_map(ready)
     }
 
-    /// Has `shares` answer them at `listener`, and nothing else. Dropping the future ends that.
-    pub async fn answer_with_key_shares(
+    /// Serves key share requests on `listener` until the future is dropped. All other calls are rejected.
+    pub async fn serve_key_shares(
         &self,
         listener: TcpListener,
-        shares: KeyShareSource,
+        shares: KeyShareRequestHandler,
     ) -> Infallible {
         let server = SealedServer {
             tls: self.tls.clone(),
@@ -172,5 +177,5 @@ impl OtherMembers {
     }
 }
 
-/// Time for an answer, for which the other node asks a quorum.
+/// Timeout for a request. It includes the time that the other node needs to contact a quorum.
 const TIMEOUT: Duration = DESCRIBE_TIMEOUT;

@@ -1,14 +1,14 @@
-//! What this node does when another one asks.
+//! Handles the control calls that other nodes make to this node.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::error::{ClusterError, ProposeError};
 use super::handle::RaftHandle;
-use super::keystore_probe::{KeystoreAnswer, KeystoreProbe};
-use super::membership::{MembershipError, Removal};
-use super::messages::Committed;
-use super::peers::Description;
+use super::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
+use super::membership::{MembershipError, RemovalRequest};
+use super::messages::CommittedBatch;
+use super::peers::NodeDescription;
 use super::root_key_request::RootKeyRequest;
 use super::start::own_member;
 use super::transport::serve::{ControlRpc, RpcFuture};
@@ -19,11 +19,11 @@ use crate::machine::Command;
 use crate::storage::{LogId, Member, NodeId};
 
 impl ControlRpc for RaftHandle {
-    fn describe(&self) -> RpcFuture<'_, Description> {
+    fn describe(&self) -> RpcFuture<'_, NodeDescription> {
         Box::pin(async {
-            // Who cannot tell is not fresh: nobody founds a cluster without knowing.
+            // On error, report the node as already initialized, so that no new cluster is founded by mistake.
             let is_fresh = matches!(self.shared.raft.is_initialized().await, Ok(false));
-            Description {
+            NodeDescription {
                 id: self.shared.storage.node_id(),
                 member: own_member(&self.shared.settings),
                 is_fresh,
@@ -42,12 +42,12 @@ impl ControlRpc for RaftHandle {
         })
     }
 
-    fn note_duplicate(&self, name: &str) {
-        self.shared.duplicates.note(name);
+    fn record_duplicate(&self, name: &str) {
+        self.shared.duplicates.record(name);
     }
 
-    fn probe_keystore(&self, probe: KeystoreProbe) -> RpcFuture<'_, KeystoreAnswer> {
-        Box::pin(self.answer_probe(probe))
+    fn probe_keystore(&self, probe: SharedKeystoreChallenge) -> RpcFuture<'_, KeystoreProbeResult> {
+        Box::pin(self.handle_probe(probe))
     }
 
     fn root_key_for(
@@ -55,7 +55,7 @@ impl ControlRpc for RaftHandle {
         node: NodeId,
         request: RootKeyRequest,
     ) -> RpcFuture<'_, Result<Option<Vec<u8>>, ClusterError>> {
-        Box::pin(async move { self.answer_root_key_request(node, &request).await })
+        Box::pin(async move { self.handle_root_key_request(node, &request).await })
     }
 
     fn key_shares(&self, member: &Member, root_key: RootKeyId) -> Option<Vec<u8>> {
@@ -66,12 +66,12 @@ impl ControlRpc for RaftHandle {
         &self,
         command: Command,
         timeout: Duration,
-    ) -> RpcFuture<'_, Result<Committed, ProposeError>> {
-        Box::pin(self.propose_here(command.proposals, timeout))
+    ) -> RpcFuture<'_, Result<CommittedBatch, ProposeError>> {
+        Box::pin(self.propose_as_leader(command.proposals, timeout))
     }
 
     fn read_index(&self) -> RpcFuture<'_, Result<Option<LogId>, ClusterError>> {
-        Box::pin(self.read_index_here())
+        Box::pin(self.read_index_as_leader())
     }
 
     fn admit(
@@ -80,18 +80,18 @@ impl ControlRpc for RaftHandle {
         address: String,
         as_voter: bool,
     ) -> RpcFuture<'_, Result<LogId, MembershipError>> {
-        Box::pin(async move { self.admit_here(&name, &address, as_voter).await })
+        Box::pin(async move { self.admit_as_leader(&name, &address, as_voter).await })
     }
 
     fn promote(&self, name: String, force: bool) -> RpcFuture<'_, Result<LogId, MembershipError>> {
-        Box::pin(async move { self.promote_here(&name, force).await })
+        Box::pin(async move { self.promote_as_leader(&name, force).await })
     }
 
-    fn remove(&self, removal: Removal) -> RpcFuture<'_, Result<LogId, MembershipError>> {
-        Box::pin(async move { self.remove_here(&removal).await })
+    fn remove(&self, removal: RemovalRequest) -> RpcFuture<'_, Result<LogId, MembershipError>> {
+        Box::pin(async move { self.remove_as_leader(&removal).await })
     }
 
     fn trigger_election(&self) -> RpcFuture<'_, Result<(), ClusterError>> {
-        Box::pin(self.shared.elections.stand_for_leader())
+        Box::pin(self.shared.elections.campaign_for_transfer())
     }
 }

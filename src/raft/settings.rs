@@ -1,4 +1,4 @@
-//! How a node takes part in consensus, and the timing that goes with it.
+//! A node's Raft settings, and the timeouts derived from them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,80 +6,83 @@ use std::time::Duration;
 use openraft::SnapshotPolicy;
 
 use super::elections::Timing;
-use crate::base::limits::{
-    APPEND_ENTRIES_MAX, SNAPSHOT_LOG_ENTRIES, SNAPSHOT_LOG_KEPT, SNAPSHOT_SEND_TIMEOUT,
-};
+use crate::base::limits::{SNAPSHOT_LOG_ENTRIES, SNAPSHOT_LOG_KEPT, SNAPSHOT_SEND_TIMEOUT};
 
-/// What a node is told about itself and its cluster.
+/// Maximum number of log entries per message.
+const APPEND_ENTRIES_MAX: u64 = 64;
+
+/// Settings of a node and its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// Its name.
+    /// Name of this node.
     pub name: String,
-    /// Where other nodes reach it, `host:port`.
+    /// Address at which other nodes reach this node, as `host:port`.
     pub cluster_address: String,
-    /// Where clients reach it, a URL; may be empty.
+    /// URL at which clients reach this node. May be empty.
     pub api_address: String,
-    /// Names and addresses of the nodes that found the cluster.
+    /// Names and addresses of the cluster's initial members.
     pub founders: Vec<(String, String)>,
-    /// Addresses of other nodes, and what to dial for them instead.
+    /// Address overrides. Each pair maps a node's address to the address to dial instead.
     pub routes: Vec<(String, String)>,
-    /// How often the leader is heard of.
+    /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// After how much silence, at the least, a node stands for election. The most is twice that.
+    /// Minimum time without a leader before a node campaigns. The maximum is twice as long.
     pub election_timeout: Duration,
-    /// How long keys are served without contact to a quorum.
+    /// How long a node keeps serving keys after it has lost contact with a quorum.
     pub stale_reads_max: Duration,
-    /// For how long the program of this node has supported its feature level when it starts.
+    /// How long this node had already supported its feature level at startup.
     pub level_age: Duration,
-    /// For how long all members must have supported a level before it is in force; without it only an order raises the
-    /// level.
+    /// How long all members must support a feature level before it is raised automatically. `None` disables automatic
+    /// raising.
     pub raise_level_after: Option<Duration>,
 }
 
-/// Clocks of nodes do not run alike, and messages take their time.
+/// Margin added to a leader's lease, to allow for clock drift and message latency.
 pub(super) const LEASE_MARGIN: Duration = Duration::from_millis(30);
 
-/// The timing cannot work.
+/// The settings in `cluster.timing` are invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid `cluster.timing`: {0}")]
 pub struct TimingError(String);
 
 impl Settings {
-    /// The longest silence before an election.
+    /// Returns the maximum time without a leader before an election starts.
     pub fn election_timeout_max(&self) -> Duration {
         self.election_timeout * 2
     }
 
-    /// Without a majority for this long, no election is under way. An ordinary one takes less, even if it takes two.
-    pub(super) fn election_patience(&self) -> Duration {
+    /// Returns an upper bound on how long an election takes, even with two rounds. A longer time without a majority
+    /// means that the quorum is lost.
+    pub(super) fn election_duration_max(&self) -> Duration {
         self.election_timeout * 5
     }
 
-    /// For how long after the last sign of a leader nobody votes for another one.
+    /// Returns the leader lease: how long a node refuses to vote for others after it last heard from the leader.
     pub(super) fn leader_lease(&self) -> Duration {
         self.election_timeout / 2
     }
 
-    /// The same in releases that leave it to openraft when a node stands.
+    /// Returns the leader lease of older releases, which use openraft's election timer. During the lease, a node
+    /// refuses to vote for a new leader.
     pub(super) fn old_leader_lease(&self) -> Duration {
         self.election_timeout
     }
 
-    /// When this node stands for election.
+    /// Returns the timeouts that decide when this node campaigns.
     ///
-    /// The log is fsynced inside of openraft's loop, which sends heartbeats, too: a disk that takes
-    /// 50 ms now and then must not cost an election, so there is room for several.
-    pub(super) fn elections(&self) -> Timing {
+    /// openraft fsyncs the log in the same loop that sends heartbeats. The timeouts therefore allow for several slow
+    /// fsyncs, so that a disk that sometimes takes 50 ms doesn't cause an election.
+    pub(super) fn election_timing(&self) -> Timing {
         Timing {
-            // openraft hears of a message a little later than its sender is heard.
+            // Add a margin, because openraft's lease starts slightly later than this node's own timer.
             lease: self.leader_lease() + LEASE_MARGIN,
-            patience: self.election_timeout * 3 / 2,
+            election_timeout: self.election_timeout * 3 / 2,
         }
     }
 
-    /// The settings in openraft's words. It takes its upper time-out for the lease of a leader, and the lower one for
-    /// the time that others have to vote.
-    pub(super) fn openraft(&self) -> Result<Arc<openraft::Config>, TimingError> {
+    /// Converts the settings for openraft. It uses `election_timeout_max` as the leader's lease, and
+    /// `election_timeout_min` as the timeout for vote requests.
+    pub(super) fn openraft_config(&self) -> Result<Arc<openraft::Config>, TimingError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let config = openraft::Config {
             cluster_name: "kes".to_owned(),

@@ -1,4 +1,4 @@
-//! Starts a node's part of the cluster, and ends it.
+//! Starts and stops a node's Raft instance and its background tasks.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -8,114 +8,118 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::actor::{Forward, RaftStoreActor};
-use super::barrier::{BarrierParts, Copies, barrier_rounds, leadership_rounds};
-use super::bootstrap::{self, Waiting};
-use super::contradiction::RefusedLeader;
-use super::duplicate::{Duplicates, watch_for_duplicates};
-use super::elections::Elections;
+use super::actor::{ForwardFn, RaftStoreActor};
+use super::barrier::{BarrierParts, CacheCatchUpTracker, barrier_rounds, leadership_rounds};
+use super::bootstrap::{self, BootstrapWaitReason};
+use super::disk_space::monitor_disk_space;
+use super::duplicate::{DuplicateClusters, watch_for_duplicates};
+use super::elections::CampaignController;
 use super::error::ProposeError;
-use super::figures::RaftFigures;
-use super::forgetful::{Forgetful, remind};
-use super::half_change::finish_changes;
-use super::hand_over::hand_over;
-use super::handle::{Raft, RaftHandle, Shared};
-use super::levels::{Levels, keep_levels};
+use super::handle::{Raft, RaftHandle, RaftShared};
+use super::joint_consensus::finish_membership_changes;
+use super::leadership_transfer::transfer_leadership;
+use super::levels::{FeatureLevelTracker, manage_feature_level};
+use super::log_divergence::LeaderRejectionTracker;
+use super::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
 use super::old_records::remove_old_records;
-use super::peers::Peers;
+use super::peers::PeerClient;
+use super::query_batcher::QueryBatcher;
 use super::removal::watch_removal;
-use super::retry::Patience;
-use super::room::keep_room;
-use super::rounds::Rounds;
+use super::retry::LeaderRetryPolicy;
 use super::settings::{Settings, TimingError};
-use super::transport::dial::{Dialer, Routes};
+use super::stats::RaftStats;
+use super::transport::dial::{DialAddressOverrides, Dialer};
 use super::transport::network::Network;
 use super::transport::serve::NodeServer;
 use super::transport::tls::{Authority, ClusterTls, TlsError};
-use super::used_root_keys::{UsedRootKeys, keep_root_keys_noted};
-use super::view::{ClusterView, Contact, Role};
-use crate::base::exit::DeathWatch;
+use super::used_root_keys::{UsedRootKeys, run_root_key_recorder};
+use super::view::{ClusterView, QuorumContactTracker, Role};
+use crate::base::exit::ActorExitGuard;
 use crate::base::limits::{PROPOSE_TIMEOUT, RAFT_STOP_TIMEOUT, VIEW_INTERVAL};
+use crate::base::published::Published;
 use crate::base::secret::Key256;
-use crate::base::snapshot::Published;
+use crate::base::task;
 use crate::crypto::at_rest::RootKeyId;
 use crate::crypto::random::RandomError;
 use crate::machine::{Op, Rejection};
 use crate::storage::{Member, NodeId, OpenError, Storage, StorageHandle};
 
-/// A node's part of the cluster cannot start.
+/// Reason why a node's Raft instance can't start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Storage(#[from] OpenError),
-    /// The settings cannot work.
+    /// The timing settings are invalid.
     #[error(transparent)]
     Timing(#[from] TimingError),
-    /// Consensus does not start.
+    /// openraft failed to start.
     #[error("failed to start Raft: {0}")]
     Raft(String),
-    /// The data directory is that of another member.
+    /// The data directory belongs to another member.
     #[error(
         "the data directory belongs to member '{member}', but `cluster.name` is '{name}'; give \
          each node its own data directory, and never a copy of another node's"
     )]
     OtherMember {
-        /// The name of the member.
+        /// Name of the member that the directory belongs to.
         member: String,
         /// The configured name.
         name: String,
     },
-    /// The TLS between nodes cannot be set up.
+    /// TLS between nodes can't be set up.
     #[error("failed to set up TLS between nodes: {0}")]
     Tls(#[from] TlsError),
 }
 
-/// Makes the proposal that founds a cluster: draws its id and describes its root key.
-pub type Found = Arc<dyn Fn() -> Result<Op, RandomError> + Send + Sync>;
+/// Builds the operation that founds a cluster, with a random cluster ID and a description of the root key.
+pub type FoundingOpFn = Arc<dyn Fn() -> Result<Op, RandomError> + Send + Sync>;
 
-/// A running part of the cluster.
+/// A running Raft node with its background tasks.
 pub struct ClusterNode {
     handle: RaftHandle,
     tls: ClusterTls,
     stop_serving: Option<oneshot::Sender<()>>,
     tasks: Vec<JoinHandle<()>>,
-    /// Tells when consensus or the storage ends by itself.
+    /// Task that reports if Raft or the storage stops unexpectedly.
     failure: JoinHandle<()>,
 }
 
-/// What a node's part of the cluster is made of.
-pub struct Parts {
+/// Everything needed to start a Raft node.
+pub struct RaftNodeParts {
     /// The open data directory.
     pub storage: Storage,
-    /// What the node is told about itself.
+    /// Settings of the node and its cluster.
     pub settings: Settings,
-    /// The cluster port, bound.
+    /// Listener for the cluster port.
     pub listener: std::net::TcpListener,
-    /// A secret of each root key for the authority of the cluster's TLS, the preferred one first.
+    /// Seeds from which the certificate authorities (CAs) for TLS between nodes are derived. The preferred CA comes
+    /// first. Each seed comes from a join secret or root key.
     pub authority_seeds: Vec<Key256>,
-    /// Which root keys the node has.
+    /// IDs of the root keys that the node has loaded.
     pub root_keys: Published<Vec<RootKeyId>>,
-    /// Whether the node can take part in a migration of the keys.
+    /// Whether the node can take part in a key migration.
     pub can_migrate: Published<bool>,
-    /// Makes the first proposal of a cluster.
-    pub found: Found,
+    /// Builds the operation that founds the cluster.
+    pub found: FoundingOpFn,
 }
 
 impl ClusterNode {
-    /// Starts consensus over an open data directory, and serves the cluster port. `watch` makes what
-    /// tells that a part has ended, and the node must, too. Must run on an actix system, whose
-    /// background runtime is `runtime`.
+    /// Starts Raft on an open data directory, and serves the cluster port. Must run on an actix system whose background
+    /// runtime is `runtime`.
+    ///
+    /// `watch` creates the guards that stop the node if a component dies.
     ///
     /// # Errors
     ///
-    /// [`StartError`] names what is wrong.
+    /// [`StartError`] if the settings are invalid, the data directory belongs to another member, or Raft or TLS can't
+    /// start.
     pub async fn start(
-        parts: Parts,
+        parts: RaftNodeParts,
         runtime: &Handle,
-        watch: impl Fn(&'static str) -> DeathWatch + Send + 'static,
+        watch: impl Fn(&'static str) -> ActorExitGuard + Send + 'static,
     ) -> Result<Self, StartError> {
-        let Parts {
+        let RaftNodeParts {
             storage,
             settings,
             listener,
@@ -124,46 +128,49 @@ impl ClusterNode {
             can_migrate,
             found,
         } = parts;
-        let config = settings.openraft()?;
+        let config = settings.openraft_config()?;
         let Storage { log, state, handle } = storage;
         let node_id = handle.node_id();
         check_member(&handle, &settings)?;
         let tls = ClusterTls::new(node_id, authorities(&authority_seeds)?)?;
         let moved = moved_members(&handle, &settings);
-        let routes = Arc::new(Routes::new(&settings.routes, &moved));
+        let routes = Arc::new(DialAddressOverrides::new(&settings.routes, &moved));
         let dialer = Dialer::new(tls.clone(), runtime.clone(), routes);
-        let contact = Arc::new(Contact::new());
-        let forgetful = Arc::new(Forgetful::default());
+        let contact = Arc::new(QuorumContactTracker::new());
+        let log_loss = Arc::new(LogLossTracker::default());
         let network = Network::new(
             dialer.clone(),
             &handle,
             Arc::clone(&contact),
-            Arc::clone(&forgetful),
+            Arc::clone(&log_loss),
         );
         let after_vote = log.after_vote();
-        let raft = runtime
-            .spawn(async move { Raft::new(node_id, config, network, log, state).await })
-            .await
-            .map_err(|error| StartError::Raft(error.to_string()))?
-            .map_err(|error| StartError::Raft(error.to_string()))?;
-        let peers: Arc<dyn Peers> = Arc::new(dialer.clone());
-        let timing = settings.elections();
-        let elections = Elections::new(raft.clone(), Arc::clone(&peers), timing);
+        let raft = task::spawn_on(runtime, async move {
+            Raft::new(node_id, config, network, log, state).await
+        })
+        .await
+        .map_err(|error| StartError::Raft(error.to_string()))?
+        .map_err(|error| StartError::Raft(error.to_string()))?;
+        let peers: Arc<dyn PeerClient> = Arc::new(dialer.clone());
+        let timing = settings.election_timing();
+        let elections = CampaignController::new(raft.clone(), Arc::clone(&peers), timing);
         elections.pause_after_slow_votes(&after_vote);
-        let figures = Arc::new(RaftFigures::new());
+        let figures = Arc::new(RaftStats::new());
         let first_view = Arc::new(ClusterView::new(&raft.metrics().borrow()));
-        elections.begin(is_only_voter(&first_view)).await;
-        let refused = Arc::new(RefusedLeader::new(elections.clone()));
+        elections
+            .campaign_if_only_voter(is_only_voter(&first_view))
+            .await;
+        let refused = Arc::new(LeaderRejectionTracker::new(elections.clone()));
         let (views, view) = watch::channel(first_view);
         let leadership = leadership_rounds(runtime, raft.clone());
-        let patience = Patience::new(
+        let retry_policy = LeaderRetryPolicy::new(
             view.clone(),
             elections.clone(),
-            settings.election_patience(),
+            settings.election_duration_max(),
         );
-        let copies = Arc::<Copies>::default();
+        let copies = Arc::<CacheCatchUpTracker>::default();
         let barriers = BarrierParts {
-            patience: patience.clone(),
+            retry_policy: retry_policy.clone(),
             leadership: leadership.clone(),
             peers: Arc::clone(&peers),
             view: view.clone(),
@@ -173,12 +180,12 @@ impl ClusterNode {
             refused: Arc::clone(&refused),
         };
         let forwarder = Arc::clone(&peers);
-        let forward: Forward = Arc::new(move |(id, member), command, timeout| {
+        let forward: ForwardFn = Arc::new(move |(id, member), command, timeout| {
             let peers = Arc::clone(&forwarder);
             Box::pin(async move { peers.propose(id, &member, &command, timeout).await })
         });
-        let levels = Levels::new(settings.level_age, settings.raise_level_after);
-        let shared = Shared {
+        let levels = FeatureLevelTracker::new(settings.level_age, settings.raise_level_after);
+        let shared = RaftShared {
             proposer: RaftStoreActor::start_with(
                 raft.clone(),
                 forward,
@@ -205,15 +212,15 @@ impl ClusterNode {
             copies,
             refused: Arc::clone(&refused),
             elections: elections.clone(),
-            patience,
+            retry_policy,
             levels,
-            forgetful,
+            log_loss,
             leadership,
             barriers: barrier_rounds(runtime, barriers),
             membership: Arc::default(),
             renews_database: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
-            duplicates: Duplicates::default(),
+            duplicates: DuplicateClusters::default(),
         };
         let raft_handle = RaftHandle {
             shared: Arc::new(shared),
@@ -230,32 +237,38 @@ impl ClusterNode {
             tls: tls.clone(),
         };
         let tasks = vec![
-            runtime.spawn(follow_metrics(
-                raft,
-                elections.clone(),
-                views,
-                contact,
-                figures,
-                raft_handle.shared.barriers.clone(),
-            )),
-            runtime.spawn(elections.run()),
-            runtime.spawn(serve(server, listener, stopped)),
-            runtime.spawn(tls.clone().keep_renewed()),
-            runtime.spawn(begin(raft_handle.clone(), found)),
-            runtime.spawn(keep_room(raft_handle.clone())),
-            runtime.spawn(keep_levels(raft_handle.clone())),
-            runtime.spawn(remind(raft_handle.clone())),
-            runtime.spawn(finish_changes(raft_handle.clone())),
-            runtime.spawn(remove_old_records(raft_handle.clone())),
-            runtime.spawn(watch_removal(raft_handle.clone())),
-            runtime.spawn(keep_root_keys_noted(raft_handle.clone())),
-            runtime.spawn(watch_for_duplicates(raft_handle.clone())),
-            runtime.spawn(async move {
+            task::spawn_on(
+                runtime,
+                follow_metrics(
+                    raft,
+                    elections.clone(),
+                    views,
+                    contact,
+                    figures,
+                    raft_handle.shared.barriers.clone(),
+                ),
+            ),
+            task::spawn_on(runtime, elections.run()),
+            task::spawn_on(runtime, serve(server, listener, stopped)),
+            task::spawn_on(runtime, tls.clone().keep_renewed()),
+            task::spawn_on(runtime, join_or_found_cluster(raft_handle.clone(), found)),
+            task::spawn_on(runtime, monitor_disk_space(raft_handle.clone())),
+            task::spawn_on(runtime, manage_feature_level(raft_handle.clone())),
+            task::spawn_on(
+                runtime,
+                transfer_leadership_on_log_loss(raft_handle.clone()),
+            ),
+            task::spawn_on(runtime, finish_membership_changes(raft_handle.clone())),
+            task::spawn_on(runtime, remove_old_records(raft_handle.clone())),
+            task::spawn_on(runtime, watch_removal(raft_handle.clone())),
+            task::spawn_on(runtime, run_root_key_recorder(raft_handle.clone())),
+            task::spawn_on(runtime, watch_for_duplicates(raft_handle.clone())),
+            task::spawn_on(runtime, async move {
                 excluded.until_excluded().await;
                 refusing.exclude().await;
             }),
         ];
-        let failure = runtime.spawn(async move {
+        let failure = task::spawn_on(runtime, async move {
             let reason = until_failed(&handle, view).await;
             tracing::error!("Raft stopped unexpectedly, shutting down this node: {reason}");
             drop(watch("cluster"));
@@ -269,48 +282,49 @@ impl ClusterNode {
         })
     }
 
-    /// Lets other root keys count from now on; the first of them vouches for this node.
+    /// Replaces the certificate authorities (CAs) for TLS between nodes. The CA derived from the first seed issues this
+    /// node's certificate.
     ///
     /// # Errors
     ///
-    /// [`StartError::Tls`]; nothing has changed then.
+    /// [`StartError::Tls`] if a certificate can't be created. Nothing is changed in that case.
     pub fn replace_authorities(&self, seeds: &[Key256]) -> Result<(), StartError> {
         Ok(self.tls.replace_authorities(authorities(seeds)?)?)
     }
 
-    /// Waits until the cluster has an id and a leader, for at most [`PROPOSE_TIMEOUT`]. A node that
-    /// needs nobody else has that at once, and then starts ready.
+    /// Waits until the cluster has an ID and a leader, for at most [`PROPOSE_TIMEOUT`]. A single-node cluster gets both
+    /// immediately, and is thus ready when it starts serving.
     pub async fn until_founded(&self) {
         let founded = async {
             let mut view = self.handle.watch_view();
             while self.handle.view().leader.is_none()
                 || self.handle.with_state(|state| state.cluster_id().is_none())
             {
-                // Whether it changed or not: look again.
+                // Ignore a timeout: check again in either case.
                 let _ = tokio::time::timeout(VIEW_INTERVAL, view.changed()).await;
             }
         };
-        // If it takes longer the node starts all the same, and says 503.
+        // Ignore a timeout: the node starts anyway, and responds with 503.
         let _ = tokio::time::timeout(PROPOSE_TIMEOUT, founded).await;
     }
 
-    /// What others hold.
+    /// Returns the handle through which other modules use Raft.
     pub fn handle(&self) -> &RaftHandle {
         &self.handle
     }
 
-    /// Ends this node's part: proposals under way are finished, then consensus stops and the
-    /// database is closed, each within [`RAFT_STOP_TIMEOUT`].
+    /// Stops the node: finishes the proposals in flight, stops Raft and closes the database. Each step is limited to
+    /// [`RAFT_STOP_TIMEOUT`].
     pub async fn stop(mut self) {
         let shared = &self.handle.shared;
-        if within(shared.proposer.stop()).await.is_none() {
+        if within_stop_timeout(shared.proposer.stop()).await.is_none() {
             tracing::warn!("shutting down with proposals still in flight");
         }
-        hand_over(&self.handle).await;
+        transfer_leadership(&self.handle).await;
         drop(self.stop_serving.take());
-        // From here on an end of consensus is no failure.
+        // Stop the failure monitor first, because Raft is about to stop on purpose.
         self.failure.abort();
-        match within(shared.raft.shutdown()).await {
+        match within_stop_timeout(shared.raft.shutdown()).await {
             Some(Ok(())) => {}
             Some(Err(error)) => tracing::warn!(%error, "failed to shut down Raft"),
             None => tracing::warn!("timed out shutting down Raft; exiting anyway"),
@@ -318,7 +332,7 @@ impl ClusterNode {
         for task in &self.tasks {
             task.abort();
         }
-        match within(shared.storage.close()).await {
+        match within_stop_timeout(shared.storage.close()).await {
             Some(Ok(())) => {}
             Some(Err(error)) => tracing::error!("failed to close the Raft storage: {error}"),
             None => {
@@ -328,7 +342,8 @@ impl ClusterNode {
     }
 }
 
-/// A copy of another member's directory would be that member a second time.
+/// Checks that the data directory doesn't belong to a member with another name. A copy of another member's directory
+/// would duplicate that member.
 fn check_member(storage: &StorageHandle, settings: &Settings) -> Result<(), StartError> {
     let applied = storage.applied().load();
     match applied.membership.membership().get_node(&storage.node_id()) {
@@ -340,8 +355,8 @@ fn check_member(storage: &StorageHandle, settings: &Settings) -> Result<(), Star
     }
 }
 
-/// The addresses of members as the cluster knows them, and as the configuration does, where these differ. Of a cluster
-/// whose nodes have all moved, no node could tell it.
+/// Returns the old and new address of each member whose configured address differs from the stored one. If all nodes
+/// have moved, only the configuration has the new addresses.
 pub(super) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec<(String, String)> {
     let applied = storage.applied().load();
     let mut moved = Vec::new();
@@ -377,7 +392,7 @@ async fn serve(
     match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => {
             let stop = async {
-                // Told, or dropped: the node stops.
+                // Stop both on a signal and when the sender is dropped.
                 let _ = stopped.await;
             };
             server.serve(listener, stop).await;
@@ -390,23 +405,25 @@ pub(super) fn authorities(seeds: &[Key256]) -> Result<Vec<Authority>, TlsError> 
     seeds.iter().map(Authority::derive).collect()
 }
 
-async fn within<T>(step: impl Future<Output = T>) -> Option<T> {
+async fn within_stop_timeout<T>(step: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(RAFT_STOP_TIMEOUT, step).await.ok()
 }
 
-/// Publishes what openraft tells of itself, and notes when this node was part of a quorum.
+/// Background task that updates the cluster view from openraft's metrics, and tracks when this node last heard from a
+/// quorum.
 async fn follow_metrics(
     raft: Raft,
-    elections: Elections,
+    elections: CampaignController,
     views: watch::Sender<Arc<ClusterView>>,
-    contact: Arc<Contact>,
-    figures: Arc<RaftFigures>,
-    barriers: Rounds<()>,
+    contact: Arc<QuorumContactTracker>,
+    figures: Arc<RaftStats>,
+    barriers: QueryBatcher<()>,
 ) {
     let mut metrics = raft.metrics();
     let mut last_leader = None;
-    // openraft tells how long ago something was when it tells it, which it does not while it waits for a disk.
-    let mut told_at = Instant::now();
+    // Remember when the metrics arrived. Their durations are relative to that time, and openraft sends no updates while
+    // it waits for the disk.
+    let mut logged_at = Instant::now();
     loop {
         let (mut view, acknowledged) = {
             let metrics = metrics.borrow_and_update();
@@ -415,16 +432,18 @@ async fn follow_metrics(
         if view.role == Role::Leader {
             let is_only_voter = view.voters().count() == 1;
             match acknowledged {
-                _ if is_only_voter => contact.note(Duration::ZERO),
-                Some(millis) => contact.hear(Duration::from_millis(millis) + told_at.elapsed()),
+                _ if is_only_voter => contact.record_confirmed(Duration::ZERO),
+                Some(millis) => {
+                    contact.record_message(Duration::from_millis(millis) + logged_at.elapsed());
+                }
                 None => {}
             }
         }
         if contact.take_needs_barrier() {
             let barriers = barriers.clone();
-            // In its own task: the barrier waits for the view that is published below. If it fails, the next message of
-            // a quorum asks for another one.
-            drop(tokio::spawn(async move { drop(barriers.next().await) }));
+            // Use a separate task, because the barrier waits for the view that is published below. If the barrier
+            // fails, the next contact with a quorum triggers another one.
+            drop(task::spawn(async move { drop(barriers.next().await) }));
         }
         if view.role != Role::Leader && elections.is_leaderless() {
             view.leader = None;
@@ -432,7 +451,7 @@ async fn follow_metrics(
         views.send_if_modified(|published| {
             let is_news = **published != view;
             if is_news {
-                let former = figures.saw(&mut last_leader, published, &view);
+                let former = figures.record_view_change(&mut last_leader, published, &view);
                 if let (Some(former), Some((_, leader))) = (former, &view.leader) {
                     tracing::info!("leader changed from {1} to {0}", leader.name, former.name);
                 }
@@ -440,16 +459,16 @@ async fn follow_metrics(
             }
             is_news
         });
-        // A time-out is a look at the clock; an error is the end of consensus.
+        // On a timeout, refresh the time-dependent parts of the view. An error means that Raft has stopped.
         match tokio::time::timeout(VIEW_INTERVAL, metrics.changed()).await {
-            Ok(Ok(())) => told_at = Instant::now(),
+            Ok(Ok(())) => logged_at = Instant::now(),
             Ok(Err(_ended)) => return,
             Err(_elapsed) => {}
         }
     }
 }
 
-/// Waits until this node's part cannot go on, and says why.
+/// Waits until Raft or the storage fails, and returns the reason.
 async fn until_failed(
     storage: &StorageHandle,
     mut view: watch::Receiver<Arc<ClusterView>>,
@@ -459,22 +478,22 @@ async fn until_failed(
         let failure = failure.ok().and_then(|view| view.failure.clone());
         match failure {
             Some(failure) => failure,
-            // It panicked, and told nobody.
+            // The task panicked without reporting a failure.
             None => "the Raft task has ended".to_owned(),
         }
     };
     tokio::select! {
-        reason = storage.failed() => reason.to_string(),
+        reason = storage.wait_for_failure() => reason.to_string(),
         reason = failed => reason,
     }
 }
 
-/// Makes this node part of a cluster, and the cluster one with an id.
-async fn begin(handle: RaftHandle, found: Found) {
+/// Waits until this node is a member, and founds the cluster if it has no ID yet.
+async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn) {
     let shared = &handle.shared;
     let own = own_member(&shared.settings);
     let own: (NodeId, &Member) = (shared.storage.node_id(), &own);
-    let tell = |waiting: &Waiting| tracing::warn!("{waiting}");
+    let tell = |waiting: &BootstrapWaitReason| tracing::warn!("{waiting}");
     let (raft, settings) = (&shared.raft, &shared.settings);
     let (root_keys, peers) = (&shared.root_keys, &shared.peers);
     let member = bootstrap::until_member(raft, own, root_keys, settings, peers, tell);
@@ -483,8 +502,8 @@ async fn begin(handle: RaftHandle, found: Found) {
         return;
     }
     if handle.view().voters().count() == 1 && !handle.view().is_leader() {
-        // Nobody else will: there is no reason to wait. A failure shows in the view.
-        shared.elections.stand().await;
+        // Campaign immediately, since there is no other voter. A failure shows up in the view.
+        shared.elections.campaign().await;
     }
     let mut view = handle.watch_view();
     loop {
@@ -494,22 +513,22 @@ async fn begin(handle: RaftHandle, found: Found) {
         if handle.view().is_leader() {
             propose_founding(&handle, &found).await;
         }
-        // Whether it changed or not: look again.
+        // Ignore a timeout: check again in either case.
         let _ = tokio::time::timeout(VIEW_INTERVAL, view.changed()).await;
     }
 }
 
-async fn propose_founding(handle: &RaftHandle, found: &Found) {
+async fn propose_founding(handle: &RaftHandle, found: &FoundingOpFn) {
     let op = match found() {
         Ok(op) => op,
         Err(error) => return tracing::error!("failed to bootstrap the cluster: {error}"),
     };
     match handle.propose(op).await {
         Ok(_) => {
-            handle.shared.levels.founded();
+            handle.shared.levels.record_founding();
             tracing::info!("cluster bootstrapped");
         }
-        // Another leader was first.
+        // Another leader has founded the cluster first.
         Err(ProposeError::Rejected(Rejection::AlreadyFounded)) => {}
         Err(error) => tracing::warn!(%error, "failed to bootstrap the cluster; will retry"),
     }
@@ -526,13 +545,13 @@ pub(super) fn own_member(settings: &Settings) -> Member {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::RealDisk;
+    use crate::storage::NoopDiskHooks;
 
-    /// A part of consensus that panics tells nobody: what it told others through is just gone.
+    /// A Raft task that panics only closes its channel, which must count as a failure.
     #[tokio::test]
-    async fn a_consensus_that_is_gone_has_failed() {
+    async fn a_raft_task_that_ends_counts_as_a_failure() {
         let folder = tempfile::tempdir().expect("a directory");
-        let storage = Storage::open(folder.path(), Arc::new(RealDisk)).expect("a storage");
+        let storage = Storage::open(folder.path(), Arc::new(NoopDiskHooks)).expect("a storage");
         let view = ClusterView {
             node_id: 1,
             role: Role::Leader,

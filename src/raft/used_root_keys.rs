@@ -1,22 +1,28 @@
-//! Root keys that the cluster has used. The replicated state has only those that are still in use, so each node keeps a list
-//! in the file `used-root-keys` of its data directory: the id of the cluster, then the ids of the root keys.
+//! Remembers every root key that the cluster has used.
 //!
-//! Before a rotation, a node compares the new root key with the lists of all members. No cluster then returns to a replaced root
-//! key by mistake, and a node that joined after the rotation rejects the old key as well.
+//! The replicated state only has the root keys that are still in use. Each node therefore keeps its own list in the
+//! `used-root-keys` file in its data directory. The file holds the cluster ID, followed by the root key IDs.
+//!
+//! Before a rotation, a node compares the new root key with the lists of all members. This keeps a cluster from
+//! returning to a replaced root key by mistake, even through a node that joined after the key was replaced.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use super::handle::RaftHandle;
-use crate::base::limits::{ROOT_KEY_LOOK_INTERVAL, USED_ROOT_KEYS_MAX};
-use crate::base::snapshot::Published;
+use crate::base::limits::ROOT_KEY_CHECK_INTERVAL;
+use crate::base::published::Published;
+use crate::base::task;
 use crate::crypto::at_rest::RootKeyId;
 use crate::machine::State;
 use crate::storage::replace_file;
 
+/// Maximum number of used root keys that a node remembers.
+const USED_ROOT_KEYS_MAX: usize = 100;
+
 const FILE: &str = "used-root-keys";
 
-/// Root keys of a member, as it reports them.
+/// The root keys that a member has loaded, and those that it knows the cluster has used.
 #[derive(Clone, Debug)]
 pub struct MemberRootKeys {
     /// Name of the member.
@@ -27,24 +33,25 @@ pub struct MemberRootKeys {
     pub used: Vec<RootKeyId>,
 }
 
-/// Root keys that this node has seen in the state of its cluster.
+/// Persistent list of the root keys that this node has seen its cluster use.
 pub(super) struct UsedRootKeys {
     path: PathBuf,
-    used: Published<Used>,
+    used: Published<UsedRootKeysFile>,
     /// Held while the file is written.
     writing: Mutex<()>,
 }
 
-/// Content of the file.
+/// Content of the file `used-root-keys`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Used {
-    /// Empty until the file was read. A restored snapshot has the id of another cluster, whose root keys are not known.
+struct UsedRootKeysFile {
+    /// ID of the cluster that used the root keys; empty until the file is read. Restoring a snapshot file changes the
+    /// cluster ID, which resets the list.
     cluster_id: String,
-    /// The oldest first.
+    /// IDs of the root keys, oldest first.
     ids: Vec<RootKeyId>,
 }
 
-impl Used {
+impl UsedRootKeysFile {
     fn parse(text: &str) -> Self {
         let mut lines = text.lines();
         let cluster_id = lines.next().unwrap_or_default().to_owned();
@@ -62,11 +69,11 @@ impl Used {
 }
 
 impl UsedRootKeys {
-    /// The list in the data directory `directory`, which is read by the first [`Self::note`].
+    /// Creates an empty list for the data directory `directory`. The file is read by the first call of [`Self::record_from_state`].
     pub(super) fn new(directory: &Path) -> Self {
         Self {
             path: directory.join(FILE),
-            used: Published::new(Used::default()),
+            used: Published::new(UsedRootKeysFile::default()),
             writing: Mutex::default(),
         }
     }
@@ -75,20 +82,21 @@ impl UsedRootKeys {
         self.used.load().ids.clone()
     }
 
-    /// Adds the root keys of `state`. Blocks if there are new ones.
-    fn note(&self, state: &State) {
+    /// Adds the root keys of `state` to the list. Blocks on file I/O if there are new ones.
+    fn record_from_state(&self, state: &State) {
         let Some(cluster_id) = state.cluster_id() else {
             return;
         };
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut known = Used::clone(&self.used.load());
+        let mut known = UsedRootKeysFile::clone(&self.used.load());
         if known.cluster_id.is_empty() {
-            // There is no file before the first root key was noted.
-            known = Used::parse(&std::fs::read_to_string(&self.path).unwrap_or_default());
+            // The file doesn't exist until the first root key is recorded.
+            known =
+                UsedRootKeysFile::parse(&std::fs::read_to_string(&self.path).unwrap_or_default());
         }
         let mut used = known.clone();
         if used.cluster_id != cluster_id.to_string() {
-            used = Used {
+            used = UsedRootKeysFile {
                 cluster_id: cluster_id.to_string(),
                 ids: Vec::new(),
             };
@@ -114,22 +122,27 @@ impl UsedRootKeys {
 }
 
 impl RaftHandle {
-    /// Records the root keys that the cluster uses, so that a later rotation recognises them.
-    pub async fn note_root_keys(&self) {
+    /// Records the cluster's current root keys, so that a later rotation can detect their reuse.
+    pub async fn record_root_keys(&self) {
         let handle = self.clone();
-        let note = move || handle.shared.used_root_keys.note(&handle.state());
-        // Ignore the error: the runtime is ending.
-        let _ = tokio::task::spawn_blocking(note).await;
+        let note = move || {
+            handle
+                .shared
+                .used_root_keys
+                .record_from_state(&handle.state());
+        };
+        // Ignore the error: the runtime is shutting down.
+        let _ = task::spawn_blocking(note).await;
     }
 
-    /// The root keys of all members, this node first.
+    /// Returns the root keys of all members, starting with this node.
     pub async fn root_keys_of_members(&self) -> Vec<MemberRootKeys> {
         let own = MemberRootKeys {
             name: self.settings().name.clone(),
             loaded: Some(self.shared.root_keys.load().to_vec()),
             used: self.shared.used_root_keys.ids(),
         };
-        let others = self.ask_members().await.into_iter();
+        let others = self.query_members().await.into_iter();
         let others = others.map(|(member, answer)| {
             let (loaded, used) = answer
                 .map(|answer| (answer.root_keys, answer.used_root_keys))
@@ -144,11 +157,11 @@ impl RaftHandle {
     }
 }
 
-/// Records the root keys of the cluster for as long as the node runs.
-pub(super) async fn keep_root_keys_noted(handle: RaftHandle) {
+/// Background task that adds each new root key to this node's list of used root keys.
+pub(super) async fn run_root_key_recorder(handle: RaftHandle) {
     loop {
-        handle.note_root_keys().await;
-        tokio::time::sleep(ROOT_KEY_LOOK_INTERVAL).await;
+        handle.record_root_keys().await;
+        tokio::time::sleep(ROOT_KEY_CHECK_INTERVAL).await;
     }
 }
 
@@ -156,7 +169,7 @@ pub(super) async fn keep_root_keys_noted(handle: RaftHandle) {
 mod tests {
     use super::*;
     use crate::crypto::at_rest::ClusterId;
-    use crate::machine::{Command, Op, Proposal, RootEpoch};
+    use crate::machine::{Command, Op, Proposal, RootKeyInfo};
 
     fn apply(state: &mut State, op: Op) {
         let proposals = vec![Proposal {
@@ -166,15 +179,15 @@ mod tests {
         state.apply(&Command { proposals });
     }
 
-    fn root(epoch: u32, key: u8) -> RootEpoch {
-        RootEpoch {
+    fn root(epoch: u32, key: u8) -> RootKeyInfo {
+        RootKeyInfo {
             epoch,
             key_id: [key; 8],
             check: [0; 32],
         }
     }
 
-    fn founded(cluster: u8, key: u8) -> State {
+    fn initialized_state(cluster: u8, key: u8) -> State {
         let mut state = State::default();
         let found = Op::Found {
             cluster_id: ClusterId([cluster; 16]),
@@ -186,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn used_root_keys_are_known_after_a_restart_but_not_in_another_cluster() {
+    fn used_root_keys_survive_a_restart_and_reset_in_another_cluster() {
         let folder = tempfile::tempdir().expect("a directory");
         let ids = |keys: &[u8]| {
             keys.iter()
@@ -194,10 +207,10 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let used = UsedRootKeys::new(folder.path());
-        used.note(&State::default());
+        used.record_from_state(&State::default());
         assert!(used.ids().is_empty());
-        let mut state = founded(1, 0xa1);
-        used.note(&state);
+        let mut state = initialized_state(1, 0xa1);
+        used.record_from_state(&state);
         assert_eq!(used.ids(), ids(&[0xa1]));
         let root = root(2, 0x02);
         apply(&mut state, Op::BeginRootRotation { root });
@@ -205,10 +218,10 @@ mod tests {
         assert_eq!(state.roots().len(), 1);
 
         let used = UsedRootKeys::new(folder.path());
-        used.note(&state);
+        used.record_from_state(&state);
         assert_eq!(used.ids(), ids(&[0xa1, 0x02]));
         let restored = UsedRootKeys::new(folder.path());
-        restored.note(&founded(2, 3));
+        restored.record_from_state(&initialized_state(2, 3));
         assert_eq!(restored.ids(), ids(&[3]));
     }
 }

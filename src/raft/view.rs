@@ -1,4 +1,4 @@
-//! What this node knows of its cluster at the moment, for reading.
+//! Read-only view of the cluster, as this node currently knows it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -6,28 +6,31 @@ use std::time::Duration;
 use openraft::{RaftMetrics, ServerState};
 
 use crate::base::clock::{BootClock, Clock};
-use crate::base::limits::CONTACT_GAP_MAX;
 use crate::crypto::at_rest::Epoch;
 use crate::machine::level::Level;
 use crate::storage::{Member, NodeId};
 
-/// The part that a node plays.
+/// Longest gap after which a new message still proves that this node is in contact with a quorum. Heartbeats are more
+/// frequent, so a longer gap may mean that the process was suspended.
+const CONTACT_GAP_MAX: Duration = Duration::from_secs(1);
+
+/// Raft role of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It decides the order of changes.
+    /// The node decides the order of changes.
     Leader,
-    /// It follows a leader and votes.
+    /// The node replicates the leader's log and votes.
     Follower,
-    /// It asks for votes.
+    /// The node campaigns for leadership.
     Candidate,
-    /// It follows and does not vote.
+    /// The node replicates the leader's log but doesn't vote.
     Learner,
-    /// It is stopping.
+    /// The node is shutting down.
     Stopped,
 }
 
 impl Role {
-    /// The role in lower-case letters.
+    /// Returns the name of the role in lower case.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Leader => "leader",
@@ -39,64 +42,66 @@ impl Role {
     }
 }
 
-/// A member as the membership has it.
+/// A node in the Raft membership.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberView {
-    /// Who it is.
+    /// Node ID of the member.
     pub id: NodeId,
-    /// How it is called and reached.
+    /// Name and address of the member.
     pub member: Member,
-    /// Whether it votes.
+    /// Whether the member votes.
     pub is_voter: bool,
-    /// Up to where it has the log, if this node is the leader and knows.
+    /// Index of the last log entry replicated to the member. `None` unless this node is the leader and tracks the
+    /// member.
     pub matched: Option<u64>,
 }
 
-/// A member that answers.
+/// Status reported by a member that responded.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ReachableMember {
-    /// Who it is.
+pub struct ReportedMemberStatus {
+    /// Node ID of the member.
     pub id: NodeId,
-    /// Whether its disk is nearly full.
+    /// Whether the member's disk is nearly full.
     pub is_disk_full: bool,
-    /// Index of the last entry that it has applied, if it says so.
+    /// Index of the last entry that the member has applied, or `None` if not reported.
     pub applied: Option<u64>,
-    /// Version of its program; empty if it does not say.
+    /// Program version of the member; empty if not reported.
     pub version: String,
-    /// What it can do, in the words of [`Phase`]; empty if it does not say. One of a newer version may have
-    /// others.
+    /// Readiness of the member, as the name of a [`Phase`]. Empty if not reported. A newer release may report unknown
+    /// names.
     ///
     /// [`Phase`]: crate::base::phase::Phase
     pub phase: String,
-    /// The highest feature level that it supports.
+    /// Highest feature level that the member supports.
     pub level: Level,
-    /// The epoch of the current root key if nothing on its disk is sealed under an older one; `None` if it does not say.
+    /// The current root key epoch if nothing on the member's disk is encrypted with an older root key, and 0 otherwise.
+    /// `None` if not reported.
     pub clean_epoch: Option<Epoch>,
 }
 
 /// The cluster as this node sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterView {
-    /// This node.
+    /// ID of this node.
     pub node_id: NodeId,
-    /// Its role.
+    /// Role of this node.
     pub role: Role,
-    /// Who leads, if that is known.
+    /// Current leader, if known.
     pub leader: Option<(NodeId, Member)>,
-    /// The term of the last election that this node knows of.
+    /// Latest Raft term that this node knows.
     pub term: u64,
-    /// The last entry of this node's log.
+    /// Index of the last entry in this node's log.
     pub last_log_index: u64,
-    /// The last entry that this node has applied.
+    /// Index of the last entry that this node has applied.
     pub applied_index: u64,
     /// All members; empty if this node belongs to no cluster.
     pub members: Vec<MemberView>,
-    /// Why this node's part has stopped, if it has.
+    /// Fatal error that stopped Raft on this node, if any.
     pub failure: Option<String>,
 }
 
 impl ClusterView {
-    /// The view that openraft's metrics give.
+    /// Builds the view from the metrics of openraft.
     pub(super) fn new(metrics: &RaftMetrics<NodeId, Member>) -> Self {
         let membership = metrics.membership_config.membership();
         let voters: Vec<NodeId> = membership.voter_ids().collect();
@@ -135,24 +140,24 @@ impl ClusterView {
         }
     }
 
-    /// Whether this node belongs to a cluster.
+    /// Returns whether this node belongs to a cluster.
     pub fn is_member(&self) -> bool {
         self.members.iter().any(|member| member.id == self.node_id)
     }
 
-    /// Whether this node leads.
+    /// Returns whether this node is the leader.
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
 
-    /// The member of that name.
+    /// Returns the member called `name`, if there is one.
     pub fn member(&self, name: &str) -> Option<&MemberView> {
         self.members
             .iter()
             .find(|member| member.member.name == name)
     }
 
-    /// The members that vote.
+    /// Returns the voters.
     pub fn voters(&self) -> impl Iterator<Item = &MemberView> {
         self.members.iter().filter(|member| member.is_voter)
     }
@@ -168,24 +173,26 @@ fn role(state: ServerState) -> Role {
     }
 }
 
-/// When this node last knew everything that a quorum had committed. Its copy of the state may be as old as this contact.
+/// Tracks when this node last heard from a quorum and knew all committed entries. This bounds how stale its state can
+/// be.
 ///
-/// Hot path: reading is one atomic load and one look at the clock.
-pub(super) struct Contact<C = BootClock> {
+/// Hot path: a read costs one atomic load and one clock read.
+pub(super) struct QuorumContactTracker<C = BootClock> {
     clock: C,
-    /// Time on `clock` in milliseconds, plus one; zero: never.
+    /// When this node last heard from a quorum, in milliseconds on `clock`, plus one. Zero means never.
     last: AtomicU64,
-    /// Whether a message was not counted because of the gap before it.
+    /// Whether this node must catch up with the leader before it counts as up to date. Set when a message arrives after
+    /// a long gap.
     needs_barrier: AtomicBool,
 }
 
-impl Contact {
+impl QuorumContactTracker {
     pub(super) fn new() -> Self {
         Self::with_clock(BootClock)
     }
 }
 
-impl<C: Clock> Contact<C> {
+impl<C: Clock> QuorumContactTracker<C> {
     pub(super) fn with_clock(clock: C) -> Self {
         Self {
             clock,
@@ -194,39 +201,41 @@ impl<C: Clock> Contact<C> {
         }
     }
 
-    /// Returns the time on the clock of this contact.
+    /// Returns the current time from this tracker's clock.
     pub(super) fn now(&self) -> Duration {
         self.clock.elapsed()
     }
 
-    /// Records a contact `ago` before now.
-    pub(super) fn note(&self, ago: Duration) {
+    /// Records that this node was confirmed to be in contact with a quorum. `ago` is the time elapsed since then.
+    pub(super) fn record_confirmed(&self, ago: Duration) {
         let at = self.now().saturating_sub(ago);
         let millis = u64::try_from(at.as_millis()).unwrap_or(u64::MAX - 1) + 1;
         self.last.fetch_max(millis, Ordering::Relaxed);
     }
 
-    /// Records a message that shows a contact `ago` before now. After a gap in the contact this proves nothing: if this
-    /// process or its machine was suspended, the message may have waited in a socket all that time. A read barrier must
-    /// confirm the contact then.
-    pub(super) fn hear(&self, ago: Duration) {
+    /// Records a message which shows that a quorum was reachable. `ago` is the time elapsed since then.
+    ///
+    /// After a long gap, the message is not trusted, and a read barrier is requested instead. The process may have been
+    /// suspended while the message waited in a socket.
+    pub(super) fn record_message(&self, ago: Duration) {
         match self.is_continuous() {
-            true => self.note(ago),
+            true => self.record_confirmed(ago),
             false => self.needs_barrier.store(true, Ordering::Relaxed),
         }
     }
 
-    /// Returns whether there is no gap since the last contact, or was none yet.
+    /// Returns whether this node has heard from a quorum within `CONTACT_GAP_MAX`. Also true if it has never heard from
+    /// one.
     pub(super) fn is_continuous(&self) -> bool {
         self.age().is_none_or(|age| age <= CONTACT_GAP_MAX)
     }
 
-    /// Returns whether a read barrier must confirm the contact, and resets that.
+    /// Returns whether a read barrier was requested to confirm that this node is up to date, and clears the request.
     pub(super) fn take_needs_barrier(&self) -> bool {
         self.needs_barrier.swap(false, Ordering::Relaxed)
     }
 
-    /// Returns the time since the last contact, or `None` if there was none since the start.
+    /// Returns the time since this node last heard from a quorum, or `None` if it hasn't since startup.
     pub(super) fn age(&self) -> Option<Duration> {
         match self.last.load(Ordering::Relaxed) {
             0 => None,
@@ -243,32 +252,32 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn contact_never_moves_back() {
-        let contact = Contact::with_clock(ManualClock::default());
+    fn the_last_contact_time_never_decreases() {
+        let contact = QuorumContactTracker::with_clock(ManualClock::default());
         assert_eq!(contact.age(), None);
         contact.clock.advance(100 * SECOND);
-        contact.hear(Duration::ZERO);
-        contact.hear(50 * SECOND);
+        contact.record_message(Duration::ZERO);
+        contact.record_message(50 * SECOND);
         assert_eq!(contact.age(), Some(Duration::ZERO));
     }
 
-    /// It may be from before the process was suspended.
+    /// A message that arrives after a long gap may have been sent before the process was suspended.
     #[test]
-    fn a_message_after_a_gap_is_no_contact() {
-        let contact = Contact::with_clock(ManualClock::default());
-        contact.hear(Duration::ZERO);
+    fn a_message_after_a_long_gap_does_not_count_as_contact() {
+        let contact = QuorumContactTracker::with_clock(ManualClock::default());
+        contact.record_message(Duration::ZERO);
         contact.clock.advance(CONTACT_GAP_MAX);
-        contact.hear(Duration::ZERO);
+        contact.record_message(Duration::ZERO);
         assert!(contact.age() == Some(Duration::ZERO) && !contact.take_needs_barrier());
         contact.clock.advance(CONTACT_GAP_MAX + SECOND);
         let resumed_at = contact.now();
-        contact.hear(Duration::ZERO);
+        contact.record_message(Duration::ZERO);
         assert_eq!(contact.age(), Some(CONTACT_GAP_MAX + SECOND));
         assert!(contact.take_needs_barrier() && !contact.take_needs_barrier());
         contact.clock.advance(SECOND / 2);
-        contact.note(contact.now() - resumed_at);
+        contact.record_confirmed(contact.now() - resumed_at);
         assert_eq!(contact.age(), Some(SECOND / 2));
-        contact.hear(Duration::ZERO);
+        contact.record_message(Duration::ZERO);
         assert_eq!(contact.age(), Some(Duration::ZERO));
     }
 }

@@ -1,4 +1,4 @@
-//! What the entries of the log have made of the state, in memory.
+//! The in-memory state that results from applying the Raft log.
 
 use std::collections::BTreeMap;
 
@@ -8,39 +8,48 @@ use super::error::DbError;
 use super::log_table::next_index;
 use super::types::{Entry, LogId, StoredMembership};
 use crate::base::limits::DB_BATCH_BYTES;
-use crate::machine::{Change, Logged, PolicyChanges, RecordId, Reply, State, VersionChanges};
+use crate::machine::{
+    Change, LoggedCommand, PolicyChanges, RecordId, Reply, State, VersionChanges,
+};
 
-/// The state and where in the log it stands. Cheap to clone.
+/// The replicated state as of the last applied log entry. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Applied {
-    /// What the cluster knows.
+pub struct AppliedState {
+    /// Replicated state of the cluster.
     pub state: State,
-    /// The last entry that is in it.
+    /// ID of the last applied entry.
     pub last_applied: Option<LogId>,
-    /// The members as of that entry.
+    /// Raft membership as of the last applied entry.
     pub membership: StoredMembership,
-    /// Which entries changed who may do what: a policy, an assignment, or whether a restore hides
-    /// them. Not stored: after a start or an installed snapshot everything may have changed.
+    /// Tracks which log entries changed permissions. This covers policies, assignments, and their visibility during a
+    /// restore.
+    ///
+    /// Not persisted, so everything counts as changed after a restart or after installing a Raft snapshot.
     pub policies: PolicyChanges,
-    /// Which entries changed later versions of keys, in the same way.
+    /// Tracks which log entries changed key versions, ignoring each key's first version. Not persisted.
     pub versions: VersionChanges,
 }
 
-/// Records that entries have changed: what is to be stored, or `None` if it is gone.
+/// The database records that applied log entries have changed. Each has its new value, or `None` if it was deleted.
 #[derive(Default)]
-pub(super) struct Changes {
+pub(super) struct RecordChanges {
     records: BTreeMap<RecordId, Option<Vec<u8>>>,
-    /// About how much they take.
+    /// Approximate size of the records.
     bytes: usize,
 }
 
-impl Applied {
-    /// What the next `entries` make of it, the records that they change, and what their requests are answered.
+impl AppliedState {
+    /// Returns the index of the last applied entry, or 0 if there is none.
+    pub fn index(&self) -> u64 {
+        self.last_applied.map_or(0, |log_id| log_id.index)
+    }
+
+    /// Applies `entries`. Returns the new state, the changed records, and one reply for each entry.
     pub(super) fn apply(
         mut self,
         entries: Vec<Entry>,
-    ) -> Result<(Self, Changes, Vec<Reply>), DbError> {
-        let mut changes = Changes::default();
+    ) -> Result<(Self, RecordChanges, Vec<Reply>), DbError> {
+        let mut changes = RecordChanges::default();
         let replies = entries
             .into_iter()
             .map(|entry| self.apply_one(entry, &mut changes));
@@ -48,22 +57,22 @@ impl Applied {
         Ok((self, changes, replies))
     }
 
-    fn apply_one(&mut self, entry: Entry, changes: &mut Changes) -> Result<Reply, DbError> {
+    fn apply_one(&mut self, entry: Entry, changes: &mut RecordChanges) -> Result<Reply, DbError> {
         self.last_applied = Some(entry.log_id);
         Ok(match entry.payload {
             EntryPayload::Blank => Reply::default(),
-            EntryPayload::Normal(Logged::Newer(newer)) => {
+            EntryPayload::Normal(LoggedCommand::Newer(newer)) => {
                 return Err(DbError::Outdated(newer.requirement().clone()));
             }
-            EntryPayload::Normal(Logged::Known(command)) => {
-                let was_hidden = self.state.restoring().is_some();
+            EntryPayload::Normal(LoggedCommand::Known(command)) => {
+                let was_hidden = self.state.restore_in_progress().is_some();
                 let (outcomes, changed) = self.state.apply(&command);
-                let is_hidden = self.state.restoring().is_some();
+                let is_hidden = self.state.restore_in_progress().is_some();
                 let revision = next_index(self.last_applied);
                 match was_hidden == is_hidden {
                     true => {
-                        self.policies.note(revision, &changed);
-                        self.versions.note(revision, &changed);
+                        self.policies.record_changes(revision, &changed);
+                        self.versions.record_changes(revision, &changed);
                     }
                     false => {
                         self.policies = PolicyChanges::unknown_until(revision);
@@ -83,26 +92,26 @@ impl Applied {
     }
 }
 
-impl Changes {
+impl RecordChanges {
     fn put(&mut self, id: RecordId, value: Option<Vec<u8>>) {
         self.bytes += id.name.len() + value.as_ref().map_or(0, Vec::len);
         self.records.insert(id, value);
     }
 
-    /// Adds those of later entries.
+    /// Merges in the changes of later entries.
     pub(super) fn extend(&mut self, later: Self) {
         self.bytes += later.bytes;
         self.records.extend(later.records);
     }
 
-    /// The records by their ids, as they are stored.
+    /// Returns the records as keys and values for the database.
     pub(super) fn into_records(self) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
         let records = self.records.into_iter();
         records.map(|(id, value)| (id.to_bytes(), value)).collect()
     }
 
-    /// Whether they should be stored before there are more.
-    pub(super) fn are_many(&self) -> bool {
+    /// Returns whether the changes fill a database batch and should be written before more are added.
+    pub(super) fn is_full_batch(&self) -> bool {
         self.bytes >= DB_BATCH_BYTES
     }
 }

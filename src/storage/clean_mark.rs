@@ -1,8 +1,8 @@
-//! For which root key the disk of this node was cleaned: then nothing on it is sealed under an older one, nor of a key that
-//! was purged before.
+//! Tracks when this node's disk was last cleaned. Cleaning erases purged keys and all records encrypted with an older
+//! root key.
 //!
-//! Table `meta`: `clean` → [`Mark`], missing until a root key was rotated. `storage::renewal` writes it into the new
-//! database, so that it is in force exactly if that is.
+//! Table `meta`: `clean` → [`LastCleanupRecord`], missing until the disk is first cleaned. `storage::renewal` writes the
+//! mark into the new database, so that both take effect together.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,117 +13,122 @@ use super::db::Tables;
 use super::error::DbError;
 use super::log_table::{encode, get, put};
 use crate::crypto::at_rest::{Epoch, FIRST_EPOCH};
-use crate::machine::RootEpoch;
+use crate::machine::RootKeyInfo;
 
-const CLEAN: &[u8] = b"clean";
+const CLEAN_MARK_KEY: &[u8] = b"clean";
 
-/// The root key that the disk was cleaned for. The default is that of no root key.
+/// Identifies the root key that was current at the last disk cleanup. The default value matches no root key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Mark {
+pub(super) struct LastCleanupRecord {
     pub(super) epoch: Epoch,
-    /// Tells a restored cluster from the one before, whose root keys have the same numbers.
+    /// ID of the root key. Distinguishes a restored cluster from the previous one, which used the same epochs.
     pub(super) key_id: [u8; 8],
-    /// How often something had been purged by then.
+    /// Number of key purges (permanent deletions) that had happened when the disk was cleaned.
     pub(super) purges: u64,
-    /// What else was in the data directory that may have older records: paths below it.
+    /// Other files and directories that may still contain older records, relative to the data directory.
     pub(super) left: Vec<String>,
 }
 
-/// Where on the disk of a node there may be records that are sealed under an older root key.
+/// Where a node's disk may still have records that are encrypted with an older root key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum OldRecords {
-    /// Nowhere.
+pub enum OldRecordLocation {
+    /// The disk has no such records.
     Nowhere,
-    /// In these files and directories, which somebody may still need.
+    /// Old records may remain in these files and directories, which are kept because the operator may need them.
     Left(Vec<PathBuf>),
-    /// In the database, the log or snapshots.
+    /// Old records may remain in the database, the Raft log or Raft snapshots.
     InDatabase,
 }
 
-/// The mark that is in force. Clones are the same.
+/// Tracks the last disk cleanup. Clones share the same `LastCleanupRecord`.
 #[derive(Clone)]
-pub(super) struct CleanMark {
+pub(super) struct DiskCleanupTracker {
     directory: PathBuf,
-    mark: Arc<Mutex<Option<Mark>>>,
+    mark: Arc<Mutex<Option<LastCleanupRecord>>>,
 }
 
-impl CleanMark {
-    /// Reads the one in `tables`, of the data directory `directory`.
+impl DiskCleanupTracker {
+    /// Loads the last disk cleanup from the database. `directory` is the data directory.
     pub(super) fn read(tables: &Tables, directory: &Path) -> Result<Self, DbError> {
         let stored = get(
             &tables.meta,
-            CLEAN,
+            CLEAN_MARK_KEY,
             "for which root key the disk was cleaned",
         )?;
         let read = Self {
             directory: directory.to_owned(),
             mark: Arc::new(Mutex::new(stored)),
         };
-        read.look_again();
+        read.prune_leftover_paths();
         Ok(read)
     }
 
-    /// The data directory.
+    /// Returns the path of the data directory.
     pub(super) fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Where there may be records that are sealed under an older root key than `root`, or were purged after `purges` others.
-    pub(super) fn old_records(&self, root: &RootEpoch, purges: u64) -> OldRecords {
+    /// Returns where the disk may still hold purged keys, or records encrypted with a root key older than `root`.
+    /// `purges` is the number of key purges so far.
+    pub(super) fn old_records(&self, root: &RootKeyInfo, purges: u64) -> OldRecordLocation {
         match &*self.mark() {
-            None if root.epoch == FIRST_EPOCH && purges == 0 => OldRecords::Nowhere,
+            None if root.epoch == FIRST_EPOCH && purges == 0 => OldRecordLocation::Nowhere,
             Some(mark)
                 if (mark.epoch, mark.key_id) == (root.epoch, root.key_id)
                     && mark.purges >= purges =>
             {
                 let left = mark.left.iter().map(|name| self.directory.join(name));
                 match left.collect::<Vec<_>>() {
-                    left if left.is_empty() => OldRecords::Nowhere,
-                    left => OldRecords::Left(left),
+                    left if left.is_empty() => OldRecordLocation::Nowhere,
+                    left => OldRecordLocation::Left(left),
                 }
             }
-            _ => OldRecords::InDatabase,
+            _ => OldRecordLocation::InDatabase,
         }
     }
 
-    /// Forgets what was left and is gone by now. Blocks.
-    pub(super) fn look_again(&self) {
+    /// Drops the paths that no longer exist from the list of leftover files. Blocks.
+    pub(super) fn prune_leftover_paths(&self) {
         if let Some(mark) = &mut *self.mark() {
-            // What cannot be looked at may be there.
+            // Keep a path whose existence can't be checked.
             let is_there = |name: &String| self.directory.join(name).try_exists().unwrap_or(true);
             mark.left.retain(is_there);
         }
     }
 
-    /// Takes note that the log gets something that is sealed under the root key `oldest`: a node that was away during
-    /// a rotation may still use an older one.
-    pub(super) fn logged(&self, tables: &Tables, oldest: Option<Epoch>) -> Result<(), DbError> {
+    /// Marks the disk as needing another cleanup if new log entries use an old root key. `oldest` is the oldest root
+    /// key epoch in those entries. This can happen on a node that was unreachable during a rotation.
+    pub(super) fn reset_if_older_epoch(
+        &self,
+        tables: &Tables,
+        oldest: Option<Epoch>,
+    ) -> Result<(), DbError> {
         let mut mark = self.mark();
         let is_older = match (&*mark, oldest) {
             (Some(mark), Some(oldest)) => oldest < mark.epoch,
             _ => false,
         };
         if is_older {
-            let none = Mark::default();
+            let none = LastCleanupRecord::default();
             write(tables, &none)?;
             *mark = Some(none);
         }
         Ok(())
     }
 
-    /// Puts `mark` in force, which is in the database.
-    pub(super) fn set(&self, mark: Mark) {
+    /// Updates the in-memory cleanup mark. The caller must already have written it to the database.
+    pub(super) fn set(&self, mark: LastCleanupRecord) {
         *self.mark() = Some(mark);
     }
 
-    fn mark(&self) -> MutexGuard<'_, Option<Mark>> {
-        // Each change is a single assignment.
+    fn mark(&self) -> MutexGuard<'_, Option<LastCleanupRecord>> {
+        // Poisoning is harmless: each change is a single assignment.
         self.mark.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Writes `mark` into a database.
-pub(super) fn write(tables: &Tables, mark: &Mark) -> Result<(), DbError> {
+/// Writes the cleanup mark to the database.
+pub(super) fn write(tables: &Tables, mark: &LastCleanupRecord) -> Result<(), DbError> {
     let encoded = encode("for which root key the disk was cleaned", mark)?;
-    put(&tables.meta, CLEAN, &encoded)
+    put(&tables.meta, CLEAN_MARK_KEY, &encoded)
 }

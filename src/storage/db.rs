@@ -1,16 +1,12 @@
-//! The database engine, sled 0.34.7, and what must be known to trust it. The only place that opens
-//! it, and where `barrier` is.
+//! Wraps the database engine, sled 0.34.7, and works around its durability problems. Only this module opens sled.
 //!
-//! * The engine takes `sync_file_range` for an fsync, which it is not: `db::engine_sync` replaces it.
-//! * The engine ignores some errors of an fsync. [`DurableDb::barrier`] therefore syncs the database's
-//!   file again after a flush, through a descriptor of its own, which reports every failed write.
-//!   (`flush_async` deadlocks and is never used.)
-//! * Data written by a process that was killed, or whose write failed, can be read again, but are not
-//!   durable yet. They are written to the disk before the engine sees them: the vote that is read must
-//!   never be lost later.
-//! * Damaged helper files keep it from opening. Nothing in them is needed, so they are moved aside.
-//! * It may silently open without the newest writes if its file is damaged. `storage::witness`
-//!   notices.
+//! * sled uses `sync_file_range` as if it were an fsync, which it is not. `db::engine_sync` replaces that function.
+//! * sled ignores some fsync errors. After a flush, [`DurableDb::barrier`] therefore syncs the data file again through
+//!   a separate descriptor, which reports every failed write. (`flush_async` deadlocks and is never used.)
+//! * After a process was killed or a write failed, data may be readable without being durable. The files are therefore
+//!   written to disk again before sled opens them: a vote that was read must never be lost later.
+//! * sled fails to open if its auxiliary files are corrupted. They hold nothing essential, so they are quarantined.
+//! * If the data file is corrupted, sled may silently open without the newest writes. `storage::witness` detects that.
 
 mod engine_sync;
 mod replacement;
@@ -19,46 +15,53 @@ use std::fs::File;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::dir::{self, DataDir};
 use super::error::{DbError, OpenError};
 use super::table::Table;
-use crate::base::limits::{DB_CACHE_BYTES, DB_FLUSH_INTERVAL};
 use crate::base::unwritten;
-pub(super) use replacement::Replacement;
+pub(super) use replacement::ReplacementDb;
+
+/// Size of sled's page cache. It is small because the whole state is in memory anyway, and replication reads the newest
+/// entries.
+const DB_CACHE_BYTES: u64 = 4 << 20;
+
+/// Interval at which sled's background thread flushes and reclaims space. No acknowledgement relies on these flushes.
+const DB_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 const LOG_TABLE: &str = "log";
 const META_TABLE: &str = "meta";
 
-/// Names of the tables with the applied state start with it; the generation follows.
+/// Name prefix of the tables that hold the applied state. A generation number is appended to it.
 const STATE_TABLE_PREFIX: &str = "state-";
 
-/// The engine's file with all data.
+/// Name of sled's data file.
 const DATA_FILE: &str = "db";
 
-/// The engine's file with its settings.
+/// Name of sled's configuration file.
 const CONFIG_FILE: &str = "conf";
 
-/// Names of the engine's summaries start with it.
+/// Name prefix of sled's summary files, which sled can rebuild from the data file.
 const SUMMARY_PREFIX: &str = "snap.";
 
-/// What the engine says, among others, of files that another version of it wrote.
-const OTHER_ENGINE: &str = "created using pagecache version";
+/// Part of sled's error message for files that another version of sled wrote.
+const OTHER_SLED_VERSION_MESSAGE: &str = "created using pagecache version";
 
 /// An open database.
 pub(super) struct DurableDb {
     tables: Tables,
     file: File,
-    /// Last, so that the directory stays locked until the engine is closed.
+    /// Declared last, so that the directory stays locked until sled is closed.
     dir: DataDir,
 }
 
 /// The tables of the database.
 pub(super) struct Tables {
     db: sled::Db,
-    /// Entries by index.
+    /// Raft log entries by index.
     pub(super) log: Table,
-    /// Vote, committed and purged positions, the generation of the state.
+    /// Metadata: the vote, the committed and purged log IDs, and the number of the current state table.
     pub(super) meta: Table,
 }
 
@@ -67,11 +70,12 @@ impl DurableDb {
     ///
     /// # Errors
     ///
-    /// [`OpenError`] if it cannot be opened even with the engine's helper files moved aside.
+    /// [`OpenError`] if the database can't be opened, even after sled's auxiliary files were quarantined.
     pub(super) fn open(dir: DataDir) -> Result<Self, OpenError> {
         let path = dir.database();
         dir::create_directory(&path)?;
-        let written = until_unlocked(&path).and_then(|()| each_file(&path, unwritten::write_again));
+        let written = wait_until_unlocked(&path)
+            .and_then(|()| each_file(&path, unwritten::rewrite_lost_pages));
         written.map_err(|error| OpenError::Io {
             path: dir.path().display().to_string(),
             reason: error.to_string(),
@@ -79,7 +83,7 @@ impl DurableDb {
         Self::open_durable(dir)
     }
 
-    /// Opens the database of `dir`, whose files are durable and not in use. Blocks.
+    /// Opens the database in `dir`. Its files must already be synced to disk, and must not be in use. Blocks.
     fn open_durable(dir: DataDir) -> Result<Self, OpenError> {
         let path = dir.database();
         let failed = |error: &dyn std::fmt::Display| OpenError::Io {
@@ -90,7 +94,7 @@ impl DurableDb {
         let tables = Tables::open(db).map_err(|error| failed(&error))?;
         let file = File::open(path.join(DATA_FILE)).map_err(|error| failed(&error))?;
         let opened = Self { tables, file, dir };
-        // Recovery has written, too. Nothing that is read from now on can be lost any more.
+        // sled's recovery may have written data. Sync it, so that nothing that is read from now on can be lost.
         let synced = opened
             .check_engine_sync()
             .and_then(|()| opened.barrier())
@@ -104,10 +108,11 @@ impl DurableDb {
         Ok(opened)
     }
 
-    /// Checks that the engine syncs its writes by `db::engine_sync`, once for each process.
+    /// Checks that sled syncs its writes through `db::engine_sync`. Makes a test write if this process hasn't seen such
+    /// a sync yet.
     fn check_engine_sync(&self) -> Result<(), DbError> {
         if !engine_sync::is_called() {
-            // Any write will do. No state has this generation, and the next start removes what a crash leaves of it.
+            // Force a write by creating a dummy table. If a crash leaves the table behind, the next start removes it.
             drop(self.tables.state(u64::MAX)?);
             self.tables.drop_state(u64::MAX)?;
             self.barrier()?;
@@ -130,7 +135,7 @@ impl DurableDb {
         &self.dir
     }
 
-    /// Size of the database's files.
+    /// Returns the total size of the database files.
     pub(super) fn bytes(&self) -> io::Result<u64> {
         let mut bytes = 0;
         for entry in std::fs::read_dir(self.dir.database())? {
@@ -139,9 +144,10 @@ impl DurableDb {
         Ok(bytes)
     }
 
-    /// Makes everything durable that was written before. Blocks. After an error nothing is known
-    /// about what is on the disk: it must not be tried again, since the system may have dropped
-    /// what it failed to write.
+    /// Makes all previous writes durable. Blocks.
+    ///
+    /// Never retry after an error: the content of the disk is unknown, because the kernel may have dropped the pages
+    /// that it failed to write.
     pub(super) fn barrier(&self) -> Result<(), DbError> {
         self.tables.sync(&self.file)
     }
@@ -166,12 +172,11 @@ impl DurableDb {
         Self::open_durable(dir)
     }
 
-    /// Closes the database. The directory stays locked as long as it is kept.
+    /// Closes the database and returns its data directory, which stays locked until it is dropped.
     fn release(self) -> (DataDir, Result<(), DbError>) {
         let Self { tables, file, dir } = self;
         drop(tables);
-        // The engine's threads may still hold its lock for a moment, and have written until then.
-        let released = file.lock().and_then(|()| file.sync_data());
+        let released = wait_for_engine(&file).and_then(|()| file.sync_data());
         let released = released.map_err(DbError::io("close the database"));
         (dir, released)
     }
@@ -186,27 +191,27 @@ impl Tables {
         })
     }
 
-    /// Makes everything durable that was written to them; `file` is the engine's with all data.
+    /// Makes all writes to the tables durable. `file` is sled's data file.
     fn sync(&self, file: &File) -> Result<(), DbError> {
         self.db.flush()?;
         file.sync_data().map_err(DbError::io("sync the database"))
     }
 
-    /// The table of a generation of the applied state; empty if there was none.
+    /// Opens the state table with the given generation number, creating it if necessary.
     pub(super) fn state(&self, generation: u64) -> Result<Table, DbError> {
         let name = format!("{STATE_TABLE_PREFIX}{generation}");
         let tree = self.db.open_tree(&name)?;
         Ok(Table::new(&name, tree))
     }
 
-    /// Removes a generation of the applied state.
+    /// Removes the state table with the given generation number.
     pub(super) fn drop_state(&self, generation: u64) -> Result<(), DbError> {
         self.db
             .drop_tree(format!("{STATE_TABLE_PREFIX}{generation}"))?;
         Ok(())
     }
 
-    /// All generations of the applied state that there are.
+    /// Returns the generation numbers of all existing state tables.
     pub(super) fn state_generations(&self) -> Vec<u64> {
         let names = self.db.tree_names().into_iter();
         names
@@ -221,45 +226,47 @@ impl Tables {
     }
 }
 
-/// How a try to open the engine failed.
-enum Failure {
-    /// Not by what is stored.
+/// Reason why sled failed to open.
+enum EngineOpenFailure {
+    /// An I/O error that is unrelated to the stored data.
     Io(String),
-    /// Another version of the engine wrote it.
+    /// Another version of sled wrote the files.
     OtherEngine(String),
-    /// Something that is stored is not what it should be.
+    /// The stored data is corrupted.
     Damage(String),
 }
 
-/// Opens the engine; if its files are damaged, again without the summaries of its file, and again
-/// without its settings. It makes the ones again from the file, and the others are always the same.
+/// Opens sled. If its files are corrupted, retries without the summary files, and then without the configuration file.
+/// sled rebuilds the summaries from the data file, and the configuration never changes.
 fn open_or_repair(dir: &DataDir) -> Result<sled::Db, OpenError> {
     let path = dir.database();
     let mut aside = Vec::new();
     let reason = loop {
         match open_engine(&path) {
             Ok(db) => return Ok(db),
-            Err(Failure::Io(reason)) => {
+            Err(EngineOpenFailure::Io(reason)) => {
                 return Err(OpenError::Io {
                     path: dir.path().display().to_string(),
                     reason,
                 });
             }
-            Err(Failure::OtherEngine(reason)) => {
+            Err(EngineOpenFailure::OtherEngine(reason)) => {
                 return Err(OpenError::Newer {
                     path: dir.path().display().to_string(),
                     reason,
                 });
             }
-            Err(Failure::Damage(reason)) => match move_aside(dir, &mut aside)? {
-                0 => break reason,
-                files => tracing::error!(
-                    files,
-                    quarantine = %dir.quarantine().display(),
-                    "the database is corrupted ({reason}); quarantined auxiliary database files; \
-                     retrying"
-                ),
-            },
+            Err(EngineOpenFailure::Damage(reason)) => {
+                match quarantine_auxiliary_files(dir, &mut aside)? {
+                    0 => break reason,
+                    files => tracing::error!(
+                        files,
+                        quarantine = %dir.quarantine().display(),
+                        "the database is corrupted ({reason}); quarantined auxiliary database files; \
+                         retrying"
+                    ),
+                }
+            }
         }
     };
     Err(OpenError::Unusable {
@@ -268,9 +275,12 @@ fn open_or_repair(dir: &DataDir) -> Result<sled::Db, OpenError> {
     })
 }
 
-/// Moves the engine's summaries aside, or, if that has been done, its settings. Gives how many
-/// files it moved.
-fn move_aside(dir: &DataDir, done: &mut Vec<&'static str>) -> Result<usize, OpenError> {
+/// Quarantines sled's summary files or, if that was already tried, its configuration file. Returns the number of files
+/// moved.
+fn quarantine_auxiliary_files(
+    dir: &DataDir,
+    done: &mut Vec<&'static str>,
+) -> Result<usize, OpenError> {
     let Some(prefix) = [SUMMARY_PREFIX, CONFIG_FILE]
         .into_iter()
         .find(|prefix| !done.contains(prefix))
@@ -283,7 +293,7 @@ fn move_aside(dir: &DataDir, done: &mut Vec<&'static str>) -> Result<usize, Open
         reason: error.to_string(),
     })?;
     if files.is_empty() {
-        return move_aside(dir, done);
+        return quarantine_auxiliary_files(dir, done);
     }
     dir.move_to_quarantine(&files)?;
     Ok(files.len())
@@ -300,46 +310,53 @@ fn files_with_prefix(path: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn open_engine(path: &Path) -> Result<sled::Db, Failure> {
+fn open_engine(path: &Path) -> Result<sled::Db, EngineOpenFailure> {
     let every = u64::try_from(DB_FLUSH_INTERVAL.as_millis()).unwrap_or(u64::MAX);
     let config = sled::Config::new()
         .path(path)
         .cache_capacity(DB_CACHE_BYTES)
-        // Its own thread is the only one that cleans up its file.
+        // Keep the background thread enabled: nothing else reclaims space in the data file.
         .flush_every_ms(Some(every));
-    // It panics on some kinds of damage.
+    // sled panics on some kinds of corruption.
     let opened = catch_unwind(AssertUnwindSafe(|| config.open()))
-        .map_err(|_| Failure::Damage("the database panicked".to_owned()))?;
+        .map_err(|_| EngineOpenFailure::Damage("the database panicked".to_owned()))?;
     opened.map_err(|error| match &error {
         sled::Error::Io(source) => match source.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
-                Failure::Damage(error.to_string())
+                EngineOpenFailure::Damage(error.to_string())
             }
-            _ => Failure::Io(error.to_string()),
+            _ => EngineOpenFailure::Io(error.to_string()),
         },
-        sled::Error::Unsupported(reason) if reason.contains(OTHER_ENGINE) => {
-            Failure::OtherEngine(reason.clone())
+        sled::Error::Unsupported(reason) if reason.contains(OTHER_SLED_VERSION_MESSAGE) => {
+            EngineOpenFailure::OtherEngine(reason.clone())
         }
-        _ => Failure::Damage(error.to_string()),
+        _ => EngineOpenFailure::Damage(error.to_string()),
     })
 }
 
-/// Waits for the threads of an engine that this process has dropped a moment ago, as after a refusal of what it holds.
-/// Nobody else has it open: the directory is locked.
-fn until_unlocked(path: &Path) -> io::Result<()> {
+/// Waits until a previous sled instance in this process has released its file lock. Such an instance may have just been
+/// dropped, for example because its content was rejected. Other processes are kept out by the directory lock.
+fn wait_until_unlocked(path: &Path) -> io::Result<()> {
     match File::open(path.join(DATA_FILE)) {
-        Ok(file) => file.lock(),
+        Ok(file) => wait_for_engine(&file),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// Syncs the engine's files.
+/// Waits until the threads of a dropped sled instance have stopped writing to the data file and have unlocked it.
+fn wait_for_engine(data_file: &File) -> io::Result<()> {
+    data_file.lock()?;
+    // Unlock explicitly. Closing the file is not enough if a child process has inherited the descriptor.
+    data_file.unlock()
+}
+
+/// Syncs all files of the database.
 fn sync_files(path: &Path) -> io::Result<()> {
     each_file(path, |file| File::open(file)?.sync_all())
 }
 
-/// Calls `work` with the path of each of the engine's files.
+/// Calls `work` with the path of each file of the database.
 fn each_file(path: &Path, work: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
@@ -348,4 +365,22 @@ fn each_file(path: &Path, work: impl Fn(&Path) -> io::Result<()>) -> io::Result<
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_the_data_file_locked() {
+        let folder = tempfile::tempdir().expect("folder");
+        let path = folder.path().join(DATA_FILE);
+        let file = File::create(&path).expect("a file");
+        // Duplicate the descriptor, as happens to a child process between fork and exec.
+        let _copy = file.try_clone().expect("a copy");
+        wait_for_engine(&file).expect("no engine");
+        drop(file);
+        let reopened = File::open(&path).expect("the file");
+        reopened.try_lock().expect("the file is unlocked");
+    }
 }

@@ -1,4 +1,4 @@
-//! The data directory of a node: who may use it, which format it has, whose it is.
+//! The data directory of a node: its lock, its format version and its node ID.
 //!
 //! ```text
 //! <dir>/LOCK        held exclusively (flock) while the node runs
@@ -6,14 +6,14 @@
 //! <dir>/node.json   {"format":1,"node_id":"<16 hex digits>"}
 //! <dir>/witness     the least that the database must have when it is opened (`storage::witness`)
 //! <dir>/db/         the database
-//! <dir>/snapshots/  snapshot files
+//! <dir>/snapshots/  Raft snapshots
 //! <dir>/quarantine/ files of the database that were moved aside because they were damaged
 //! <dir>/recovery/, <dir>/before-recovery/    see `storage::working_copy` and `storage::renewal`
 //! ```
 //!
-//! A node's identity belongs to its disk: it is drawn once, at first use. It must never name a
-//! directory that has lost what the node promised to the cluster, so a directory with data and
-//! without identity, or the other way round, is refused.
+//! The node ID belongs to the disk and is generated once, at first use. It must never be used with a directory that has
+//! lost the votes or entries that the node acknowledged. A directory with data but no node ID, or the other way round,
+//! is therefore rejected.
 
 mod version;
 
@@ -26,10 +26,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use self::version::Unusable;
+use self::version::VersionError;
 use super::types::NodeId;
 use crate::crypto::random;
-use crate::machine::Requirement;
+use crate::machine::MinimumRelease;
 use crate::machine::level::Level;
 
 const LOCK: &str = "LOCK";
@@ -39,63 +39,63 @@ pub(super) const WITNESS: &str = "witness";
 pub(super) const DATABASE: &str = "db";
 pub(super) const SNAPSHOTS: &str = "snapshots";
 pub(super) const QUARANTINE: &str = "quarantine";
-/// The name that a scratch file has for a moment. What ends so does not count as content.
+/// Name of a scratch file until it is unlinked. Directory checks ignore files with the `.tmp` suffix.
 const SCRATCH: &str = "scratch.tmp";
 
-/// The format of `node.json`.
+/// Format version of `node.json`.
 const IDENTITY_FORMAT: u32 = 1;
 
-/// Larger files are none of ours.
+/// Maximum number of bytes read from `VERSION` and `node.json`. Valid files are smaller.
 const SMALL_FILE_BYTES_MAX: u64 = 4096;
 
-/// How an operator gets a node back whose directory cannot be used any more.
-pub(super) const RECOVERY: &str = "move the data directory away and start the node with an empty \
+/// Advice in error messages on how to recover a node whose data directory is unusable.
+pub(super) const RECOVERY_ADVICE: &str = "move the data directory away and start the node with an empty \
      one; then remove the old member from the cluster and add the node as a new member, which the \
      cluster brings up to date";
 
-/// A data directory cannot be used.
+/// Reason why a data directory can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
-    /// The operating system refuses.
+    /// A file system operation failed.
     #[error("failed to {action} '{}': {source}", path.display())]
     Io {
-        /// What was tried.
+        /// Operation that failed.
         action: &'static str,
-        /// Where.
+        /// Path of the file or directory.
         path: PathBuf,
-        /// What the operating system says.
+        /// Error from the operating system.
         source: io::Error,
     },
-    /// Another process uses it, or this one does already.
+    /// The directory is already locked, by another process or by this one.
     #[error("data directory '{}' is in use by another process", path.display())]
     InUse {
-        /// The directory.
+        /// Path of the data directory.
         path: PathBuf,
     },
-    /// There are files in it, but not ours.
+    /// The directory is not empty, but has no `VERSION` file.
     #[error(
         "'{}' is neither empty nor a data directory: found '{found}', but no file 'VERSION'",
         path.display()
     )]
     NotADataDirectory {
-        /// The directory.
+        /// Path of the directory.
         path: PathBuf,
-        /// One of the files.
+        /// Name of one of the files in the directory.
         found: String,
     },
-    /// Another version wrote it, or the file is damaged.
+    /// `VERSION` is corrupted, or the directory has a format that this program doesn't know.
     #[error(
         "data directory '{}' has an unsupported format ('{found}'); use the version of this \
          program that wrote it",
         path.display()
     )]
     UnknownVersion {
-        /// The directory.
+        /// Path of the data directory.
         path: PathBuf,
-        /// The first line of its `VERSION`.
+        /// First line of `VERSION`, or the format of `node.json`.
         found: String,
     },
-    /// It has data of a higher feature level.
+    /// The directory has data of a higher feature level than this program supports.
     #[error(
         "the data in '{}' requires '{needed}', but this is version {}; start such a version. The data is \
          not corrupted; keep the directory where it is",
@@ -103,70 +103,70 @@ pub enum DirError {
         crate::base::version::VERSION
     )]
     Newer {
-        /// The directory.
+        /// Path of the data directory.
         path: PathBuf,
-        /// The release, in the words of its `VERSION`.
+        /// Required release, as stated in `VERSION`.
         needed: String,
     },
-    /// There are data, but nothing says whose.
+    /// The directory has data but no `node.json`.
     #[error(
         "data directory '{}' has data ('{found}') but no identity: 'node.json' is missing; restore \
-         the 'node.json' that belongs to this directory, or {RECOVERY}",
+         the 'node.json' that belongs to this directory, or {RECOVERY_ADVICE}",
         path.display()
     )]
     IdentityMissing {
-        /// The directory.
+        /// Path of the data directory.
         path: PathBuf,
-        /// The data that are there.
+        /// Name of a file or directory with data.
         found: &'static str,
     },
-    /// The identity cannot be read.
+    /// `node.json` can't be parsed.
     #[error(
         "the identity file of this node, '{}', is corrupted ({reason}); restore the file that \
-         belongs to this directory, or {RECOVERY}",
+         belongs to this directory, or {RECOVERY_ADVICE}",
         path.display()
     )]
     IdentityDamaged {
-        /// The file.
+        /// Path of `node.json`.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         reason: String,
     },
-    /// No identity can be drawn.
+    /// Generating a random node ID failed.
     #[error("failed to generate the identity of this node: {0}")]
     Random(#[from] random::RandomError),
 }
 
-/// An open data directory. It is locked until this is dropped.
+/// An open data directory, locked until this value is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     node_id: NodeId,
-    /// The feature level that a program needs to read what is in it.
+    /// Feature level that a program must support to read the directory.
     level: AtomicU32,
-    _lock: File,
+    _lock: DirectoryLock,
 }
 
 /// The content of `node.json`.
 #[derive(Serialize, Deserialize)]
-struct Identity {
+struct NodeIdFile {
     format: u32,
     node_id: String,
 }
 
 impl DataDir {
-    /// Opens the directory at `path`; creates it if need be, readable by its owner alone, and draws
-    /// the node's identity at first use. Blocks.
+    /// Opens and locks the data directory at `path`. At first use, creates the directory, readable only by its owner,
+    /// and generates the node ID. Blocks.
     ///
     /// # Errors
     ///
-    /// [`DirError`], whose text tells the operator what to do.
+    /// [`DirError`] if the directory can't be used. The message tells the operator what to do.
     pub fn open(path: &Path) -> Result<Self, DirError> {
         create_directory(path)?;
         let lock = lock(path)?;
         let found = entries(path)?;
         let level = check_version(path, &found)?;
-        let node_id = identity(path, &found)?;
+        let node_id = read_or_create_node_id(path, &found)?;
         Ok(Self {
             path: path.to_owned(),
             node_id,
@@ -175,12 +175,12 @@ impl DataDir {
         })
     }
 
-    /// Looks whether [`Self::open`] would take the files in the directory at `path`, or there are none. Changes nothing,
-    /// and another process may be using them.
+    /// Checks that [`Self::open`] would accept the directory at `path`. A missing or empty directory passes. Changes
+    /// nothing and takes no lock, so another process may be using the directory.
     ///
     /// # Errors
     ///
-    /// [`DirError`], as from [`Self::open`].
+    /// [`DirError`] if [`Self::open`] would reject the files.
     pub fn check(path: &Path) -> Result<(), DirError> {
         let found = match entries(path) {
             Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
@@ -188,29 +188,33 @@ impl DataDir {
             }
             found => found?,
         };
-        known_version(path, &found)?;
-        known_identity(path, &found).map(drop)
+        read_feature_level(path, &found)?;
+        read_node_id(path, &found).map(drop)
     }
 
-    /// The directory.
+    /// Returns the path of the data directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Who this node is. Never 0.
+    /// Returns the ID of this node, which is never 0.
     pub fn node_id(&self) -> NodeId {
         self.node_id
     }
 
-    /// Whether programs may use it that cannot read what needs `required`.
-    pub(super) fn lacks(&self, required: &Requirement) -> bool {
+    /// Returns whether the feature level in the `VERSION` file is lower than the required level.
+    pub(super) fn is_below_level(&self, required: &MinimumRelease) -> bool {
         self.level.load(Ordering::Acquire) < required.level
     }
 
-    /// Has those programs refuse it, durably. Blocks.
-    pub(super) fn require(&self, required: &Requirement) -> Result<(), DirError> {
-        if self.lacks(required) {
-            replace_file(&self.path.join(VERSION), version::text(required).as_bytes())?;
+    /// Durably raises the feature level in `VERSION` to `required`, so that older programs reject the directory.
+    /// Blocks.
+    pub(super) fn raise_level(&self, required: &MinimumRelease) -> Result<(), DirError> {
+        if self.is_below_level(required) {
+            replace_file(
+                &self.path.join(VERSION),
+                version::file_content(required).as_bytes(),
+            )?;
             self.level.fetch_max(required.level, Ordering::AcqRel);
         }
         Ok(())
@@ -232,23 +236,23 @@ impl DataDir {
         self.path.join(WITNESS)
     }
 
-    /// A new file for a while: readable by its owner alone, and without a name, so that it is gone
-    /// with its last handle, whatever ends the process.
+    /// Creates a temporary file that only its owner can read. The file is unlinked, so it disappears when its last
+    /// handle is closed, even after a crash.
     pub(super) fn scratch_file(&self) -> io::Result<File> {
         let path = self.path.join(SCRATCH);
-        // There is one if a process was killed between the next two steps.
-        remove_if_there(&path)?;
+        // The file exists if a process was killed between creating and unlinking it.
+        remove_if_exists(&path)?;
         let file = OpenOptions::new()
             .read(true)
             .write(true)
             .create_new(true)
             .mode(0o600)
             .open(&path)?;
-        remove_if_there(&path)?;
+        remove_if_exists(&path)?;
         Ok(file)
     }
 
-    /// Moves damaged files out of the way, durably. Nothing there is ever read or removed again.
+    /// Durably moves corrupted files into `quarantine/`. The server never reads or removes them again.
     pub(super) fn move_to_quarantine(&self, files: &[PathBuf]) -> Result<(), DirError> {
         let quarantine = self.quarantine();
         create_directory(&quarantine)?;
@@ -260,14 +264,14 @@ impl DataDir {
                 number += 1;
                 target = quarantine.join(format!("{name}.{number}"));
             }
-            std::fs::rename(file, &target).map_err(failed("move", file))?;
+            std::fs::rename(file, &target).map_err(to_dir_error("move", file))?;
             sync_directory(parent_of(file))?;
         }
         sync_directory(&quarantine)
     }
 }
 
-fn remove_if_there(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -286,7 +290,7 @@ pub(super) fn create_directory(path: &Path) -> Result<(), DirError> {
         }
     }
     let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    created.map_err(failed("create directory", path))?;
+    created.map_err(to_dir_error("create directory", path))?;
     for directory in missing {
         sync_directory(parent_of(directory))?;
     }
@@ -300,18 +304,18 @@ fn parent_of(path: &Path) -> &Path {
     }
 }
 
-/// Makes what happened to a directory's entries durable.
+/// Syncs a directory, so that file creations, renames and removals in it are durable.
 pub(super) fn sync_directory(path: &Path) -> Result<(), DirError> {
     File::open(path)
         .and_then(|directory| directory.sync_all())
-        .map_err(failed("sync directory", path))
+        .map_err(to_dir_error("sync directory", path))
 }
 
-/// Replaces a small file as a whole, durably.
+/// Replaces a small file atomically and durably.
 ///
 /// # Errors
 ///
-/// [`DirError::Io`]; the file is as before, or complete.
+/// [`DirError::Io`] if writing fails. The file then has either its old or its complete new content.
 pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), DirError> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
@@ -326,12 +330,15 @@ pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), DirError> {
             file.write_all(content)?;
             file.sync_all()
         });
-    written.map_err(failed("write", &temporary))?;
-    std::fs::rename(&temporary, path).map_err(failed("create", path))?;
+    written.map_err(to_dir_error("write", &temporary))?;
+    std::fs::rename(&temporary, path).map_err(to_dir_error("create", path))?;
     sync_directory(parent_of(path))
 }
 
-pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirError {
+pub(super) fn to_dir_error(
+    action: &'static str,
+    path: &Path,
+) -> impl FnOnce(io::Error) -> DirError {
     move |source| DirError::Io {
         action,
         path: path.to_owned(),
@@ -339,7 +346,19 @@ pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error
     }
 }
 
-fn lock(path: &Path) -> Result<File, DirError> {
+/// Exclusive lock on a data directory, released when it is dropped.
+#[derive(Debug)]
+struct DirectoryLock(File);
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // Unlock explicitly, because a child process that is starting may have a copy of the descriptor.
+        // Ignore the error: the lock then ends when the last copy is closed.
+        let _ = self.0.unlock();
+    }
+}
+
+fn lock(path: &Path) -> Result<DirectoryLock, DirError> {
     let file = path.join(LOCK);
     let opened = OpenOptions::new()
         .write(true)
@@ -347,22 +366,21 @@ fn lock(path: &Path) -> Result<File, DirError> {
         .truncate(false)
         .mode(0o600)
         .open(&file);
-    let opened = opened.map_err(failed("open", &file))?;
+    let opened = opened.map_err(to_dir_error("open", &file))?;
     match opened.try_lock() {
-        Ok(()) => Ok(opened),
+        Ok(()) => Ok(DirectoryLock(opened)),
         Err(TryLockError::WouldBlock) => Err(DirError::InUse {
             path: path.to_owned(),
         }),
-        Err(TryLockError::Error(source)) => Err(failed("lock", &file)(source)),
+        Err(TryLockError::Error(source)) => Err(to_dir_error("lock", &file)(source)),
     }
 }
 
-/// The names in the directory that count: not those of an interrupted first use, nor what a file
-/// system puts at its root.
+/// Lists the directory, without the lock file, temporary files and `lost+found`.
 fn entries(path: &Path) -> Result<BTreeSet<String>, DirError> {
     let mut names = BTreeSet::new();
-    for entry in std::fs::read_dir(path).map_err(failed("list", path))? {
-        let entry = entry.map_err(failed("list", path))?;
+    for entry in std::fs::read_dir(path).map_err(to_dir_error("list", path))? {
+        let entry = entry.map_err(to_dir_error("list", path))?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if name != LOCK && name != "lost+found" && !name.ends_with(".tmp") {
             names.insert(name);
@@ -372,20 +390,20 @@ fn entries(path: &Path) -> Result<BTreeSet<String>, DirError> {
 }
 
 fn check_version(path: &Path, found: &BTreeSet<String>) -> Result<Level, DirError> {
-    match known_version(path, found)? {
+    match read_feature_level(path, found)? {
         Some(level) => Ok(level),
-        None => replace_file(&path.join(VERSION), version::OF_LEVEL_0.as_bytes()).map(|()| 0),
+        None => replace_file(&path.join(VERSION), version::LEVEL_0_CONTENT.as_bytes()).map(|()| 0),
     }
 }
 
-/// The level of a data directory; `None` if there is nothing in it yet.
-fn known_version(path: &Path, found: &BTreeSet<String>) -> Result<Option<Level>, DirError> {
+/// Returns the feature level of a data directory, or `None` if the directory is empty.
+fn read_feature_level(path: &Path, found: &BTreeSet<String>) -> Result<Option<Level>, DirError> {
     if found.contains(VERSION) {
-        let text = read_small(&path.join(VERSION))?;
+        let text = read_small_file(&path.join(VERSION))?;
         let path = path.to_owned();
-        let level = version::level_of(&text).map_err(|unusable| match unusable {
-            Unusable::Newer(needed) => DirError::Newer { path, needed },
-            Unusable::Unknown(found) => DirError::UnknownVersion { path, found },
+        let level = version::parse_level(&text).map_err(|unusable| match unusable {
+            VersionError::Newer(needed) => DirError::Newer { path, needed },
+            VersionError::Unknown(found) => DirError::UnknownVersion { path, found },
         });
         return level.map(Some);
     }
@@ -398,21 +416,21 @@ fn known_version(path: &Path, found: &BTreeSet<String>) -> Result<Option<Level>,
     }
 }
 
-fn identity(path: &Path, found: &BTreeSet<String>) -> Result<NodeId, DirError> {
-    if let Some(node_id) = known_identity(path, found)? {
+fn read_or_create_node_id(path: &Path, found: &BTreeSet<String>) -> Result<NodeId, DirError> {
+    if let Some(node_id) = read_node_id(path, found)? {
         return Ok(node_id);
     }
-    let node_id = draw_node_id()?;
+    let node_id = generate_node_id()?;
     let text = format!("{{\"format\":{IDENTITY_FORMAT},\"node_id\":\"{node_id:016x}\"}}\n");
     replace_file(&path.join(IDENTITY), text.as_bytes())?;
     Ok(node_id)
 }
 
-/// Whose a data directory is; `None` if it is nobody's yet.
-fn known_identity(path: &Path, found: &BTreeSet<String>) -> Result<Option<NodeId>, DirError> {
+/// Returns the node ID of a data directory, or `None` if it has none yet.
+fn read_node_id(path: &Path, found: &BTreeSet<String>) -> Result<Option<NodeId>, DirError> {
     let file = path.join(IDENTITY);
     if found.contains(IDENTITY) {
-        let text = read_small(&file)?;
+        let text = read_small_file(&file)?;
         if let Some(format) = newer_format(&text) {
             return Err(DirError::UnknownVersion {
                 path: path.to_owned(),
@@ -434,7 +452,7 @@ fn known_identity(path: &Path, found: &BTreeSet<String>) -> Result<Option<NodeId
     Ok(None)
 }
 
-fn draw_node_id() -> Result<NodeId, random::RandomError> {
+fn generate_node_id() -> Result<NodeId, random::RandomError> {
     loop {
         match NodeId::from_be_bytes(random::array()?) {
             0 => {}
@@ -443,7 +461,7 @@ fn draw_node_id() -> Result<NodeId, random::RandomError> {
     }
 }
 
-/// The format of an identity that a newer version of this program wrote.
+/// Returns the format version of `node.json` if it is newer than this program supports.
 fn newer_format(text: &str) -> Option<u64> {
     let identity: serde_json::Value = serde_json::from_str(text).ok()?;
     let format = identity.get("format")?.as_u64()?;
@@ -451,7 +469,7 @@ fn newer_format(text: &str) -> Option<u64> {
 }
 
 fn parse_identity(text: &str) -> Result<NodeId, String> {
-    let identity: Identity = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let identity: NodeIdFile = serde_json::from_str(text).map_err(|error| error.to_string())?;
     if identity.format != IDENTITY_FORMAT {
         return Err(format!("unknown format {}", identity.format));
     }
@@ -463,11 +481,11 @@ fn parse_identity(text: &str) -> Result<NodeId, String> {
     }
 }
 
-fn read_small(path: &Path) -> Result<String, DirError> {
+fn read_small_file(path: &Path) -> Result<String, DirError> {
     let mut content = Vec::new();
     File::open(path)
         .and_then(|file| file.take(SMALL_FILE_BYTES_MAX).read_to_end(&mut content))
-        .map_err(failed("read", path))?;
+        .map_err(to_dir_error("read", path))?;
     Ok(String::from_utf8_lossy(&content).into_owned())
 }
 

@@ -1,12 +1,10 @@
-//! The one ordered path to the disk: a thread that writes, syncs, and only then says so.
+//! The disk thread, which writes in order, syncs, and only then acknowledges.
 //!
-//! Whatever the log and the vote are changed by is a [`Job`] of this thread, in the order in which
-//! the jobs came. Jobs that come while an fsync runs are written together and share the next one.
-//! The applied state is written beside it by another thread ([`Disk::write_aside`]), since it may always
-//! lag behind.
+//! Every change to the log or the vote is a [`Job`] of this thread, and jobs run in the order of their arrival. Jobs
+//! that arrive during an fsync are written together and share the next fsync. The applied state may lag behind, so a
+//! second thread, the state thread, writes it ([`Disk::write_on_state_thread`]).
 //!
-//! The first failure of a write or an fsync is the last thing that happens: the storage is *failed*
-//! from then on, writes nothing more, and acknowledges nothing more.
+//! After the first failed write or fsync the storage is *failed*: it writes and acknowledges nothing more.
 
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -14,72 +12,78 @@ use std::time::Instant;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::change_recorder::ChangeRecorder;
 use super::db::{DurableDb, Tables};
-use super::error::{DbError, caught};
-use super::figures::DiskFigures;
+use super::error::{DbError, catch_panic};
 use super::hooks::{DiskFile, DiskHooks, Step};
-use super::later_changes::LaterChanges;
-use super::space::Space;
+use super::space::DiskSpace;
+use super::stats::DiskMetrics;
 use crate::base::background;
-use crate::base::limits::{DISK_GROUP_MAX, DISK_QUEUE};
-use crate::machine::Requirement;
+use crate::base::task;
+use crate::machine::MinimumRelease;
 
-/// Changes to the database.
-type Work = Box<dyn FnOnce(&Tables) -> Result<(), DbError> + Send>;
+/// Maximum number of jobs queued for the disk thread.
+const DISK_QUEUE: usize = 256;
 
-/// What is told once a job is durable, or has failed. Runs on the disk thread.
-type Durable = Box<dyn FnOnce(Result<(), DbError>) + Send>;
+/// Maximum number of jobs that share one fsync.
+const DISK_GROUP_MAX: usize = 64;
 
-/// Why the storage failed, once it has.
-pub(super) type Failed = Option<Arc<str>>;
+/// Closure that changes the database.
+type DbWriteFn = Box<dyn FnOnce(&Tables) -> Result<(), DbError> + Send>;
 
-/// Work beside the disk thread.
-type Aside = Box<dyn FnOnce() + Send>;
+/// Callback that runs on the disk thread once a job is durable or has failed.
+type DurableCallback = Box<dyn FnOnce(Result<(), DbError>) + Send>;
 
-/// Something for the disk thread to do.
+/// Reason why the storage failed, or `None` while it is healthy.
+pub(super) type FailureReason = Option<Arc<str>>;
+
+/// Closure that runs on the state thread.
+type StateThreadJob = Box<dyn FnOnce() + Send>;
+
+/// A write for the disk thread.
 struct Job {
-    work: Work,
-    /// Told when the changes can be read.
+    work: DbWriteFn,
+    /// Notified when the changes can be read.
     written: oneshot::Sender<Result<(), DbError>>,
-    /// Told when they are durable. Without it they become durable with a later job.
-    durable: Option<Durable>,
+    /// Called when the changes are durable. If `None`, the job needs no fsync and becomes durable with a later job.
+    durable: Option<DurableCallback>,
 }
 
-/// A handle of the disk. Clones share it; the threads end with the last of them.
+/// Handle to the disk thread and the state thread. The threads exit when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Disk {
     shared: Arc<Shared>,
     jobs: mpsc::Sender<Job>,
-    aside: mpsc::Sender<Aside>,
+    aside: mpsc::Sender<StateThreadJob>,
 }
 
 struct Shared {
-    /// `None` once it is closed. Closing waits for what is under way.
+    /// The database, or `None` once it is closed. Closing waits for operations in progress.
     db: RwLock<Option<DurableDb>>,
-    failed: watch::Sender<Failed>,
+    failed: watch::Sender<FailureReason>,
     hooks: Arc<dyn DiskHooks>,
-    figures: DiskFigures,
-    space: Space,
-    later_changes: LaterChanges,
+    figures: DiskMetrics,
+    space: DiskSpace,
+    later_changes: ChangeRecorder,
 }
 
 impl Disk {
-    /// Starts the disk thread, and the one beside it.
+    /// Starts the disk thread and the state thread.
     pub(super) fn start(db: DurableDb, hooks: Arc<dyn DiskHooks>) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             db: RwLock::new(Some(db)),
             failed: watch::Sender::new(None),
             hooks,
-            figures: DiskFigures::new(),
-            space: Space::new(),
-            later_changes: LaterChanges::default(),
+            figures: DiskMetrics::new(),
+            space: DiskSpace::new(),
+            later_changes: ChangeRecorder::default(),
         });
         let (jobs, queue) = mpsc::channel(DISK_QUEUE);
         let thread_shared = Arc::clone(&shared);
         std::thread::Builder::new()
             .name("disk".to_owned())
             .spawn(move || run(&thread_shared, queue))?;
-        let (aside, mut queue) = mpsc::channel::<Aside>(DISK_QUEUE);
+        let (aside, mut queue) = mpsc::channel::<StateThreadJob>(DISK_QUEUE);
         std::thread::Builder::new()
             .name("state".to_owned())
             .spawn(move || {
@@ -94,8 +98,8 @@ impl Disk {
         })
     }
 
-    /// Performs `work`, and returns as soon as its changes can be read. They become durable with
-    /// the next barrier.
+    /// Runs `work` on the disk thread, and returns as soon as its changes can be read. They become durable with the
+    /// next fsync.
     pub(super) async fn write(
         &self,
         work: impl FnOnce(&Tables) -> Result<(), DbError> + Send + 'static,
@@ -103,8 +107,8 @@ impl Disk {
         self.submit(Box::new(work), None).await
     }
 
-    /// Performs `work`, and returns as soon as its changes can be read. Calls `durable` once they
-    /// are durable or if anything failed, possibly before this returns.
+    /// Runs `work` on the disk thread, and returns as soon as its changes can be read. Calls `durable` once they are
+    /// durable or have failed, possibly before returning.
     pub(super) async fn write_then(
         &self,
         work: impl FnOnce(&Tables) -> Result<(), DbError> + Send + 'static,
@@ -113,7 +117,7 @@ impl Disk {
         self.submit(Box::new(work), Some(Box::new(durable))).await
     }
 
-    /// Performs `work`, and returns when its changes are durable.
+    /// Runs `work` on the disk thread, and returns when its changes are durable.
     pub(super) async fn write_durably(
         &self,
         work: impl FnOnce(&Tables) -> Result<(), DbError> + Send + 'static,
@@ -121,8 +125,8 @@ impl Disk {
         self.write_durably_then(work, |outcome| outcome).await
     }
 
-    /// Performs `work`, calls `then` on the disk thread when its changes are durable or have failed,
-    /// and returns what that gives.
+    /// Runs `work` on the disk thread. Once the changes are durable or have failed, calls `then` on the same thread and
+    /// returns its result.
     pub(super) async fn write_durably_then(
         &self,
         work: impl FnOnce(&Tables) -> Result<(), DbError> + Send + 'static,
@@ -130,54 +134,56 @@ impl Disk {
     ) -> Result<(), DbError> {
         let (done, wait) = oneshot::channel();
         self.write_then(work, move |outcome| {
-            // Who asked may have gone.
+            // Ignore the error: the caller was cancelled.
             let _ = done.send(then(outcome));
         })
         .await?;
         wait.await.unwrap_or(Err(DbError::Closed))
     }
 
-    /// Returns when everything is durable that was written before.
+    /// Waits until all previous writes are durable.
     pub(super) async fn barrier(&self) -> Result<(), DbError> {
         self.write_durably(|_| Ok(())).await
     }
 
-    /// Writes beside the disk thread. Not ordered with its jobs.
-    pub(super) async fn write_aside<T: Send + 'static>(
+    /// Runs a write on the thread that persists the applied state. It is not ordered with respect to log or vote
+    /// writes.
+    pub(super) async fn write_on_state_thread<T: Send + 'static>(
         &self,
         action: &'static str,
         work: impl FnOnce(&Tables) -> Result<T, DbError> + Send + 'static,
     ) -> Result<T, DbError> {
         let shared = Arc::clone(&self.shared);
-        self.run_aside(move || shared.write(action, work)).await
-    }
-
-    /// Reads between two works of [`Self::write_aside`].
-    pub(super) async fn read_aside<T: Send + 'static>(
-        &self,
-        action: &'static str,
-        work: impl FnOnce(&Tables) -> Result<T, DbError> + Send + 'static,
-    ) -> Result<T, DbError> {
-        let shared = Arc::clone(&self.shared);
-        self.run_aside(move || shared.with_db(action, |db| work(db.tables())))
+        self.run_on_state_thread(move || shared.write(action, work))
             .await
     }
 
-    /// Does `work` between two works of [`Self::write_aside`].
-    pub(super) async fn run_aside<T: Send + 'static>(
+    /// Runs a read on the thread that writes the applied state, so that it never overlaps such a write.
+    pub(super) async fn read_on_state_thread<T: Send + 'static>(
+        &self,
+        action: &'static str,
+        work: impl FnOnce(&Tables) -> Result<T, DbError> + Send + 'static,
+    ) -> Result<T, DbError> {
+        let shared = Arc::clone(&self.shared);
+        self.run_on_state_thread(move || shared.with_db(action, |db| work(db.tables())))
+            .await
+    }
+
+    /// Runs `work` on the thread that writes the applied state, so that it never overlaps such a write.
+    pub(super) async fn run_on_state_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
     ) -> Result<T, DbError> {
         let (done, wait) = oneshot::channel();
-        let work: Aside = Box::new(move || {
-            // Who asked may have gone.
+        let work: StateThreadJob = Box::new(move || {
+            // Ignore the error: the caller was cancelled.
             let _ = done.send(work());
         });
         self.aside.send(work).await.map_err(|_| DbError::Closed)?;
         wait.await.unwrap_or(Err(DbError::Closed))
     }
 
-    /// Reads, on a thread that may block.
+    /// Reads from the database on a blocking thread.
     pub(super) async fn read<T: Send + 'static>(
         &self,
         action: &'static str,
@@ -190,34 +196,35 @@ impl Disk {
         .await
     }
 
-    /// Has older programs refuse the data directory, durably: what is written next is too new for them.
-    pub(super) async fn require(&self, required: Requirement) -> Result<(), DbError> {
+    /// Durably marks the data directory so that older programs reject it. Call this before writing data that they can't
+    /// read.
+    pub(super) async fn raise_level(&self, required: MinimumRelease) -> Result<(), DbError> {
         let disk = self.clone();
         let action = "record which release the data directory requires";
-        blocking(action, move || disk.require_now(&required)).await
+        blocking(action, move || disk.raise_level_blocking(&required)).await
     }
 
-    /// As [`Self::require`], on this thread, which may block.
-    pub(super) fn require_now(&self, required: &Requirement) -> Result<(), DbError> {
+    /// Marks the data directory so that older programs reject it. Blocking version of [`Self::raise_level`].
+    pub(super) fn raise_level_blocking(&self, required: &MinimumRelease) -> Result<(), DbError> {
         let action = "record which release the data directory requires";
         let written = self.with_db(action, |db| {
-            let written = db.dir().require(required);
+            let written = db.dir().raise_level(required);
             written.map_err(|error| DbError::io(action)(io::Error::other(error)))
         });
         written.inspect_err(|error| self.fail(error))
     }
 
-    /// Does `work`, which takes no time, on this thread. If it fails the storage has failed, as after a write.
-    pub(super) fn guard<T>(
+    /// Runs a short operation on the calling thread. If it returns an error, the storage is marked as failed.
+    pub(super) fn run_or_fail_storage<T>(
         &self,
         action: &'static str,
         work: impl FnOnce() -> Result<T, DbError>,
     ) -> Result<T, DbError> {
         self.ensure_healthy()?;
-        caught(action, work).inspect_err(|error| self.fail(error))
+        catch_panic(action, work).inspect_err(|error| self.fail(error))
     }
 
-    /// Does `work` with the open database, on this thread.
+    /// Runs `work` with the open database on the calling thread.
     pub(super) fn with_db<T>(
         &self,
         action: &'static str,
@@ -226,8 +233,8 @@ impl Disk {
         self.shared.with_db(action, work)
     }
 
-    /// Does `work` with the database while nobody else uses it, and goes on with the one that it gives back. If it
-    /// gives none, the storage has failed. On this thread.
+    /// Replaces the database. `work` runs on the calling thread, takes ownership of the current database, and returns
+    /// the new one. An error marks the storage as failed.
     pub(super) fn replace_db<T>(
         &self,
         action: &'static str,
@@ -240,14 +247,14 @@ impl Disk {
             .write()
             .unwrap_or_else(PoisonError::into_inner);
         let db = place.take().ok_or(DbError::Closed)?;
-        let replaced = caught(action, || work(db));
+        let replaced = catch_panic(action, || work(db));
         let (db, outcome) = replaced.inspect_err(|error| self.fail(error))?;
         *place = Some(db);
         Ok(outcome)
     }
 
-    /// Whether something may still be written beside the database.
-    pub(super) fn allow_write(&self) -> Result<(), DbError> {
+    /// Returns an error if the storage is closed or has failed. Called before writing to a replacement database.
+    pub(super) fn ensure_writable(&self) -> Result<(), DbError> {
         self.ensure_healthy()?;
         let action = "write to a new database";
         self.with_db(action, |_| {
@@ -256,8 +263,8 @@ impl Disk {
         })
     }
 
-    /// Tells of changes of the applied state.
-    pub(super) fn later_changes(&self) -> &LaterChanges {
+    /// Returns the recorder that tracks state changes while the database is being copied.
+    pub(super) fn change_recorder(&self) -> &ChangeRecorder {
         &self.shared.later_changes
     }
 
@@ -266,41 +273,41 @@ impl Disk {
         self.shared.fail(error);
     }
 
-    /// Why the storage failed, as soon as it has.
-    pub(super) fn failed(&self) -> watch::Receiver<Failed> {
+    /// Returns a receiver that gets the reason when the storage fails.
+    pub(super) fn watch_failure(&self) -> watch::Receiver<FailureReason> {
         self.shared.failed.subscribe()
     }
 
-    /// Whether anything may still be written.
+    /// Returns an error if the storage has failed.
     pub(super) fn ensure_healthy(&self) -> Result<(), DbError> {
         self.shared.ensure_healthy()
     }
 
-    pub(super) fn figures(&self) -> &DiskFigures {
+    pub(super) fn figures(&self) -> &DiskMetrics {
         &self.shared.figures
     }
 
-    /// Why the storage failed, if it has.
-    pub(super) fn failure(&self) -> Failed {
+    /// Returns why the storage failed, or `None` if it is healthy.
+    pub(super) fn failure(&self) -> FailureReason {
         self.shared.failed.borrow().clone()
     }
 
-    pub(super) fn space(&self) -> &Space {
+    pub(super) fn space(&self) -> &DiskSpace {
         &self.shared.space
     }
 
-    /// What counts as free when the system says `actual`.
+    /// Returns the free space to assume when the file system reports `actual`. Only test hooks change the value.
     pub(super) fn free_bytes(&self, actual: u64) -> u64 {
         self.shared.hooks.free_bytes(actual)
     }
 
-    /// Tells the hooks that `step` is done.
+    /// Notifies the test hooks that `step` is complete.
     pub(super) fn reached(&self, step: Step) {
         self.shared.hooks.reached(step);
     }
 
-    /// Makes everything durable, then closes the database and unlocks the directory. What comes
-    /// later is answered with [`DbError::Closed`]. Closing twice does no harm.
+    /// Makes all writes durable, then closes the database and unlocks the directory. Later operations fail with
+    /// [`DbError::Closed`]. Closing twice is harmless.
     pub(super) async fn close(&self) -> Result<(), DbError> {
         let synced = match self.barrier().await {
             Err(DbError::Closed) => return Ok(()),
@@ -311,7 +318,11 @@ impl Disk {
         synced.and(closed)
     }
 
-    async fn submit(&self, work: Work, durable: Option<Durable>) -> Result<(), DbError> {
+    async fn submit(
+        &self,
+        work: DbWriteFn,
+        durable: Option<DurableCallback>,
+    ) -> Result<(), DbError> {
         let (written, wait) = oneshot::channel();
         let job = Job {
             work,
@@ -352,10 +363,10 @@ impl Shared {
         action: &'static str,
         work: impl FnOnce(&DurableDb) -> Result<T, DbError>,
     ) -> Result<T, DbError> {
-        // Poisoned means that closing panicked: then there is no database any more.
+        // The lock is poisoned only if closing panicked, which leaves `None` behind.
         let db = self.db.read().unwrap_or_else(PoisonError::into_inner);
         let db = db.as_ref().ok_or(DbError::Closed)?;
-        caught(action, || work(db))
+        catch_panic(action, || work(db))
     }
 
     fn write<T>(
@@ -380,7 +391,7 @@ impl Shared {
             allowed.map_err(DbError::io("sync the database"))?;
             db.barrier()
         });
-        self.figures.synced(started.elapsed());
+        self.figures.record_sync(started.elapsed());
         outcome.inspect_err(|error| self.fail(error))
     }
 
@@ -400,7 +411,7 @@ fn run(shared: &Shared, mut queue: mpsc::Receiver<Job>) {
         let mut waiting = Vec::new();
         for job in group.drain(..) {
             let outcome = shared.write("write to the database", job.work);
-            // Who asked may have gone.
+            // Ignore the error: the caller was cancelled.
             let _ = job.written.send(outcome.clone());
             match (job.durable, outcome) {
                 (Some(durable), Ok(())) => waiting.push(durable),
@@ -418,12 +429,12 @@ fn run(shared: &Shared, mut queue: mpsc::Receiver<Job>) {
     }
 }
 
-/// Runs `work` where it may block.
+/// Runs `work` on Tokio's blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(
     action: &'static str,
     work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
 ) -> Result<T, DbError> {
-    match tokio::task::spawn_blocking(work).await {
+    match task::spawn_blocking(work).await {
         Ok(outcome) => outcome,
         Err(error) if error.is_panic() => Err(DbError::Panicked(action)),
         // The runtime is shutting down.
@@ -431,23 +442,23 @@ pub(super) async fn blocking<T: Send + 'static>(
     }
 }
 
-/// Runs `work`, which nobody waits for, where it may block, with what others leave of the processors.
-pub(super) async fn beside<T: Send + 'static>(
+/// Runs `work` on a low-priority thread. Only for work that no request waits for.
+pub(super) async fn run_at_low_priority<T: Send + 'static>(
     action: &'static str,
     work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
 ) -> Result<T, DbError> {
     let (done, wait) = oneshot::channel();
     let work = move || {
-        // Who asked may have gone.
+        // Ignore the error: the caller was cancelled.
         let _ = done.send(work());
     };
     background::spawn("background", work).map_err(DbError::io("start a thread"))?;
     wait.await.unwrap_or(Err(DbError::Panicked(action)))
 }
 
-/// Runs `work`, which uses an engine and takes long, on a thread of its own. It does not give way as that of [`beside`]
-/// does: the engines of a process share a lock, and who has it must not wait for a processor.
-pub(super) async fn apart<T: Send + 'static>(
+/// Runs a long sled operation on a new thread with normal priority. All sled instances in a process share a lock, so a
+/// low-priority thread that holds it could stall them.
+pub(super) async fn run_on_own_thread<T: Send + 'static>(
     action: &'static str,
     work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
 ) -> Result<T, DbError> {
@@ -455,7 +466,7 @@ pub(super) async fn apart<T: Send + 'static>(
     let spawned = std::thread::Builder::new()
         .name("renewal".to_owned())
         .spawn(move || {
-            // Who asked may have gone.
+            // Ignore the error: the caller was cancelled.
             let _ = done.send(work());
         });
     spawned.map_err(DbError::io("start a thread"))?;

@@ -1,4 +1,4 @@
-//! What goes wrong on the disk, and how openraft is told.
+//! Storage errors and their conversion to the errors of openraft.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -7,29 +7,29 @@ use std::sync::Arc;
 
 use openraft::{AnyError, StorageIOError};
 
-use super::dir::{DirError, RECOVERY};
+use super::dir::{DirError, RECOVERY_ADVICE};
 use super::types::StorageError;
 use crate::base::version::VERSION;
-use crate::machine::Requirement;
-use crate::machine::codec::{CodecError, Origin};
+use crate::machine::MinimumRelease;
+use crate::machine::codec::{CodecError, DecodeErrorCause};
 use crate::machine::image::ImageError;
 
-/// Reading or writing failed. Except for [`Self::Closed`] and a refused snapshot each is final:
-/// the node must stop, and what it has promised meanwhile is exactly what was acknowledged.
+/// A failed read or write. Except for [`Self::Closed`] and a rejected Raft snapshot, every error is fatal: the node
+/// must stop. Only acknowledged writes are guaranteed to be on disk.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum DbError {
     /// The storage was closed.
     #[error("the storage is closed")]
     Closed,
-    /// Something failed before. Nothing is written any more.
+    /// An earlier operation failed, so the storage no longer writes.
     #[error("storage is read-only after a failure: {0}")]
     Failed(Arc<str>),
-    /// The disk failed.
+    /// An I/O operation failed.
     #[error("failed to {action}: {source}")]
     Io {
-        /// What was tried.
+        /// Operation that failed.
         action: &'static str,
-        /// What the operating system says.
+        /// Error from the operating system.
         source: Arc<io::Error>,
     },
     /// The database engine failed.
@@ -38,107 +38,107 @@ pub enum DbError {
     /// The database engine panicked.
     #[error("the database panicked while the node tried to {0}")]
     Panicked(&'static str),
-    /// What is stored contradicts itself.
+    /// The stored data is inconsistent.
     #[error("stored data is corrupted: {0}")]
     Damaged(String),
-    /// Something that is stored has no meaning.
+    /// A stored value can't be decoded or encoded.
     #[error("{what}: {source}")]
     Codec {
-        /// What it is.
+        /// Description of the value.
         what: &'static str,
-        /// What is wrong with it.
+        /// Error from the codec.
         source: Arc<CodecError>,
     },
-    /// A snapshot cannot be used, or not be written.
+    /// A Raft snapshot can't be read or written.
     #[error("snapshot: {0}")]
     Image(Arc<ImageError>),
-    /// The cluster has a change that only a newer program can apply.
+    /// The cluster has committed a change that only a newer program can apply.
     #[error("this node must be updated to {0}")]
-    Outdated(Requirement),
-    /// A newer version of this program wrote it.
+    Outdated(MinimumRelease),
+    /// A newer version of this program wrote the data.
     #[error("{0}")]
     Newer(String),
-    /// A snapshot is not what its description says.
+    /// A Raft snapshot doesn't match its metadata.
     #[error("the snapshot was rejected: {0}")]
     SnapshotRefused(String),
-    /// More than the database takes.
+    /// A value exceeds the size limit of the database.
     #[error("a value of {bytes} bytes is too large for the database")]
     TooLarge {
-        /// Its length.
+        /// Size of the value.
         bytes: usize,
     },
-    /// Raft asks for something that would break its own log.
+    /// Raft requested a change that would corrupt the log.
     #[error("rejected a change that would corrupt the log: {0}")]
     Contradiction(String),
 }
 
-/// The storage cannot be opened. The text tells the operator what to do.
+/// Reason why the storage can't be opened. The message tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Dir(#[from] DirError),
-    /// The database cannot be opened, whatever was tried.
-    #[error("failed to open the database in '{path}': {reason}; {RECOVERY}")]
+    /// The database can't be opened, even after attempts to repair it.
+    #[error("failed to open the database in '{path}': {reason}; {RECOVERY_ADVICE}")]
     Unusable {
-        /// The data directory.
+        /// Path of the data directory.
         path: String,
-        /// What the last attempt said.
+        /// Error of the last attempt.
         reason: String,
     },
-    /// The database can be opened, but lost or lacks what the node relies on.
-    #[error("refusing to use the database in '{path}': {reason}; {RECOVERY}")]
+    /// The database opens, but has lost data that the node relies on.
+    #[error("refusing to use the database in '{path}': {reason}; {RECOVERY_ADVICE}")]
     Untrustworthy {
-        /// The data directory.
+        /// Path of the data directory.
         path: String,
-        /// What is wrong.
+        /// What is missing or inconsistent.
         reason: String,
     },
-    /// A newer version of this program wrote something of it.
+    /// A newer version of this program wrote some of the data.
     #[error(
         "the data in '{path}' was written by a newer version of this program than {VERSION} \
          ({reason}); start that version again. The data is not corrupted; keep the directory where \
          it is"
     )]
     Newer {
-        /// The data directory.
+        /// Path of the data directory.
         path: String,
-        /// What was found.
+        /// Description of the newer data.
         reason: String,
     },
-    /// The database is whole, but has something that this version does not know.
+    /// The database is intact, but has data that this version doesn't know.
     #[error(
         "the database in '{path}' has data that version {VERSION} of this program cannot read \
          ({reason}); if a newer version has used this directory, start that version again and keep \
-         the directory. Only if none has: {RECOVERY}"
+         the directory. Only if none has: {RECOVERY_ADVICE}"
     )]
     Unknown {
-        /// The data directory.
+        /// Path of the data directory.
         path: String,
-        /// What was found.
+        /// Description of the unknown data.
         reason: String,
     },
-    /// The disk fails, or the system refuses; the data may be well.
+    /// An I/O operation failed. The data may be intact.
     #[error("failed to open the database in '{path}': {reason}")]
     Io {
-        /// The data directory.
+        /// Path of the data directory.
         path: String,
-        /// What the operating system says.
+        /// Error from the operating system.
         reason: String,
     },
 }
 
 impl OpenError {
-    /// Why the content of the database in `path` is not used.
-    pub(super) fn of_content(path: &Path, error: &DbError) -> Self {
+    /// Converts an error from reading the database at `path` into the matching `OpenError`.
+    pub(super) fn from_read_error(path: &Path, error: &DbError) -> Self {
         let (path, reason) = (path.display().to_string(), error.to_string());
         match error {
             DbError::Io { .. } => Self::Io { path, reason },
             DbError::Newer(_) => Self::Newer { path, reason },
-            DbError::Codec { source, .. } => match source.origin() {
-                Origin::Newer => Self::Newer { path, reason },
-                Origin::Unknown => Self::Unknown { path, reason },
-                Origin::Damaged => Self::Untrustworthy { path, reason },
+            DbError::Codec { source, .. } => match source.likely_cause() {
+                DecodeErrorCause::Newer => Self::Newer { path, reason },
+                DecodeErrorCause::Unknown => Self::Unknown { path, reason },
+                DecodeErrorCause::Damaged => Self::Untrustworthy { path, reason },
             },
             _ => Self::Untrustworthy { path, reason },
         }
@@ -157,8 +157,8 @@ impl From<ImageError> for DbError {
     }
 }
 
-/// Does `work` with the engine, which panics on some kinds of damage.
-pub(super) fn caught<T>(
+/// Runs `work` and converts a panic into an error, because sled panics on some kinds of corruption.
+pub(super) fn catch_panic<T>(
     action: &'static str,
     work: impl FnOnce() -> Result<T, DbError>,
 ) -> Result<T, DbError> {
@@ -166,14 +166,14 @@ pub(super) fn caught<T>(
 }
 
 impl DbError {
-    /// Whether it is about what a newer version of this program wrote.
-    pub fn is_of_newer(&self) -> bool {
+    /// Returns whether the error is caused by data that a newer version of this program wrote.
+    pub fn is_from_newer_version(&self) -> bool {
         match self {
             Self::Newer(_) => true,
-            Self::Codec { source, .. } => source.origin() == Origin::Newer,
+            Self::Codec { source, .. } => source.likely_cause() == DecodeErrorCause::Newer,
             Self::Image(error) => match &**error {
                 ImageError::UnknownVersion(_) => true,
-                ImageError::Record(source) => source.origin() == Origin::Newer,
+                ImageError::Record(source) => source.likely_cause() == DecodeErrorCause::Newer,
                 _ => false,
             },
             _ => false,
@@ -195,9 +195,9 @@ impl DbError {
     }
 }
 
-/// What Raft was doing when storage failed.
+/// Operation that Raft was performing when the storage failed.
 #[derive(Clone, Copy)]
-pub(super) enum Subject {
+pub(super) enum RaftOperation {
     ReadLog,
     WriteLog,
     WriteVote,
@@ -205,9 +205,9 @@ pub(super) enum Subject {
     WriteSnapshot,
 }
 
-impl Subject {
-    /// The error in openraft's words.
-    pub(super) fn failed(self) -> impl FnOnce(DbError) -> StorageError {
+impl RaftOperation {
+    /// Returns a function that converts a `DbError` into openraft's error for this operation.
+    pub(super) fn error_mapper(self) -> impl FnOnce(DbError) -> StorageError {
         move |error| {
             let source = AnyError::new(&error);
             let failure = match self {

@@ -1,11 +1,12 @@
-//! What this node knows of its own log without reading it, to notice a leader that has another one.
+//! In-memory summary of this node's log, used to detect a leader whose log diverges from it.
 //!
-//! openraft compares the positions of entries and takes two things for granted: that one position has one
-//! entry, and that committed entries are the same everywhere. Neither holds once a data directory was replaced
-//! by an older copy of itself: a majority of such nodes can elect a leader that lacks what others have
-//! committed, even one that leads in the same term for a second time and gives out the same positions again.
-//! So each entry has a [`Mark`], drawn from the random ids of its requests, and a follower compares. A snapshot
-//! has no entries: there it compares [`Leaders`].
+//! openraft compares only log IDs. It assumes that a log ID identifies one entry, and that committed entries are the
+//! same on all nodes. Neither holds once a data directory is replaced by an older copy of itself. A majority of such
+//! nodes can elect a leader that lacks committed entries, or even one that leads a second time in the same term and
+//! reuses log IDs.
+//!
+//! Each entry therefore has an [`EntryFingerprint`], a hash of its random request IDs, which followers compare with the
+//! leader's. A Raft snapshot has no entries, so followers compare its [`LeaderHistory`] instead.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,19 +14,26 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use openraft::EntryPayload;
 use sha2::{Digest, Sha256};
 
-use super::leaders::Leaders;
+use super::leaders::LeaderHistory;
 use super::log_table::next_index;
 use super::types::{Entry, LogId, Vote};
-use crate::base::limits::{HISTORY_MARKS_MAX, HISTORY_MARKS_SENT};
 use crate::crypto::version_mark::FIRST_VERSION;
-use crate::machine::{Place, State};
+use crate::machine::{KeyLocation, State};
 
-/// Tells two entries apart that stand at the same position. The same in all versions of the program: it depends
-/// on the ids of requests and nodes, and on no encoding.
-pub type Mark = u64;
+/// Maximum number of entry fingerprints that a node keeps in memory to compare its log with the leader's. This is more
+/// than the log normally holds between Raft snapshots.
+const HISTORY_FINGERPRINTS_MAX: usize = 16_384;
 
-/// The mark of an entry. Those that no client asked for look alike.
-pub(super) fn mark_of(entry: &Entry) -> Mark {
+/// Number of fingerprints that the leader sends with each append request. They cover the entries just before the new
+/// ones.
+const HISTORY_FINGERPRINTS_SENT: usize = 8;
+
+/// Hash that distinguishes two log entries with the same log ID. It is stable across releases, because it depends only
+/// on request IDs and node IDs, not on the encoding.
+pub type EntryFingerprint = u64;
+
+/// Returns the fingerprint of an entry. All blank entries have the same one.
+pub(super) fn fingerprint_of(entry: &Entry) -> EntryFingerprint {
     let mut hash = Sha256::new();
     match &entry.payload {
         EntryPayload::Blank => hash.update([0]),
@@ -47,27 +55,27 @@ pub(super) fn mark_of(entry: &Entry) -> Mark {
     u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default())
 }
 
-/// An entry of a leader that contradicts one of this node's.
+/// A conflict between an entry of the leader and an entry of this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Contradiction {
-    /// The entry that this node has.
+    /// ID of this node's entry.
     pub own: LogId,
-    /// The one that the leader has in its place.
+    /// ID of the leader's conflicting entry.
     pub theirs: LogId,
 }
 
-/// Whether `own` can have become `later` by changes: a snapshot tells no positions but its last. Each deletion of a
-/// key is counted in the state, so more keys cannot be gone than that.
-pub(super) fn can_become(own: &State, later: &State) -> bool {
-    let is_here = |state: &State| state.place() == Place::InCluster;
+/// Returns whether the snapshot state `later` could have evolved from this node's state `own`. Both states count key
+/// deletions, so the number of missing keys must not exceed the deletions in between.
+pub(super) fn is_possible_successor(own: &State, later: &State) -> bool {
+    let is_here = |state: &State| state.key_location() == KeyLocation::InCluster;
     if !is_here(own) || !is_here(later) {
         return true;
     }
     let Some(deletions) = later.delete_epoch().checked_sub(own.delete_epoch()) else {
         return false;
     };
-    // What a restore has written so far is nobody's yet, and is undone if the restore is repeated.
-    if own.restoring().is_some() {
+    // Keys of an unfinished restore aren't visible yet, and are discarded if the restore is repeated.
+    if own.restore_in_progress().is_some() {
         return true;
     }
     let (mut kept, mut gone) = (0_u64, 0_u64);
@@ -78,16 +86,18 @@ pub(super) fn can_become(own: &State, later: &State) -> bool {
             false => gone += 1,
         }
     }
-    gone += lacking_versions(own, later);
-    // Keys that went to another store and came back are all new, and few steps of that are counted.
+    gone += count_keys_with_lost_versions(own, later);
+    // A migration to another keystore and back replaces all key records, but counts as only a few deletions.
     gone <= deletions || (kept == 0 && deletions > 0)
 }
 
-/// How many of the keys that both have lack a version in `later`: versions go with their key alone.
-fn lacking_versions(own: &State, later: &State) -> u64 {
+/// Counts the keys that exist in both states but have lost a version in `later`. This is only possible if the key was
+/// deleted in between.
+fn count_keys_with_lost_versions(own: &State, later: &State) -> u64 {
     let id_of = |state: &State, name: &str| state.key(name).map(|key| key.request_id);
     let later_versions = own.versions_from("");
-    // That of the first one tells its stage, and goes when the version is enabled again.
+    // Skip each key's first version. Its record only stores whether the version is usable, and is removed when it is
+    // enabled again.
     let later_versions = later_versions.filter(|(_, number, _)| *number > FIRST_VERSION);
     let lacking = later_versions.filter(|(name, number, version)| {
         let known = later.version(name, *number).map(|known| known.request_id);
@@ -98,115 +108,120 @@ fn lacking_versions(own: &State, later: &State) -> u64 {
     names.len() as u64
 }
 
-/// What the log holds. Clones are the same.
+/// In-memory summary of this node's log, shared by all clones.
 #[derive(Clone, Default)]
-pub struct LogHistory(Arc<Mutex<Known>>);
+pub struct LogHistory(Arc<Mutex<HistoryState>>);
 
 #[derive(Default)]
-struct Known {
+struct HistoryState {
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// Consecutive entries up to the last one, also some that were removed from the start of the log.
-    marks: VecDeque<(LogId, Mark)>,
-    /// Those of the whole log, with all that snapshots have replaced.
-    leaders: Leaders,
-    /// Those of the last snapshot that was accepted, and its last entry.
-    accepted: Option<(LogId, Leaders)>,
+    /// Fingerprints of consecutive entries up to the last one, including some that were purged from the log.
+    marks: VecDeque<(LogId, EntryFingerprint)>,
+    /// History of the leaders that wrote the log, including the part that was compacted into Raft snapshots.
+    leaders: LeaderHistory,
+    /// Last log ID and leader history of the most recently accepted Raft snapshot.
+    accepted: Option<(LogId, LeaderHistory)>,
 }
 
 impl LogHistory {
-    /// Notes entries that follow the last one, or the first ones after a gap.
-    pub(super) fn appended(&self, entries: impl IntoIterator<Item = (LogId, Mark)>) {
-        let mut known = self.known();
+    /// Records appended entries. After a gap, the fingerprints of earlier entries are dropped.
+    pub(super) fn record_appended(
+        &self,
+        entries: impl IntoIterator<Item = (LogId, EntryFingerprint)>,
+    ) {
+        let mut known = self.lock_state();
         for (log_id, mark) in entries {
             known.remove_from(log_id.index);
             if next_index(known.last()) != log_id.index {
                 known.marks.clear();
             }
-            if known.marks.len() >= HISTORY_MARKS_MAX {
+            if known.marks.len() >= HISTORY_FINGERPRINTS_MAX {
                 known.marks.pop_front();
             }
             known.marks.push_back((log_id, mark));
-            known.leaders.appended(log_id);
+            known.leaders.record_appended(log_id);
         }
     }
 
-    /// Forgets the entry at `index` and all after it.
-    pub(super) fn truncated(&self, index: u64) {
-        self.known().remove_from(index);
+    /// Drops the entry at `index` and all later entries.
+    pub(super) fn truncate_from(&self, index: u64) {
+        self.lock_state().remove_from(index);
     }
 
-    /// Notes what is known of the log up to where it begins, before its entries.
-    pub(super) fn begins_after(&self, leaders: Leaders) {
-        self.known().leaders = leaders;
+    /// Sets the leader history for the purged part of the log. Call this before recording the remaining entries.
+    pub(super) fn set_purged_leaders(&self, leaders: LeaderHistory) {
+        self.lock_state().leaders = leaders;
     }
 
-    /// Forgets all entries: a snapshot up to `last` has replaced them.
-    pub(super) fn replaced(&self, last: LogId) {
-        let mut known = self.known();
+    /// Drops all entries, because a Raft snapshot up to `last` has replaced them.
+    pub(super) fn reset_to_snapshot(&self, last: LogId) {
+        let mut known = self.lock_state();
         let is_own = known.last() == Some(last);
         known.leaders = match known.accepted.take() {
             Some((accepted, leaders)) if accepted == last && !is_own => leaders.up_to(last),
             _ if is_own => known.leaders.up_to(last),
-            _ => Leaders::since(last),
+            _ => LeaderHistory::starting_at(last),
         };
         known.marks.clear();
     }
 
-    /// The leaders of the log up to `last`, which is in it.
-    pub fn leaders_up_to(&self, last: LogId) -> Leaders {
-        self.known().leaders.up_to(last)
+    /// Returns the leader history up to the log entry `last`.
+    pub fn leaders_up_to(&self, last: LogId) -> LeaderHistory {
+        self.lock_state().leaders.up_to(last)
     }
 
-    /// Notes that entries up to `log_id` are committed.
-    pub(super) fn committed(&self, log_id: Option<LogId>) {
-        let mut known = self.known();
+    /// Records that the entries up to `log_id` are committed.
+    pub(super) fn record_committed(&self, log_id: Option<LogId>) {
+        let mut known = self.lock_state();
         if next_index(log_id) > next_index(known.committed) {
             known.committed = log_id;
         }
     }
 
-    /// Notes the vote of this node.
-    pub(super) fn voted(&self, vote: Vote) {
-        self.known().vote = Some(vote);
+    /// Records the vote of this node.
+    pub(super) fn record_vote(&self, vote: Vote) {
+        self.lock_state().vote = Some(vote);
     }
 
-    /// The last entry that this node knows to be committed.
+    /// Returns the last entry that this node knows to be committed.
     pub fn last_committed(&self) -> Option<LogId> {
-        self.known().committed
+        self.lock_state().committed
     }
 
-    /// The marks of some entries up to `last`, that of `last` at the end; none if it is not known.
-    pub fn marks_up_to(&self, last: LogId) -> Vec<Mark> {
-        let known = self.known();
-        let Some(place) = known.place(last.index) else {
+    /// Returns the fingerprints of the last few entries up to and including `last`. Empty if `last` is unknown.
+    pub fn fingerprints_up_to(&self, last: LogId) -> Vec<EntryFingerprint> {
+        let known = self.lock_state();
+        let Some(place) = known.position_of(last.index) else {
             return Vec::new();
         };
         if known.marks.get(place).map(|(log_id, _)| *log_id) != Some(last) {
             return Vec::new();
         }
-        let start = (place + 1).saturating_sub(HISTORY_MARKS_SENT);
+        let start = (place + 1).saturating_sub(HISTORY_FINGERPRINTS_SENT);
         let marks = known.marks.range(start..=place);
         marks.map(|(_, mark)| *mark).collect()
     }
 
-    /// Compares what the leader of `vote` says with what is here: the entry `before` those that it sends, the
-    /// marks up to that one, if it knows them, and the entries. Gives whether that reaches to the last entry
-    /// that is committed here: only then is it known that the leader has all of them.
+    /// Checks an append request from the leader for conflicts with this node's log. `before` is the entry that precedes
+    /// `entries`. `marks` are the leader's fingerprints up to `before`, if it has them.
+    ///
+    /// Returns whether the comparison reached this node's last committed entry. Only then is the leader known to have
+    /// all committed entries.
     ///
     /// # Errors
     ///
-    /// [`Contradiction`] if this node would have to give up an entry that is committed, or if two
-    /// entries have the same position.
+    /// [`Contradiction`] if this node would have to discard a committed entry, or if two different entries have the
+    /// same log ID.
     pub fn compare(
         &self,
         vote: &Vote,
         before: Option<LogId>,
-        marks: &[Mark],
+        marks: &[EntryFingerprint],
         entries: &[Entry],
     ) -> Result<bool, Contradiction> {
-        let known = self.known();
-        // Raft refuses it: it leads no more.
+        let known = self.lock_state();
+        // The sender is a former leader, so Raft rejects the message anyway.
         if known.vote.is_some_and(|own| *vote < own) {
             return Ok(false);
         }
@@ -214,38 +229,39 @@ impl LogHistory {
             known.compare(before, marks.last().copied())?;
             let indexes = (0..before.index).rev();
             for (index, mark) in indexes.zip(marks.iter().rev().skip(1)) {
-                known.compare_mark(index, *mark, before)?;
+                known.compare_fingerprint(index, *mark, before)?;
             }
         }
         let last = next_index(known.last()).max(next_index(known.committed));
         let known_here = entries.iter().take_while(|entry| entry.log_id.index < last);
         for entry in known_here {
-            known.compare(entry.log_id, Some(mark_of(entry)))?;
+            known.compare(entry.log_id, Some(fingerprint_of(entry)))?;
         }
         let reached = entries.last().map(|entry| entry.log_id).or(before);
-        Ok(known.continues(before) && next_index(reached) >= next_index(known.committed))
+        Ok(known.can_append_after(before) && next_index(reached) >= next_index(known.committed))
     }
 
-    /// Compares the last entry in a snapshot of the leader of `vote`, and the `leaders` up to there, with what is here.
-    /// `fits` is whether the state in it can come after the one here.
+    /// Checks a Raft snapshot from the leader for conflicts with this node's log. `last` is the snapshot's last entry,
+    /// and `leaders` is its leader history. `fits` is true if the snapshot could be a later version of this node's
+    /// state.
     ///
     /// # Errors
     ///
-    /// As [`Self::compare`].
+    /// [`Contradiction`] if the snapshot conflicts with a committed entry, as in [`Self::compare`].
     pub fn compare_snapshot(
         &self,
         vote: &Vote,
         last: LogId,
         fits: bool,
-        leaders: Leaders,
+        leaders: LeaderHistory,
     ) -> Result<(), Contradiction> {
-        let mut known = self.known();
+        let mut known = self.lock_state();
         if known.vote.is_some_and(|own| *vote < own) {
             return Ok(());
         }
         if let Some(own) = known.committed {
             let lacks = own.leader_id > last.leader_id
-                || leaders.has(own, &known.leaders, last) == Some(false);
+                || leaders.contains_entry(own, &known.leaders, last) == Some(false);
             if !fits || (own.index <= last.index && lacks) {
                 return Err(Contradiction { own, theirs: last });
             }
@@ -255,49 +271,49 @@ impl LogHistory {
         Ok(())
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        // Held for a few operations in memory, which leave nothing half-changed.
+    fn lock_state(&self) -> MutexGuard<'_, HistoryState> {
+        // Poisoning is harmless: no operation under this lock leaves a partial change.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Known {
+impl HistoryState {
     fn last(&self) -> Option<LogId> {
         self.marks.back().map(|(log_id, _)| *log_id)
     }
 
-    /// Where the entry at `index` stands in the marks.
-    fn place(&self, index: u64) -> Option<usize> {
+    /// Returns the offset of a log index in the fingerprint list, or `None` if it is out of range.
+    fn position_of(&self, index: u64) -> Option<usize> {
         let first = self.marks.front()?.0.index;
         let place = usize::try_from(index.checked_sub(first)?).ok()?;
         (place < self.marks.len()).then_some(place)
     }
 
-    fn entry_at(&self, index: u64) -> Option<&(LogId, Mark)> {
-        self.marks.get(self.place(index)?)
+    fn entry_at(&self, index: u64) -> Option<&(LogId, EntryFingerprint)> {
+        self.marks.get(self.position_of(index)?)
     }
 
     fn remove_from(&mut self, index: u64) {
         while self.last().is_some_and(|last| last.index >= index) {
             self.marks.pop_back();
         }
-        self.leaders.truncated(index);
+        self.leaders.truncate_from(index);
     }
 
-    /// Whether entries can be appended after `before`: Raft refuses them if another one stands there, or none.
-    fn continues(&self, before: Option<LogId>) -> bool {
+    /// Returns whether this log contains the entry `before`, so that Raft would append new entries after it.
+    fn can_append_after(&self, before: Option<LogId>) -> bool {
         let Some(before) = before else {
             return true;
         };
         match self.entry_at(before.index) {
             Some((own, _)) => *own == before,
-            // Older than all that is known, or the last one in a snapshot.
+            // The entry is older than all fingerprints, or is the last one of a Raft snapshot.
             None => next_index(Some(before)) <= next_index(self.committed),
         }
     }
 
-    fn compare(&self, theirs: LogId, mark: Option<Mark>) -> Result<(), Contradiction> {
-        // Later entries are never of an earlier leader.
+    fn compare(&self, theirs: LogId, mark: Option<EntryFingerprint>) -> Result<(), Contradiction> {
+        // An entry at or before the committed index can't be from a later leader than the committed entry.
         if let Some(own) = self.committed
             && theirs.index <= own.index
             && theirs.leader_id > own.leader_id
@@ -308,7 +324,7 @@ impl Known {
             return Ok(());
         };
         let is_same = *own == theirs && mark.is_none_or(|mark| mark == *own_mark);
-        // What was never committed may be replaced, by an entry with another position.
+        // An uncommitted entry may be replaced, but only by an entry with another log ID.
         let is_free = *own != theirs && next_index(self.committed) <= own.index;
         match is_same || is_free {
             true => Ok(()),
@@ -316,8 +332,14 @@ impl Known {
         }
     }
 
-    /// Compares an entry of which only the mark is known, and that it stands before `theirs`, which is here, too.
-    fn compare_mark(&self, index: u64, mark: Mark, theirs: LogId) -> Result<(), Contradiction> {
+    /// Checks that the leader and this node have the same fingerprint at `index`. The check is skipped if this node
+    /// lacks the leader's later entry `theirs`.
+    fn compare_fingerprint(
+        &self,
+        index: u64,
+        mark: EntryFingerprint,
+        theirs: LogId,
+    ) -> Result<(), Contradiction> {
         match (self.entry_at(theirs.index), self.entry_at(index)) {
             (Some((own_last, _)), Some((own, own_mark)))
                 if *own_last == theirs && *own_mark != mark =>

@@ -1,19 +1,19 @@
-//! Where tests reach into the disk: make it slow, full or broken, or stop between two steps.
+//! Hooks that let tests simulate a slow, full or broken disk, or stop between two steps.
 //!
-//! The server runs with [`RealDisk`], which does nothing.
+//! The server uses [`NoopDiskHooks`], whose hooks do nothing.
 
 use std::io;
 
-/// What is about to be written or synced.
+/// File that is about to be written or synced.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum DiskFile {
     /// The database: log, vote, applied state.
     Database,
-    /// A snapshot file.
+    /// A Raft snapshot.
     Snapshot,
 }
 
-/// A moment between two writes, at which a crash must be harmless.
+/// A point between two writes at which a crash must be harmless.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[allow(missing_docs, reason = "each name is the step that has just been done")]
 pub enum Step {
@@ -42,27 +42,27 @@ pub enum Step {
     RenewalOldRemoved,
 }
 
-/// What a disk may be made to do. Every method runs on a thread that may block.
+/// Hooks for injecting disk faults. Every method runs on a thread that may block.
 pub trait DiskHooks: Send + Sync + 'static {
-    /// Called before something is written. An error stands for the disk's, and nothing is written.
+    /// Called before a write.
     ///
     /// # Errors
     ///
-    /// Whatever the write shall fail with.
+    /// A returned error is treated as a disk error, and nothing is written.
     fn before_write(&self, _file: DiskFile) -> io::Result<()> {
         Ok(())
     }
 
-    /// Called before an fsync. An error stands for the fsync's.
+    /// Called before an fsync.
     ///
     /// # Errors
     ///
-    /// Whatever the fsync shall fail with.
+    /// An error is treated as a failure of the fsync.
     fn before_fsync(&self, _file: DiskFile) -> io::Result<()> {
         Ok(())
     }
 
-    /// How much is free on the file system; `actual` is what the system says.
+    /// Returns the free space to assume when the file system reports `actual`.
     fn free_bytes(&self, actual: u64) -> u64 {
         actual
     }
@@ -71,8 +71,8 @@ pub trait DiskHooks: Send + Sync + 'static {
     fn reached(&self, _step: Step) {}
 }
 
-/// The disk as it is.
+/// Hooks that do nothing, for production.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct RealDisk;
+pub struct NoopDiskHooks;
 
-impl DiskHooks for RealDisk {}
+impl DiskHooks for NoopDiskHooks {}

@@ -1,8 +1,8 @@
-//! Snapshot files: the state at one position of the log, for members that lack the entries before.
+//! Stores Raft snapshots. A snapshot holds the state as of one log entry, and is sent to members that lack the earlier
+//! entries.
 //!
-//! `<dir>/snapshots/<index + 1>-<term>-<node>.snap`, whose name sorts by position. A file gets its
-//! name when it is whole and synced (`storage::snapshot_file`). A damaged one is moved to the
-//! quarantine.
+//! The files are named `<dir>/snapshots/<index + 1>-<term>-<node>.snap`, so they sort by log index. A file gets its
+//! final name once it is complete and synced (`storage::snapshot_file`). Corrupted files are quarantined.
 
 use std::fs::File;
 use std::io;
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-use super::applied::Applied;
+use super::applied::AppliedState;
 use super::dir::{self, DataDir, DirError};
 use super::error::DbError;
 use super::hooks::{DiskFile, DiskHooks, Step};
@@ -22,31 +22,31 @@ use super::types::{LogId, Snapshot, SnapshotMeta};
 const EXTENSION: &str = "snap";
 const TEMPORARY_EXTENSION: &str = "tmp";
 
-/// How many snapshots are kept: if the newest turns out damaged there is another.
-const KEPT: usize = 2;
+/// Number of Raft snapshots kept, so that there is a spare if the newest is corrupted.
+const SNAPSHOTS_KEPT: usize = 2;
 
-/// The snapshots of a node.
-pub(super) struct ImageStore {
+/// The Raft snapshots of a node.
+pub(super) struct RaftSnapshotStore {
     path: PathBuf,
     hooks: Arc<dyn DiskHooks>,
-    /// The newest one.
-    current: Mutex<Option<Current>>,
-    /// For names of temporary files.
+    /// The newest snapshot.
+    current: Mutex<Option<StoredSnapshot>>,
+    /// Counter for the names of temporary files.
     next: AtomicU64,
 }
 
 #[derive(Clone)]
-struct Current {
+struct StoredSnapshot {
     meta: SnapshotMeta,
     file: SnapshotFile,
 }
 
-impl ImageStore {
-    /// Opens the snapshots in `dir`; takes the newest that is whole and neither ahead of the state
-    /// nor too old to continue with the log. Blocks.
+impl RaftSnapshotStore {
+    /// Opens the snapshot directory and selects the newest usable Raft snapshot. It must be intact, not ahead of the
+    /// applied state, and not older than the start of the log. Blocks.
     ///
-    /// One ahead of the state is left from an installation that a crash interrupted, or from before
-    /// a loss of power: the leader sends it again, or it is built again.
+    /// An interrupted installation or a power loss can leave a snapshot that is ahead of the state. Such a snapshot is
+    /// removed. The leader sends it again, or this node rebuilds it.
     pub(super) fn open(
         dir: &DataDir,
         hooks: Arc<dyn DiskHooks>,
@@ -65,13 +65,14 @@ impl ImageStore {
         })
     }
 
-    /// The newest snapshot.
+    /// Returns the newest Raft snapshot, if there is one.
     pub(super) fn current(&self) -> Option<Snapshot> {
         let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        current.as_ref().map(Current::snapshot)
+        current.as_ref().map(StoredSnapshot::snapshot)
     }
 
-    /// Removes all snapshots before the current one, if that has everything up to `position`; else gives false. Blocks.
+    /// Removes all Raft snapshots older than the current one. Does nothing and returns `false` if the current snapshot
+    /// doesn't include the log entry `position`. Blocks.
     pub(super) fn remove_replaced(&self, position: Option<LogId>) -> Result<bool, DbError> {
         let current = self.current();
         let covers =
@@ -79,8 +80,8 @@ impl ImageStore {
         let Some(current) = current.filter(covers) else {
             return Ok(false);
         };
-        // Their names sort by position. A later one is being installed.
-        let mut files = newest_first(&self.path).map_err(removal_failed)?;
+        // File names sort by log index. Keep newer files, because they are being installed.
+        let mut files = list_newest_first(&self.path).map_err(removal_failed)?;
         files.retain(|file| file.as_path() < current.snapshot.path());
         files
             .iter()
@@ -90,8 +91,8 @@ impl ImageStore {
         Ok(true)
     }
 
-    /// Writes a snapshot of `applied`. Blocks.
-    pub(super) fn build(&self, applied: &Applied) -> Result<Snapshot, DbError> {
+    /// Writes the applied state to a new Raft snapshot. Blocks.
+    pub(super) fn build(&self, applied: &AppliedState) -> Result<Snapshot, DbError> {
         let meta = SnapshotMeta {
             last_log_id: applied.last_applied,
             last_membership: applied.membership.clone(),
@@ -101,41 +102,42 @@ impl ImageStore {
         self.before_write()?;
         temporary.write(&meta, &applied.state)?;
         self.hooks.reached(Step::SnapshotWritten);
-        let built = self.keep(&temporary, meta)?;
+        let built = self.sync_and_rename(&temporary, meta)?;
         self.make_current(&built);
-        self.remove_old(KEPT)?;
+        self.remove_old(SNAPSHOTS_KEPT)?;
         Ok(built.snapshot())
     }
 
-    /// A file to receive a snapshot into. Blocks.
+    /// Creates a temporary file for receiving a Raft snapshot. Blocks.
     pub(super) fn receive(&self) -> Result<SnapshotFile, DbError> {
         self.before_write()?;
         self.create_temporary()
     }
 
-    /// Makes `file`, which has been checked, one of this node's files, but not yet the current one.
-    /// Blocks.
+    /// Stores the verified Raft snapshot `file` under its final name, without making it the current one. Blocks.
     pub(super) fn adopt(
         &self,
         file: &SnapshotFile,
         meta: &SnapshotMeta,
-    ) -> Result<AdoptedSnapshot, DbError> {
+    ) -> Result<UninstalledSnapshot, DbError> {
         let own = file.path().parent() == Some(&self.path);
         let received = match own {
             true => file.clone(),
             false => self.copy(file)?,
         };
         self.hooks.reached(Step::SnapshotWritten);
-        Ok(AdoptedSnapshot(self.keep(&received, meta.clone())?))
+        Ok(UninstalledSnapshot(
+            self.sync_and_rename(&received, meta.clone())?,
+        ))
     }
 
-    /// Makes an adopted snapshot the current one, and removes all others. Blocks.
-    pub(super) fn replace_all(&self, adopted: &AdoptedSnapshot) -> Result<(), DbError> {
+    /// Makes the stored Raft snapshot `adopted` the current one, and removes all others. Blocks.
+    pub(super) fn replace_all(&self, adopted: &UninstalledSnapshot) -> Result<(), DbError> {
         self.make_current(&adopted.0);
         self.remove_old(1)
     }
 
-    /// Size of all files.
+    /// Returns the total size of the files in the snapshot directory.
     pub(super) fn bytes(&self) -> u64 {
         let entries = std::fs::read_dir(&self.path)
             .into_iter()
@@ -146,8 +148,8 @@ impl ImageStore {
             .sum()
     }
 
-    /// When the newest snapshot was written, in seconds since 1970.
-    pub(super) fn newest_written(&self) -> Option<i64> {
+    /// Returns the Unix time at which the newest Raft snapshot was written, if there is one.
+    pub(super) fn newest_write_time(&self) -> Option<i64> {
         let file = self.current()?.snapshot;
         let written = std::fs::metadata(file.path()).ok()?.modified().ok()?;
         let since = written.duration_since(SystemTime::UNIX_EPOCH).ok()?;
@@ -173,8 +175,12 @@ impl ImageStore {
         Ok(target)
     }
 
-    /// Syncs a complete file and gives it its name.
-    fn keep(&self, file: &SnapshotFile, meta: SnapshotMeta) -> Result<Current, DbError> {
+    /// Syncs a complete file and renames it to its final name.
+    fn sync_and_rename(
+        &self,
+        file: &SnapshotFile,
+        meta: SnapshotMeta,
+    ) -> Result<StoredSnapshot, DbError> {
         let allowed = self.hooks.before_fsync(DiskFile::Snapshot);
         allowed
             .and_then(|()| file.sync())
@@ -190,11 +196,11 @@ impl ImageStore {
             .map_err(DbError::io("sync the snapshot directory"))?;
         self.hooks.reached(Step::SnapshotStored);
         let file = SnapshotFile::open(path).map_err(DbError::io("open a snapshot"))?;
-        Ok(Current { meta, file })
+        Ok(StoredSnapshot { meta, file })
     }
 
-    /// Only forward: one may have been installed while an older one was built.
-    fn make_current(&self, new: &Current) {
+    /// Makes `new` the current snapshot, unless a newer one was installed while `new` was being built.
+    fn make_current(&self, new: &StoredSnapshot) {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let newest = current
             .as_ref()
@@ -205,7 +211,7 @@ impl ImageStore {
     }
 
     fn remove_old(&self, kept: usize) -> Result<(), DbError> {
-        let files = newest_first(&self.path).map_err(removal_failed)?;
+        let files = list_newest_first(&self.path).map_err(removal_failed)?;
         files
             .iter()
             .skip(kept)
@@ -217,10 +223,10 @@ fn removal_failed(error: DirError) -> DbError {
     DbError::io("remove old snapshots")(io::Error::other(error))
 }
 
-/// A snapshot that has its name, but whose state is not in force yet.
-pub(super) struct AdoptedSnapshot(Current);
+/// A Raft snapshot that is stored under its final name, but whose state is not installed yet.
+pub(super) struct UninstalledSnapshot(StoredSnapshot);
 
-impl Current {
+impl StoredSnapshot {
     fn snapshot(&self) -> Snapshot {
         Snapshot {
             meta: self.meta.clone(),
@@ -229,14 +235,14 @@ impl Current {
     }
 }
 
-/// The name of a snapshot, equal on all nodes and in the order of positions.
+/// Returns the name of the Raft snapshot that ends at `last`. Names are the same on all nodes and sort by log index.
 fn name_of(last: Option<LogId>) -> String {
     let leader = last.unwrap_or_default().leader_id;
     let next = next_index(last);
     format!("{next:020}-{}-{:016x}", leader.term, leader.node_id)
 }
 
-/// Removes what a crash left half written.
+/// Removes the temporary files that a crash has left.
 fn remove_temporary(path: &Path) -> Result<(), DirError> {
     let mut files = all_files(path)?;
     files.retain(|file| !is_complete(file));
@@ -248,8 +254,8 @@ fn newest_usable(
     path: &Path,
     applied: Option<LogId>,
     purged: Option<LogId>,
-) -> Result<Option<Current>, DirError> {
-    for file in newest_first(path)? {
+) -> Result<Option<StoredSnapshot>, DirError> {
+    for file in list_newest_first(path)? {
         match check_file(&file) {
             Ok(found) if next_index(found.meta.last_log_id) > next_index(applied) => {
                 tracing::warn!(
@@ -262,7 +268,7 @@ fn newest_usable(
                 let usable = next_index(found.meta.last_log_id) >= next_index(purged);
                 return Ok(usable.then_some(found));
             }
-            Err(error) if error.is_of_newer() => {
+            Err(error) if error.is_from_newer_version() => {
                 tracing::warn!(
                     file = %file.display(),
                     "moved a snapshot of a newer version of this program to the quarantine: {error}"
@@ -283,8 +289,8 @@ fn newest_usable(
     Ok(None)
 }
 
-/// Complete files, the newest first.
-fn newest_first(path: &Path) -> Result<Vec<PathBuf>, DirError> {
+/// Lists the complete Raft snapshots, newest first.
+fn list_newest_first(path: &Path) -> Result<Vec<PathBuf>, DirError> {
     let mut files = all_files(path)?;
     files.retain(|file| is_complete(file));
     files.sort_by(|first, second| second.cmp(first));
@@ -311,7 +317,8 @@ fn all_files(path: &Path) -> Result<Vec<PathBuf>, DirError> {
 
 fn remove(file: &Path) -> Result<(), DirError> {
     match std::fs::remove_file(file) {
-        // A renewal of the database and a new snapshot may remove the same one, and a failure would end the node.
+        // Ignore a missing file, because an error would stop the node. A database rewrite and a new snapshot may both
+        // try to remove it.
         Err(source) if source.kind() != io::ErrorKind::NotFound => Err(DirError::Io {
             action: "remove",
             path: file.to_owned(),
@@ -321,10 +328,10 @@ fn remove(file: &Path) -> Result<(), DirError> {
     }
 }
 
-fn check_file(path: &Path) -> Result<Current, DbError> {
+fn check_file(path: &Path) -> Result<StoredSnapshot, DbError> {
     let file = SnapshotFile::open(path.to_owned()).map_err(DbError::io("open a snapshot"))?;
-    let meta = file.check()?;
-    Ok(Current { meta, file })
+    let meta = file.check_digests()?;
+    Ok(StoredSnapshot { meta, file })
 }
 
 #[cfg(test)]
@@ -332,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_somebody_else_has_removed_is_removed() {
+    fn removing_a_missing_snapshot_succeeds() {
         let folder = tempfile::tempdir().expect("folder");
         let file = folder.path().join("1-1-1.snap");
         std::fs::write(&file, "old").expect("written");

@@ -1,9 +1,8 @@
-//! The Raft log and the vote, as Raft uses them. How they are stored is `storage::log_table`.
+//! Implements openraft's storage of the log and the vote. `storage::log_table` defines the format.
 //!
-//! All changes go through the disk thread in their order, see `storage::disk`. An entry or a vote is
-//! acknowledged after the fsync that follows it. There is never a hole: entries are appended by one
-//! batch, removed from the end newest first, and from the start oldest first, after the position up
-//! to which they are void has been written.
+//! The disk thread (`storage::disk`) makes all changes in order. An entry or a vote is acknowledged only after an
+//! fsync. The log never has a gap: appending is one atomic batch, truncating removes the newest entries first, and
+//! purging writes the purged position and then removes the oldest entries first.
 
 use std::fmt::Debug;
 use std::io;
@@ -14,18 +13,17 @@ use std::time::{Duration, Instant};
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
-use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use super::clean_mark::CleanMark;
+use super::clean_mark::DiskCleanupTracker;
 use super::db::Tables;
 use super::disk::Disk;
-use super::error::{DbError, Subject};
-use super::history::{LogHistory, mark_of};
+use super::error::{DbError, RaftOperation};
+use super::history::{LogHistory, fingerprint_of};
 use super::hooks::Step;
 use super::log_table::{
-    Heads, LEADERS, PURGED, VOTE, check_continues, encode, encode_entry, next_index, parse_entry,
-    parse_index, put, remove_newest, remove_oldest,
+    LEADERS, LogPositions, PURGED, VOTE, check_consecutive, encode, encode_entry, next_index,
+    parse_entry, parse_index, put, remove_newest, remove_oldest,
 };
 use super::recent_entries::RecentEntries;
 use super::state_store::AppliedWatch;
@@ -33,36 +31,46 @@ use super::state_writer::StateWriter;
 use super::table::Batch;
 use super::traced::TracedProposals;
 use super::types::{Entry, LogId, NodeId, StorageError, TypeConfig, Vote};
-use super::witness::Witness;
-use crate::base::limits::{LOG_FREE_BATCH, LOG_FREE_PAUSE, LOG_READ_BYTES};
+use super::witness::WitnessFile;
+use crate::base::task;
 use crate::crypto::at_rest::Epoch;
-use crate::machine::Requirement;
+use crate::machine::MinimumRelease;
 
-/// What is done with the time that a vote took to become durable, before Raft goes on. Set once.
-pub type AfterVote = Arc<OnceLock<Box<dyn Fn(Duration) + Send + Sync>>>;
+/// Approximate size limit of one log read for replication.
+const LOG_READ_BYTES: usize = 1 << 20;
 
-/// The log. There is one, which Raft owns.
+/// Number of purged log entries that one disk job deletes. That takes about a millisecond, so other writes barely wait.
+const LOG_FREE_BATCH: usize = 16;
+
+/// Pause between two batches that delete purged log entries.
+const LOG_FREE_PAUSE: Duration = Duration::from_millis(5);
+
+/// Optional callback that runs after a vote is synced to disk, before Raft continues. It receives the duration of the
+/// write.
+pub type AfterVoteHook = Arc<OnceLock<Box<dyn Fn(Duration) + Send + Sync>>>;
+
+/// The Raft log. There is one instance, which openraft owns.
 pub struct LogStore {
     node_id: NodeId,
     disk: Disk,
-    witness: Arc<Witness>,
-    heads: Heads,
+    witness: Arc<WitnessFile>,
+    heads: LogPositions,
     recent: RecentEntries,
     applied: AppliedWatch,
     state: StateWriter,
-    /// Whether Raft's own rules are checked.
+    /// Whether to check that changes obey the invariants of Raft.
     strict: bool,
-    /// The index after [`Heads::purged`], shared with the readers.
+    /// First log index that has not been purged (see [`LogPositions::purged`]). Shared with the readers.
     first: Arc<AtomicU64>,
-    /// Frees the space of void entries.
+    /// Task that deletes purged entries.
     removal: Option<JoinHandle<()>>,
     traced: TracedProposals,
-    after_vote: AfterVote,
+    after_vote: AfterVoteHook,
     history: LogHistory,
-    clean: CleanMark,
+    clean: DiskCleanupTracker,
 }
 
-/// Reads the log beside its owner.
+/// Reads the Raft log concurrently with its writer.
 #[derive(Clone)]
 pub struct LogReader {
     disk: Disk,
@@ -74,11 +82,11 @@ impl LogStore {
     pub(super) fn new(
         node_id: NodeId,
         disk: Disk,
-        witness: Witness,
-        (heads, history): (Heads, LogHistory),
+        witness: WitnessFile,
+        (heads, history): (LogPositions, LogHistory),
         (applied, state): (AppliedWatch, StateWriter),
         traced: TracedProposals,
-        clean: CleanMark,
+        clean: DiskCleanupTracker,
     ) -> Self {
         Self {
             node_id,
@@ -92,25 +100,25 @@ impl LogStore {
             first: Arc::new(AtomicU64::new(next_index(heads.purged))),
             removal: None,
             traced,
-            after_vote: AfterVote::default(),
+            after_vote: AfterVoteHook::default(),
             history,
             clean,
         }
     }
 
-    /// Whether this node led when it ended, as far as it knows.
-    pub fn has_led(&self) -> bool {
+    /// Returns whether the stored vote names this node as the elected leader.
+    pub fn was_leader(&self) -> bool {
         let led = |vote: &Vote| vote.committed && vote.leader_id.node_id == self.node_id;
         self.heads.vote.as_ref().is_some_and(led)
     }
 
-    /// Where to set what is done after each vote.
-    pub fn after_vote(&self) -> AfterVote {
+    /// Returns a handle for setting the callback that runs after each vote is stored.
+    pub fn after_vote(&self) -> AfterVoteHook {
         Arc::clone(&self.after_vote)
     }
 
-    /// For openraft's test suite, which does what Raft never does: it removes entries that no state
-    /// has applied, and appends some before others.
+    /// Disables the invariant checks for openraft's test suite, which purges unapplied entries and appends out of
+    /// order. Raft itself never does that.
     #[cfg(test)]
     pub(super) fn lenient(self) -> Self {
         Self {
@@ -127,17 +135,18 @@ impl LogStore {
         }
     }
 
-    /// What is done when a write of `heads` has become durable.
-    fn promised(
+    /// Returns a callback that updates the witness file once the database write is durable. The witness file is used to
+    /// detect data loss at startup.
+    fn witness_update_callback(
         &self,
-        heads: Heads,
+        heads: LogPositions,
         step: Step,
     ) -> impl FnOnce(Result<(), DbError>) -> Result<(), DbError> + Send + 'static {
         let (disk, witness) = (self.disk.clone(), Arc::clone(&self.witness));
         move |outcome| {
             outcome?;
             disk.reached(step);
-            let raised = witness.raise(&heads.promise());
+            let raised = witness.advance(&heads.witness_record());
             raised.inspect_err(|error| disk.fail(error))
         }
     }
@@ -153,19 +162,19 @@ impl LogStore {
         };
         self.disk.ensure_healthy()?;
         if self.strict {
-            check_continues(self.heads.last, &entries)?;
+            check_consecutive(self.heads.last, &entries)?;
         }
         let required = entries.iter().filter_map(requirement_of);
         if let Some(required) = required.max_by_key(|required| required.level) {
-            self.disk.require(required).await?;
+            self.disk.raise_level(required).await?;
         }
-        let heads = Heads {
+        let heads = LogPositions {
             last: self.heads.last.max(Some(last.log_id)),
             ..self.heads
         };
         let marks: Vec<_> = entries
             .iter()
-            .map(|entry| (entry.log_id, mark_of(entry)))
+            .map(|entry| (entry.log_id, fingerprint_of(entry)))
             .collect();
         let mut encoded = Vec::with_capacity(entries.len());
         let mut sizes = Vec::with_capacity(entries.len());
@@ -176,13 +185,13 @@ impl LogStore {
         }
         let oldest = entries.iter().filter_map(oldest_epoch).min();
         let clean = self.clean.clone();
-        let promised = self.promised(heads, Step::EntriesSynced);
-        let appending = self.traced.append(&entries);
+        let promised = self.witness_update_callback(heads, Step::EntriesSynced);
+        let appending = self.traced.start_append_spans(&entries);
         let disk = self.disk.clone();
         self.disk
             .write_then(
                 move |tables| {
-                    clean.logged(tables, oldest)?;
+                    clean.reset_if_older_epoch(tables, oldest)?;
                     let mut batch = Batch::default();
                     for (index, entry) in encoded {
                         batch.put(&tables.log, &index.to_be_bytes(), &entry)?;
@@ -193,19 +202,19 @@ impl LogStore {
                 },
                 move |outcome| {
                     let outcome = promised(outcome);
-                    appending.done();
+                    appending.finish();
                     callback.log_io_completed(outcome.map_err(io::Error::other));
                 },
             )
             .await?;
         self.heads = heads;
-        self.history.appended(marks);
-        self.recent.appended(entries.into_iter().zip(sizes));
+        self.history.record_appended(marks);
+        self.recent.record_appended(entries.into_iter().zip(sizes));
         Ok(())
     }
 
     async fn store_vote(&mut self, vote: Vote) -> Result<(), DbError> {
-        let heads = Heads {
+        let heads = LogPositions {
             vote: Some(vote),
             ..self.heads
         };
@@ -216,14 +225,14 @@ impl LogStore {
             disk.reached(Step::VoteWritten);
             Ok(())
         };
-        let promised = self.promised(heads, Step::VoteSynced);
-        self.history.voted(vote);
+        let promised = self.witness_update_callback(heads, Step::VoteSynced);
+        self.history.record_vote(vote);
         self.disk.write_durably_then(work, promised).await?;
         self.heads = heads;
         Ok(())
     }
 
-    /// Removes the entry `start` and all after it.
+    /// Removes the entry `start` and all later entries.
     async fn remove_from(&mut self, start: LogId) -> Result<(), DbError> {
         let Some(newest) = self.heads.last.filter(|last| last.index >= start.index) else {
             return Ok(());
@@ -243,28 +252,28 @@ impl LogStore {
             }
             _ => self.heads.purged,
         };
-        let heads = Heads { last, ..self.heads };
-        self.recent.truncated(start.index);
+        let heads = LogPositions { last, ..self.heads };
+        self.recent.truncate_from(start.index);
         let witness = Arc::clone(&self.witness);
         self.disk
             .write_durably(move |tables| {
-                witness.lower(&heads.promise())?;
+                witness.rewind(&heads.witness_record())?;
                 remove_newest(&tables.log, start.index, newest.index)
             })
             .await?;
         self.heads = heads;
-        self.history.truncated(start.index);
+        self.history.truncate_from(start.index);
         self.disk.reached(Step::Truncated);
         Ok(())
     }
 
-    /// Removes entries up to `end`, which the state covers durably by then.
+    /// Purges the entries up to `end`, after making sure that the durable state includes them.
     async fn remove_up_to(&mut self, end: LogId) -> Result<(), DbError> {
         if next_index(self.heads.purged) > end.index {
             return Ok(());
         }
-        // Raft asks for it right after it has told the state to install a snapshot, not when that
-        // is done. Entries that are removed before would be in neither after a crash.
+        // Raft requests the purge as soon as it starts installing a snapshot. Wait for the installation, or a crash
+        // could lose the entries from both the log and the state.
         if self.strict {
             self.applied.wait(end.index).await?;
         }
@@ -274,48 +283,48 @@ impl LogStore {
         let oldest = self.first.load(Ordering::Acquire);
         self.mark_purged(end).await?;
         self.disk.reached(Step::PurgeMarked);
-        // They are void. Raft waits here and sends no heartbeat: their space can be freed later, also that of those
-        // before.
+        // Delete the purged entries in the background, after those of earlier purges: Raft sends no heartbeats while it
+        // waits for this function.
         let (disk, before) = (self.disk.clone(), self.removal.take());
         let removal = async move {
             if let Some(before) = before {
-                // It is aborted with the runtime only.
+                // Ignore the error: the task is only aborted when the runtime shuts down.
                 let _ = before.await;
             }
-            remove_void(disk, oldest, end.index).await;
+            delete_purged_entries(disk, oldest, end.index).await;
         };
-        self.removal = Some(Handle::current().spawn(removal));
+        self.removal = Some(task::spawn(removal));
         Ok(())
     }
 
-    /// Waits until void entries take no space any more.
+    /// Waits until the purged entries have been deleted.
     #[cfg(test)]
-    pub(super) async fn until_removed(&mut self) {
+    pub(super) async fn wait_for_purged_deletion(&mut self) {
         if let Some(removal) = self.removal.take() {
-            // It is aborted with the runtime only.
+            // Ignore the error: the task is only aborted when the runtime shuts down.
             let _ = removal.await;
         }
     }
 
     async fn mark_purged(&mut self, end: LogId) -> Result<(), DbError> {
-        let mut heads = Heads {
+        let mut heads = LogPositions {
             purged: Some(end),
             ..self.heads
         };
         let covers_all = next_index(heads.last) <= next_index(heads.purged);
         if covers_all {
             heads.last = heads.purged;
-            // They may have been others than those in the snapshot.
-            self.history.replaced(end);
+            // The entries of the log may differ from those that the snapshot was built from.
+            self.history.reset_to_snapshot(end);
         }
         let leaders = encode("the leaders of the log", &self.history.leaders_up_to(end))?;
         let encoded = encode("the purged position", &end)?;
         let witness = Arc::clone(&self.witness);
         self.disk
             .write(move |tables| {
-                // The last entry may have been one of a later leader that never was committed.
+                // The last log ID may decrease: the last entry may have been an uncommitted one of a later leader.
                 if covers_all {
-                    witness.lower(&heads.promise())?;
+                    witness.rewind(&heads.witness_record())?;
                 }
                 let mut batch = Batch::default();
                 batch.put(&tables.meta, LEADERS, &leaders)?;
@@ -325,15 +334,15 @@ impl LogStore {
             .await?;
         self.first
             .store(next_index(heads.purged), Ordering::Release);
-        self.history.committed(heads.purged);
+        self.history.record_committed(heads.purged);
         self.heads = heads;
         Ok(())
     }
 }
 
-/// Removes the entries from `oldest` to `end`, some at a time, so that others get to the disk between.
-/// If it fails, the disk thread has told, and the next start finishes it.
-async fn remove_void(disk: Disk, oldest: u64, end: u64) {
+/// Deletes the purged entries from `oldest` to `end` in small batches, so that other writes aren't delayed. On failure,
+/// the disk thread logs the error, and the next start deletes the rest.
+async fn delete_purged_entries(disk: Disk, oldest: u64, end: u64) {
     let batch = u64::try_from(LOG_FREE_BATCH).unwrap_or(u64::MAX);
     for _ in 0..=end.saturating_sub(oldest) / batch {
         let hooks = disk.clone();
@@ -352,7 +361,7 @@ async fn remove_void(disk: Disk, oldest: u64, end: u64) {
 }
 
 impl LogReader {
-    /// Entries from `start` until before `end`, at most as many as exceed `bytes_max`.
+    /// Reads the entries in `start..end`. Stops after the entry that exceeds `bytes_max`.
     async fn entries(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, DbError> {
         let start = start.max(self.first.load(Ordering::Acquire));
         if start >= end {
@@ -391,7 +400,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
     ) -> Result<Vec<Entry>, StorageError> {
         let (start, end) = bounds(&range);
         let entries = self.entries(start, end, usize::MAX).await;
-        entries.map_err(Subject::ReadLog.failed())
+        entries.map_err(RaftOperation::ReadLog.error_mapper())
     }
 
     async fn limited_get_log_entries(
@@ -400,7 +409,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         end: u64,
     ) -> Result<Vec<Entry>, StorageError> {
         let entries = self.entries(start, end, LOG_READ_BYTES).await;
-        entries.map_err(Subject::ReadLog.failed())
+        entries.map_err(RaftOperation::ReadLog.error_mapper())
     }
 }
 
@@ -441,26 +450,33 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if let Some(after_vote) = self.after_vote.get() {
             after_vote(started.elapsed());
         }
-        stored.map_err(Subject::WriteVote.failed())
+        stored.map_err(RaftOperation::WriteVote.error_mapper())
     }
 
-    /// openraft asks once, when it starts, and would go on to lead if this node did before. But its disk may
-    /// be an older copy of itself, with which it would give out the same positions again: only an election tells.
+    /// Returns the vote, marked as uncommitted if this node was the leader. Otherwise openraft would resume leading at
+    /// startup without an election, and would reuse log IDs if the disk is an older copy of itself.
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let mut vote = self.heads.vote;
-        if let Some(vote) = vote.as_mut().filter(|_| self.has_led()) {
+        if let Some(vote) = vote.as_mut().filter(|_| self.was_leader()) {
             vote.committed = false;
         }
         Ok(vote)
     }
 
-    /// The witness has it if this process is killed, and after a loss of power the stored state says enough.
+    /// Writes the committed log ID to the witness file, without an fsync. The write survives a killed process. After a
+    /// power loss, the last applied log ID is sufficient.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        let note = || committed.map_or(Ok(()), |committed| self.witness.commit(&committed));
-        let noted = self.disk.guard("note what is committed", note);
-        noted.map_err(Subject::WriteLog.failed())?;
+        let note = || {
+            committed.map_or(Ok(()), |committed| {
+                self.witness.record_committed(&committed)
+            })
+        };
+        let noted = self
+            .disk
+            .run_or_fail_storage("note what is committed", note);
+        noted.map_err(RaftOperation::WriteLog.error_mapper())?;
         self.heads.committed = committed;
-        self.history.committed(committed);
+        self.history.record_committed(committed);
         Ok(())
     }
 
@@ -479,29 +495,29 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries = entries.into_iter().collect();
         let appended = self.append_entries(entries, callback).await;
-        appended.map_err(Subject::WriteLog.failed())
+        appended.map_err(RaftOperation::WriteLog.error_mapper())
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let removed = self.remove_from(log_id).await;
-        removed.map_err(Subject::WriteLog.failed())
+        removed.map_err(RaftOperation::WriteLog.error_mapper())
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let removed = self.remove_up_to(log_id).await;
-        removed.map_err(Subject::WriteLog.failed())
+        removed.map_err(RaftOperation::WriteLog.error_mapper())
     }
 }
 
-/// What a program must be to read an entry, if not any can.
-fn requirement_of(entry: &Entry) -> Option<Requirement> {
+/// Returns the feature level and release needed to read `entry`, or `None` if every release can read it.
+fn requirement_of(entry: &Entry) -> Option<MinimumRelease> {
     match &entry.payload {
         EntryPayload::Normal(command) => command.requirement(),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,
     }
 }
 
-/// The oldest root key that something in an entry is sealed under.
+/// Returns the oldest root key epoch among the encrypted records in `entry`, or `None` if it has none.
 pub(super) fn oldest_epoch(entry: &Entry) -> Option<Epoch> {
     match &entry.payload {
         EntryPayload::Normal(command) => command.oldest_epoch(),

@@ -1,9 +1,11 @@
-//! The tables of the log: how entries and positions are stored, and what is checked when they are
-//! read for the first time.
+//! Storage format of the Raft log and its metadata, and the consistency checks at startup.
 //!
-//! Table `log`: index (8, big endian) → entry. Table `meta`: `vote`, `purged`, `leaders` (those of the log up to
-//! `purged`; missing if an older version has written it), `committed` (written by older versions only: the witness has
-//! it), each in the encoding of `machine::codec`.
+//! Table `log`: index (8 bytes, big endian) → entry. Table `meta`, each value encoded with `machine::codec`:
+//!
+//! * `vote`
+//! * `purged`
+//! * `leaders`: the leader history up to `purged`; missing if an older version wrote the table
+//! * `committed`: written only by older versions; the witness file holds this log ID
 
 use openraft::EntryPayload;
 use serde::Serialize;
@@ -11,55 +13,58 @@ use serde::de::DeserializeOwned;
 
 use super::db::Tables;
 use super::error::DbError;
-use super::history::{LogHistory, mark_of};
-use super::leaders::Leaders;
+use super::history::{LogHistory, fingerprint_of};
+use super::leaders::LeaderHistory;
 use super::table::{Batch, Table};
 use super::types::{Entry, LogId, Vote};
-use super::witness::{Promise, Witness};
-use crate::base::limits::LOG_REMOVE_BATCH;
-use crate::machine::Logged;
+use super::witness::{WitnessFile, WitnessRecord};
+use crate::machine::LoggedCommand;
 use crate::machine::codec::{self, CodecError};
 
-/// The version of an entry whose command has a level, and says so itself.
-const WITH_LEVEL: u8 = 2;
+/// Maximum number of log entries that one batch removes.
+const LOG_REMOVE_BATCH: usize = 256;
+
+/// Encoding version for log entries that need a feature level above 0. The exact level is stored in the entry's
+/// command.
+const ENCODING_WITH_LEVEL: u8 = 2;
 
 pub(super) const VOTE: &[u8] = b"vote";
 pub(super) const COMMITTED: &[u8] = b"committed";
 pub(super) const PURGED: &[u8] = b"purged";
 pub(super) const LEADERS: &[u8] = b"leaders";
 
-/// The positions of the log.
+/// The vote, and the log IDs that mark the Raft log's progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Heads {
+pub(super) struct LogPositions {
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
     pub(super) purged: Option<LogId>,
-    /// The last entry, or [`Self::purged`] if there is none.
+    /// The last entry, or [`Self::purged`] if the log is empty.
     pub(super) last: Option<LogId>,
 }
 
-impl Heads {
-    /// What a node remembers that has these.
-    pub(super) fn promise(&self) -> Promise {
-        Promise {
+impl LogPositions {
+    /// Returns the vote and the last log ID, which the node must never lose.
+    pub(super) fn witness_record(&self) -> WitnessRecord {
+        WitnessRecord {
             vote: self.vote,
             last: self.last,
         }
     }
 }
 
-/// Reads the positions and checks them against each other, every entry, and the promise that
-/// `witness` has seen. `applied` is the position of the state. `history` learns what is there.
+/// Loads the vote and the log metadata, and fills `history` with the entries. Checks that the metadata, the entries and
+/// the witness file are consistent. `applied` is the last log ID in the stored state.
 pub(super) fn load(
     tables: &Tables,
     applied: Option<LogId>,
-    witness: &Witness,
+    witness: &WitnessFile,
     history: &LogHistory,
-) -> Result<Heads, DbError> {
+) -> Result<LogPositions, DbError> {
     let vote = get(&tables.meta, VOTE, "the vote")?;
     let newest = newest_entry(&tables.log)?;
     let mut purged: Option<LogId> = get(&tables.meta, PURGED, "the purged position")?;
-    witness.check(&Promise {
+    witness.check(&WitnessRecord {
         vote,
         last: newest.max(purged).max(applied),
     })?;
@@ -69,9 +74,9 @@ pub(super) fn load(
             purged.unwrap_or_default()
         )));
     }
-    // A crash came after a snapshot was installed, and before the log it replaces was removed.
+    // The node crashed after installing a Raft snapshot, but before purging the log that it replaces.
     if next_index(applied) > next_index(newest).max(next_index(purged)) {
-        witness.lower(&Promise {
+        witness.rewind(&WitnessRecord {
             vote,
             last: applied,
         })?;
@@ -81,26 +86,26 @@ pub(super) fn load(
     }
     finish_purge(&tables.log, purged)?;
     if let Some(purged) = purged {
-        let leaders: Option<Leaders> = get(&tables.meta, LEADERS, "the leaders of the log")?;
-        history.begins_after(leaders.unwrap_or_default().up_to(purged));
+        let leaders: Option<LeaderHistory> = get(&tables.meta, LEADERS, "the leaders of the log")?;
+        history.set_purged_leaders(leaders.unwrap_or_default().up_to(purged));
     }
     let mut last = purged;
     for stored in tables.log.scan_all() {
         let (key, value) = stored?;
         let entry = parse_entry(&key, &value)?;
-        let (entry, mark) = (entry.log_id, mark_of(&entry));
+        let (entry, mark) = (entry.log_id, fingerprint_of(&entry));
         if !follows(last, entry) || (last.is_none() && entry.index > 0) {
-            return Err(DbError::Damaged(hole(last, entry)));
+            return Err(DbError::Damaged(describe_gap(last, entry)));
         }
         if applied.is_some_and(|applied| applied.index == entry.index && applied != entry) {
             return Err(DbError::Damaged(format!(
                 "the applied state has another entry in place of {entry}"
             )));
         }
-        history.appended([(entry, mark)]);
+        history.record_appended([(entry, mark)]);
         last = Some(entry);
     }
-    // In a damaged file the engine may find the end of a table, and not what leads to it.
+    // In a corrupted file, sled may find the last entry of a table although a scan doesn't reach it.
     if next_index(last) < next_index(newest) {
         return Err(DbError::Damaged(format!(
             "log entries up to {} are missing, after {}",
@@ -116,20 +121,20 @@ pub(super) fn load(
             committed.unwrap_or_default()
         )));
     }
-    // It knows more, but perhaps of entries that a loss of power took.
+    // The witness file may have a later committed log ID. Use it only if that entry wasn't lost in a power failure.
     let seen = witness.committed().filter(|seen| {
         let seen = Some(*seen);
         let is_here = next_index(seen) <= next_index(applied)
-            || seen.is_some_and(|seen| !history.marks_up_to(seen).is_empty());
+            || seen.is_some_and(|seen| !history.fingerprints_up_to(seen).is_empty());
         is_here && next_index(seen) > next_index(committed)
     });
     let committed = seen.or(committed);
     if let Some(vote) = vote {
-        history.voted(vote);
+        history.record_vote(vote);
     }
-    history.committed(committed);
-    history.committed(applied);
-    Ok(Heads {
+    history.record_committed(committed);
+    history.record_committed(applied);
+    Ok(LogPositions {
         vote,
         committed,
         purged,
@@ -145,7 +150,7 @@ fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
     Ok(Some(parse_entry(&key, &value)?.log_id))
 }
 
-/// Finishes a removal that a crash interrupted.
+/// Deletes purged entries that a crash has left behind.
 fn finish_purge(log: &Table, purged: Option<LogId>) -> Result<(), DbError> {
     if let Some(purged) = purged {
         while remove_oldest(log, purged.index, LOG_REMOVE_BATCH)? {}
@@ -153,13 +158,13 @@ fn finish_purge(log: &Table, purged: Option<LogId>) -> Result<(), DbError> {
     Ok(())
 }
 
-/// Whether `entries` follow each other, and `last`. An empty log may start anywhere.
-pub(super) fn check_continues(last: Option<LogId>, entries: &[Entry]) -> Result<(), DbError> {
+/// Checks that `entries` are consecutive and directly follow `last`. An empty log may start at any index.
+pub(super) fn check_consecutive(last: Option<LogId>, entries: &[Entry]) -> Result<(), DbError> {
     let mut last = last;
     for entry in entries {
         let next = entry.log_id;
         if !follows(last, next) {
-            return Err(DbError::Contradiction(hole(last, next)));
+            return Err(DbError::Contradiction(describe_gap(last, next)));
         }
         last = Some(next);
     }
@@ -172,12 +177,12 @@ fn follows(last: Option<LogId>, next: LogId) -> bool {
     })
 }
 
-fn hole(last: Option<LogId>, next: LogId) -> String {
+fn describe_gap(last: Option<LogId>, next: LogId) -> String {
     let last = last.map_or("the start of the log".to_owned(), |last| last.to_string());
     format!("entry {next} does not follow {last}")
 }
 
-/// Removes some entries up to `end`, the oldest first. False if there was none.
+/// Removes up to `at_most` of the oldest entries, but none after `end`. Returns whether it removed any.
 pub(super) fn remove_oldest(log: &Table, end: u64, at_most: usize) -> Result<bool, DbError> {
     let mut batch = Batch::default();
     let mut any = false;
@@ -217,23 +222,24 @@ pub(super) fn parse_index(key: &[u8]) -> Result<u64, DbError> {
     index.map_err(|_| DbError::Damaged("an entry of the log has no index".to_owned()))
 }
 
-/// An entry as it is stored. Releases without feature levels read all but those with a command of a higher level.
+/// Encodes a log entry for the database. Entries that only need feature level 0 stay readable by releases that predate
+/// feature levels.
 pub(super) fn encode_entry(entry: &Entry) -> Result<Vec<u8>, DbError> {
     let encoded = match &entry.payload {
         EntryPayload::Normal(command) if command.level() > 0 => command
             .encode()
-            .and_then(|command| codec::encode_as(WITH_LEVEL, &(entry.log_id, command))),
+            .and_then(|command| codec::encode_as(ENCODING_WITH_LEVEL, &(entry.log_id, command))),
         _ => codec::encode(entry),
     };
     encoded.map_err(DbError::codec("a log entry"))
 }
 
 fn decode_entry(value: &[u8]) -> Result<Entry, CodecError> {
-    if codec::version(value)? != WITH_LEVEL {
+    if codec::version(value)? != ENCODING_WITH_LEVEL {
         return codec::decode(value);
     }
-    let (log_id, command): (LogId, Vec<u8>) = codec::decode_as(WITH_LEVEL, value)?;
-    let payload = EntryPayload::Normal(Logged::decode(&command)?);
+    let (log_id, command): (LogId, Vec<u8>) = codec::decode_as(ENCODING_WITH_LEVEL, value)?;
+    let payload = EntryPayload::Normal(LoggedCommand::decode(&command)?);
     Ok(Entry { log_id, payload })
 }
 

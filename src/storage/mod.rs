@@ -1,28 +1,28 @@
-//! What a cluster node keeps on disk: the Raft log, the vote, the applied state, snapshots.
+//! Persistent storage of a cluster node: the Raft log, the vote, the applied state and Raft snapshots.
 //!
-//! What is acknowledged survives a kill and a loss of power: it is acknowledged after an fsync of
-//! our own. Where the disk lies, fails, or lost something, the node stops or does not start, and
-//! says what the operator must do; it never goes on with less than it promised. The other members
-//! are the repair tool.
+//! A write is acknowledged only after an explicit fsync, so it survives a killed process and a power loss. If the disk
+//! fails or has lost data, the node stops or refuses to start, and tells the operator what to do. It never continues
+//! without data that it has acknowledged. Such a node is repaired from the other members.
 //!
-//! [`Storage::open`] gives the two halves that Raft owns and a [`StorageHandle`] for all others.
+//! [`Storage::open`] returns the log store and the state store, which Raft owns, and a [`StorageHandle`] for the rest
+//! of the server.
 
 mod applied;
+mod change_recorder;
+mod checksum;
 mod clean_mark;
 mod db;
 mod dir;
 mod disk;
 mod error;
-mod figures;
+#[cfg(test)]
+pub(crate) mod fake_voter;
 mod history;
 mod hooks;
 mod image_store;
-mod later_changes;
 mod leaders;
 mod log_store;
 mod log_table;
-#[cfg(test)]
-pub(crate) mod other_voter;
 mod packed_records;
 mod recent_entries;
 mod renewal;
@@ -31,8 +31,8 @@ mod space;
 mod state_store;
 mod state_table;
 mod state_writer;
+mod stats;
 mod table;
-mod tally;
 mod traced;
 mod types;
 mod witness;
@@ -49,93 +49,96 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::base::free_room::free_bytes;
-use crate::base::snapshot::Published;
-use crate::machine::{Requirement, State};
-use crate::telemetry::metrics::StorageFigures;
-pub use applied::Applied;
-use clean_mark::CleanMark;
-pub use clean_mark::OldRecords;
+use crate::base::free_space::free_bytes;
+use crate::base::published::Published;
+use crate::machine::{MinimumRelease, State};
+use crate::telemetry::metrics::StorageStats;
+pub use applied::AppliedState;
+use clean_mark::DiskCleanupTracker;
+pub use clean_mark::OldRecordLocation;
 use db::DurableDb;
 pub use dir::{DataDir, DirError, replace_file};
 use disk::Disk;
-use error::caught;
+use error::catch_panic;
 pub use error::{DbError, OpenError};
-pub use figures::Figures;
-pub use history::{Contradiction, LogHistory, Mark};
-pub use hooks::{DiskFile, DiskHooks, RealDisk, Step};
-use image_store::ImageStore;
-pub use leaders::Leaders;
-pub use log_store::{AfterVote, LogReader, LogStore};
+pub use history::{Contradiction, EntryFingerprint, LogHistory};
+pub use hooks::{DiskFile, DiskHooks, NoopDiskHooks, Step};
+use image_store::RaftSnapshotStore;
+pub use leaders::LeaderHistory;
+pub use log_store::{AfterVoteHook, LogReader, LogStore};
 pub use renewal::{Renewal, RenewalError};
 pub use snapshot_file::SnapshotFile;
 use state_store::AppliedWatch;
 pub use state_store::{SnapshotBuilder, StateStore};
 use state_writer::StateWriter;
+pub use stats::DiskStats;
 pub use traced::TracedProposals;
 pub use types::{
     Entry, LogId, Member, NodeId, Snapshot, SnapshotMeta, StorageError, StoredMembership,
     TypeConfig, Vote,
 };
-use witness::Witness;
-pub use working_copy::WorkingCopy;
+use witness::WitnessFile;
+pub use working_copy::DataDirCopy;
 
-/// What is done when a node starts.
-const READ: &str = "read the stored data";
+/// Describes the failed operation in error messages about reading the data at startup.
+const READ_ACTION: &str = "read the stored data";
 
-/// An open data directory, taken apart for its users.
+/// An open data directory, split into the parts that Raft and the server use.
 pub struct Storage {
-    /// For Raft.
+    /// Log and vote, for Raft.
     pub log: LogStore,
-    /// For Raft.
+    /// State machine, for Raft.
     pub state: StateStore,
-    /// For everybody else.
+    /// Handle for the rest of the server.
     pub handle: StorageHandle,
 }
 
 impl Storage {
-    /// Opens the data directory at `path`, or creates it, and checks all that is in it. Blocks, for
-    /// as long as it takes to read everything; needs no runtime.
+    /// Opens or creates the data directory at `path` and verifies its content. Blocks until everything has been read.
+    /// Needs no Tokio runtime.
     ///
     /// # Errors
     ///
-    /// [`OpenError`], whose text tells the operator what to do.
+    /// [`OpenError`] if the directory can't be used. The message tells the operator what to do.
     pub fn open(path: &Path, hooks: Arc<dyn DiskHooks>) -> Result<Self, OpenError> {
         let dir = DataDir::open(path)?;
-        let has_other = working_copy::has_other_database(&dir);
+        let has_other = working_copy::has_renewal_database(&dir);
         if has_other {
             tracing::warn!(
-                other = %path.join(working_copy::COPY).display(),
+                other = %path.join(working_copy::COPY_DIR).display(),
                 "a renewal of the database was interrupted: the other one is removed as soon as this one has been read"
             );
         } else if let Err(error) = working_copy::remove_leftover(&dir) {
-            // Root may have made it, so that this user cannot remove it.
+            // Only warn: the leftover files may be owned by root, in which case this process can't remove them.
             tracing::warn!("{error}; delete this leftover of a recovery to free disk space");
         }
         let node_id = dir.node_id();
-        let witness = Witness::open(&dir.witness())?;
+        let witness = WitnessFile::open(&dir.witness())?;
         let db = DurableDb::open(dir)?;
-        let refused = |error: DbError| OpenError::of_content(path, &error);
+        let refused = |error: DbError| OpenError::from_read_error(path, &error);
         let history = LogHistory::default();
-        let read = caught(READ, || {
+        let read = catch_panic(READ_ACTION, || {
             let stored = state_table::read(db.tables())?;
             let applied = stored.last_applied();
             let heads = log_table::load(db.tables(), applied, &witness, &history)?;
             Ok((stored, heads))
         });
         let (stored, heads) = read.map_err(refused)?;
-        // The engine keeps every page that it has read, whatever it is told about its cache.
+        // Reopen to free memory: sled keeps every page that it has read, regardless of its cache size.
         let db = db.reopen()?;
-        let loaded = caught(READ, || stored.load_up_to(heads.committed, db.tables()));
+        let loaded = catch_panic(READ_ACTION, || {
+            stored.load_up_to(heads.committed, db.tables())
+        });
         let loaded = loaded.map_err(refused)?;
         if has_other {
-            // Not before that in force has proven to be whole, and its name is durable.
+            // An interrupted database rewrite may have left a copy behind. It is safe to remove now that the current
+            // database is verified and durable.
             working_copy::remove_leftover(db.dir())?;
         }
         let applied = loaded.applied.last_applied;
-        let images = ImageStore::open(db.dir(), Arc::clone(&hooks), applied, heads.purged)?;
+        let images = RaftSnapshotStore::open(db.dir(), Arc::clone(&hooks), applied, heads.purged)?;
         let images = Arc::new(images);
-        let clean = CleanMark::read(db.tables(), path).map_err(refused)?;
+        let clean = DiskCleanupTracker::read(db.tables(), path).map_err(refused)?;
         let disk = Disk::start(db, hooks).map_err(|error| OpenError::Io {
             path: path.display().to_string(),
             reason: error.to_string(),
@@ -155,8 +158,9 @@ impl Storage {
             clean: clean.clone(),
             writer: state.writer(),
         };
-        // Before the first question whether there is room. If it fails there will be others.
-        let _ = handle.look_for_room();
+        // Measure the free space before the first write needs the value. Ignore the error: the measurement is repeated
+        // later.
+        let _ = handle.measure_free_space();
         let log = LogStore::new(
             node_id,
             disk,
@@ -170,115 +174,116 @@ impl Storage {
     }
 }
 
-/// What others may see and do of a node's storage. Clones are the same storage.
+/// Access to a node's storage from outside Raft. Clones share the storage.
 #[derive(Clone)]
 pub struct StorageHandle {
     node_id: NodeId,
-    applied: Published<Applied>,
+    applied: Published<AppliedState>,
     policies: watch::Receiver<u64>,
     watch: AppliedWatch,
     disk: Disk,
-    images: Arc<ImageStore>,
+    images: Arc<RaftSnapshotStore>,
     traced: TracedProposals,
     history: LogHistory,
-    clean: CleanMark,
+    clean: DiskCleanupTracker,
     writer: StateWriter,
 }
 
 impl StorageHandle {
-    /// What the log holds, to compare it with that of a leader.
+    /// Returns the summary of the log, for comparison with the leader's log.
     pub fn history(&self) -> &LogHistory {
         &self.history
     }
 
-    /// Which proposals are recorded in traces, and where.
-    pub fn traced(&self) -> &TracedProposals {
+    /// Returns the trace contexts of the proposals that are being traced.
+    pub fn traced_proposals(&self) -> &TracedProposals {
         &self.traced
     }
 
-    /// Who this node is.
+    /// Returns the ID of this node.
     pub fn node_id(&self) -> NodeId {
         self.node_id
     }
 
-    /// The applied state. It is published before Raft answers, and written later: the log has it.
-    pub fn applied(&self) -> &Published<Applied> {
+    /// Returns the applied state. Updates are visible before Raft responds, but are written to disk later. Until then,
+    /// the changes are persisted in the log.
+    pub fn applied(&self) -> &Published<AppliedState> {
         &self.applied
     }
 
-    /// Tells the revision of [`Applied::policies`] when it changed, which is published by then. Ends
-    /// when Raft is stopped.
+    /// Returns a receiver for the revision of [`AppliedState::policies`]. It is notified once the new state is visible,
+    /// and is closed when Raft stops.
     pub fn watch_policies(&self) -> watch::Receiver<u64> {
         self.policies.clone()
     }
 
-    /// Returns when [`Self::applied`] has the entry at `index`. The caller sets a deadline.
+    /// Waits until [`Self::applied`] includes the entry at `index`. The caller must set a deadline.
     ///
     /// # Errors
     ///
-    /// [`DbError::Failed`] if the storage failed, [`DbError::Closed`] if Raft was stopped: no entry
-    /// will be applied any more.
+    /// [`DbError::Failed`] if the storage failed, [`DbError::Closed`] if Raft was stopped. No further entry will be
+    /// applied in either case.
     pub async fn wait_applied(&self, index: u64) -> Result<(), DbError> {
         self.watch.wait(index).await
     }
 
-    /// What this node must be updated to before it can apply what the cluster has decided, if that is so.
-    pub fn outdated(&self) -> Option<Requirement> {
-        self.watch.halted()
+    /// Returns the release that this node needs to apply the next committed entry, or `None` if it needs no update.
+    pub fn required_update(&self) -> Option<MinimumRelease> {
+        self.watch.required_update()
     }
 
-    /// Whether there is such a thing. One lock that nobody holds for long.
+    /// Returns whether this node must be updated before it can apply further entries. Takes one briefly held lock.
     pub fn is_outdated(&self) -> bool {
         self.watch.is_halted()
     }
 
-    /// Returns when [`Self::outdated`] is no longer `None`.
+    /// Waits until [`Self::required_update`] reports that this node must be updated.
     pub async fn until_outdated(&self) {
         self.watch.until_halted().await;
     }
 
-    /// Returns with the reason as soon as the storage has failed. The node must stop then.
-    pub async fn failed(&self) -> Arc<str> {
-        let mut failed = self.disk.failed();
+    /// Waits until the storage fails, and returns the reason. The node must then stop.
+    pub async fn wait_for_failure(&self) -> Arc<str> {
+        let mut failed = self.disk.watch_failure();
         let reason = failed.wait_for(Option::is_some).await;
         let reason = reason.ok().and_then(|reason| reason.clone());
         match reason {
             Some(reason) => reason,
-            // The sender lives as long as this handle.
+            // Unreachable: the sender lives as long as this handle.
             None => std::future::pending().await,
         }
     }
 
-    /// Why the storage has failed, if it has.
+    /// Returns why the storage failed, or `None` if it is healthy.
     pub fn failure(&self) -> Option<Arc<str>> {
         self.disk.failure()
     }
 
-    /// Whether so little is free on the disk that nothing must be begun that can be refused: less
-    /// than [`DISK_FREE_BYTES_MIN`] and a second copy of the database. As [`Self::look_for_room`]
-    /// found it last.
+    /// Returns whether the disk is so full that optional writes must be rejected. The threshold is
+    /// [`DISK_FREE_BYTES_MIN`] plus space for a second copy of the database. Uses the last result of
+    /// [`Self::measure_free_space`].
     ///
     /// [`DISK_FREE_BYTES_MIN`]: crate::base::limits::DISK_FREE_BYTES_MIN
     pub fn is_nearly_full(&self) -> bool {
         self.disk.space().is_nearly_full()
     }
 
-    /// Looks how much is free. Asks the file system, and so may block for a moment.
+    /// Measures the free disk space. Queries the file system, so it may block briefly.
     ///
     /// # Errors
     ///
-    /// As [`Self::figures`].
-    pub fn look_for_room(&self) -> Result<(), DbError> {
-        let figures = self.figures()?;
-        self.disk.space().note(figures);
+    /// [`DbError`] if [`Self::read_disk_stats`] fails.
+    pub fn measure_free_space(&self) -> Result<(), DbError> {
+        let figures = self.read_disk_stats()?;
+        self.disk.space().record_measurement(figures);
         Ok(())
     }
 
-    /// Figures for metrics; those of files as [`Self::look_for_room`] saw them last. Never waits for
-    /// the disk.
-    pub fn metrics(&self) -> StorageFigures {
-        let (seen, counted) = (self.disk.space().seen(), self.disk.figures());
-        StorageFigures {
+    /// Returns the storage metrics. File sizes are from the last [`Self::measure_free_space`], so this never waits for the
+    /// disk.
+    pub fn metrics(&self) -> StorageStats {
+        let (seen, counted) = (self.disk.space().last_measurement(), self.disk.figures());
+        StorageStats {
             fsyncs: counted.sync_times().view(),
             snapshots: counted.snapshot_times().view(),
             snapshot_written: seen.snapshot_written,
@@ -289,27 +294,27 @@ impl StorageHandle {
         }
     }
 
-    /// The data directory.
+    /// Returns the path of the data directory.
     pub fn directory(&self) -> &Path {
         self.clean.directory()
     }
 
-    /// Where on the disk there may be records that are sealed under an older root key than the current one of `state`.
-    pub fn old_records(&self, state: &State) -> OldRecords {
+    /// Returns where the disk may still hold purged keys, or records encrypted with an old root key.
+    pub fn old_records(&self, state: &State) -> OldRecordLocation {
         match state.roots() {
-            [root] => self.clean.old_records(root, state.purges()),
-            // It is not known yet, or both are in use.
-            _ => OldRecords::InDatabase,
+            [root] => self.clean.old_records(root, state.purge_count()),
+            // There is no root key yet, or a rotation is in progress.
+            _ => OldRecordLocation::InDatabase,
         }
     }
 
-    /// Has [`Self::old_records`] forget files that are gone by now. Blocks.
-    pub fn look_for_old_files(&self) {
-        self.clean.look_again();
+    /// Removes deleted files from the list of leftovers that [`Self::old_records`] reports. Blocks.
+    pub fn prune_leftover_paths(&self) {
+        self.clean.prune_leftover_paths();
     }
 
-    /// A new file to receive a snapshot into, see [`SnapshotFile::append`] and
-    /// [`SnapshotFile::verify`]. It is removed when it is dropped, unless Raft installed it. Blocks.
+    /// Creates a file for receiving a Raft snapshot with [`SnapshotFile::append`] and [`SnapshotFile::verify`]. The
+    /// file is removed on drop, unless Raft has installed it. Blocks.
     ///
     /// # Errors
     ///
@@ -318,8 +323,8 @@ impl StorageHandle {
         self.images.receive()
     }
 
-    /// A new file on the disk of the data directory, for a while: readable by its owner alone, and
-    /// gone with its last handle, whatever ends the process. Blocks.
+    /// Creates a temporary file in the data directory that only its owner can read. The file disappears when its last
+    /// handle is closed, even after a crash. Blocks.
     ///
     /// # Errors
     ///
@@ -331,34 +336,34 @@ impl StorageHandle {
         })
     }
 
-    /// Figures of this moment. Asks the file system, and so may block for a moment.
+    /// Returns the current storage statistics. Queries the file system, so it may block briefly.
     ///
     /// # Errors
     ///
-    /// [`DbError::Closed`] after [`Self::close`], [`DbError::Io`] if the file system does not answer.
-    pub fn figures(&self) -> Result<Figures, DbError> {
+    /// [`DbError::Closed`] after [`Self::close`], [`DbError::Io`] if a file system query fails.
+    pub fn read_disk_stats(&self) -> Result<DiskStats, DbError> {
         self.disk.with_db("read the size of the database", |db| {
             let action = "read the size of the database";
             let free = rustix::fs::statvfs(db.dir().path());
             let free = free.map_err(|error| DbError::io(action)(error.into()))?;
-            Ok(Figures {
+            Ok(DiskStats {
                 database_bytes: db.bytes().map_err(DbError::io(action))?,
                 snapshot_bytes: self.images.bytes(),
-                snapshot_written: self.images.newest_written(),
+                snapshot_written: self.images.newest_write_time(),
                 free_bytes: self.disk.free_bytes(free_bytes(&free)),
                 ..self.disk.figures().load()
             })
         })
     }
 
-    /// Makes everything durable, closes the database and unlocks the directory, even while Raft's
-    /// halves still exist. Raft should have been stopped before.
+    /// Makes all writes durable, closes the database and unlocks the directory, even if the log store and the state
+    /// store still exist. Raft should be stopped first.
     ///
     /// # Errors
     ///
-    /// [`DbError`] if something was not made durable; nothing of that was acknowledged.
+    /// [`DbError`] if some writes could not be made durable. None of those were acknowledged.
     pub async fn close(&self) -> Result<(), DbError> {
-        // If this fails, that tells, too.
+        // Ignore the error: a failed write also makes `close` fail.
         let _ = self.writer.store().await;
         self.disk.close().await
     }

@@ -1,11 +1,10 @@
-//! Many small records in one piece of memory.
+//! Stores many small records in one buffer.
 
-/// Records, each with its id, one after the other. Unlike as many allocations, this leaves no holes
-/// behind when it is freed.
+/// Records and their IDs, concatenated in one buffer. Unlike one allocation per record, this doesn't fragment the heap.
 #[derive(Default)]
 pub(super) struct PackedRecords {
     bytes: Vec<u8>,
-    /// Where ids and values end, by turns.
+    /// End offsets in `bytes`, alternating between ID and value.
     ends: Vec<usize>,
 }
 
@@ -17,7 +16,7 @@ impl PackedRecords {
         }
     }
 
-    /// Ids and values, in the order in which they came.
+    /// Iterates over IDs and values in insertion order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut start = 0;
         self.ends.chunks_exact(2).map(move |ends| {
@@ -33,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_come_out_as_they_went_in() {
+    fn records_are_returned_in_insertion_order() {
         let records: [(&[u8], &[u8]); 4] =
             [(b"a", b"one"), (b"", b""), (b"bc", b""), (b"", b"two")];
         let mut packed = PackedRecords::default();

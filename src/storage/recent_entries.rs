@@ -1,39 +1,42 @@
-//! The newest entries of the log, in memory.
+//! In-memory cache of the newest log entries.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::types::Entry;
-use crate::base::limits::LOG_RECENT_BYTES;
 
-/// Consecutive entries up to the last one of the log. Clones are the same.
+/// Approximate cache size. A small cache is enough, because entries are replicated and applied soon after they are
+/// written.
+const LOG_RECENT_BYTES: usize = 4 << 20;
+
+/// Cache of the newest Raft log entries, without gaps. Clones share the cache.
 #[derive(Clone, Default)]
-pub(super) struct RecentEntries(Arc<Mutex<Recent>>);
+pub(super) struct RecentEntries(Arc<Mutex<EntryCache>>);
 
 #[derive(Default)]
-struct Recent {
-    entries: VecDeque<Recorded>,
+struct EntryCache {
+    entries: VecDeque<CachedEntry>,
     bytes: usize,
 }
 
 #[derive(Clone)]
-struct Recorded {
+struct CachedEntry {
     entry: Arc<Entry>,
-    /// As it is stored.
+    /// Encoded size of the entry.
     bytes: usize,
 }
 
 impl RecentEntries {
-    /// Takes entries that can be read from the log now, with their sizes there.
-    pub(super) fn appended(&self, entries: impl IntoIterator<Item = (Entry, usize)>) {
-        let mut recent = self.recent();
+    /// Adds entries that were just written to the log, each with its encoded size.
+    pub(super) fn record_appended(&self, entries: impl IntoIterator<Item = (Entry, usize)>) {
+        let mut recent = self.lock_cache();
         for (entry, bytes) in entries {
             let last = recent.entries.back();
             if last.is_some_and(|last| last.index() + 1 != entry.log_id.index) {
-                *recent = Recent::default();
+                *recent = EntryCache::default();
             }
             recent.bytes += bytes;
-            recent.entries.push_back(Recorded {
+            recent.entries.push_back(CachedEntry {
                 entry: Arc::new(entry),
                 bytes,
             });
@@ -45,9 +48,9 @@ impl RecentEntries {
         }
     }
 
-    /// Forgets the entry at `index` and all after it, which are about to be removed.
-    pub(super) fn truncated(&self, index: u64) {
-        let mut recent = self.recent();
+    /// Drops the cached entries from `index` onwards. Call this before truncating the log.
+    pub(super) fn truncate_from(&self, index: u64) {
+        let mut recent = self.lock_cache();
         while recent
             .entries
             .back()
@@ -58,9 +61,10 @@ impl RecentEntries {
         }
     }
 
-    /// Entries from `start` until before `end`, at most as many as exceed `bytes_max`. `None` if only the log knows.
+    /// Returns the entries in `start..end`, stopping after the entry that exceeds `bytes_max`. Returns `None` if
+    /// `start` is not cached.
     pub(super) fn read(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<Entry>> {
-        let recent = self.recent();
+        let recent = self.lock_cache();
         let first = recent.entries.front()?.index();
         let place = usize::try_from(start.checked_sub(first)?).ok()?;
         if place >= recent.entries.len() {
@@ -75,18 +79,18 @@ impl RecentEntries {
             bytes += recorded.bytes;
             found.push(Arc::clone(&recorded.entry));
         }
-        // The copies are made without the lock.
+        // Release the lock before copying the entries.
         drop(recent);
         Some(found.iter().map(|entry| Entry::clone(entry)).collect())
     }
 
-    fn recent(&self) -> MutexGuard<'_, Recent> {
-        // Held for a few operations in memory, which leave nothing half-changed.
+    fn lock_cache(&self) -> MutexGuard<'_, EntryCache> {
+        // Poisoning is harmless: no operation under this lock leaves a partial change.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Recorded {
+impl CachedEntry {
     fn index(&self) -> u64 {
         self.entry.log_id.index
     }
@@ -115,28 +119,28 @@ mod tests {
     fn the_newest_entries_are_read_as_from_the_log() {
         let recent = RecentEntries::default();
         assert_eq!(read(&recent, 0, 9, usize::MAX), None);
-        recent.appended((5..10).map(|index| (entry(index), 10)));
+        recent.record_appended((5..10).map(|index| (entry(index), 10)));
         assert_eq!(read(&recent, 4, 9, usize::MAX), None);
         assert_eq!(read(&recent, 5, 7, usize::MAX), Some(vec![5, 6]));
         assert_eq!(read(&recent, 8, 20, usize::MAX), Some(vec![8, 9]));
-        // One more than fits, so that it is never none.
+        // The entry that exceeds the limit is included, so the result is never empty.
         assert_eq!(read(&recent, 5, 20, 0), Some(vec![5]));
         assert_eq!(read(&recent, 5, 20, 15), Some(vec![5, 6]));
         assert_eq!(read(&recent, 10, 20, usize::MAX), None);
-        recent.truncated(7);
+        recent.truncate_from(7);
         assert_eq!(read(&recent, 5, 20, usize::MAX), Some(vec![5, 6]));
-        recent.appended([(entry(7), 10)]);
+        recent.record_appended([(entry(7), 10)]);
         assert_eq!(read(&recent, 6, 20, usize::MAX), Some(vec![6, 7]));
     }
 
     #[test]
-    fn after_a_gap_and_beyond_the_limit_the_older_ones_are_forgotten() {
+    fn older_entries_are_dropped_after_a_gap_or_beyond_the_size_limit() {
         let recent = RecentEntries::default();
-        recent.appended([(entry(1), 10), (entry(2), 10)]);
-        recent.appended([(entry(9), 10)]);
+        recent.record_appended([(entry(1), 10), (entry(2), 10)]);
+        recent.record_appended([(entry(9), 10)]);
         assert_eq!(read(&recent, 2, 20, usize::MAX), None);
         assert_eq!(read(&recent, 9, 20, usize::MAX), Some(vec![9]));
-        recent.appended([(entry(10), LOG_RECENT_BYTES - 5)]);
+        recent.record_appended([(entry(10), LOG_RECENT_BYTES - 5)]);
         assert_eq!(read(&recent, 9, 20, usize::MAX), None);
         assert_eq!(read(&recent, 10, 20, usize::MAX), Some(vec![10]));
     }

@@ -1,115 +1,130 @@
-//! Replaces the database of a running node by a new one with the same content. The engine writes what changes to
-//! another place of its file, and leaves the old bytes there until it needs the room: only a new file is free of them.
+//! Renewal: replaces the database of a running node with a new one that has the same content. sled writes changes to a
+//! new place in its file and keeps the old bytes until it needs the space, so only a new file is free of old data.
 //!
-//! 1. [`StorageHandle::begin_renewal`] writes the state into a new database in `<dir>/recovery`, from memory, while the
-//!    node works. What changes meanwhile is noted, and follows.
-//! 2. Raft removes the log that is in the state, and makes a snapshot.
-//! 3. [`Renewal::finish`] writes what is left, closes both databases and exchanges their directories, while nobody
-//!    else uses them. That is little by then.
+//! 1. [`StorageHandle::begin_renewal`] writes the state from memory into a new database in `<dir>/recovery`, while the
+//!    node keeps working. Concurrent changes are recorded and copied later.
+//! 2. Raft builds a snapshot and purges the applied part of the log.
+//! 3. [`Renewal::finish`] takes exclusive access, copies the small remainder, closes both databases and swaps their
+//!    directories.
 //! 4. The old database is removed.
 //!
-//! An end before the exchange leaves the old database, and an end after it the new one, which has all that was ever
-//! acknowledged. The next start removes the other, once it has read the one in force.
+//! A crash before the swap leaves the old database in place. A crash after it leaves the new one, which has every
+//! acknowledged write. The next start removes the other database after reading the current one.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use super::StorageHandle;
-use super::applied::Applied;
-use super::clean_mark::{Mark, write as write_mark};
-use super::db::{DurableDb, Replacement, Tables};
+use super::applied::AppliedState;
+use super::change_recorder::{ChangeSubscription, Changes};
+use super::checksum::StateChecksum;
+use super::clean_mark::{LastCleanupRecord, write as write_mark};
+use super::db::{DurableDb, ReplacementDb, Tables};
 use super::dir::{DataDir, QUARANTINE, sync_directory};
-use super::disk::{apart, blocking};
-use super::error::{DbError, caught};
+use super::disk::{blocking, run_on_own_thread};
+use super::error::{DbError, catch_panic};
 use super::hooks::Step;
-use super::later_changes::{Changes, Follower};
 use super::log_store::oldest_epoch;
 use super::log_table::{PURGED, get, next_index, parse_entry};
 use super::state_table::{change_record, position, put_position};
-use super::state_writer::Stored;
+use super::state_writer::LastWrittenStateInfo;
 use super::table::{Batch, Table};
-use super::tally::Tally;
 use super::types::LogId;
-use super::working_copy::{COPY, REPLACED, check_exchange, remove_leftover};
-use crate::base::limits::{
-    DB_BATCH_BYTES, DISK_FREE_BYTES_MIN, RENEWAL_CACHE_BYTES, RENEWAL_LOG_BYTES_MAX,
-};
-use crate::machine::RootEpoch;
+use super::working_copy::{COPY_DIR, REPLACED_DIR, check_exchange, remove_leftover};
+use crate::base::limits::{DB_BATCH_BYTES, DISK_FREE_BYTES_MIN};
+use crate::machine::RootKeyInfo;
 
-/// The database was not renewed. It is as it was, unless the storage has failed, too.
+/// Bytes to read or write before the new database is reopened. Reopening frees memory, because sled caches every page
+/// it touches. The limit is much lower in debug builds, so that tests reach it.
+const RENEWAL_CACHE_BYTES: usize = if cfg!(debug_assertions) {
+    8 << 10
+} else {
+    64 << 20
+};
+
+/// Maximum log size to copy into the new database while writes are blocked. Copying this much takes a fraction of a
+/// second.
+const RENEWAL_LOG_BYTES_MAX: usize = 16 << 20;
+
+/// An error from renewing (rewriting) the database. The old database is unchanged, except after a storage failure.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
-    /// There is no room for a second copy of the database.
+    /// There is no space for a second copy of the database.
     #[error(
         "a new copy of the database needs {needed} bytes of free space on the disk, and there are {free}"
     )]
-    NoRoom {
-        /// How much must be free.
+    InsufficientSpace {
+        /// Required free space in bytes.
         needed: u64,
-        /// How much is.
+        /// Actual free space in bytes.
         free: u64,
     },
-    /// The state is being replaced, or a rotation has begun.
+    /// A Raft snapshot is being installed, or a root key rotation is in progress.
     #[error("the state of the cluster is being replaced, or its root key rotated")]
     Busy,
-    /// Something cannot be read or written.
+    /// A read or write failed.
     #[error(transparent)]
     Db(#[from] DbError),
 }
 
-/// A new database that lacks only the log and the newest changes.
+/// A database renewal (rewrite) in progress. The new database has the applied state, but still lacks the log and the
+/// latest changes.
 pub struct Renewal {
     storage: StorageHandle,
-    /// The one root key of the state.
-    root: RootEpoch,
-    /// How often something had been purged from the state when the copy was begun.
+    /// Root key that encrypts all records in the copied state.
+    root: RootKeyInfo,
+    /// Key purge (permanent deletion) count when copying began.
     purges: u64,
-    /// Where the state was when the copy was begun. Up to there snapshots and the log may have older records.
+    /// Last applied log entry when copying began. Raft snapshots and log entries up to this one may contain obsolete
+    /// records.
     begun_at: Option<LogId>,
     copy: StateCopy,
-    changes: Follower,
+    changes: ChangeSubscription,
 }
 
-/// The state in a new database.
+/// Copy of the state in a new database.
 struct StateCopy {
-    db: Replacement,
+    db: ReplacementDb,
     generation: u64,
-    tally: Tally,
-    /// About how much the engine keeps in memory of it.
+    tally: StateChecksum,
+    /// Approximate number of bytes of the new database that sled holds in memory.
     cached: usize,
 }
 
-/// What a new database lacks at last.
-struct Rest {
-    /// Keys and values of the tables.
+/// Data to write to the new database just before the swap.
+struct RemainingData {
+    /// Keys and values of the `log` table.
     log: Vec<(Vec<u8>, Vec<u8>)>,
     meta: Vec<(Vec<u8>, Vec<u8>)>,
     changes: Changes,
-    applied: Applied,
-    mark: Mark,
+    applied: AppliedState,
+    mark: LastCleanupRecord,
 }
 
-/// The database that is in force, and what [`Renewal::finish`] gives.
-type Replaced = (DurableDb, Result<Option<Renewal>, RenewalError>);
+/// The database to use after the swap attempt, and the value that [`Renewal::finish`] returns.
+type SwapOutcome = (DurableDb, Result<Option<Renewal>, RenewalError>);
 
 impl StorageHandle {
-    /// Writes the state into a new database. Pauses for as long as it writes, and nobody waits for it. One at a time.
+    /// Copies the state into a new database, without blocking other writes. After each batch, sleeps as long as the
+    /// batch took. Only one renewal may run at a time.
     ///
     /// # Errors
     ///
-    /// [`RenewalError`]; nothing has changed then.
+    /// [`RenewalError`] if the copy can't be made. The current database is unchanged.
     pub async fn begin_renewal(&self) -> Result<Renewal, RenewalError> {
-        // What has led to this may not be stored yet.
+        // The change that triggered the renewal may not be stored yet.
         self.writer.store().await?;
-        let (writer, later_changes) = (self.writer.clone(), self.disk.later_changes().clone());
-        let begun = self.disk.read_aside("copy the state", move |tables| {
-            // Nothing is being stored now. While a snapshot is installed there are two generations.
-            let is_installing = tables.state_generations().len() != 1;
-            Ok((!is_installing).then(|| (writer.stored(), later_changes.follow())))
-        });
+        let (writer, later_changes) = (self.writer.clone(), self.disk.change_recorder().clone());
+        let begun = self
+            .disk
+            .read_on_state_thread("copy the state", move |tables| {
+                // No state write runs concurrently. Two generations mean that a Raft snapshot is being installed.
+                let is_installing = tables.state_generations().len() != 1;
+                Ok((!is_installing).then(|| (writer.stored(), later_changes.subscribe())))
+            });
         let (stored, changes) = begun.await?.ok_or(RenewalError::Busy)?;
-        let Stored {
+        let LastWrittenStateInfo {
             generation,
             applied,
         } = stored;
@@ -117,11 +132,11 @@ impl StorageHandle {
             return Err(RenewalError::Busy);
         };
         let (storage, root) = (self.clone(), root.clone());
-        let copied = apart("copy the state", move || {
-            let copied = StateCopy::of(&storage, generation, &applied);
+        let copied = run_on_own_thread("copy the state", move || {
+            let copied = StateCopy::create(&storage, generation, &applied);
             Ok(copied.map(|copy| Renewal {
                 begun_at: applied.last_applied,
-                purges: applied.state.purges(),
+                purges: applied.state.purge_count(),
                 storage,
                 root,
                 copy,
@@ -131,11 +146,11 @@ impl StorageHandle {
         copied.await?
     }
 
-    /// Removes what an unfinished renewal has left. Blocks.
+    /// Removes the files left behind by an unfinished database renewal. Performs blocking I/O.
     ///
     /// # Errors
     ///
-    /// [`DbError`] if it cannot be removed; the next start does it.
+    /// [`DbError`] if the files can't be removed. The node retries on its next start.
     pub fn remove_unfinished_renewal(&self) -> Result<(), DbError> {
         let action = "remove the old copy of the database";
         self.disk.with_db(action, |db| {
@@ -146,41 +161,43 @@ impl StorageHandle {
         })
     }
 
-    /// A node takes no changes unless there is room for a second copy of its database. That must hold beside the new
-    /// one, too.
-    fn check_room(&self) -> Result<(), RenewalError> {
-        let figures = self.figures()?;
+    /// Checks that the disk has space for two more database copies. One is for the new database, and the other is the
+    /// reserve needed to keep accepting writes.
+    fn check_free_space(&self) -> Result<(), RenewalError> {
+        let figures = self.read_disk_stats()?;
         let copies = figures.database_bytes.saturating_mul(2);
         let needed = copies
             .saturating_add(figures.snapshot_bytes)
             .saturating_add(DISK_FREE_BYTES_MIN);
         match figures.free_bytes {
-            free if free < needed => Err(RenewalError::NoRoom { needed, free }),
+            free if free < needed => Err(RenewalError::InsufficientSpace { needed, free }),
             _ => Ok(()),
         }
     }
 }
 
 impl Renewal {
-    /// Puts the new database in the place of the old one, and removes that. Gives itself back if there still are older
-    /// records in the log, or no snapshot without them: then Raft must remove the log, and this be called again. Others
-    /// wait for the disk meanwhile.
+    /// Replaces the old database with the new one and removes the old one. Other disk operations wait during the swap.
+    ///
+    /// Returns `Some(self)` if it is too early, because the log or the newest Raft snapshot still has old records. Call
+    /// this again after Raft has purged the log.
     ///
     /// # Errors
     ///
-    /// [`RenewalError`].
+    /// [`RenewalError`] if the new database can't be completed or swapped in.
     pub async fn finish(self) -> Result<Option<Self>, RenewalError> {
         let (action, storage) = ("renew the database", self.storage.clone());
-        let (renewal, is_ready) = blocking(action, move || Ok(self.updated())).await??;
+        let (renewal, is_ready) =
+            blocking(action, move || Ok(self.copy_recorded_changes())).await??;
         if !is_ready {
             return Ok(Some(renewal));
         }
-        // Between two works on the state: one may take long, as the installation of a snapshot, and whoever comes after
-        // this waits with it, the log and the vote, too.
+        // Swap on the state thread. Otherwise the swap could wait for a long state write, such as installing a Raft
+        // snapshot, and block the log and the vote in the meantime.
         let disk = storage.disk.clone();
-        let replaced = storage.disk.run_aside(move || {
+        let replaced = storage.disk.run_on_state_thread(move || {
             let started = Instant::now();
-            let replaced = disk.replace_db(action, move |db| renewal.put_in_place(db))?;
+            let replaced = disk.replace_db(action, move |db| renewal.swap_in(db))?;
             if matches!(replaced, Ok(None)) {
                 tracing::info!(
                     "a new database has replaced the old one, and writes waited for {} ms",
@@ -195,15 +212,16 @@ impl Renewal {
         let removed = blocking(action, move || {
             storage.remove_unfinished_renewal()?;
             storage.disk.reached(Step::RenewalOldRemoved);
-            storage.clean.look_again();
+            storage.clean.prune_leftover_paths();
             Ok(())
         });
         removed.await?;
         Ok(None)
     }
 
-    /// Writes most of what is left, before others wait. Whether there is a snapshot without older records.
-    fn updated(mut self) -> Result<(Self, bool), RenewalError> {
+    /// Copies pending changes to the new database, so that the final swap blocks writes for less time. Returns `false`
+    /// and copies nothing if no Raft snapshot is free of obsolete records yet.
+    fn copy_recorded_changes(mut self) -> Result<(Self, bool), RenewalError> {
         if !self.storage.images.remove_replaced(self.begun_at)? {
             return Ok((self, false));
         }
@@ -211,9 +229,10 @@ impl Renewal {
         Ok((self, true))
     }
 
-    /// Without a database that is in force afterwards the storage has failed.
-    fn put_in_place(self, db: DurableDb) -> Result<Replaced, DbError> {
-        let rest = match self.rest(&db) {
+    /// Completes the new database and swaps it with `db`. The outer error is fatal: it means that neither database is
+    /// usable.
+    fn swap_in(self, db: DurableDb) -> Result<SwapOutcome, DbError> {
+        let rest = match self.collect_remaining_data(&db) {
             Ok(Some(rest)) => rest,
             Ok(None) => return Ok((db, Ok(Some(self)))),
             Err(error) => return Ok((db, Err(error))),
@@ -224,41 +243,45 @@ impl Renewal {
             rest.applied.last_applied,
             rest.log.last().map(|(index, _)| index.clone()),
         );
-        // The engine may panic on the new database. The old one is as good as before then.
-        let path = match caught("write a new database", || copy.complete(rest)) {
+        // A panic of sled in the new database doesn't affect the old one.
+        let path = match catch_panic("write a new database", || copy.complete(rest)) {
             Ok(path) => path,
             Err(error) => return Ok((db, Err(error.into()))),
         };
         storage.disk.reached(Step::RenewalCopyClosed);
-        let (db, replaced) = db.replaced_by(&path, || {
+        let (db, replaced) = db.swap_with(&path, || {
             storage.disk.reached(Step::RenewalExchanged);
         })?;
         if replaced.is_ok() {
-            // The engine may open without the newest writes, and the position was written last. The old database is
-            // still there then.
+            // sled can silently lose its latest writes on open, so check the last applied log ID, which was written
+            // last. If the check fails, the old database still exists.
             let applied = position(&db.tables().state(generation)?)?.last_applied;
             if (applied, db.tables().log.last_key()?) != expected {
-                return Err(incomplete());
+                return Err(incomplete_copy_error());
             }
             storage.clean.set(mark);
         }
         Ok((db, replaced.map(|()| None).map_err(Into::into)))
     }
 
-    /// What the new database lacks of `db`, which nobody else uses; `None` while its log has older records, or so much
-    /// that others would wait for long.
-    fn rest(&self, db: &DurableDb) -> Result<Option<Rest>, RenewalError> {
+    /// Reads the data that the new database still lacks. The caller must have exclusive access to `db`.
+    ///
+    /// Returns `None` if the log still contains obsolete records, or is too large to copy while writes are blocked.
+    fn collect_remaining_data(
+        &self,
+        db: &DurableDb,
+    ) -> Result<Option<RemainingData>, RenewalError> {
         let tables = db.tables();
         if tables.state_generations() != [self.copy.generation] {
             return Err(RenewalError::Busy);
         }
         let purged: Option<LogId> = get(&tables.meta, PURGED, "the purged position")?;
-        // Raft keeps the last entry if it can.
+        // Allow one unpurged entry: Raft keeps the last entry if it can.
         if next_index(purged) + 1 < next_index(self.begun_at) {
             return Ok(None);
         }
         let (mut log, mut log_bytes) = (Vec::new(), 0);
-        // Entries before are void, and may not have been removed yet.
+        // Skip purged entries, which may not have been deleted yet.
         for stored in tables.log.scan(&next_index(purged).to_be_bytes())? {
             let (key, value) = stored?;
             let oldest = oldest_epoch(&parse_entry(&key, &value)?);
@@ -271,12 +294,12 @@ impl Renewal {
             log.push((key, value));
         }
         let meta: Result<Vec<_>, DbError> = tables.meta.scan_all().collect();
-        Ok(Some(Rest {
+        Ok(Some(RemainingData {
             log,
             meta: meta?,
             changes: self.changes.take(),
             applied: self.storage.writer.stored().applied,
-            mark: Mark {
+            mark: LastCleanupRecord {
                 epoch: self.root.epoch,
                 key_id: self.root.key_id,
                 purges: self.purges,
@@ -287,25 +310,25 @@ impl Renewal {
 }
 
 impl StateCopy {
-    /// Writes `applied` into a new database, and reads it again: soon there will be no other.
-    fn of(
+    /// Writes the applied state to a new database. Verifies the result, because it will soon be the only copy.
+    fn create(
         storage: &StorageHandle,
         generation: u64,
-        applied: &Applied,
+        applied: &AppliedState,
     ) -> Result<Self, RenewalError> {
         storage.remove_unfinished_renewal()?;
-        storage.disk.allow_write()?;
-        storage.check_room()?;
+        storage.disk.ensure_writable()?;
+        storage.check_free_space()?;
         let action = "create a new database";
         let path = storage.disk.with_db(action, |db| {
             let checked = check_exchange(db.dir());
             checked.map_err(|error| DbError::io(action)(io::Error::other(error)))?;
-            Ok(db.dir().path().join(COPY))
+            Ok(db.dir().path().join(COPY_DIR))
         })?;
         let mut copy = Self {
-            db: Replacement::open(path)?,
+            db: ReplacementDb::open(path)?,
             generation,
-            tally: Tally::default(),
+            tally: StateChecksum::default(),
             cached: 0,
         };
         let (mut records, mut bytes) = (Changes::new(), 0);
@@ -316,21 +339,22 @@ impl StateCopy {
                 let started = Instant::now();
                 copy = copy.write(std::mem::take(&mut records))?;
                 bytes = 0;
-                // The rest of the time is for others.
+                // Sleep as long as the batch took, so that the copy uses the disk at most half of the time.
                 std::thread::sleep(started.elapsed());
-                storage.disk.allow_write()?;
+                storage.disk.ensure_writable()?;
                 if storage.is_nearly_full() {
-                    storage.check_room()?;
+                    storage.check_free_space()?;
                 }
             }
         }
-        let copy = copy.write(records)?.verified()?;
+        let copy = copy.write(records)?.verify_records()?;
         storage.disk.reached(Step::RenewalStateCopied);
         Ok(copy)
     }
 
-    /// Writes records, durably: one large fsync at the end would hold up those of the log. No batch as a whole, which
-    /// would hold up everything: a copy that is not complete is worth nothing anyway.
+    /// Writes a batch of records and syncs it. One large fsync at the end would stall the Raft log's fsyncs.
+    ///
+    /// The write is not atomic, because that would block all other writes. An incomplete copy is discarded anyway.
     fn write(mut self, records: Changes) -> Result<Self, DbError> {
         let table = self.db.tables().state(self.generation)?;
         let mut batch = Batch::default();
@@ -338,33 +362,33 @@ impl StateCopy {
             self.cached += id.len() + value.as_ref().map_or(0, Vec::len);
             change_record(&mut batch, &table, &mut self.tally, &id, value.as_deref())?;
             if batch.bytes() >= DB_BATCH_BYTES {
-                table.apply_singly(std::mem::take(&mut batch))?;
+                table.apply_non_atomically(std::mem::take(&mut batch))?;
             }
         }
-        table.apply_singly(batch)?;
-        // The engine is open as long as one of its tables is.
+        table.apply_non_atomically(batch)?;
+        // sled stays open as long as one of its tables exists.
         drop(table);
         self.db.barrier()?;
         match self.cached >= RENEWAL_CACHE_BYTES {
-            true => self.reopened(),
+            true => self.reopen(),
             false => Ok(self),
         }
     }
 
-    /// Without what the engine keeps in memory: that is every page that it has seen.
-    fn reopened(self) -> Result<Self, DbError> {
+    /// Reopens the database to free sled's cache, which holds every page it has touched.
+    fn reopen(self) -> Result<Self, DbError> {
         Ok(Self {
-            db: self.db.reopened()?,
+            db: self.db.reopen()?,
             cached: 0,
             ..self
         })
     }
 
     /// Checks that all records can be read.
-    fn verified(mut self) -> Result<Self, DbError> {
-        let (mut found, mut last) = (Tally::default(), Vec::new());
+    fn verify_records(mut self) -> Result<Self, DbError> {
+        let (mut found, mut last) = (StateChecksum::default(), Vec::new());
         loop {
-            self = self.reopened()?;
+            self = self.reopen()?;
             let table = self.db.tables().state(self.generation)?;
             let mut is_end = true;
             for stored in table.scan(&last)? {
@@ -386,13 +410,13 @@ impl StateCopy {
             }
         }
         match found == self.tally {
-            true => self.reopened(),
-            false => Err(incomplete()),
+            true => self.reopen(),
+            false => Err(incomplete_copy_error()),
         }
     }
 
-    /// Writes the rest and closes the database; gives its directory.
-    fn complete(self, rest: Rest) -> Result<PathBuf, DbError> {
+    /// Writes the remaining data, closes the database and returns its directory.
+    fn complete(self, rest: RemainingData) -> Result<PathBuf, DbError> {
         let copy = self.write(rest.changes)?;
         let (generation, tally) = (copy.generation, copy.tally);
         let last = rest.log.last().map(|(index, _)| index.clone());
@@ -400,18 +424,18 @@ impl StateCopy {
         write_table(&copy.db.tables().meta, &rest.meta)?;
         write_mark(copy.db.tables(), &rest.mark)?;
         write_position(copy.db.tables(), generation, &rest.applied, tally)?;
-        // From here on nobody looks at it again before it is in force.
-        let db = copy.db.reopened()?;
+        // This is the last check before the new database replaces the old one.
+        let db = copy.db.reopen()?;
         let is_complete = position(&db.tables().state(generation)?)?.tally == tally
             && db.tables().log.last_key()? == last;
         match is_complete {
             true => db.close(),
-            false => Err(incomplete()),
+            false => Err(incomplete_copy_error()),
         }
     }
 }
 
-fn incomplete() -> DbError {
+fn incomplete_copy_error() -> DbError {
     DbError::Damaged("the new copy of the database is incomplete".to_owned())
 }
 
@@ -429,8 +453,8 @@ fn write_table(table: &Table, content: &[(Vec<u8>, Vec<u8>)]) -> Result<(), DbEr
 fn write_position(
     tables: &Tables,
     generation: u64,
-    applied: &Applied,
-    tally: Tally,
+    applied: &AppliedState,
+    tally: StateChecksum,
 ) -> Result<(), DbError> {
     let table = tables.state(generation)?;
     let mut batch = Batch::default();
@@ -438,13 +462,13 @@ fn write_position(
     table.apply(batch)
 }
 
-/// What is in the data directory beside the database and may have older records, as paths below it: the replaced
-/// database, those that recoveries have replaced, and damaged snapshots.
+/// Lists leftover copies that may contain obsolete records: databases replaced by this renewal or by a recovery, and
+/// quarantined Raft snapshots. Paths are relative to the data directory.
 fn other_copies(dir: &DataDir) -> Result<Vec<String>, DbError> {
     let failed = || DbError::io("list the data directory");
-    let mut found = vec![COPY.to_owned()];
+    let mut found = vec![COPY_DIR.to_owned()];
     let mut replaced = names_in(dir.path()).map_err(failed())?;
-    replaced.retain(|name| name.starts_with(REPLACED));
+    replaced.retain(|name| name.starts_with(REPLACED_DIR));
     found.append(&mut replaced);
     let mut damaged = names_in(&dir.quarantine()).map_err(failed())?;
     damaged.retain(|name| name.contains(".snap"));

@@ -1,12 +1,12 @@
-//! A snapshot as a file, and its format.
+//! File format of a Raft snapshot.
 //!
 //! ```text
-//! magic "kes-snap" ‖ version (1) ‖ length of the description (4, big endian)
-//! ‖ description: `machine::codec` of openraft's `SnapshotMeta` ‖ SHA-256 of all before
+//! magic "kes-snap" ‖ version (1) ‖ length of the metadata (4, big endian)
+//! ‖ metadata: `machine::codec` of openraft's `SnapshotMeta` ‖ SHA-256 of all before
 //! ‖ image of the state (`machine::image`), which ends with a digest of its own
 //! ```
 //!
-//! The digests tell damage, not forgery: snapshots come from members alone, over their mutual TLS.
+//! The digests detect corruption, not forgery: Raft snapshots come only from members, over mutual TLS.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -17,26 +17,32 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use sha2::{Digest, Sha256};
 
-use super::applied::Applied;
+use super::applied::AppliedState;
 use super::error::DbError;
-use super::history::can_become;
+use super::history::is_possible_successor;
 use super::log_table::next_index;
 use super::types::SnapshotMeta;
-use crate::base::limits::{SNAPSHOT_META_BYTES_MAX, SNAPSHOT_SYNC_BYTES};
 use crate::machine::{State, codec, image};
+
+/// Bytes to write to a Raft snapshot between fsyncs. One large fsync at the end would stall the Raft log's fsyncs,
+/// which share the file system journal.
+const SNAPSHOT_SYNC_BYTES: usize = 1 << 20;
+
+/// Maximum size of the metadata (log position and membership) of a Raft snapshot.
+const SNAPSHOT_META_BYTES_MAX: usize = 1 << 20;
 
 const MAGIC: [u8; 8] = *b"kes-snap";
 const VERSION: u8 = 1;
-/// Bytes in front of the description.
-const HEAD_BYTES: usize = MAGIC.len() + 1 + 4;
+/// Size of the fixed header before the metadata.
+const HEADER_BYTES: usize = MAGIC.len() + 1 + 4;
 
 const DIGEST_BYTES: usize = 32;
 
-/// Buffer for reading and writing.
+/// Size of the read and write buffers.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// A snapshot on disk, or one that is being received. Clones are the same file, which stays
-/// readable while any of them lives, even if it is replaced meanwhile.
+/// A Raft snapshot on disk, either complete or still being received. Clones share the open file, which stays readable
+/// even after it is replaced.
 #[derive(Clone, Debug)]
 pub struct SnapshotFile(Arc<Inner>);
 
@@ -45,11 +51,11 @@ struct Inner {
     path: PathBuf,
     file: File,
     bytes: AtomicU64,
-    /// Removed with the last handle unless it is kept.
+    /// Whether the file is removed when its last handle is dropped.
     temporary: AtomicBool,
 }
 
-/// Writes to a file, and syncs now and then.
+/// File writer that syncs after every `SNAPSHOT_SYNC_BYTES`.
 struct SyncingWriter<'a> {
     file: &'a File,
     unsynced: usize,
@@ -78,21 +84,22 @@ impl Write for SyncingWriter<'_> {
 }
 
 impl SnapshotFile {
-    /// Where it is. For messages.
+    /// Returns the path of the file.
     pub fn path(&self) -> &Path {
         &self.0.path
     }
 
-    /// Its length, or how much of it has been received.
+    /// Returns the size of the file, or the number of bytes received so far.
     pub fn bytes(&self) -> u64 {
         self.0.bytes.load(Ordering::Acquire)
     }
 
-    /// Reads a part of it: as much as fits into `buffer`, less at the end, 0 after it. Blocks.
+    /// Fills `buffer` from `offset` and returns the number of bytes read, which is smaller only at the end of the file.
+    /// Blocks.
     ///
     /// # Errors
     ///
-    /// What the operating system says.
+    /// If reading the file fails.
     pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         while filled < buffer.len() {
@@ -110,11 +117,11 @@ impl SnapshotFile {
         Ok(filled)
     }
 
-    /// Adds what was received. Blocks. Called by one receiver, in order.
+    /// Appends received bytes. Blocks. Only one receiver may call this, in order.
     ///
     /// # Errors
     ///
-    /// What the operating system says, or that this is not a file that is being received.
+    /// If writing fails, or if the snapshot is already complete.
     pub fn append(&mut self, content: &[u8]) -> io::Result<()> {
         if !self.0.temporary.load(Ordering::Acquire) {
             return Err(io::Error::other("the snapshot is complete"));
@@ -126,35 +133,38 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// Reads all of it and checks it, without a trace in the state. Blocks. To be called for what
-    /// was received before Raft gets it: Raft takes a damaged snapshot for a broken disk and stops.
+    /// Reads and verifies the whole file without changing the node's state. Blocks. Call this before passing a received
+    /// snapshot to Raft, which treats a corrupted one as a disk failure and stops.
     ///
     /// # Errors
     ///
-    /// [`DbError::Image`] or [`DbError::SnapshotRefused`] if it is not whole, or not the snapshot
-    /// that `meta` describes.
+    /// [`DbError::Image`] or [`DbError::SnapshotRefused`] if the file is corrupted or doesn't match `meta`.
     pub fn verify(&self, meta: &SnapshotMeta) -> Result<(), DbError> {
         self.load(meta).map(drop)
     }
 
-    /// As [`Self::verify`]; gives whether a node with the state `own` can go on with it.
+    /// Verifies the snapshot, and returns whether its contents could be a later version of this node's state.
     ///
     /// # Errors
     ///
-    /// As [`Self::verify`].
-    pub fn verify_after(&self, meta: &SnapshotMeta, own: &Applied) -> Result<bool, DbError> {
+    /// [`DbError`] if the file is corrupted or doesn't match `meta`.
+    pub fn verify_as_successor(
+        &self,
+        meta: &SnapshotMeta,
+        own: &AppliedState,
+    ) -> Result<bool, DbError> {
         let state = self.load(meta)?;
         let is_older = next_index(meta.last_log_id) <= next_index(own.last_applied);
-        // What is older is never installed.
-        Ok(is_older || can_become(&own.state, &state))
+        // An older snapshot is harmless, because Raft never installs it.
+        Ok(is_older || is_possible_successor(&own.state, &state))
     }
 
-    /// Checks the digests, without reading the image into a state. Gives the description.
-    pub(super) fn check(&self) -> Result<SnapshotMeta, DbError> {
+    /// Checks the digests without decoding the state. Returns the metadata.
+    pub(super) fn check_digests(&self) -> Result<SnapshotMeta, DbError> {
         let mut reader = self.reader();
         let (meta, head_bytes) = read_meta(&mut reader)?;
         let content = self.bytes().checked_sub((head_bytes + DIGEST_BYTES) as u64);
-        let content = content.ok_or_else(|| refused("the file is incomplete"))?;
+        let content = content.ok_or_else(|| rejection_error("the file is incomplete"))?;
         let mut hash = HashWriter(Sha256::new());
         let mut digest = [0; DIGEST_BYTES];
         io::copy(&mut reader.by_ref().take(content), &mut hash)
@@ -162,18 +172,18 @@ impl SnapshotFile {
             .map_err(DbError::io("read a snapshot"))?;
         match hash.0.finalize().as_slice() == digest {
             true => Ok(meta),
-            false => Err(refused("the state image is corrupted")),
+            false => Err(rejection_error("the state image is corrupted")),
         }
     }
 
-    /// The state in it, after the same checks.
+    /// Checks that the snapshot matches `meta`, and decodes the state that it contains.
     pub(super) fn load(&self, meta: &SnapshotMeta) -> Result<State, DbError> {
         let mut reader = self.reader();
         expect_meta(&read_meta(&mut reader)?.0, meta)?;
         Ok(image::read(&mut reader)?)
     }
 
-    /// Creates an empty file that is removed with its last handle, unless it is kept.
+    /// Creates an empty temporary file. It is deleted when the last handle is dropped, unless `keep` is called.
     pub(super) fn create(path: PathBuf) -> io::Result<Self> {
         let file = OpenOptions::new()
             .read(true)
@@ -189,7 +199,7 @@ impl SnapshotFile {
     pub(super) fn write(&self, meta: &SnapshotMeta, state: &State) -> Result<(), DbError> {
         let mut writer = BufWriter::with_capacity(BUFFER_BYTES, SyncingWriter::new(&self.0.file));
         writer
-            .write_all(&head(meta)?)
+            .write_all(&encode_header(meta)?)
             .map_err(DbError::io("write a snapshot"))?;
         image::write(state, &mut writer)?;
         writer.flush().map_err(DbError::io("write a snapshot"))
@@ -202,17 +212,17 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// Makes its content durable.
+    /// Syncs the file.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.0.file.sync_all()
     }
 
-    /// It is not to be removed any more.
+    /// Prevents the file from being deleted when the last handle is dropped.
     pub(super) fn keep(&self) {
         self.0.temporary.store(false, Ordering::Release);
     }
 
-    /// The handle of a complete file.
+    /// Opens a complete Raft snapshot.
     pub(super) fn open(path: PathBuf) -> io::Result<Self> {
         let file = File::open(&path)?;
         let bytes = file.metadata()?.len();
@@ -242,13 +252,13 @@ impl SnapshotFile {
 impl Drop for Inner {
     fn drop(&mut self) {
         if self.temporary.load(Ordering::Acquire) {
-            // If this fails the next start removes it.
+            // Ignore the error: the next start removes the file.
             let _ = std::fs::remove_file(&self.path);
         }
     }
 }
 
-/// Reads a file from its start, whatever others do with it.
+/// Reader with its own offset, so that several can read one file concurrently.
 struct Reader<'a> {
     file: &'a SnapshotFile,
     offset: u64,
@@ -262,14 +272,14 @@ impl Read for Reader<'_> {
     }
 }
 
-/// The part in front of the image.
-fn head(meta: &SnapshotMeta) -> Result<Vec<u8>, DbError> {
+/// Encodes the snapshot header, which precedes the serialized state.
+fn encode_header(meta: &SnapshotMeta) -> Result<Vec<u8>, DbError> {
     let meta = codec::encode(meta).map_err(DbError::codec("the description of a snapshot"))?;
     let length = u32::try_from(meta.len())
         .ok()
         .filter(|_| meta.len() <= SNAPSHOT_META_BYTES_MAX)
         .ok_or(DbError::TooLarge { bytes: meta.len() })?;
-    let mut head = Vec::with_capacity(HEAD_BYTES + meta.len() + DIGEST_BYTES);
+    let mut head = Vec::with_capacity(HEADER_BYTES + meta.len() + DIGEST_BYTES);
     head.extend_from_slice(&MAGIC);
     head.push(VERSION);
     head.extend_from_slice(&length.to_be_bytes());
@@ -279,14 +289,14 @@ fn head(meta: &SnapshotMeta) -> Result<Vec<u8>, DbError> {
     Ok(head)
 }
 
-/// Reads the part in front of the image. Gives the description and how long that part is.
+/// Reads the header. Returns the metadata and the size of the header.
 fn read_meta(reader: &mut impl Read) -> Result<(SnapshotMeta, usize), DbError> {
-    let mut head = vec![0; HEAD_BYTES];
+    let mut head = vec![0; HEADER_BYTES];
     reader
         .read_exact(&mut head)
-        .map_err(|_| refused("the file is incomplete"))?;
+        .map_err(|_| rejection_error("the file is incomplete"))?;
     if !head.starts_with(&MAGIC) {
-        return Err(refused("not a snapshot file"));
+        return Err(rejection_error("not a snapshot file"));
     }
     let version = head[MAGIC.len()];
     if version > VERSION {
@@ -295,25 +305,25 @@ fn read_meta(reader: &mut impl Read) -> Result<(SnapshotMeta, usize), DbError> {
         )));
     }
     if version != VERSION {
-        return Err(refused("invalid snapshot version"));
+        return Err(rejection_error("invalid snapshot version"));
     }
     let length = head
         .last_chunk()
         .map_or(0, |length| u32::from_be_bytes(*length));
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     if length > SNAPSHOT_META_BYTES_MAX {
-        return Err(refused("the description is too long"));
+        return Err(rejection_error("the description is too long"));
     }
-    head.resize(HEAD_BYTES + length, 0);
+    head.resize(HEADER_BYTES + length, 0);
     let mut digest = [0; DIGEST_BYTES];
     reader
-        .read_exact(&mut head[HEAD_BYTES..])
+        .read_exact(&mut head[HEADER_BYTES..])
         .and_then(|()| reader.read_exact(&mut digest))
-        .map_err(|_| refused("the file is incomplete"))?;
+        .map_err(|_| rejection_error("the file is incomplete"))?;
     if Sha256::digest(&head).as_slice() != digest {
-        return Err(refused("the description is corrupted"));
+        return Err(rejection_error("the description is corrupted"));
     }
-    let meta = codec::decode(&head[HEAD_BYTES..]);
+    let meta = codec::decode(&head[HEADER_BYTES..]);
     let meta = meta.map_err(DbError::codec("the description of a snapshot"))?;
     Ok((meta, head.len() + DIGEST_BYTES))
 }
@@ -327,11 +337,11 @@ fn expect_meta(found: &SnapshotMeta, expected: &SnapshotMeta) -> Result<(), DbEr
     }
 }
 
-fn refused(what: &str) -> DbError {
+fn rejection_error(what: &str) -> DbError {
     DbError::SnapshotRefused(what.to_owned())
 }
 
-/// Takes what is written into a digest.
+/// Writer that hashes its input.
 struct HashWriter(Sha256);
 
 impl Write for HashWriter {

@@ -1,31 +1,31 @@
-//! Whether there is room on the disk for more than what cannot be refused.
+//! Tracks whether the disk is nearly full.
 //!
-//! A write that finds no room is the end of a node, so what can be refused is refused before. What is
-//! left then is for what cannot: votes, changes of the membership, what a leader sends before it
-//! knows, and a snapshot with a second copy of the state.
+//! A write that runs out of space stops the node, so optional writes are rejected early. The remaining space is for
+//! writes that can't be rejected: votes, membership changes, entries that the leader sends before it learns of the full
+//! disk, and a Raft snapshot with a second copy of the state.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::figures::Figures;
+use super::stats::DiskStats;
 use crate::base::limits::DISK_FREE_BYTES_MIN;
-use crate::base::snapshot::Published;
+use crate::base::published::Published;
 
-/// What was seen when it was looked last.
-pub(super) struct Space {
+/// Result of the last measurement of disk space.
+pub(super) struct DiskSpace {
     is_nearly_full: AtomicBool,
-    seen: Published<Figures>,
+    seen: Published<DiskStats>,
 }
 
-impl Space {
+impl DiskSpace {
     pub(super) fn new() -> Self {
         Self {
             is_nearly_full: AtomicBool::new(false),
-            seen: Published::new(Figures::default()),
+            seen: Published::new(DiskStats::default()),
         }
     }
 
-    /// What was seen last, for those who must not wait for the disk.
-    pub(super) fn seen(&self) -> Figures {
+    /// Returns the last measurement, without accessing the disk.
+    pub(super) fn last_measurement(&self) -> DiskStats {
         **self.seen.load()
     }
 
@@ -33,9 +33,9 @@ impl Space {
         self.is_nearly_full.load(Ordering::Relaxed)
     }
 
-    /// Takes in how much is free, beside a database of so many bytes, and what else was seen.
-    pub(super) fn note(&self, figures: Figures) {
-        let Figures {
+    /// Stores a measurement, and logs when the disk becomes nearly full or recovers.
+    pub(super) fn record_measurement(&self, figures: DiskStats) {
+        let DiskStats {
             free_bytes,
             database_bytes,
             ..
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn a_disk_is_nearly_full_until_a_second_copy_of_the_database_fits() {
-        let space = Space::new();
+        let space = DiskSpace::new();
         assert!(!space.is_nearly_full());
         for (free, database, is_nearly_full) in [
             (DISK_FREE_BYTES_MIN, 0, false),
@@ -73,10 +73,10 @@ mod tests {
             (DISK_FREE_BYTES_MIN + 1, 1, false),
             (u64::MAX - 1, u64::MAX, true),
         ] {
-            space.note(Figures {
+            space.record_measurement(DiskStats {
                 free_bytes: free,
                 database_bytes: database,
-                ..Figures::default()
+                ..DiskStats::default()
             });
             assert_eq!(space.is_nearly_full(), is_nearly_full, "{free} {database}");
         }

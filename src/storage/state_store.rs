@@ -1,5 +1,5 @@
-//! The applied state as Raft uses it: entries are applied in memory, where everybody reads it. How it is stored is
-//! `storage::state_writer`.
+//! Implements openraft's state machine. Entries are applied in memory, where all readers find the state.
+//! `storage::state_writer` persists it.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,11 +9,11 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 
-use super::applied::{Applied, Changes};
-use super::disk::{Disk, Failed, beside, blocking};
-use super::error::{DbError, Subject};
+use super::applied::{AppliedState, RecordChanges};
+use super::disk::{Disk, FailureReason, blocking, run_at_low_priority};
+use super::error::{DbError, RaftOperation};
 use super::hooks::Step;
-use super::image_store::ImageStore;
+use super::image_store::RaftSnapshotStore;
 use super::log_table::next_index;
 use super::snapshot_file::SnapshotFile;
 use super::state_table::LoadedState;
@@ -22,29 +22,34 @@ use super::traced::TracedProposals;
 use super::types::{
     Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
-use crate::base::limits::ENTRIES_APPLIED_MAX;
-use crate::base::snapshot::Published;
+use crate::base::published::Published;
 use crate::base::version::VERSION;
-use crate::machine::{Logged, Op, PolicyChanges, Proposal, Reply, Requirement, VersionChanges};
+use crate::machine::{
+    LoggedCommand, MinimumRelease, Op, PolicyChanges, Proposal, Reply, VersionChanges,
+};
 
-/// What a program must be to apply the next entry, if this one cannot.
-pub(super) type Halted = Option<Requirement>;
+/// Maximum number of log entries applied before yielding to other tasks.
+const ENTRIES_APPLIED_MAX: usize = 8;
 
-/// Waits for entries to be applied.
+/// The release required to apply the next log entry, or `None` if no upgrade is needed.
+pub(super) type RequiredRelease = Option<MinimumRelease>;
+
+/// Handle for waiting until entries are applied.
 #[derive(Clone)]
 pub(super) struct AppliedWatch {
-    /// The index after the last applied one.
+    /// Index of the next log entry to apply.
     next: watch::Receiver<u64>,
-    halted: watch::Receiver<Halted>,
-    failed: watch::Receiver<Failed>,
+    halted: watch::Receiver<RequiredRelease>,
+    failed: watch::Receiver<FailureReason>,
 }
 
 impl AppliedWatch {
-    /// Returns when [`Self::halted`] says something.
+    /// Waits until the state machine halts at a log entry that requires a newer release (see
+    /// [`Self::required_update`]).
     pub(super) async fn until_halted(&self) {
         let mut halted = self.halted.clone();
         if halted.wait_for(Option::is_some).await.is_err() {
-            // Raft has ended.
+            // Raft has stopped.
             std::future::pending::<()>().await;
         }
     }
@@ -53,12 +58,12 @@ impl AppliedWatch {
         self.halted.borrow().is_some()
     }
 
-    /// What a program must be to apply the next entry, if this one cannot.
-    pub(super) fn halted(&self) -> Halted {
+    /// Returns the release required to apply the next log entry, or `None` if no upgrade is needed.
+    pub(super) fn required_update(&self) -> RequiredRelease {
         self.halted.borrow().clone()
     }
 
-    /// Returns when the entry at `index` is in the published state.
+    /// Waits until the log entry at `index` is applied and visible to readers.
     pub(super) async fn wait(&self, index: u64) -> Result<(), DbError> {
         let (mut next, mut failed) = (self.next.clone(), self.failed.clone());
         let mut halted = self.halted.clone();
@@ -79,20 +84,20 @@ impl AppliedWatch {
     }
 }
 
-/// Where an applied state is published.
+/// Publishes the applied state and notifies its watchers.
 #[derive(Clone)]
-struct Publisher {
-    published: Published<Applied>,
+struct AppliedStatePublisher {
+    published: Published<AppliedState>,
     next: Arc<watch::Sender<u64>>,
-    halted: Arc<watch::Sender<Halted>>,
+    halted: Arc<watch::Sender<RequiredRelease>>,
     policies: Arc<watch::Sender<u64>>,
 }
 
-impl Publisher {
-    fn publish(&self, applied: &Applied) {
+impl AppliedStatePublisher {
+    fn publish(&self, applied: &AppliedState) {
         self.published.publish(applied.clone());
         self.next.send_replace(next_index(applied.last_applied));
-        // Nobody is woken for the many entries that are about keys.
+        // Notify only if policies changed. Most entries are about keys.
         self.policies.send_if_modified(|revision| {
             let old = std::mem::replace(revision, applied.policies.revision());
             old != applied.policies.revision()
@@ -100,13 +105,13 @@ impl Publisher {
     }
 }
 
-/// The state machine. There is one, which Raft owns.
+/// The state machine. There is one instance, which openraft owns.
 pub struct StateStore {
     disk: Disk,
-    images: Arc<ImageStore>,
-    publisher: Publisher,
+    images: Arc<RaftSnapshotStore>,
+    publisher: AppliedStatePublisher,
     writer: StateWriter,
-    /// Whether Raft's own rules are checked.
+    /// Whether to check that applied entries are consecutive.
     strict: bool,
     traced: TracedProposals,
 }
@@ -114,12 +119,12 @@ pub struct StateStore {
 impl StateStore {
     pub(super) fn new(
         disk: Disk,
-        images: Arc<ImageStore>,
+        images: Arc<RaftSnapshotStore>,
         loaded: LoadedState,
         traced: TracedProposals,
     ) -> Self {
         let writer = StateWriter::new(disk.clone(), &loaded);
-        let publisher = Publisher {
+        let publisher = AppliedStatePublisher {
             next: Arc::new(watch::Sender::new(next_index(loaded.applied.last_applied))),
             halted: Arc::default(),
             policies: Arc::new(watch::Sender::new(loaded.applied.policies.revision())),
@@ -135,7 +140,7 @@ impl StateStore {
         }
     }
 
-    /// For openraft's test suite, which leaves out entries as Raft never does.
+    /// Disables the check for consecutive entries. openraft's test suite skips entries, which Raft itself never does.
     #[cfg(test)]
     pub(super) fn lenient(self) -> Self {
         Self {
@@ -144,7 +149,7 @@ impl StateStore {
         }
     }
 
-    pub(super) fn published(&self) -> Published<Applied> {
+    pub(super) fn published(&self) -> Published<AppliedState> {
         self.publisher.published.clone()
     }
 
@@ -152,11 +157,11 @@ impl StateStore {
         AppliedWatch {
             next: self.publisher.next.subscribe(),
             halted: self.publisher.halted.subscribe(),
-            failed: self.disk.failed(),
+            failed: self.disk.watch_failure(),
         }
     }
 
-    /// Who stores the state.
+    /// Returns the writer that persists the state.
     pub(super) fn writer(&self) -> StateWriter {
         self.writer.clone()
     }
@@ -165,9 +170,9 @@ impl StateStore {
         self.publisher.policies.subscribe()
     }
 
-    /// Applies what this program knows. Before anything else it stops for good: to leave out a change, or to let Raft
-    /// fail, would do more harm than a node that waits for its update.
-    async fn apply_known(&self, mut entries: Vec<Entry>) -> Result<Vec<Reply>, DbError> {
+    /// Applies log entries. Never returns if an entry requires a newer release, because waiting for an upgrade is safer
+    /// than skipping the entry or letting Raft fail.
+    async fn apply_or_halt(&self, mut entries: Vec<Entry>) -> Result<Vec<Reply>, DbError> {
         let newer = entries.iter().enumerate().find_map(newer_command);
         let Some((place, required)) = newer else {
             return self.apply_entries(entries).await;
@@ -185,18 +190,19 @@ impl StateStore {
 
     async fn apply_entries(&self, entries: Vec<Entry>) -> Result<Vec<Reply>, DbError> {
         if self.strict {
-            check_continues(self.publisher.published.load().last_applied, &entries)?;
+            check_consecutive(self.publisher.published.load().last_applied, &entries)?;
         }
-        let _spans = self.traced.apply(&entries);
-        let mut applied = Applied::clone(&self.publisher.published.load());
+        let _spans = self.traced.start_apply_spans(&entries);
+        let mut applied = AppliedState::clone(&self.publisher.published.load());
         let mut replies = Vec::with_capacity(entries.len());
         let mut rest = entries;
         while !rest.is_empty() {
             let next = rest.drain(..rest.len().min(ENTRIES_APPLIED_MAX)).collect();
-            let (done, changes, some) = self.apply_some(applied, next).await?;
+            let (done, changes, some) = self.apply_chunk(applied, next).await?;
             applied = done;
             replies.extend(some);
-            // First, so that nobody takes for stored what the writer has not heard of.
+            // Queue the changes before publishing the state, so that a later `store` call persists everything that
+            // readers can see.
             self.writer.add(changes, &applied).await?;
             consume_budget().await;
         }
@@ -204,16 +210,16 @@ impl StateStore {
         Ok(replies)
     }
 
-    /// Here, if that takes no time, and otherwise where nobody else waits for it.
-    async fn apply_some(
+    /// Applies `entries` inline if they are all cheap, and otherwise on a blocking thread.
+    async fn apply_chunk(
         &self,
-        applied: Applied,
+        applied: AppliedState,
         entries: Vec<Entry>,
-    ) -> Result<(Applied, Changes, Vec<Reply>), DbError> {
+    ) -> Result<(AppliedState, RecordChanges, Vec<Reply>), DbError> {
         const ACTION: &str = "apply log entries";
-        let is_short = entries.iter().all(is_short);
+        let is_short = entries.iter().all(is_cheap_to_apply);
         let disk = self.disk.clone();
-        let apply = move || disk.guard(ACTION, || applied.apply(entries));
+        let apply = move || disk.run_or_fail_storage(ACTION, || applied.apply(entries));
         match is_short {
             true => apply(),
             false => blocking(ACTION, apply).await,
@@ -231,11 +237,11 @@ impl StateStore {
         let (images, disk) = (Arc::clone(&self.images), self.disk.clone());
         let (applied, adopted) = blocking("read a snapshot", move || {
             let state = file.load(&meta)?;
-            if let Some(required) = Requirement::of(state.level()) {
-                disk.require_now(&required)?;
+            if let Some(required) = MinimumRelease::of(state.level()) {
+                disk.raise_level_blocking(&required)?;
             }
             let adopted = images.adopt(&file, &meta)?;
-            let applied = Applied {
+            let applied = AppliedState {
                 state,
                 last_applied: meta.last_log_id,
                 membership: meta.last_membership,
@@ -249,7 +255,7 @@ impl StateStore {
         self.publisher.publish(&applied);
         let images = Arc::clone(&self.images);
         self.disk
-            .write_aside("remove the old state", move |tables| {
+            .write_on_state_thread("remove the old state", move |tables| {
                 images.replace_all(&adopted)?;
                 tables.drop_state(replaced)
             })
@@ -273,8 +279,8 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().collect();
-        let replies = self.apply_known(entries).await;
-        replies.map_err(Subject::WriteState.failed())
+        let replies = self.apply_or_halt(entries).await;
+        replies.map_err(RaftOperation::WriteState.error_mapper())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -288,7 +294,8 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotFile>, StorageError> {
         let images = Arc::clone(&self.images);
         let file = blocking("receive a snapshot", move || images.receive()).await;
-        file.map(Box::new).map_err(Subject::WriteSnapshot.failed())
+        file.map(Box::new)
+            .map_err(RaftOperation::WriteSnapshot.error_mapper())
     }
 
     async fn install_snapshot(
@@ -297,7 +304,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         snapshot: Box<SnapshotFile>,
     ) -> Result<(), StorageError> {
         let installed = self.install(meta.clone(), *snapshot).await;
-        installed.map_err(Subject::WriteSnapshot.failed())
+        installed.map_err(RaftOperation::WriteSnapshot.error_mapper())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
@@ -305,11 +312,11 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     }
 }
 
-/// Writes a snapshot of the state as it was when this was made.
+/// Writes a Raft snapshot of the state as it was when the builder was created.
 pub struct SnapshotBuilder {
     disk: Disk,
-    images: Arc<ImageStore>,
-    applied: Arc<Applied>,
+    images: Arc<RaftSnapshotStore>,
+    applied: Arc<AppliedState>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -318,38 +325,42 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let healthy = self.disk.ensure_healthy();
         let started = Instant::now();
         let built = match healthy {
-            Ok(()) => beside("write a snapshot", move || images.build(&applied)).await,
+            Ok(()) => run_at_low_priority("write a snapshot", move || images.build(&applied)).await,
             Err(error) => Err(error),
         };
         let times = self.disk.figures().snapshot_times();
         built
             .inspect(|_| times.observe_time(started.elapsed()))
             .inspect_err(|error| self.disk.fail(error))
-            .map_err(Subject::WriteSnapshot.failed())
+            .map_err(RaftOperation::WriteSnapshot.error_mapper())
     }
 }
 
-/// Whether an entry is applied in no time, whatever the state holds. Those of clients that use keys are.
-fn is_short(entry: &Entry) -> bool {
+/// Returns whether a log entry is cheap to apply regardless of the state's size. Creating or deleting a key is cheap.
+fn is_cheap_to_apply(entry: &Entry) -> bool {
     let is_short =
         |proposal: &Proposal| matches!(proposal.op, Op::CreateKey { .. } | Op::DeleteKey { .. });
     match &entry.payload {
-        EntryPayload::Normal(Logged::Known(command)) => command.proposals.iter().all(is_short),
-        EntryPayload::Normal(Logged::Newer(_)) => false,
+        EntryPayload::Normal(LoggedCommand::Known(command)) => {
+            command.proposals.iter().all(is_short)
+        }
+        EntryPayload::Normal(LoggedCommand::Newer(_)) => false,
         EntryPayload::Blank | EntryPayload::Membership(_) => true,
     }
 }
 
-/// The first place of which this program does not know the command, and what it needs.
-fn newer_command((place, entry): (usize, &Entry)) -> Option<(usize, Requirement)> {
+/// Returns the entry's position and the release it requires, or `None` if this release supports its commands.
+fn newer_command((place, entry): (usize, &Entry)) -> Option<(usize, MinimumRelease)> {
     match &entry.payload {
-        EntryPayload::Normal(Logged::Newer(newer)) => Some((place, newer.requirement().clone())),
+        EntryPayload::Normal(LoggedCommand::Newer(newer)) => {
+            Some((place, newer.requirement().clone()))
+        }
         _ => None,
     }
 }
 
-/// Whether `entries` follow each other, and `last`.
-fn check_continues(last: Option<LogId>, entries: &[Entry]) -> Result<(), DbError> {
+/// Checks that `entries` are consecutive and directly follow `last`.
+fn check_consecutive(last: Option<LogId>, entries: &[Entry]) -> Result<(), DbError> {
     for (next, entry) in (next_index(last)..).zip(entries) {
         if entry.log_id.index != next {
             return Err(DbError::Contradiction(format!(

@@ -1,50 +1,51 @@
-//! How the applied state is stored in its table, and what is checked when it is read. Which table that is, and when it
-//! is written, `storage::state_writer` says.
+//! Storage format of the applied state, and the checks made when it is read. `storage::state_writer` decides which
+//! table is written, and when.
 
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
-use super::applied::Applied;
+use super::applied::AppliedState;
+use super::checksum::StateChecksum;
 use super::db::Tables;
 use super::error::DbError;
 use super::log_table::{encode, get, next_index, parse_entry};
 use super::packed_records::PackedRecords;
-use super::table::{Batch, Table, parts_for};
-use super::tally::Tally;
+use super::table::{Batch, Table, required_part_count};
 use super::types::{LogId, StoredMembership};
 use crate::base::limits::DB_BATCH_BYTES;
-use crate::machine::{Logged, PolicyChanges, State, VersionChanges};
+use crate::machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
 
-/// Under which name the generation in force is noted.
+/// Key in the `meta` table that stores the generation number of the active state table.
 pub(super) const GENERATION: &[u8] = b"generation";
 
-/// Ids of records start with another byte.
+/// Table key under which the `Position` is stored. It can't collide with a record ID, which never starts with a zero
+/// byte.
 const POSITION: &[u8] = &[0];
 
-/// Where a stored state stands.
+/// Metadata stored with the state: last applied log ID, membership and checksum.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Position {
     pub(super) last_applied: Option<LogId>,
     pub(super) membership: StoredMembership,
-    /// The records: tells whether some are lost, or older than they should be.
-    pub(super) tally: Tally,
+    /// Checksum of the records, which detects lost or outdated ones.
+    pub(super) tally: StateChecksum,
 }
 
-/// A state in memory.
+/// The decoded state, and the generation number of the table it came from.
 pub(super) struct LoadedState {
-    pub(super) applied: Applied,
+    pub(super) applied: AppliedState,
     pub(super) generation: u64,
 }
 
-/// The records of a state as they are stored, and where they belong.
-pub(super) struct StoredState {
+/// The state as read from disk: undecoded records, log position and table generation.
+pub(super) struct UndecodedState {
     position: Position,
     generation: u64,
     records: PackedRecords,
 }
 
-/// Reads the state in force and checks that it is whole; removes other generations.
-pub(super) fn read(tables: &Tables) -> Result<StoredState, DbError> {
+/// Reads the active state table and checks that it is complete. Removes all other state tables.
+pub(super) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
     let generation = get(&tables.meta, GENERATION, "the generation of the state")?.unwrap_or(0);
     for other in tables.state_generations() {
         if other != generation {
@@ -53,7 +54,7 @@ pub(super) fn read(tables: &Tables) -> Result<StoredState, DbError> {
     }
     let mut position = Position::default();
     let mut records = PackedRecords::default();
-    let mut tally = Tally::default();
+    let mut tally = StateChecksum::default();
     let table = tables.state(generation)?;
     for stored in table.scan_all() {
         let (id, value) = stored?;
@@ -67,7 +68,7 @@ pub(super) fn read(tables: &Tables) -> Result<StoredState, DbError> {
     }
     let complete = tally == position.tally;
     let expected = position.tally;
-    let stored = StoredState {
+    let stored = UndecodedState {
         position,
         generation,
         records,
@@ -75,21 +76,23 @@ pub(super) fn read(tables: &Tables) -> Result<StoredState, DbError> {
     if complete {
         return Ok(stored);
     }
-    // A record that cannot be read says more.
+    // Check for undecodable records first, because that gives a more specific error.
     stored.load()?;
     Err(DbError::Damaged(format!(
         "the applied state is incomplete: found {tally:?}, expected {expected:?}"
     )))
 }
 
-impl StoredState {
-    /// The last entry that it has applied.
+impl UndecodedState {
+    /// Returns the ID of the last log entry applied to the stored state.
     pub(super) fn last_applied(&self) -> Option<LogId> {
         self.position.last_applied
     }
 
-    /// Decodes the records, and applies the entries of the log up to `committed` that a kill kept from being stored:
-    /// whoever looks at the state before Raft runs must not take an older one for that of the cluster.
+    /// Decodes the stored state and replays the log up to `committed`.
+    ///
+    /// The stored state can lag behind the log after a crash. Replaying ensures that it is current even before Raft
+    /// starts.
     pub(super) fn load_up_to(
         self,
         committed: Option<LogId>,
@@ -101,7 +104,7 @@ impl StoredState {
         for stored in tables.log.scan(&next.to_be_bytes())? {
             let (key, value) = stored?;
             let entry = parse_entry(&key, &value)?;
-            let is_newer = matches!(entry.payload, EntryPayload::Normal(Logged::Newer(_)));
+            let is_newer = matches!(entry.payload, EntryPayload::Normal(LoggedCommand::Newer(_)));
             if is_newer || entry.log_id.index >= next_index(committed) {
                 break;
             }
@@ -119,7 +122,7 @@ impl StoredState {
             let loaded = state.load(id, value);
             loaded.map_err(DbError::codec("a record of the state"))?;
         }
-        let applied = Applied {
+        let applied = AppliedState {
             state,
             last_applied: self.position.last_applied,
             membership: self.position.membership,
@@ -133,17 +136,17 @@ impl StoredState {
     }
 }
 
-/// Where the state in `table` stands.
+/// Reads the last applied log ID, membership and checksum from a state table.
 pub(super) fn position(table: &Table) -> Result<Position, DbError> {
     let stored = get(table, POSITION, "the position of the state")?;
     Ok(stored.unwrap_or_default())
 }
 
-/// Sets or removes a record, and counts it in `tally`.
+/// Sets or removes a record, and updates the checksum `tally`.
 pub(super) fn change_record(
     batch: &mut Batch,
     table: &Table,
-    tally: &mut Tally,
+    tally: &mut StateChecksum,
     id: &[u8],
     value: Option<&[u8]>,
 ) -> Result<(), DbError> {
@@ -151,7 +154,7 @@ pub(super) fn change_record(
     let known = match &old {
         Some(old) => {
             tally.subtract(id, old);
-            parts_for(old)?
+            required_part_count(old)?
         }
         None => 0,
     };
@@ -159,13 +162,13 @@ pub(super) fn change_record(
         return batch.remove(table, id);
     };
     tally.add(id, value);
-    batch.put_over(known, id, value)
+    batch.put_without_lookup(known, id, value)
 }
 
-/// Fills an empty table with `applied`, the position last.
-pub(super) fn store_all(table: &Table, applied: &Applied) -> Result<(), DbError> {
+/// Writes the whole applied state to an empty table. The log position is written last.
+pub(super) fn store_all(table: &Table, applied: &AppliedState) -> Result<(), DbError> {
     let mut batch = Batch::default();
-    let mut tally = Tally::default();
+    let mut tally = StateChecksum::default();
     for (id, value) in applied.state.records() {
         let id = id.to_bytes();
         batch.put(table, &id, &value)?;
@@ -178,14 +181,14 @@ pub(super) fn store_all(table: &Table, applied: &Applied) -> Result<(), DbError>
     table.apply(batch)
 }
 
-/// Stores the changed `records` that led to `applied`, as one.
+/// Atomically writes the changed records and the new log position.
 pub(super) fn store_changes(
     table: &Table,
     records: &[(Vec<u8>, Option<Vec<u8>>)],
-    applied: &Applied,
+    applied: &AppliedState,
 ) -> Result<(), DbError> {
     let mut batch = Batch::default();
-    // Of this very table, which may have been renewed since the last time.
+    // Read the checksum from the table: the database may have been renewed since the last write.
     let mut tally = position(table)?.tally;
     for (id, value) in records {
         change_record(&mut batch, table, &mut tally, id, value.as_deref())?;
@@ -194,12 +197,12 @@ pub(super) fn store_changes(
     table.apply(batch)
 }
 
-/// Notes where `applied` stands, with the sum over what is stored of it.
+/// Adds the state's metadata to `batch`: last applied log ID, membership and checksum.
 pub(super) fn put_position(
     batch: &mut Batch,
     table: &Table,
-    applied: &Applied,
-    tally: Tally,
+    applied: &AppliedState,
+    tally: StateChecksum,
 ) -> Result<(), DbError> {
     let position = Position {
         last_applied: applied.last_applied,

@@ -1,19 +1,19 @@
-//! Writes the applied state to its table, so that it need not be replayed.
+//! Persists the applied state, so that a start doesn't have to replay the whole log.
 //!
-//! One table a generation, `state-<n>`: record id → record (both of `machine`), and under the key 0
-//! the position. `meta/generation` names the one in force. A batch holds what some entries
-//! changed together with the position after them, so the table is always that of some position.
+//! Each generation of the state has a table `state-<n>`: record ID → record (both defined in `machine`), and the
+//! position under key 0. `meta/generation` names the current generation. Each batch holds the changes of some entries
+//! together with the position after them, so the table is always consistent.
 //!
-//! It may be an older position, for the log has the entries from there on: they are removed only after
-//! [`StateWriter::store`] and a sync. So nobody waits for this table, and what changes within
-//! [`STATE_WRITE_PAUSE`] is written at once.
+//! The table may lag behind, because the log has the later entries: they are purged only after [`StateWriter::store`]
+//! and an fsync. Requests therefore don't wait for this table, and all changes within [`STATE_WRITE_PAUSE`] are written
+//! as one batch.
 //!
-//! A snapshot is installed into a new generation, which one write then puts in force: a crash leaves
-//! the old one or the new one, never a mixture.
+//! A Raft snapshot is installed into a new generation, which a single write then makes current. A crash leaves either
+//! the old or the new state, never a mixture.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::applied::{Applied, Changes};
+use super::applied::{AppliedState, RecordChanges};
 use super::db::Tables;
 use super::disk::Disk;
 use super::error::DbError;
@@ -21,28 +21,29 @@ use super::hooks::Step;
 use super::log_table::{encode, next_index, put};
 use super::state_table::{GENERATION, LoadedState, store_all, store_changes};
 use crate::base::limits::STATE_WRITE_PAUSE;
+use crate::base::task;
 
-/// Clones are the same writer.
+/// Writes the applied state to the database. Clones share the writer.
 #[derive(Clone)]
 pub(super) struct StateWriter(Arc<Shared>);
 
 struct Shared {
     disk: Disk,
-    /// What is not stored yet, and the state after it.
-    waiting: Mutex<Option<(Changes, Applied)>>,
-    stored: Mutex<Stored>,
+    /// Changes that are not stored yet, and the state that results from them.
+    waiting: Mutex<Option<(RecordChanges, AppliedState)>>,
+    stored: Mutex<LastWrittenStateInfo>,
 }
 
-/// What the database has. It changes only beside the disk thread.
+/// Describes the state that was last written to the database.
 #[derive(Clone)]
-pub(super) struct Stored {
+pub(super) struct LastWrittenStateInfo {
     pub(super) generation: u64,
-    pub(super) applied: Applied,
+    pub(super) applied: AppliedState,
 }
 
 impl StateWriter {
     pub(super) fn new(disk: Disk, loaded: &LoadedState) -> Self {
-        let stored = Stored {
+        let stored = LastWrittenStateInfo {
             generation: loaded.generation,
             applied: loaded.applied.clone(),
         };
@@ -53,24 +54,29 @@ impl StateWriter {
         }))
     }
 
-    /// What the database has by now. It stays so between two works beside the disk thread.
-    pub(super) fn stored(&self) -> Stored {
+    /// Returns the state last written to the database. All writes run on the state thread, so the result can't go stale
+    /// for a caller on that thread.
+    pub(super) fn stored(&self) -> LastWrittenStateInfo {
         self.0.stored().clone()
     }
 
-    /// Takes what led to `applied` since the last time, to store it soon. Waits if there is much.
-    pub(super) async fn add(&self, changes: Changes, applied: &Applied) -> Result<(), DbError> {
+    /// Queues state changes for a background write. If the queue then holds a full batch, writes it before returning.
+    pub(super) async fn add(
+        &self,
+        changes: RecordChanges,
+        applied: &AppliedState,
+    ) -> Result<(), DbError> {
         let (is_first, are_many) = self.0.add(changes, applied);
         if are_many {
             return self.store().await;
         }
         if is_first {
-            // Whoever closes the storage does not wait for this.
+            // Use a weak reference, so that this task doesn't keep the storage open.
             let shared = Arc::downgrade(&self.0);
-            tokio::spawn(async move {
+            task::spawn(async move {
                 tokio::time::sleep(STATE_WRITE_PAUSE).await;
                 if let Some(shared) = shared.upgrade() {
-                    // A failure is the end of the storage, which tells.
+                    // Ignore the error: the storage has already logged it and marked itself as failed.
                     let _ = Self(shared).store().await;
                 }
             });
@@ -78,20 +84,21 @@ impl StateWriter {
         Ok(())
     }
 
-    /// Returns when everything can be read from the database that was added before.
+    /// Waits until all changes added so far can be read from the database.
     pub(super) async fn store(&self) -> Result<(), DbError> {
         let disk = &self.0.disk;
-        if self.0.waiting().is_none() {
-            // It may just be written.
-            return disk.run_aside(|| Ok(())).await;
+        if self.0.lock_pending().is_none() {
+            // Wait for a write that may be in progress on the state thread.
+            return disk.run_on_state_thread(|| Ok(())).await;
         }
         let shared = Arc::clone(&self.0);
         let store = move |tables: &Tables| shared.store(tables);
-        disk.write_aside("store the state", store).await
+        disk.write_on_state_thread("store the state", store).await
     }
 
-    /// Returns when the database has the state after the entry at `index`, which has been added. Raft waits for it, so
-    /// not behind other work unless it must.
+    /// Waits until all changes up to log entry `index` are in the database. They must already be queued.
+    ///
+    /// Raft blocks on this call, so it avoids waiting behind other disk work where possible.
     pub(super) async fn store_up_to(&self, index: u64) -> Result<(), DbError> {
         let is_stored = next_index(self.0.stored().applied.last_applied) > index;
         match is_stored {
@@ -100,16 +107,17 @@ impl StateWriter {
         }
     }
 
-    /// Stores `applied` as a new generation, durably, and puts it in force. Gives the number of the old one.
-    pub(super) async fn replace_all(&self, applied: &Applied) -> Result<u64, DbError> {
+    /// Durably writes the whole state to a new table and makes that table active. Returns the old table's generation
+    /// number.
+    pub(super) async fn replace_all(&self, applied: &AppliedState) -> Result<u64, DbError> {
         let disk = &self.0.disk;
-        // Until the new one is in force the old one counts.
+        // Flush pending changes to the old table, which stays active until the switch.
         self.store().await?;
         let old = self.0.stored().generation;
         let generation = old + 1;
         let stored = applied.clone();
-        disk.write_aside("install a snapshot", move |tables| {
-            // A crash may have left something there since the last start.
+        disk.write_on_state_thread("install a snapshot", move |tables| {
+            // Remove leftovers of an interrupted installation.
             tables.drop_state(generation)?;
             store_all(&tables.state(generation)?, &stored)
         })
@@ -126,7 +134,7 @@ impl StateWriter {
         })
         .await?;
         disk.reached(Step::InstallFlipSynced);
-        *self.0.stored() = Stored {
+        *self.0.stored() = LastWrittenStateInfo {
             generation,
             applied: applied.clone(),
         };
@@ -135,41 +143,44 @@ impl StateWriter {
 }
 
 impl Shared {
-    /// Gives whether nothing else was waiting, and whether much is.
-    fn add(&self, changes: Changes, applied: &Applied) -> (bool, bool) {
-        let mut waiting = self.waiting();
+    /// Queues state changes. Returns two flags: whether the queue was empty, and whether it now holds a full batch.
+    fn add(&self, changes: RecordChanges, applied: &AppliedState) -> (bool, bool) {
+        let mut waiting = self.lock_pending();
         let earlier = waiting.take();
         let is_first = earlier.is_none();
-        let mut all = earlier.map_or_else(Changes::default, |(earlier, _)| earlier);
+        let mut all = earlier.map_or_else(RecordChanges::default, |(earlier, _)| earlier);
         all.extend(changes);
-        let are_many = all.are_many();
+        let are_many = all.is_full_batch();
         *waiting = Some((all, applied.clone()));
         (is_first, are_many)
     }
 
     fn store(&self, tables: &Tables) -> Result<(), DbError> {
-        let Some((changes, applied)) = self.waiting().take() else {
+        let Some((changes, applied)) = self.lock_pending().take() else {
             return Ok(());
         };
         let table = tables.state(self.stored().generation)?;
         let records = changes.into_records();
         store_changes(&table, &records, &applied)?;
-        // Not before: a copy with more than its position says would apply that again.
+        // Forward the changes to a database renewal only after they are stored. Otherwise the new database could be
+        // ahead of its log position and apply them twice.
         for (id, value) in &records {
-            self.disk.later_changes().note(id, value.as_deref());
+            self.disk
+                .change_recorder()
+                .record_change(id, value.as_deref());
         }
         self.stored().applied = applied;
         self.disk.reached(Step::Applied);
         Ok(())
     }
 
-    // Nobody holds a lock for long, and each change is a single assignment.
+    // Poisoning is harmless: each change is a single assignment.
 
-    fn waiting(&self) -> MutexGuard<'_, Option<(Changes, Applied)>> {
+    fn lock_pending(&self) -> MutexGuard<'_, Option<(RecordChanges, AppliedState)>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn stored(&self) -> MutexGuard<'_, Stored> {
+    fn stored(&self) -> MutexGuard<'_, LastWrittenStateInfo> {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

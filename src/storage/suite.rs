@@ -1,23 +1,23 @@
-//! openraft's own tests of a storage, on ours.
+//! Runs openraft's storage test suite against this storage.
 
 use std::sync::Arc;
 
 use openraft::testing::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
-use super::{LogStore, RealDisk, StateStore, Storage, StorageError, TypeConfig};
+use super::{LogStore, NoopDiskHooks, StateStore, Storage, StorageError, TypeConfig};
 
 struct Builder;
 
 impl StoreBuilder<TypeConfig, LogStore, StateStore, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateStore), StorageError> {
         let folder = tempfile::tempdir().expect("folder");
-        let storage = Storage::open(folder.path(), Arc::new(RealDisk)).expect("storage");
+        let storage = Storage::open(folder.path(), Arc::new(NoopDiskHooks)).expect("storage");
         Ok((folder, storage.log.lenient(), storage.state.lenient()))
     }
 }
 
 #[test]
-fn the_storage_is_what_openraft_expects() {
+fn the_storage_passes_the_openraft_test_suite() {
     Suite::test_all(Builder).expect("suite");
 }

@@ -1,35 +1,35 @@
-//! One ordered map of the database: keys to values of any length.
+//! An ordered map in the database, with values of any length.
 //!
-//! The engine must be given small values only ([`DB_VALUE_BYTES_MAX`] says why), so a value is
-//! stored in parts, all of them written by one atomic batch:
+//! sled must only get small values (see [`DB_VALUE_BYTES_MAX`]), so each value is split into parts, which one atomic
+//! batch writes:
 //!
 //! ```text
 //! key   = length of the user's key (2, big endian) ‖ user's key ‖ number of the part (2, big endian)
 //! value = how many parts there are (2, big endian) ‖ bytes of the part
 //! ```
 //!
-//! Keys of equal length sort as the user's keys do, and all parts of one value stand together.
+//! Keys of equal length sort like the user's keys, and the parts of a value are adjacent.
 
 use super::error::DbError;
 use crate::base::limits::{DB_VALUE_BYTES_MAX, ENCODED_BYTES_MAX};
 
-/// Bytes in front of the content of each part.
+/// Size of the header before the content of each part.
 const PART_HEADER_BYTES: usize = 2;
 
-/// Content of one part.
+/// Maximum size of the content of one part.
 const PART_BYTES_MAX: usize = DB_VALUE_BYTES_MAX - PART_HEADER_BYTES;
 
-/// A table. Clones are the same table.
+/// Handle to a table of the database.
 #[derive(Clone)]
 pub(super) struct Table {
     name: String,
     tree: sled::Tree,
 }
 
-/// Changes to one table that happen as a whole or not at all. At most one change per key.
+/// Atomic set of changes to one table. It may hold at most one change per key.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// Parts by their stored keys; `None` removes one.
+    /// Value parts to write, by sled key. `None` deletes the part.
     changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     bytes: usize,
 }
@@ -42,7 +42,7 @@ impl Table {
         }
     }
 
-    /// The value of `key`.
+    /// Returns the value of `key`, if there is one.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
         match self.scan(key)?.next() {
             Some(Ok((found, value))) if found == key => Ok(Some(value)),
@@ -51,7 +51,7 @@ impl Table {
         }
     }
 
-    /// Keys and values from `start` on. Keys have the length of `start`, or are longer.
+    /// Iterates over keys and values from `start` on. Keys sort by length first, so shorter keys are skipped.
     pub(super) fn scan(&self, start: &[u8]) -> Result<Scan, DbError> {
         let start = stored_key(start, 0)?;
         Ok(Scan {
@@ -60,7 +60,7 @@ impl Table {
         })
     }
 
-    /// All keys and values.
+    /// Iterates over all keys and values.
     pub(super) fn scan_all(&self) -> Scan {
         Scan {
             table: self.name.clone(),
@@ -68,7 +68,7 @@ impl Table {
         }
     }
 
-    /// The greatest key, if all have the same length.
+    /// Returns the last key, which is the greatest if all keys have the same length. `None` if the table is empty.
     pub(super) fn last_key(&self) -> Result<Option<Vec<u8>>, DbError> {
         match self.tree.last()? {
             Some((stored, _)) => Ok(Some(parse_key(&self.name, &stored)?.0.to_vec())),
@@ -76,9 +76,9 @@ impl Table {
         }
     }
 
-    /// Performs `batch`.
+    /// Applies `batch` atomically.
     pub(super) fn apply(&self, mut batch: Batch) -> Result<(), DbError> {
-        // A single change is whole in any case, and a batch makes the engine write three times.
+        // A single change is atomic anyway, and a sled batch costs three writes.
         if batch.changes.len() == 1
             && let Some((key, part)) = batch.changes.pop()
         {
@@ -98,9 +98,9 @@ impl Table {
         Ok(self.tree.apply_batch(all)?)
     }
 
-    /// Performs `batch` one change after the other: an end between leaves some of them. The engine has one lock for all
-    /// databases of the process, which keeps everybody out while a batch is written as a whole.
-    pub(super) fn apply_singly(&self, batch: Batch) -> Result<(), DbError> {
+    /// Applies the changes of `batch` one by one, so a crash may leave only some of them. An atomic batch would hold a
+    /// sled lock that blocks all databases of the process.
+    pub(super) fn apply_non_atomically(&self, batch: Batch) -> Result<(), DbError> {
         for (key, part) in batch.changes {
             match part {
                 Some(part) => self.tree.insert(key, part)?,
@@ -110,8 +110,8 @@ impl Table {
         Ok(())
     }
 
-    /// How many parts the stored value of `key` has.
-    fn parts_of(&self, key: &[u8]) -> Result<u16, DbError> {
+    /// Returns how many parts the value for `key` is split into, or 0 if the key doesn't exist.
+    fn stored_part_count(&self, key: &[u8]) -> Result<u16, DbError> {
         match self.tree.get(stored_key(key, 0)?)? {
             Some(part) => Ok(parse_part(&self.name, &part)?.0),
             None => Ok(0),
@@ -122,12 +122,17 @@ impl Table {
 impl Batch {
     /// Sets the value of `key`.
     pub(super) fn put(&mut self, table: &Table, key: &[u8], value: &[u8]) -> Result<(), DbError> {
-        self.put_over(table.parts_of(key)?, key, value)
+        self.put_without_lookup(table.stored_part_count(key)?, key, value)
     }
 
-    /// The same if it is known what is there now: a value in so many parts.
-    pub(super) fn put_over(&mut self, known: u16, key: &[u8], value: &[u8]) -> Result<(), DbError> {
-        let count = parts_for(value)?;
+    /// Sets the value for `key` without reading the table. `known` is the part count of the existing value.
+    pub(super) fn put_without_lookup(
+        &mut self,
+        known: u16,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), DbError> {
+        let count = required_part_count(value)?;
         for number in 0..count {
             let start = usize::from(number) * PART_BYTES_MAX;
             let content = &value[start..value.len().min(start + PART_BYTES_MAX)];
@@ -140,12 +145,12 @@ impl Batch {
         self.remove_parts(key, count..known)
     }
 
-    /// Removes `key`, if it is there.
+    /// Removes `key`, if it exists.
     pub(super) fn remove(&mut self, table: &Table, key: &[u8]) -> Result<(), DbError> {
-        self.remove_parts(key, 0..table.parts_of(key)?)
+        self.remove_parts(key, 0..table.stored_part_count(key)?)
     }
 
-    /// About how many bytes this will write.
+    /// Returns the approximate number of bytes that the batch will write.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -159,8 +164,8 @@ impl Batch {
     }
 }
 
-/// How many parts `value` takes.
-pub(super) fn parts_for(value: &[u8]) -> Result<u16, DbError> {
+/// Returns the number of parts that `value` is split into.
+pub(super) fn required_part_count(value: &[u8]) -> Result<u16, DbError> {
     let too_large = || DbError::TooLarge { bytes: value.len() };
     if value.len() > ENCODED_BYTES_MAX {
         return Err(too_large());
@@ -170,23 +175,23 @@ pub(super) fn parts_for(value: &[u8]) -> Result<u16, DbError> {
 }
 
 /// A key and its value.
-type Stored = (Vec<u8>, Vec<u8>);
+type KeyValuePair = (Vec<u8>, Vec<u8>);
 
-/// One part of a value, and of how many.
+/// One part of a split value, with the value's total part count.
 struct Part {
     key: Vec<u8>,
     count: u16,
     content: Vec<u8>,
 }
 
-/// Keys and values in ascending order. Ends after an error.
+/// Iterator over keys and values in ascending order. Callers must stop at the first error.
 pub(super) struct Scan {
     table: String,
     parts: sled::Iter,
 }
 
 impl Scan {
-    fn next_value(&mut self) -> Result<Option<Stored>, DbError> {
+    fn next_value(&mut self) -> Result<Option<KeyValuePair>, DbError> {
         let Some(first) = self.next_part(0)? else {
             return Ok(None);
         };
@@ -222,7 +227,7 @@ impl Scan {
 }
 
 impl Iterator for Scan {
-    type Item = Result<Stored, DbError>;
+    type Item = Result<KeyValuePair, DbError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.next_value().transpose()

@@ -1,4 +1,4 @@
-//! The storage as a whole: what the other tests share, and what survives a restart.
+//! Helpers shared by the storage tests, and tests of what survives a restart.
 
 mod crash;
 mod failure;
@@ -19,19 +19,20 @@ use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader};
 
 use super::*;
 use crate::base::clock::Timestamp;
+use crate::base::task;
 use crate::crypto::at_rest::ClusterId;
-use crate::machine::{Command, KeyRecord, Op, Proposal, RootEpoch, SealedVersion};
+use crate::machine::{Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion};
 
 fn open(path: &Path) -> Storage {
-    open_with(path, Arc::new(RealDisk))
+    open_with(path, Arc::new(NoopDiskHooks))
 }
 
 fn open_with(path: &Path, hooks: Arc<dyn DiskHooks>) -> Storage {
     Storage::open(path, hooks).expect("storage")
 }
 
-fn refusal(path: &Path) -> String {
-    match Storage::open(path, Arc::new(RealDisk)) {
+fn open_error_message(path: &Path) -> String {
+    match Storage::open(path, Arc::new(NoopDiskHooks)) {
         Ok(_) => panic!("opened"),
         Err(error) => error.to_string(),
     }
@@ -51,7 +52,7 @@ fn command(index: u64, op: Op) -> EntryPayload<TypeConfig> {
     EntryPayload::Normal(command.into())
 }
 
-/// A key with so many bytes of what looks like ciphertext under the first root key.
+/// Returns a key record with `sealed_bytes` of fake ciphertext under the first root key.
 fn key(sealed_bytes: usize) -> KeyRecord {
     let mut sealed = vec![7; sealed_bytes.max(100)];
     sealed[..5].copy_from_slice(&[1, 0, 0, 0, 1]);
@@ -66,7 +67,7 @@ fn key(sealed_bytes: usize) -> KeyRecord {
     }
 }
 
-/// The entry at `index` of a log that founds a cluster, then creates keys and deletes some.
+/// Returns the entry at `index` of a log that initializes a cluster, then creates keys and deletes some.
 fn entry(term: u64, index: u64) -> Entry {
     let payload = match index {
         0 => EntryPayload::Membership(Membership::new(vec![BTreeSet::from([1, 2, 3])], ())),
@@ -74,7 +75,7 @@ fn entry(term: u64, index: u64) -> Entry {
             index,
             Op::Found {
                 cluster_id: ClusterId([1; 16]),
-                root: RootEpoch {
+                root: RootKeyInfo {
                     epoch: 1,
                     key_id: [2; 8],
                     check: [3; 32],
@@ -107,7 +108,7 @@ fn entries(term: u64, indexes: std::ops::Range<u64>) -> Vec<Entry> {
     indexes.map(|index| entry(term, index)).collect()
 }
 
-/// Applies all of the log that is not applied yet.
+/// Applies all log entries that are not applied yet.
 async fn apply_rest(storage: &mut Storage) {
     let last = storage.handle.applied().load().last_applied;
     let start = last.map_or(0, |last| last.index + 1);
@@ -117,11 +118,11 @@ async fn apply_rest(storage: &mut Storage) {
         .await
         .expect("entries");
     storage.state.apply(rest).await.expect("apply");
-    // Now, and not at some time during what comes next.
+    // Store the state now, so that no background write interferes with the next step.
     storage.state.writer().store().await.expect("store");
 }
 
-/// Appends the entries, and applies all.
+/// Appends, commits and applies `entries`.
 async fn commit(storage: &mut Storage, entries: Vec<Entry>) {
     let last = entries.last().expect("entries").log_id;
     storage.log.blocking_append(entries).await.expect("append");
@@ -133,7 +134,7 @@ async fn commit(storage: &mut Storage, entries: Vec<Entry>) {
     apply_rest(storage).await;
 }
 
-/// All that a storage knows.
+/// The complete content of a storage, for comparisons.
 #[derive(PartialEq, Debug)]
 struct Content {
     vote: Option<Vote>,
@@ -168,8 +169,8 @@ async fn content(storage: &mut Storage) -> Content {
     }
 }
 
-/// Closes the storage and opens it again; it must be the same.
-async fn reopened(path: &Path, mut storage: Storage) -> Storage {
+/// Reopens the storage and asserts that its content is unchanged.
+async fn reopen_and_compare(path: &Path, mut storage: Storage) -> Storage {
     let before = content(&mut storage).await;
     storage.handle.close().await.expect("close");
     let mut storage = open(path);
@@ -184,30 +185,30 @@ async fn build_snapshot(storage: &mut Storage) -> Snapshot {
 }
 
 #[tokio::test]
-async fn what_was_stored_is_there_after_each_restart() {
+async fn stored_data_survives_each_restart() {
     let folder = tempfile::tempdir().expect("folder");
     let path = folder.path();
-    let mut storage = reopened(path, open(path)).await;
+    let mut storage = reopen_and_compare(path, open(path)).await;
     let node_id = storage.handle.node_id();
     storage.log.save_vote(&Vote::new(3, 9)).await.expect("vote");
-    storage = reopened(path, storage).await;
+    storage = reopen_and_compare(path, storage).await;
     commit(&mut storage, entries(1, 0..60)).await;
-    storage = reopened(path, storage).await;
+    storage = reopen_and_compare(path, storage).await;
     storage
         .log
         .blocking_append(entries(1, 60..70))
         .await
         .expect("append");
-    storage = reopened(path, storage).await;
+    storage = reopen_and_compare(path, storage).await;
     storage.log.truncate(log_id(1, 63)).await.expect("truncate");
-    storage = reopened(path, storage).await;
+    storage = reopen_and_compare(path, storage).await;
     commit(&mut storage, entries(2, 63..80)).await;
     build_snapshot(&mut storage).await;
-    storage = reopened(path, storage).await;
+    storage = reopen_and_compare(path, storage).await;
     storage.log.purge(log_id(1, 50)).await.expect("purge");
-    storage = reopened(path, storage).await;
+    storage = reopen_and_compare(path, storage).await;
     commit(&mut storage, entries(2, 80..90)).await;
-    storage = reopened(path, storage).await;
+    storage = reopen_and_compare(path, storage).await;
     assert_eq!(storage.handle.node_id(), node_id);
     let content = content(&mut storage).await;
     assert_eq!(
@@ -220,11 +221,11 @@ async fn what_was_stored_is_there_after_each_restart() {
 }
 
 #[tokio::test]
-async fn what_a_recovery_left_behind_does_not_keep_a_node_from_starting() {
+async fn recovery_leftovers_do_not_prevent_a_start() {
     let folder = tempfile::tempdir().expect("folder");
     let storage = open(folder.path());
     storage.handle.close().await.expect("close");
-    // A file cannot be removed as a directory, just as one of root cannot be by another user.
+    // Removing a file as a directory fails, like removing a directory that belongs to root.
     std::fs::write(folder.path().join("recovery"), "").expect("written");
     drop(open(folder.path()));
 }
@@ -250,7 +251,7 @@ async fn reads_for_replication_are_bounded_and_never_empty() {
         .await
         .expect("append");
     reads_are_bounded(&mut storage, &all).await;
-    // And from the database.
+    // Repeat after a restart, so that the entries come from the database instead of the cache.
     storage.handle.close().await.expect("close");
     reads_are_bounded(&mut open(folder.path()), &all).await;
 }
@@ -266,7 +267,7 @@ async fn reads_are_bounded(storage: &mut Storage, all: &[Entry]) {
 }
 
 #[tokio::test]
-async fn a_log_with_a_hole_is_refused() {
+async fn a_log_with_a_gap_is_rejected() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     storage
@@ -294,11 +295,11 @@ async fn a_log_with_a_hole_is_refused() {
 }
 
 #[tokio::test]
-async fn one_waits_for_what_is_applied() {
+async fn wait_applied_returns_once_the_entry_is_applied() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     let handle = storage.handle.clone();
-    let waiting = tokio::spawn(async move {
+    let waiting = task::spawn(async move {
         handle.wait_applied(7).await.expect("applied");
         handle.applied().load().last_applied
     });
@@ -314,24 +315,27 @@ async fn one_waits_for_what_is_applied() {
 }
 
 #[tokio::test]
-async fn figures_tell_sizes_and_syncs() {
+async fn disk_stats_report_sizes_and_fsyncs() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     commit(&mut storage, entries(1, 0..5)).await;
     build_snapshot(&mut storage).await;
-    let figures = storage.handle.figures().expect("figures");
+    let figures = storage.handle.read_disk_stats().expect("figures");
     assert_eq!(figures.syncs, 1);
     assert!(figures.sync_time_max >= figures.sync_time_last);
     assert!(figures.database_bytes > 0 && figures.snapshot_bytes > 0 && figures.free_bytes > 0);
     storage.handle.close().await.expect("close");
-    assert!(matches!(storage.handle.figures(), Err(DbError::Closed)));
+    assert!(matches!(
+        storage.handle.read_disk_stats(),
+        Err(DbError::Closed)
+    ));
 }
 
-/// Counts how often the space of void entries was freed to the end.
+/// Counts the completed deletions of purged entries.
 #[derive(Default)]
-struct Freed(AtomicUsize);
+struct DeletionCounter(AtomicUsize);
 
-impl DiskHooks for Freed {
+impl DiskHooks for DeletionCounter {
     fn reached(&self, step: Step) {
         if step == Step::PurgeRemoved {
             self.0.fetch_add(1, Ordering::SeqCst);
@@ -339,12 +343,12 @@ impl DiskHooks for Freed {
     }
 }
 
-/// Raft does nothing else while it waits for a purge, and a renewal of the database has it purge twice in a row.
+/// Raft is blocked during a purge, and a renewal of the database makes it purge twice in a row.
 #[tokio::test]
-async fn a_purge_does_not_wait_for_the_space_of_the_one_before() {
+async fn a_purge_does_not_wait_for_the_deletions_of_the_previous_purge() {
     let folder = tempfile::tempdir().expect("folder");
-    let freed = Arc::new(Freed::default());
-    let mut storage = open_with(folder.path(), Arc::<Freed>::clone(&freed));
+    let freed = Arc::new(DeletionCounter::default());
+    let mut storage = open_with(folder.path(), Arc::<DeletionCounter>::clone(&freed));
     let blank = |index| Entry {
         log_id: log_id(1, index),
         payload: EntryPayload::Blank,
@@ -353,15 +357,15 @@ async fn a_purge_does_not_wait_for_the_space_of_the_one_before() {
     storage.log.purge(log_id(1, 2900)).await.expect("purge");
     storage.log.purge(log_id(1, 2950)).await.expect("purge");
     assert_eq!(freed.0.load(Ordering::SeqCst), 0, "it has waited");
-    storage.log.until_removed().await;
+    storage.log.wait_for_purged_deletion().await;
     assert_eq!(freed.0.load(Ordering::SeqCst), 2);
     let left = storage.log.try_get_log_entries(..).await.expect("entries");
     assert_eq!(left.len(), 49);
 }
 
-/// The engine would keep larger pages in files that nobody syncs.
+/// sled would store larger pages in separate blob files, which are never synced.
 #[tokio::test]
-async fn the_engine_keeps_everything_in_its_one_file() {
+async fn sled_creates_no_blob_files() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     for index in 0..120 {

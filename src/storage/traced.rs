@@ -1,9 +1,8 @@
-//! Where in a trace the recorded proposals are that are on their way through the log of this node.
+//! Trace contexts of the traced proposals that pass through this node's log.
 //!
-//! The place of a proposal is no part of the log, whose bytes must be the same on all nodes and in all
-//! versions. It goes beside it: this table knows it by the id of the request, and a leader tells it to
-//! its followers in the headers of the message that has the entry (ADR 15). A proposal that is not in the
-//! table leaves no spans.
+//! A trace context can't be part of the log, whose bytes must be equal on all nodes and in all versions. This table
+//! keeps it by request ID instead, and the leader sends it to followers in the headers of the message that carries the
+//! entry (ADR 15). Proposals that are not in the table produce no spans.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,43 +12,46 @@ use openraft::EntryPayload;
 use tracing::Span;
 
 use super::types::Entry;
-use crate::base::limits::TRACED_PROPOSALS_MAX;
 use crate::base::trace::TraceContext;
-use crate::machine::{Logged, RequestId};
+use crate::machine::{LoggedCommand, RequestId};
 use crate::telemetry::traces::{entry_span, resume};
 
-/// The recorded proposals of a node. Clones share them.
+/// Maximum number of trace contexts that a node keeps. The oldest is dropped first.
+const TRACED_PROPOSALS_MAX: usize = 256;
+
+/// Trace contexts for this node's traced Raft proposals. Clones share the same table.
 #[derive(Clone, Default)]
 pub struct TracedProposals(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    /// Whether there ever was one: without traces nobody takes the lock.
+    /// Whether any proposal was ever traced. If not, readers skip the lock.
     is_used: AtomicBool,
     table: Mutex<Table>,
 }
 
 #[derive(Default)]
 struct Table {
-    proposals: HashMap<RequestId, Traced>,
-    /// The oldest first. They stay after they are applied, for followers that lag behind.
+    proposals: HashMap<RequestId, TracedProposal>,
+    /// Request IDs, oldest first. IDs are kept after their proposal is applied, because lagging followers still need
+    /// the trace context.
     order: VecDeque<RequestId>,
 }
 
-struct Traced {
+struct TracedProposal {
     place: TraceContext,
-    /// From when the entry is durable here until it is applied: the wait for the others.
+    /// Span for the quorum wait. It starts when the entry is durable on this node and ends when the entry is applied.
     commit: Span,
 }
 
 impl TracedProposals {
-    /// Notes that the request `id` is recorded, and that what becomes of it belongs below `place`.
-    pub fn note(&self, id: RequestId, place: TraceContext) {
+    /// Registers a request for tracing. Its spans become children of the given trace context.
+    pub fn register(&self, id: RequestId, place: TraceContext) {
         let commit = Span::none();
         let mut table = self.table();
         if table
             .proposals
-            .insert(id, Traced { place, commit })
+            .insert(id, TracedProposal { place, commit })
             .is_none()
         {
             table.order.push_back(id);
@@ -63,8 +65,8 @@ impl TracedProposals {
         self.0.is_used.store(true, Ordering::Release);
     }
 
-    /// The recorded requests whose proposals are in `entries`, in their order.
-    pub fn of_entries(&self, entries: &[Entry]) -> Vec<(RequestId, TraceContext)> {
+    /// Returns the IDs and trace contexts of the traced requests in `entries`, in order.
+    pub fn contexts_of(&self, entries: &[Entry]) -> Vec<(RequestId, TraceContext)> {
         if !self.0.is_used.load(Ordering::Acquire) {
             return Vec::new();
         }
@@ -76,49 +78,51 @@ impl TracedProposals {
         places.collect()
     }
 
-    /// Spans of the write of `entries` to the log; they last as long as what is returned.
-    pub(super) fn append(&self, entries: &[Entry]) -> Appending {
+    /// Starts a log append span for each traced proposal in `entries`. The spans end when the returned value is
+    /// finished or dropped.
+    pub(super) fn start_append_spans(&self, entries: &[Entry]) -> AppendSpans {
         let open = |place| resume(Some(place), || entry_span!("raft.append"));
-        let requests = self.of_entries(entries).into_iter();
-        Appending {
+        let requests = self.contexts_of(entries).into_iter();
+        AppendSpans {
             traced: self.clone(),
             spans: requests.map(|(id, place)| (id, open(place))).collect(),
         }
     }
 
-    /// Spans of the application of `entries`, which thereby are committed; they last as long as what is
-    /// returned.
-    pub(super) fn apply(&self, entries: &[Entry]) -> Vec<Span> {
-        let requests = self.of_entries(entries).into_iter();
+    /// Ends the commit span and starts an apply span for each traced proposal in `entries`. Dropping the result ends
+    /// the apply spans.
+    pub(super) fn start_apply_spans(&self, entries: &[Entry]) -> Vec<Span> {
+        let requests = self.contexts_of(entries).into_iter();
         let spans = requests.map(|(id, place)| {
-            drop(self.put_commit(id, Span::none()));
+            drop(self.replace_commit_span(id, Span::none()));
             resume(Some(place), || entry_span!("raft.apply"))
         });
         spans.collect()
     }
 
-    /// Sets the span of the wait for others; the one before.
-    fn put_commit(&self, id: RequestId, span: Span) -> Option<Span> {
+    /// Replaces the commit span of request `id`. Returns the previous span, or `None` if the request isn't traced.
+    fn replace_commit_span(&self, id: RequestId, span: Span) -> Option<Span> {
         let mut table = self.table();
         let traced = table.proposals.get_mut(&id)?;
         Some(std::mem::replace(&mut traced.commit, span))
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        // Held for a few map operations, which leave nothing half-changed.
+        // Poisoning is harmless: no operation under this lock leaves a partial change.
         self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Entries that are being written.
-pub(super) struct Appending {
+/// Spans of entries that are being written to the log.
+pub(super) struct AppendSpans {
     traced: TracedProposals,
     spans: Vec<(RequestId, Span)>,
 }
 
-impl Appending {
-    /// The entries are durable: what is waited for now is the commit. Must come before Raft hears of it.
-    pub(super) fn done(self) {
+impl AppendSpans {
+    /// Ends the append spans and starts the commit spans. Call this when the entries are durable, before notifying
+    /// Raft.
+    pub(super) fn finish(self) {
         for (id, span) in self.spans {
             drop(span);
             let place = self
@@ -128,7 +132,7 @@ impl Appending {
                 .get(&id)
                 .map(|traced| traced.place);
             let commit = resume(place, || entry_span!("raft.commit"));
-            drop(self.traced.put_commit(id, commit));
+            drop(self.traced.replace_commit_span(id, commit));
         }
     }
 }
@@ -138,5 +142,5 @@ fn request_ids(entries: &[Entry]) -> impl Iterator<Item = RequestId> {
         EntryPayload::Normal(command) => Some(command),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,
     });
-    commands.flat_map(Logged::request_ids)
+    commands.flat_map(LoggedCommand::request_ids)
 }

@@ -1,29 +1,29 @@
-//! The types that Raft is made of here, and openraft's under short names.
+//! The type configuration of openraft, and short aliases for its types.
 
 use serde::{Deserialize, Serialize};
 
 use super::snapshot_file::SnapshotFile;
-use crate::machine::{Logged, Reply};
+use crate::machine::{LoggedCommand, Reply};
 
-/// Who a node is: drawn by its disk at first use, never 0, never used again (`storage::dir`).
+/// ID of a node. Generated at the first use of its data directory (`storage::dir`), never 0, and never reused.
 pub type NodeId = u64;
 
-/// A member of the cluster as all members know it. Part of the replicated membership.
+/// Name and addresses of a member. Part of the replicated membership.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Member {
-    /// Its configured name.
+    /// Configured name of the member.
     pub name: String,
-    /// Where other members reach it, `host:port`.
+    /// Address for connections from other members, as `host:port`.
     pub cluster_address: String,
-    /// Where clients reach it, a URL or `host:port`.
+    /// Address for clients, as a URL or `host:port`.
     pub api_address: String,
 }
 
 openraft::declare_raft_types!(
-    /// What openraft is instantiated with.
+    /// Type configuration of openraft.
     #[derive(Serialize, Deserialize)]
     pub TypeConfig:
-        D = Logged,
+        D = LoggedCommand,
         R = Reply,
         NodeId = NodeId,
         Node = Member,
@@ -32,23 +32,23 @@ openraft::declare_raft_types!(
         AsyncRuntime = openraft::TokioRuntime,
 );
 
-/// The position of an entry in the log.
+/// ID of a log entry: its leader and its index.
 pub type LogId = openraft::LogId<NodeId>;
 
-/// Whom a node votes for, and in which term.
+/// A node's vote: the term and the candidate.
 pub type Vote = openraft::Vote<NodeId>;
 
 /// An entry of the log.
 pub type Entry = openraft::Entry<TypeConfig>;
 
-/// Who the members are, and since which entry.
+/// The membership, with the ID of the entry that set it.
 pub type StoredMembership = openraft::StoredMembership<NodeId, Member>;
 
-/// What a snapshot holds: up to which entry, and the membership there.
+/// Metadata of a Raft snapshot: its last entry and the membership at that entry.
 pub type SnapshotMeta = openraft::SnapshotMeta<NodeId, Member>;
 
-/// A snapshot with its description.
+/// A Raft snapshot with its metadata.
 pub type Snapshot = openraft::Snapshot<TypeConfig>;
 
-/// Storage failed: Raft stops.
+/// A storage error, which stops Raft.
 pub type StorageError = openraft::StorageError<NodeId>;

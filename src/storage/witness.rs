@@ -1,17 +1,17 @@
-//! What the database must at least have when it is opened, kept outside of it.
+//! The witness file, which records outside the database the vote and the last entry that the database must have.
 //!
-//! The engine takes a damaged place in its file for the end of its data and opens without what
-//! follows, or empty if its file is gone. A node that forgot its vote or entries that it has
-//! acknowledged would break the promises on which the others build, so it must not start.
+//! sled treats corruption in its file as the end of the data and opens without the rest, or opens empty if the file is
+//! missing. A node that has lost its vote or acknowledged entries would break the guarantees of Raft, so it must not
+//! start.
 //!
-//! The file is overwritten in place after each fsync of the log or the vote, and itself synced only
-//! when the log gets shorter: on the disk it may lag behind the database, but is never ahead of it.
+//! The file is overwritten in place after each fsync of the log or the vote, but is only synced when the log gets
+//! shorter. On disk it may therefore lag behind the database, but is never ahead of it.
 //!
-//! Beside it stands up to where entries are known to be committed. The database learns that with its next
-//! fsync only, and a node that was killed before could take the last entries for ones that may be replaced.
+//! The file also records the committed position, which would become durable in the database only with the next fsync.
+//! Without it, a node that was killed could treat committed entries as replaceable.
 //!
 //! ```text
-//! the promise: length of the content (2, big endian) ‖ content: `machine::codec` of `Promise`
+//! the promise: length of the content (2, big endian) ‖ content: `machine::codec` of `WitnessRecord`
 //! ‖ SHA-256 of both ‖ zeros up to 256 bytes
 //! the committed position: the same with a `LogId`, or zeros
 //! ```
@@ -30,33 +30,33 @@ use super::error::DbError;
 use super::types::{LogId, Vote};
 use crate::machine::codec;
 
-/// Each of the two parts. Both are in one sector, which a disk writes as a whole.
+/// Size of each of the two parts of the file. Both fit in one sector, which a disk writes atomically.
 const PART_BYTES: usize = 256;
 
 const FILE_BYTES: usize = 2 * PART_BYTES;
 
 const DIGEST_BYTES: usize = 32;
 
-/// What a node has promised to remember.
+/// The vote and the last entry that a node has acknowledged and must not lose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Promise {
-    /// Its vote.
+pub(super) struct WitnessRecord {
+    /// The node's vote.
     pub(super) vote: Option<Vote>,
-    /// Its last entry, whether it is still in the log or covered by the state.
+    /// ID of the node's last log entry, even if that entry has been applied and purged.
     pub(super) last: Option<LogId>,
 }
 
-/// The open file.
-pub(super) struct Witness {
+/// The open witness file.
+pub(super) struct WitnessFile {
     file: File,
-    /// What it said when it was opened.
-    seen: Promise,
-    /// Up to where entries were committed then.
+    /// Vote and last log ID read from the file when it was opened.
+    seen: WitnessRecord,
+    /// Committed log ID read from the file when it was opened.
     committed: Option<LogId>,
 }
 
-impl Witness {
-    /// Opens the witness at `path`, or creates it, having seen nothing.
+impl WitnessFile {
+    /// Opens the witness file at `path`, or creates an empty one.
     pub(super) fn open(path: &Path) -> Result<Self, DirError> {
         if !path.exists() {
             dir::replace_file(path, &[0; FILE_BYTES])?;
@@ -82,8 +82,9 @@ impl Witness {
         })
     }
 
-    /// Checks that what was `found` in the database is at least what was promised.
-    pub(super) fn check(&self, found: &Promise) -> Result<(), DbError> {
+    /// Checks that the database has not lost data. Its vote and last log ID must be at least as new as those in the
+    /// witness file.
+    pub(super) fn check(&self, found: &WitnessRecord) -> Result<(), DbError> {
         if found.vote < self.seen.vote {
             return Err(DbError::Damaged(
                 "a vote cast by this node is missing".to_owned(),
@@ -98,18 +99,19 @@ impl Witness {
         Ok(())
     }
 
-    /// Remembers `promise`, which the database holds durably.
-    pub(super) fn raise(&self, promise: &Promise) -> Result<(), DbError> {
+    /// Writes the vote and last log ID to the witness file, without syncing. Both must already be durable in the
+    /// database.
+    pub(super) fn advance(&self, promise: &WitnessRecord) -> Result<(), DbError> {
         self.write(promise, 0)
     }
 
-    /// Up to where entries were known to be committed when this was opened.
+    /// Returns the committed log ID that was read when the witness file was opened.
     pub(super) fn committed(&self) -> Option<LogId> {
         self.committed
     }
 
-    /// Remembers that entries up to `log_id` are committed.
-    pub(super) fn commit(&self, log_id: &LogId) -> Result<(), DbError> {
+    /// Records that the entries up to `log_id` are committed. Doesn't sync.
+    pub(super) fn record_committed(&self, log_id: &LogId) -> Result<(), DbError> {
         self.write(log_id, PART_BYTES)
     }
 
@@ -131,17 +133,18 @@ impl Witness {
         written.map_err(DbError::io("write the integrity file 'witness'"))
     }
 
-    /// Forgets, durably, what is beyond `promise`.
-    pub(super) fn lower(&self, promise: &Promise) -> Result<(), DbError> {
-        self.raise(promise)?;
+    /// Writes and syncs a vote and last log ID that may be older than the current ones. Call this before truncating the
+    /// log.
+    pub(super) fn rewind(&self, promise: &WitnessRecord) -> Result<(), DbError> {
+        self.advance(promise)?;
         self.file
             .sync_data()
             .map_err(DbError::io("sync the integrity file 'witness'"))
     }
 }
 
-/// `None` if nothing has been promised, or if it cannot be read: it only ever adds to what is
-/// checked anyway.
+/// Reads one half of the witness file, or returns `None` if it is empty or undecodable. This is not an error, because
+/// the witness file is only an extra safeguard.
 fn read<T: DeserializeOwned>(file: &File, offset: usize) -> io::Result<Option<T>> {
     let mut bytes = [0; PART_BYTES];
     let mut filled = 0;
@@ -156,7 +159,7 @@ fn read<T: DeserializeOwned>(file: &File, offset: usize) -> io::Result<Option<T>
     }
     match content(&bytes).map(codec::decode) {
         Some(Ok(value)) => return Ok(Some(value)),
-        // What is in the database tells whether that matters.
+        // Only warn: the database has its own checks for data from another version.
         Some(Err(error)) => tracing::warn!(
             "integrity file 'witness' was written by another version of this program ({error}); \
              starting without the check for lost log entries"
@@ -171,7 +174,7 @@ fn read<T: DeserializeOwned>(file: &File, offset: usize) -> io::Result<Option<T>
     Ok(None)
 }
 
-/// The content, if the digest fits.
+/// Returns the content of a part, or `None` if its digest doesn't match.
 fn content(bytes: &[u8; PART_BYTES]) -> Option<&[u8]> {
     let (length, rest) = bytes.split_first_chunk::<2>()?;
     let length = usize::from(u16::from_be_bytes(*length));
@@ -187,34 +190,34 @@ mod tests {
 
     use super::*;
 
-    fn seen(path: &Path) -> Promise {
-        Witness::open(path).expect("open").seen
+    fn read_record(path: &Path) -> WitnessRecord {
+        WitnessFile::open(path).expect("open").seen
     }
 
     #[test]
-    fn a_witness_remembers_and_a_damaged_one_says_nothing() {
+    fn the_witness_file_persists_and_is_ignored_if_corrupted() {
         let folder = tempfile::tempdir().expect("folder");
         let path = folder.path().join("witness");
-        let witness = Witness::open(&path).expect("new");
-        assert_eq!(witness.seen, Promise::default());
-        let promise = Promise {
+        let witness = WitnessFile::open(&path).expect("new");
+        assert_eq!(witness.seen, WitnessRecord::default());
+        let promise = WitnessRecord {
             vote: Some(Vote::new(7, u64::MAX)),
             last: Some(LogId::new(CommittedLeaderId::new(7, u64::MAX), u64::MAX)),
         };
-        witness.raise(&promise).expect("write");
-        assert_eq!(seen(&path), promise);
+        witness.advance(&promise).expect("write");
+        assert_eq!(read_record(&path), promise);
         let committed = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
-        witness.commit(&committed).expect("write");
-        witness.lower(&Promise::default()).expect("write");
-        assert_eq!(seen(&path), Promise::default());
-        let opened = Witness::open(&path).expect("open");
+        witness.record_committed(&committed).expect("write");
+        witness.rewind(&WitnessRecord::default()).expect("write");
+        assert_eq!(read_record(&path), WitnessRecord::default());
+        let opened = WitnessFile::open(&path).expect("open");
         assert_eq!(opened.committed(), Some(committed));
-        witness.raise(&promise).expect("write");
+        witness.advance(&promise).expect("write");
         let mut bytes = std::fs::read(&path).expect("read");
         bytes[3] ^= 1;
         std::fs::write(&path, bytes).expect("write");
-        assert_eq!(seen(&path), Promise::default());
+        assert_eq!(read_record(&path), WitnessRecord::default());
         std::fs::write(&path, []).expect("write");
-        assert_eq!(seen(&path), Promise::default());
+        assert_eq!(read_record(&path), WitnessRecord::default());
     }
 }

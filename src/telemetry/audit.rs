@@ -1,6 +1,6 @@
-//! Figures of the durable audit log. Registered only where there is one.
+//! Metrics of the audit log. Registered only if an audit log is configured.
 //!
-//! Hot path: all of them are counted by the thread that writes, or when something is lost.
+//! Hot path: the metrics are only updated by the writer thread, or when something is lost.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, Registry};
 
 use super::metrics::{counter, gauge};
 
-/// What is known of the durable audit log.
-pub struct AuditFigures {
+/// Metrics of the audit log.
+pub struct AuditMetrics {
     written: IntCounter,
     lost: IntCounter,
     refused: IntCounter,
@@ -18,8 +18,8 @@ pub struct AuditFigures {
     write_time: Histogram,
 }
 
-impl AuditFigures {
-    /// Registers the figures.
+impl AuditMetrics {
+    /// Registers the metrics with `registry`.
     pub(super) fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
         let figures = Self {
             written: counter(
@@ -50,40 +50,40 @@ impl AuditFigures {
             )?,
             write_time: register_write_time(registry)?,
         };
-        // Whoever opens it tells if it cannot, and nothing is told of one that is not used yet.
+        // Assume that the audit log is writable until a failure is reported.
         figures.set_writable(true);
         Ok(figures)
     }
 
-    /// Counts records that are in the file, after so long.
-    pub fn written(&self, records: usize, time: Duration) {
+    /// Counts records that were written to the audit log, and the time that the write took.
+    pub fn count_written(&self, records: usize, time: Duration) {
         self.written
             .inc_by(u64::try_from(records).unwrap_or(u64::MAX));
         self.write_time.observe(time.as_secs_f64());
     }
 
-    /// Counts records that are not.
-    pub fn lost(&self, records: u64) {
+    /// Counts records that could not be written to the audit log.
+    pub fn count_lost(&self, records: u64) {
         self.lost.inc_by(records);
     }
 
-    /// Counts a request that was refused.
-    pub fn refused(&self) {
+    /// Counts a request that was rejected because the audit log was not writable.
+    pub fn count_rejected(&self) {
         self.refused.inc();
     }
 
-    /// Counts lines that the syslog server did not get.
-    pub fn syslog_lost(&self, lines: u64) {
+    /// Counts lines that were not sent to the syslog server.
+    pub fn count_syslog_lost(&self, lines: u64) {
         self.syslog_lost.inc_by(lines);
     }
 
-    /// Tells whether the file can be written.
+    /// Sets whether the audit log is writable.
     pub fn set_writable(&self, is_writable: bool) {
         self.writable.set(i64::from(is_writable));
     }
 }
 
-/// From what the memory of the system takes to what is the end of patience.
+/// Registers the write latency histogram. Buckets range from 0.1 ms (a page cache write) to 5 s.
 fn register_write_time(registry: &Registry) -> Result<Histogram, prometheus::Error> {
     let buckets = vec![0.0001, 0.001, 0.01, 0.1, 1.0, 5.0];
     let options = HistogramOpts::new(

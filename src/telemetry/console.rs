@@ -1,6 +1,6 @@
-//! The console: a thread that writes lines, so that a slow terminal or pipe never stops a request.
+//! Writes console output on a separate thread, so that a slow terminal or pipe never blocks a request.
 //!
-//! The queue is bounded; what does not fit is counted and reported, never waited for.
+//! The queue is bounded. Lines that don't fit are dropped, and their number is reported.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -9,19 +9,21 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use super::slog::{Format, Record, Severity};
 use crate::base::clock::Timestamp;
-use crate::base::limits::CONSOLE_QUEUE;
 
-/// Where lines go.
+/// Maximum number of lines queued for the console.
+const CONSOLE_QUEUE: usize = 8192;
+
+/// Handle for queueing lines to the console thread.
 #[derive(Clone)]
 pub struct Console {
     queue: SyncSender<Message>,
     shared: Arc<Shared>,
 }
 
-/// What the thread that writes must know.
+/// State shared with the console thread.
 #[derive(Default)]
 struct Shared {
-    /// Lines that did not fit, since that was last reported.
+    /// Number of lines dropped since the last report.
     lost: AtomicU64,
     is_json: AtomicBool,
 }
@@ -33,7 +35,7 @@ enum Message {
 }
 
 impl Console {
-    /// Starts the thread that writes to `out`, which ends when the last clone is dropped.
+    /// Starts the thread that writes to `out`. The thread exits when the last clone is dropped.
     ///
     /// # Errors
     ///
@@ -48,23 +50,23 @@ impl Console {
         Ok(Self { queue, shared })
     }
 
-    /// Changes how records look; text at first.
+    /// Sets the format of log records. The default is text.
     pub fn set_format(&self, format: Format) {
         let is_json = format == Format::Json;
         self.shared.is_json.store(is_json, Ordering::Relaxed);
     }
 
-    /// How records look.
+    /// Returns the format of log records.
     pub fn format(&self) -> Format {
         self.shared.format()
     }
 
-    /// Queues `line`, without its line break.
+    /// Queues `line`. The console thread appends the line break.
     pub fn write_line(&self, line: String) {
         self.queue(Message::Line(line));
     }
 
-    /// Queues `text` as it is, which counts as one line.
+    /// Queues `text` without adding a line break. It counts as one line.
     pub fn write(&self, text: String) {
         self.queue(Message::Text(text));
     }
@@ -75,11 +77,11 @@ impl Console {
         }
     }
 
-    /// Waits until all queued lines are written, at most `timeout`.
+    /// Waits up to `timeout` until all queued lines are written.
     pub fn flush(&self, timeout: std::time::Duration) {
         let (done, wait) = sync_channel(1);
         if self.queue.try_send(Message::Flush(done)).is_ok() {
-            // A console that does not drain in time is left behind.
+            // Ignore a timeout: don't wait any longer for a slow console.
             let _ = wait.recv_timeout(timeout);
         }
     }
@@ -94,8 +96,8 @@ impl Shared {
     }
 }
 
-/// What is written in the place of `count` lines.
-fn too_slow(count: u64) -> Record {
+/// Returns the warning that reports `count` dropped lines.
+fn dropped_lines_warning(count: u64) -> Record {
     Record {
         time: Timestamp::now(),
         severity: Severity::WARN,
@@ -109,7 +111,7 @@ fn too_slow(count: u64) -> Record {
 
 fn write_lines(lines: &Receiver<Message>, mut out: impl Write, shared: &Shared) {
     while let Ok(message) = lines.recv() {
-        // A console that is gone must not stop the server: write errors are ignored.
+        // Ignore write errors: a closed console must not stop the server.
         match message {
             Message::Line(mut line) => {
                 line.push('\n');
@@ -126,7 +128,7 @@ fn write_lines(lines: &Receiver<Message>, mut out: impl Write, shared: &Shared) 
         match shared.lost.swap(0, Ordering::Relaxed) {
             0 => {}
             count => {
-                let line = too_slow(count).to_line(shared.format());
+                let line = dropped_lines_warning(count).to_line(shared.format());
                 let _ = writeln!(out, "{line}");
             }
         }
@@ -168,10 +170,10 @@ mod tests {
     }
 
     #[test]
-    fn lost_lines_are_told_by_a_record_like_the_others() {
+    fn dropped_lines_are_reported_in_a_regular_log_record() {
         for format in [Format::Json, Format::Text] {
             let sink = Sink::default();
-            // Whoever writes waits until there is more than fits.
+            // Block the console thread until the queue has overflowed.
             let held = sink.0.lock().expect("lock");
             let console = Console::start("test", sink.clone()).expect("a thread");
             console.set_format(format);

@@ -1,7 +1,7 @@
-//! The error log: `tracing` events, written to the console and to the subscribers of
-//! `/v1/log/error`.
+//! The error log: writes `tracing` events to the console and to the subscribers of `/v1/log/error`.
 //!
-//! It must never hold key material: fields are what the callers name, and none names a secret.
+//! The error log must never contain key material. It writes the fields that callers pass, so no caller may pass a
+//! secret.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -15,25 +15,25 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 use super::console::Console;
-use super::levels::{Levels, LevelsInForce, Module, Temporary};
+use super::levels::{EffectiveLevels, Levels, Module, TemporaryLevel};
 use super::request;
 use super::slog::{Format, Record, Severity};
-use super::traces::Traces;
+use super::traces::TracingState;
 use crate::base::clock::Timestamp;
 use crate::base::limits::{LOG_SUBSCRIBER_QUEUE, LOG_SUBSCRIBERS_MAX};
-use crate::base::snapshot::Published;
+use crate::base::published::Published;
 
 const MODULE: &str = "module";
 const REQUEST_ID: &str = "req.id";
 const TRACE_ID: &str = "trace.id";
 
-/// The error log of a process. Clones share it.
+/// The error log of the process, shared by all clones.
 #[derive(Clone)]
 pub struct ErrorLog(Arc<Shared>);
 
 struct Shared {
-    levels: Published<LevelsInForce>,
-    /// Taken by whoever replaces `levels`: writers must not overlap.
+    levels: Published<EffectiveLevels>,
+    /// Serializes updates of `levels`.
     writer: Mutex<()>,
     console: Console,
     subscribers: broadcast::Sender<Arc<str>>,
@@ -41,12 +41,12 @@ struct Shared {
 }
 
 impl ErrorLog {
-    /// A log that writes to `console`, at INFO, as text.
+    /// Creates an error log that writes text to `console` at level INFO.
     pub fn new(console: Console) -> Self {
         let (subscribers, _) = broadcast::channel(LOG_SUBSCRIBER_QUEUE);
         Self(Arc::new(Shared {
-            levels: Published::new(LevelsInForce {
-                configured: Levels::everywhere(Severity::INFO),
+            levels: Published::new(EffectiveLevels {
+                configured: Levels::uniform(Severity::INFO),
                 temporary: Vec::new(),
             }),
             writer: Mutex::new(()),
@@ -56,9 +56,9 @@ impl ErrorLog {
         }))
     }
 
-    /// Makes this log the receiver of all `tracing` events of the process, and `traces` that of all its
-    /// spans. Once per process; a second call has no effect.
-    pub fn install(&self, traces: &Traces) {
+    /// Installs the global `tracing` subscriber, which sends events to this log and spans to `traces`. Only the first
+    /// call in a process has an effect.
+    pub fn install(&self, traces: &TracingState) {
         let layer = EventLayer {
             log: self.clone(),
             traces: traces.clone(),
@@ -69,38 +69,38 @@ impl ErrorLog {
         let _ = tracing::subscriber::set_global_default(subscriber);
     }
 
-    /// Changes which records are kept and how they are written. Ends what was changed for a time.
+    /// Sets the log levels and the format, and cancels all temporary level changes.
     pub fn configure(&self, configured: Levels, format: Format) {
-        self.replace_levels(|_| LevelsInForce {
+        self.replace_levels(|_| EffectiveLevels {
             configured,
             temporary: Vec::new(),
         });
         self.0.console.set_format(format);
     }
 
-    /// Changes a level for a time; another change of the same part replaces it.
-    pub fn change_level(&self, change: Temporary) {
-        self.replace_levels(|levels| levels.with(change));
+    /// Temporarily changes a module's log level. Replaces any earlier temporary level for that module.
+    pub fn change_level(&self, change: TemporaryLevel) {
+        self.replace_levels(|levels| levels.with_change(change));
     }
 
-    fn replace_levels(&self, next: impl FnOnce(&LevelsInForce) -> LevelsInForce) {
-        // It guards no data that could be left half-changed.
+    fn replace_levels(&self, next: impl FnOnce(&EffectiveLevels) -> EffectiveLevels) {
+        // Poisoning is harmless: the mutex guards no data.
         let _writer = self.0.writer.lock().unwrap_or_else(PoisonError::into_inner);
         let next = next(&self.0.levels.load());
         self.0.levels.publish(next);
     }
 
-    /// Which records are kept at present.
-    pub fn levels(&self) -> Arc<LevelsInForce> {
+    /// Returns the current log levels.
+    pub fn levels(&self) -> Arc<EffectiveLevels> {
         self.0.levels.load_full()
     }
 
-    /// Records so far.
+    /// Returns the number of records written so far.
     pub fn events(&self) -> u64 {
         self.0.events.load(Ordering::Relaxed)
     }
 
-    /// Lines from now on; `None` if there are too many subscribers.
+    /// Subscribes to new error log lines. Returns `None` if there are too many subscribers.
     pub fn subscribe(&self) -> Option<broadcast::Receiver<Arc<str>>> {
         (self.0.subscribers.receiver_count() < LOG_SUBSCRIBERS_MAX)
             .then(|| self.0.subscribers.subscribe())
@@ -110,7 +110,7 @@ impl ErrorLog {
         self.0.events.fetch_add(1, Ordering::Relaxed);
         let text = record.to_text();
         if self.0.subscribers.receiver_count() > 0 {
-            // Fails only if the last subscriber has just gone.
+            // Ignore the error: the last subscriber has just disconnected.
             let _ = self.0.subscribers.send(Arc::from(text.as_str()));
         }
         let line = match self.0.console.format() {
@@ -120,33 +120,33 @@ impl ErrorLog {
         self.0.console.write_line(line);
     }
 
-    /// Waits until the console has the records so far.
+    /// Waits up to `timeout` until the console has written all records so far.
     pub fn flush(&self, timeout: std::time::Duration) {
         self.0.console.flush(timeout);
     }
 }
 
-/// Turns `tracing` events into records, and decides which events and spans there are at all.
+/// Layer that turns `tracing` events into log records, and decides which events and spans are enabled.
 struct EventLayer {
     log: ErrorLog,
-    traces: Traces,
+    traces: TracingState,
 }
 
 impl EventLayer {
-    fn wants(&self, metadata: &Metadata<'_>) -> bool {
-        is_wanted(metadata) || metadata.is_span() && self.traces.wants(metadata)
+    fn is_enabled_for(&self, metadata: &Metadata<'_>) -> bool {
+        is_loggable(metadata) || metadata.is_span() && self.traces.is_enabled_for(metadata)
     }
 }
 
-/// Events of the libraries below us are noise unless something is wrong.
-fn is_wanted(metadata: &Metadata<'_>) -> bool {
+/// Returns whether an event is eligible for the error log. Events from libraries are eligible only if they are errors.
+fn is_loggable(metadata: &Metadata<'_>) -> bool {
     metadata.is_event()
         && (metadata.target().starts_with("keswick") && *metadata.level() <= Level::DEBUG
             || *metadata.level() <= Level::ERROR && !is_routine(metadata.target()))
 }
 
-/// openraft takes every node that cannot be reached for an error, again and again. What matters of it
-/// is logged by those who call it.
+/// Returns whether errors from `target` are routine noise. openraft repeatedly logs an error for every unreachable
+/// node; its callers log the failures that matter.
 fn is_routine(target: &str) -> bool {
     target.starts_with("openraft")
 }
@@ -160,7 +160,7 @@ fn severity_of(level: Level) -> Severity {
     }
 }
 
-/// The part that an event is from: one of this program's, or the name of a library.
+/// Returns the name of the module or library that an event comes from.
 fn source_of(target: &str) -> &str {
     match Module::of_target(target) {
         Some(module) => module.name(),
@@ -170,7 +170,7 @@ fn source_of(target: &str) -> &str {
 
 impl<S: Subscriber> Layer<S> for EventLayer {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if self.wants(metadata) {
+        if self.is_enabled_for(metadata) {
             Interest::always()
         } else {
             Interest::never()
@@ -178,7 +178,7 @@ impl<S: Subscriber> Layer<S> for EventLayer {
     }
 
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        self.wants(metadata)
+        self.is_enabled_for(metadata)
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
@@ -214,7 +214,7 @@ impl Fields {
         self.named.push((Cow::Borrowed(name), value));
     }
 
-    /// The request that the record belongs to, unless it was named.
+    /// Adds the current request ID and trace ID, unless the event already has a request ID.
     fn add_request(&mut self) {
         let is_named = self.named.iter().any(|(name, _)| name == REQUEST_ID);
         if let Some(request) = request::current().filter(|_| !is_named) {
@@ -248,10 +248,10 @@ pub(crate) mod tests {
 
     /// Runs `run` with its events and spans going to `subscriber`.
     ///
-    /// `tracing` remembers for each place in the code whether anybody listens. As long as there is
-    /// but one subscriber, it asks the thread that comes by first, and the other tests' threads
-    /// have none: the place would stay silent here. So there are always more.
-    pub(crate) fn subscribed<T>(
+    /// `tracing` caches for each callsite whether it is enabled. With only one subscriber registered, it asks the first
+    /// thread that reaches the callsite. That may be another test's thread without a subscriber, which would disable
+    /// the callsite. This function therefore keeps extra subscribers registered.
+    pub(crate) fn run_with_subscriber<T>(
         subscriber: impl Subscriber + Send + Sync + 'static,
         run: impl FnOnce() -> T,
     ) -> T {
@@ -260,15 +260,15 @@ pub(crate) mod tests {
         tracing::subscriber::with_default(subscriber, run)
     }
 
-    /// What `run` logs.
-    pub(crate) fn listening(run: impl FnOnce(&ErrorLog)) -> Vec<String> {
+    /// Returns the lines that `run` logs.
+    pub(crate) fn capture_log_lines(run: impl FnOnce(&ErrorLog)) -> Vec<String> {
         let log = ErrorLog::new(Console::start("test", std::io::sink()).expect("a thread"));
         let mut lines = log.subscribe().expect("a subscription");
         let subscriber = tracing_subscriber::registry().with(EventLayer {
             log: log.clone(),
-            traces: Traces::default(),
+            traces: TracingState::default(),
         });
-        subscribed(subscriber, || run(&log));
+        run_with_subscriber(subscriber, || run(&log));
         let texts = std::iter::from_fn(|| lines.try_recv().ok());
         let texts: Vec<String> = texts.map(|line| line.to_string()).collect();
         assert_eq!(log.events(), texts.len() as u64);
@@ -276,9 +276,9 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_event_is_heard_although_a_thread_without_a_subscriber_came_by_first() {
+    fn an_event_is_logged_even_if_a_thread_without_a_subscriber_hit_it_first() {
         let event = || tracing::error!("it broke");
-        let lines = listening(|_| {
+        let lines = capture_log_lines(|_| {
             std::thread::spawn(event).join().expect("the other thread");
             event();
         });
@@ -287,10 +287,10 @@ pub(crate) mod tests {
 
     #[test]
     fn events_reach_subscribers_and_respect_the_threshold() {
-        let lines = listening(|log| {
+        let lines = capture_log_lines(|log| {
             tracing::debug!("too detailed");
             tracing::error!(req.method = %"PUT", "it broke");
-            log.configure(Levels::everywhere(Severity(9)), Format::Text);
+            log.configure(Levels::uniform(Severity(9)), Format::Text);
             tracing::error!("nobody hears");
         });
         let [line] = lines.as_slice() else {
@@ -301,18 +301,18 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_level_is_that_of_a_part_and_a_change_of_it_ends_with_a_reload() {
+    fn levels_apply_per_module_and_a_reload_cancels_temporary_changes() {
         let telemetry = Module::parse("telemetry").expect("a module");
-        let change = Temporary {
+        let change = TemporaryLevel {
             module: telemetry,
             severity: Severity::DEBUG,
             until: std::time::Instant::now() + std::time::Duration::from_secs(60),
         };
-        let lines = listening(|log| {
+        let lines = capture_log_lines(|log| {
             log.change_level(change);
             tracing::debug!("first");
             tracing::debug!(target: "keswick::raft::actor", "of another part");
-            log.configure(Levels::everywhere(Severity::INFO), Format::Text);
+            log.configure(Levels::uniform(Severity::INFO), Format::Text);
             tracing::debug!("too detailed again");
             tracing::warn!(target: "h2::server", "of a library");
             tracing::error!(target: "h2::server", "a failure of a library");
@@ -329,7 +329,7 @@ pub(crate) mod tests {
     fn a_record_names_its_request_once() {
         use futures_util::FutureExt as _;
         let request = crate::base::trace::RequestTrace::begin(None);
-        let lines = listening(|_| {
+        let lines = capture_log_lines(|_| {
             let work = request::for_request(request, async {
                 tracing::error!("deep within");
                 tracing::error!(req.id = "7", "told by itself");

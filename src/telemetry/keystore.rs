@@ -1,6 +1,6 @@
-//! Metrics of the keystore and of the cache in front of it. The original has none of them.
+//! Metrics of the keystore and its cache. MinIO KES has none of them.
 //!
-//! None has labels: the official client refuses a family with more than one metric.
+//! The registered metrics have no labels, because the MinIO KES client rejects a family with more than one metric.
 
 use std::time::Duration;
 
@@ -8,57 +8,56 @@ use prometheus::core::Collector;
 use prometheus::{Counter, Gauge, IntCounter, IntGauge, Registry};
 
 use super::metrics::histogram::HistogramView;
-use super::metrics::{Families, counter, gauge};
+use super::metrics::{MetricFamilyBuilder, counter, gauge};
 
-/// The keystore and the cache at a moment.
+/// Statistics of the keystore and the cache at one point in time.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct KeystoreFigures {
-    /// Whether the last probe reached it.
+pub struct KeystoreStats {
+    /// Whether the last probe reached the keystore.
     pub is_up: bool,
-    /// Whether it is left alone for a moment after repeated failures.
+    /// Whether the circuit breaker is open, which pauses calls after repeated failures.
     pub is_circuit_open: bool,
-    /// Time that it took to answer the last probe.
+    /// Response time of the last probe.
     pub latency: Duration,
-    /// Time since a call went well; `None` if none did.
+    /// Time since the last successful call, or `None` if there was none.
     pub last_success: Option<Duration>,
-    /// Its calls since the start.
-    pub calls: Vec<CallFigures>,
-    /// Keys in the cache.
+    /// Keystore calls since the start, by operation and outcome.
+    pub calls: Vec<KeystoreCallStats>,
+    /// Number of keys in the cache.
     pub cached_keys: u64,
-    /// Requests that found their key there.
+    /// Number of requests that found their key in the cache.
     pub cache_hits: u64,
-    /// Requests that did not.
+    /// Number of requests that didn't find their key in the cache.
     pub cache_misses: u64,
-    /// No key in the cache is older than this.
+    /// Upper bound on the age of the cached keys.
     pub cache_age: Duration,
-    /// Attempts beyond the first ones, and how often the circuit opened; `None` if the keystore is not
-    /// on another machine.
-    pub remote: Option<RemoteFigures>,
-    /// Time for which the cache still keeps its keys without the keystore; `None` if that is there.
+    /// Retry and circuit breaker statistics, or `None` if the keystore is local.
+    pub remote: Option<RemoteKeystoreStats>,
+    /// Time until the cache drops its keys because the keystore is offline. `None` while the keystore is online.
     pub offline_left: Option<Duration>,
 }
 
-/// What only keystores on other machines have.
+/// Statistics that only remote keystores have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RemoteFigures {
-    /// Requests that were sent again.
+pub struct RemoteKeystoreStats {
+    /// Number of retried requests.
     pub retries: u64,
-    /// How often it was left alone after repeated failures.
+    /// Number of times the circuit breaker has opened.
     pub circuit_opened: u64,
 }
 
-/// Calls of one kind that ended in one way.
+/// Keystore calls with the same operation and outcome.
 #[derive(Clone, PartialEq, Debug)]
-pub struct CallFigures {
-    /// One of few.
+pub struct KeystoreCallStats {
+    /// Name of the operation, from a small fixed set.
     pub operation: &'static str,
-    /// One of few.
+    /// Name of the outcome, from a small fixed set.
     pub outcome: &'static str,
-    /// How long they took.
+    /// Durations of the calls.
     pub times: HistogramView,
 }
 
-/// The metrics.
+/// The registered keystore and cache metrics.
 pub(super) struct KeystoreMetrics {
     up: IntGauge,
     circuit_open: IntGauge,
@@ -88,14 +87,14 @@ impl KeystoreMetrics {
                 "kes_keystore_circuit_open",
                 "1 if the keystore circuit breaker is open, otherwise 0.",
             )?,
-            latency: registered(
+            latency: register_collector(
                 registry,
                 Gauge::new(
                     "kes_keystore_latency_seconds",
                     "Response time of the keystore at the last status check.",
                 ),
             )?,
-            last_success: registered(
+            last_success: register_collector(
                 registry,
                 Gauge::new(
                     "kes_keystore_last_success_seconds",
@@ -117,7 +116,7 @@ impl KeystoreMetrics {
                 "kes_keystore_fetches",
                 "Number of keys that were fetched from the keystore.",
             )?,
-            request_seconds: registered(
+            request_seconds: register_collector(
                 registry,
                 Counter::new(
                     "kes_keystore_request_seconds",
@@ -140,7 +139,7 @@ impl KeystoreMetrics {
                 "kes_cache_offline",
                 "1 if the keystore is offline and only cached keys are served, otherwise 0.",
             )?,
-            cache_offline_left: registered(
+            cache_offline_left: register_collector(
                 registry,
                 Gauge::new(
                     "kes_cache_offline_left_seconds",
@@ -151,13 +150,13 @@ impl KeystoreMetrics {
         })
     }
 
-    pub(super) fn refresh(&self, figures: &KeystoreFigures) {
+    pub(super) fn refresh(&self, figures: &KeystoreStats) {
         self.up.set(figures.is_up.into());
         self.circuit_open.set(figures.is_circuit_open.into());
         self.latency.set(figures.latency.as_secs_f64());
         let last_success = figures.last_success.map(|time| time.as_secs_f64());
         self.last_success.set(last_success.unwrap_or(-1.0));
-        let count = |is_counted: &dyn Fn(&CallFigures) -> bool| {
+        let count = |is_counted: &dyn Fn(&KeystoreCallStats) -> bool| {
             let counted = figures.calls.iter().filter(|call| is_counted(call));
             counted.map(|call| call.times.count()).sum()
         };
@@ -181,9 +180,9 @@ impl KeystoreMetrics {
     }
 }
 
-impl KeystoreFigures {
-    /// Adds what is not registered.
-    pub(super) fn add_to(&self, families: &mut Families) {
+impl KeystoreStats {
+    /// Adds the keystore metrics that are built at scrape time instead of being registered.
+    pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
         families.histograms(
             "kes_keystore_call_seconds",
             "Duration of keystore calls, by operation and outcome.",
@@ -214,12 +213,12 @@ impl KeystoreFigures {
     }
 }
 
-/// Takes over a count that is kept elsewhere.
+/// Increments `counter` until it matches `to`, a running total kept elsewhere.
 fn raise(counter: &IntCounter, to: u64) {
     counter.inc_by(to.saturating_sub(counter.get()));
 }
 
-fn registered<C: Collector + Clone + 'static>(
+fn register_collector<C: Collector + Clone + 'static>(
     registry: &Registry,
     collector: Result<C, prometheus::Error>,
 ) -> Result<C, prometheus::Error> {
@@ -236,21 +235,21 @@ mod tests {
     use crate::telemetry::metrics::histogram::{Histogram, LATENCY};
 
     #[test]
-    fn figures_are_shown_as_they_are() {
+    fn keystore_stats_are_exported_unchanged() {
         let registry = Registry::new();
         let metrics = KeystoreMetrics::register(&registry).expect("metrics");
         let times = Histogram::new(&LATENCY);
         (0..5).for_each(|_| times.observe_time(Duration::from_millis(300)));
-        let mut figures = KeystoreFigures {
+        let mut figures = KeystoreStats {
             is_up: true,
             latency: Duration::from_millis(3),
-            calls: vec![CallFigures {
+            calls: vec![KeystoreCallStats {
                 operation: "get",
                 outcome: "ok",
                 times: times.view(),
             }],
             cached_keys: 7,
-            ..KeystoreFigures::default()
+            ..KeystoreStats::default()
         };
         let text = || {
             let encoded = TextEncoder::new().encode_to_string(&registry.gather());

@@ -1,10 +1,10 @@
-//! Which records of the error log are kept: from which severity on, for each part of the program.
+//! Log levels: the minimum severity that the error log keeps, for each module of the program.
 
 use std::time::{Duration, Instant};
 
 use super::slog::Severity;
 
-/// The parts of the program that write records, named as folders of its source. These are settings.
+/// Modules that have their own log level, named after source folders. The names appear in the configuration.
 const MODULES: [&str; 18] = [
     "api",
     "audit",
@@ -26,59 +26,59 @@ const MODULES: [&str; 18] = [
     "wire",
 ];
 
-/// In front of the part in the target of an event.
+/// Crate prefix in the target of a `tracing` event.
 const CRATE: &str = "keswick::";
 
-/// Under which of these names the records of a folder are set: those that were split off keep theirs.
+/// Returns the module whose log level applies to a source folder. Some folders share the level of another.
 fn module_of(folder: &str) -> &str {
     match folder {
         "access" | "keys" => "api",
         "cluster" | "migration" => "gateway",
-        // It is a command, and writes no records.
+        // This folder implements a command and logs nothing.
         "kubernetes_kms" => "cli",
         folder => folder,
     }
 }
 
-/// A part of the program.
+/// A module of the program that has its own log level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Module(&'static str);
 
 impl Module {
-    /// The part of that name.
+    /// Returns the module called `name`, if there is one.
     pub fn parse(name: &str) -> Option<Self> {
         MODULES.into_iter().find(|known| *known == name).map(Self)
     }
 
-    /// The part that writes events of `target`, a path of Rust modules; `None` if it is a library.
+    /// Maps a `tracing` target (a Rust module path) to its log module. Returns `None` for third-party crates.
     pub fn of_target(target: &str) -> Option<Self> {
         let path = target.strip_prefix(CRATE)?;
         Self::parse(module_of(path.split("::").next()?))
     }
 
-    /// Its name.
+    /// Returns the name of the module.
     pub fn name(self) -> &'static str {
         self.0
     }
 
-    /// The names that there are, for people.
+    /// Returns all module names, separated by commas, for messages.
     pub fn names() -> String {
         MODULES.join(", ")
     }
 }
 
-/// From which severity on records are kept.
+/// Minimum severities of the records that are logged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Levels {
-    /// Where nothing else is said.
+    /// Level of the modules without their own setting.
     pub default: Severity,
-    /// For parts of the program.
+    /// Levels of individual modules.
     pub modules: Vec<(Module, Severity)>,
 }
 
 impl Levels {
-    /// The same severity everywhere.
-    pub fn everywhere(default: Severity) -> Self {
+    /// Creates levels with the same minimum severity for all modules.
+    pub fn uniform(default: Severity) -> Self {
         Self {
             default,
             modules: Vec::new(),
@@ -86,40 +86,41 @@ impl Levels {
     }
 }
 
-/// A change of a level that ends by itself.
+/// A log level change that expires automatically.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Temporary {
-    /// For which part.
+pub struct TemporaryLevel {
+    /// Module whose level is changed.
     pub module: Module,
-    /// From which severity on.
+    /// Minimum severity while the change lasts.
     pub severity: Severity,
-    /// When it ends.
+    /// When the change expires.
     pub until: Instant,
 }
 
-impl Temporary {
-    /// For how long it still holds.
-    pub fn left(&self) -> Duration {
+impl TemporaryLevel {
+    /// Returns the time until the change expires.
+    pub fn time_left(&self) -> Duration {
         self.until.saturating_duration_since(Instant::now())
     }
 }
 
-/// What holds at present.
+/// The log levels in effect: the configured ones and temporary changes.
 #[derive(Clone, Debug)]
-pub struct LevelsInForce {
-    /// What the configuration says.
+pub struct EffectiveLevels {
+    /// Levels from the configuration.
     pub configured: Levels,
-    /// What was changed for a time; what has ended may still be here.
-    pub temporary: Vec<Temporary>,
+    /// Temporary changes, possibly including expired ones.
+    pub temporary: Vec<TemporaryLevel>,
 }
 
-impl LevelsInForce {
-    /// From which severity on records of `module` are kept.
+impl EffectiveLevels {
+    /// Returns the minimum severity logged for `module`. Pass `None` for third-party crates.
     pub fn threshold(&self, module: Option<Module>) -> Severity {
         let Some(module) = module else {
             return self.configured.default;
         };
-        let is_on = |change: &&Temporary| change.module == module && !change.left().is_zero();
+        let is_on =
+            |change: &&TemporaryLevel| change.module == module && !change.time_left().is_zero();
         if let Some(change) = self.temporary.iter().find(is_on) {
             return change.severity;
         }
@@ -128,12 +129,13 @@ impl LevelsInForce {
         own.map_or(self.configured.default, |(_, severity)| *severity)
     }
 
-    /// The same with `change`, and without what has ended and what it replaces.
-    pub(super) fn with(&self, change: Temporary) -> Self {
+    /// Returns a copy with the temporary level `change` added. Drops expired changes and any earlier change for the
+    /// same module.
+    pub(super) fn with_change(&self, change: TemporaryLevel) -> Self {
         let others = self
             .temporary
             .iter()
-            .filter(|other| other.module != change.module && !other.left().is_zero());
+            .filter(|other| other.module != change.module && !other.time_left().is_zero());
         Self {
             configured: self.configured.clone(),
             temporary: others.copied().chain([change]).collect(),
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn targets_lead_to_their_modules() {
+    fn event_targets_map_to_their_modules() {
         let of = |target| Module::of_target(target).map(Module::name);
         assert_eq!(of("keswick::raft::transport::accept"), Some("raft"));
         assert_eq!(of("keswick::api"), Some("api"));
@@ -178,17 +180,17 @@ mod tests {
     }
 
     #[test]
-    fn the_narrowest_level_that_holds_counts() {
+    fn the_most_specific_unexpired_level_applies() {
         let raft = Module::parse("raft").expect("a module");
         let cache = Module::parse("cache").expect("a module");
-        let levels = LevelsInForce {
+        let levels = EffectiveLevels {
             configured: Levels {
                 default: Severity::WARN,
                 modules: vec![(raft, Severity::ERROR)],
             },
             temporary: Vec::new(),
         };
-        let change = |left: Duration| Temporary {
+        let change = |left: Duration| TemporaryLevel {
             module: raft,
             severity: Severity::DEBUG,
             until: Instant::now() + left,
@@ -196,10 +198,10 @@ mod tests {
         assert_eq!(levels.threshold(None), Severity::WARN);
         assert_eq!(levels.threshold(Some(cache)), Severity::WARN);
         assert_eq!(levels.threshold(Some(raft)), Severity::ERROR);
-        let changed = levels.with(change(Duration::from_secs(60)));
+        let changed = levels.with_change(change(Duration::from_secs(60)));
         assert_eq!(changed.threshold(Some(raft)), Severity::DEBUG);
         assert_eq!(changed.threshold(Some(cache)), Severity::WARN);
-        let over = changed.with(change(Duration::ZERO));
+        let over = changed.with_change(change(Duration::ZERO));
         assert_eq!(over.temporary.len(), 1);
         assert_eq!(over.threshold(Some(raft)), Severity::ERROR);
     }

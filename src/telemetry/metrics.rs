@@ -1,7 +1,7 @@
-//! The metrics of a node: those of the original, and ours, in the forms that clients understand.
+//! Metrics of a node: those of MinIO KES and additional ones, in the formats that clients understand.
 //!
-//! Requests and connections are counted here. What other parts of the node count themselves comes as
-//! [`Figures`] when somebody asks.
+//! This module counts requests and connections. Other parts of the node keep their own counts, which are passed in as
+//! [`NodeStats`] at each scrape.
 //!
 //! Hot path: counting a request is a few atomic operations.
 
@@ -21,27 +21,27 @@ use std::time::Duration;
 
 use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 
-pub use cluster::{ClusterFigures, ROLES, StorageFigures};
+pub use cluster::{ClusterStats, ROLES, StorageStats};
 pub use export::{MetricExport, MetricExportSettings};
-pub use exposition::{Format, Snapshot};
-use key_uses::KeyUses;
-pub(super) use prometheus_model::Families;
+pub use exposition::{Format, MetricsSnapshot};
+use key_uses::KeyUseCounters;
+pub(super) use prometheus_model::MetricFamilyBuilder;
 use requests::RequestMetrics;
 pub use requests::{MeasuredRoute, Rejection};
-pub use tls::Handshake;
+pub use tls::HandshakeOutcome;
 use tls::TlsMetrics;
 
-use super::audit::AuditFigures;
-use super::keystore::{KeystoreFigures, KeystoreMetrics};
-use super::process::{ProcessFigures, Uptime, processors, usable_processors};
+use super::audit::AuditMetrics;
+use super::keystore::{KeystoreMetrics, KeystoreStats};
+use super::process::{ProcessStats, Uptime, processors, usable_processors};
 use super::traces::SpanCounters;
 use crate::base::phase::Phase;
 use crate::base::version::VERSION;
 
-/// Upper bounds of the original's response time histogram, in seconds.
+/// Bucket bounds for the MinIO KES response time histogram, in seconds.
 const RESPONSE_TIME_BUCKETS: [f64; 10] = [0.01, 0.05, 0.1, 0.25, 0.5, 1.0, 1.5, 3.0, 5.0, 10.0];
 
-/// Status codes that are counted: 100 to 599.
+/// Length of the status code table, which covers codes up to 599.
 const CODES: usize = 600;
 
 /// The metrics of a node.
@@ -58,26 +58,26 @@ pub struct Metrics {
     keystore: KeystoreMetrics,
     requests: RequestMetrics,
     tls: TlsMetrics,
-    key_uses: KeyUses,
-    /// Exports that were taken by the receiver, and that were not.
+    key_uses: KeyUseCounters,
+    /// Counters of successful and of failed metric exports.
     exports: [IntCounter; 2],
 }
 
-/// What other parts of the node count, at one moment.
+/// A snapshot of statistics collected by other components.
 #[derive(Clone, Default, Debug)]
-pub struct Figures {
-    /// What the node can do.
+pub struct NodeStats {
+    /// Whether the node can serve requests, and if not, why.
     pub phase: Phase,
-    /// Records of the error log so far.
+    /// Number of records written to the error log.
     pub error_events: u64,
-    /// The keystore and the cache.
-    pub keystore: KeystoreFigures,
-    /// Audit records that wait to be written.
+    /// Statistics of the keystore and the cache.
+    pub keystore: KeystoreStats,
+    /// Number of audit events waiting to be written.
     pub audit_queue: u64,
-    /// Bytes of records that wait to be written to the durable audit log, if there is one.
+    /// Bytes waiting to be written to the audit log, or `None` if there is no audit log.
     pub audit_file_queue: Option<u64>,
-    /// The cluster, if this node is part of one.
-    pub cluster: Option<ClusterFigures>,
+    /// Cluster statistics, or `None` if this node is not part of a cluster.
+    pub cluster: Option<ClusterStats>,
 }
 
 /// Gauges that are read from the system at every scrape.
@@ -92,11 +92,11 @@ struct SystemGauges {
 }
 
 impl Metrics {
-    /// Registers all metrics. `routes` are those of the node, in the order in which they are numbered.
+    /// Registers all metrics. `routes` are the node's routes, in the order of their indexes.
     ///
     /// # Errors
     ///
-    /// If a name is invalid or registered twice: a programming error that every start would show.
+    /// If a metric name is invalid or registered twice, which is a bug that would fail every start.
     pub fn new(
         uptime: Uptime,
         routes: impl Iterator<Item = MeasuredRoute>,
@@ -137,7 +137,7 @@ impl Metrics {
             keystore: KeystoreMetrics::register(&registry)?,
             requests: RequestMetrics::new(routes),
             tls: TlsMetrics::new(),
-            key_uses: KeyUses::new(),
+            key_uses: KeyUseCounters::new(),
             exports: export::counters(&registry)?,
             registry,
             uptime,
@@ -145,21 +145,22 @@ impl Metrics {
         Ok(metrics)
     }
 
-    /// Shows what becomes of the spans of traces, too.
+    /// Registers the counters of exported and dropped trace spans.
     ///
     /// # Errors
     ///
-    /// If it does already.
-    pub fn show_spans(&self, spans: &SpanCounters) -> Result<(), prometheus::Error> {
+    /// If they are already registered.
+    pub fn register_span_counters(&self, spans: &SpanCounters) -> Result<(), prometheus::Error> {
         spans.register(&self.registry)
     }
 
-    /// Counts a request in, until [`Self::request_ended`]. Only for routes that are counted.
+    /// Counts a request as active until [`Self::request_ended`]. Only call this for routes covered by the MinIO KES
+    /// metrics.
     pub fn request_started(&self) {
         self.active.inc();
     }
 
-    /// Counts a request out. Requests that ended without an answer have no status.
+    /// Counts the end of an active request. `status` is `None` if it ended without a response.
     pub fn request_ended(&self, status: Option<u16>) {
         self.active.dec();
         let Some(status) = status else { return };
@@ -170,80 +171,81 @@ impl Metrics {
         }
     }
 
-    /// Counts an answer of the route with this number, whether the original counts it or not.
-    pub fn answered(&self, route: usize, status: u16, time: Duration) {
-        self.requests.answered(route, status, time);
+    /// Records a response's status and latency. `route` is the route index, and may refer to a route that the MinIO KES
+    /// metrics exclude.
+    pub fn record_response(&self, route: usize, status: u16, time: Duration) {
+        self.requests.record_response(route, status, time);
     }
 
-    /// Counts a request that was turned away.
-    pub fn rejected(&self, rejection: Rejection) {
-        self.requests.rejected(rejection);
+    /// Counts a rejected request.
+    pub fn count_rejection(&self, rejection: Rejection) {
+        self.requests.count_rejection(rejection);
     }
 
     /// Counts a use of the key `name`, which must exist.
     pub fn key_used(&self, name: &str) {
-        self.key_uses.used(name);
+        self.key_uses.count_use(name);
     }
 
-    /// Counts the uses of so many keys one by one from now on; with 0 of none.
-    pub fn count_keys(&self, max: usize) {
+    /// Sets how many keys get their own usage counter. 0 disables usage counting.
+    pub fn set_max_counted_keys(&self, max: usize) {
         self.key_uses.set_max(max);
     }
 
-    /// Counts a connection in, until [`Self::connection_closed`].
+    /// Counts a connection as open until [`Self::connection_closed`].
     pub fn connection_opened(&self) {
-        self.tls.opened();
+        self.tls.connection_opened();
     }
 
-    /// Counts a connection out.
+    /// Counts a connection as closed.
     pub fn connection_closed(&self) {
-        self.tls.closed();
+        self.tls.connection_closed();
     }
 
-    /// How many connections are open.
+    /// Returns the number of open connections.
     pub fn connections(&self) -> i64 {
         self.tls.connections()
     }
 
-    /// Counts a handshake.
-    pub fn handshake(&self, how: Handshake, time: Duration) {
-        self.tls.handshake(how, time);
+    /// Records the outcome and the duration of a TLS handshake.
+    pub fn record_handshake(&self, how: HandshakeOutcome, time: Duration) {
+        self.tls.record_handshake(how, time);
     }
 
-    /// The certificate of the server expires then, in seconds since 1970; `None` if that is not known.
+    /// Sets the Unix time at which the server certificate expires, or `None` if it is unknown.
     pub fn set_certificate_expiry(&self, seconds: Option<i64>) {
         self.tls.set_expiry(seconds);
     }
 
     /// Counts an audit event.
-    pub fn audit_event(&self) {
+    pub fn count_audit_event(&self) {
         self.audit_events.inc();
     }
 
-    /// Registers the figures of a durable audit log, which only some nodes have.
+    /// Registers the metrics of the audit log, on nodes that have one.
     ///
     /// # Errors
     ///
-    /// If it was called before.
-    pub fn audit_figures(&self) -> Result<AuditFigures, prometheus::Error> {
-        AuditFigures::register(&self.registry)
+    /// If they are already registered.
+    pub fn register_audit_metrics(&self) -> Result<AuditMetrics, prometheus::Error> {
+        AuditMetrics::register(&self.registry)
     }
 
-    /// Counts an export of metrics.
-    fn exported(&self, is_taken: bool) {
+    /// Counts a metrics export. `is_taken` is true if the receiver accepted it.
+    fn count_export(&self, is_taken: bool) {
         let index = usize::from(!is_taken);
         self.exports[index].inc();
     }
 
-    /// All metrics at this moment.
-    pub fn snapshot(&self, figures: &Figures) -> Snapshot {
+    /// Returns the current values of all metrics.
+    pub fn snapshot(&self, figures: &NodeStats) -> MetricsSnapshot {
         self.keystore.refresh(&figures.keystore);
         let error_events = figures.error_events;
         self.error_events
             .inc_by(error_events.saturating_sub(self.error_events.get()));
-        let process = ProcessFigures::read();
+        let process = ProcessStats::read();
         self.system.refresh(self.uptime, &process);
-        let mut families = Families::default();
+        let mut families = MetricFamilyBuilder::default();
         self.requests.add_to(&mut families);
         self.key_uses.add_to(&mut families);
         let cluster = figures.cluster.as_ref();
@@ -283,11 +285,11 @@ impl Metrics {
         );
         let mut all = self.registry.gather();
         all.extend(families.into_inner());
-        Snapshot::new(all)
+        MetricsSnapshot::new(all)
     }
 }
 
-/// A counter with the label `code`, its children found by index instead of under a lock.
+/// A counter labeled by HTTP status code. Per-code counters are looked up by index, without locking.
 struct CodeCounter {
     family: IntCounterVec,
     children: Vec<OnceLock<IntCounter>>,
@@ -357,9 +359,9 @@ impl SystemGauges {
         })
     }
 
-    fn refresh(&self, uptime: Uptime, figures: &ProcessFigures) {
+    fn refresh(&self, uptime: Uptime, figures: &ProcessStats) {
         let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-        // The allocator does not count its objects; the family must exist all the same.
+        // The allocator doesn't count objects, but the metric must exist for compatibility with MinIO KES.
         self.heap_objects.set(0);
         self.heap_used.set(signed(figures.heap_bytes));
         self.stack_used.set(signed(figures.stack_bytes));

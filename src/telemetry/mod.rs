@@ -1,4 +1,4 @@
-//! What the operator sees: error log, console, metrics, traces.
+//! Observability: error log, console, metrics and traces.
 
 pub mod audit;
 pub mod console;

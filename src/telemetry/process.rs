@@ -1,30 +1,29 @@
-//! Figures of this process, read from the operating system when they are asked for.
+//! Resource usage of this process, read from the operating system on demand.
 
 use std::time::{Duration, Instant};
 
-use super::metrics::Families;
+use super::metrics::MetricFamilyBuilder;
 
-/// Ticks of the processor times in `/proc`, a second. The kernel tells them to programs in this unit
-/// whatever its own is (`USER_HZ`).
+/// Ticks per second of the CPU times in `/proc` (`USER_HZ`). This is independent of the kernel's internal tick rate.
 const TICKS_PER_SECOND: u32 = 100;
 
-/// What the process holds at one moment.
+/// Resource usage of the process at one point in time.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct ProcessFigures {
-    /// Bytes of anonymous memory in RAM: what the allocator holds.
+pub struct ProcessStats {
+    /// Resident anonymous memory in bytes, which approximates the allocator's heap.
     pub heap_bytes: u64,
-    /// Bytes of the main thread's stack.
+    /// Size of the main thread's stack.
     pub stack_bytes: u64,
-    /// Threads.
+    /// Number of threads.
     pub threads: u64,
-    /// Open files, sockets included.
+    /// Number of open files, including sockets.
     pub open_files: u64,
-    /// Time of processors that it used.
+    /// CPU time used so far.
     pub processor_time: Duration,
 }
 
-impl ProcessFigures {
-    /// Reads the figures. Where the system does not tell, they are zero.
+impl ProcessStats {
+    /// Reads the current values. Unavailable values are zero.
     pub fn read() -> Self {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let field = |name: &str| {
@@ -43,8 +42,8 @@ impl ProcessFigures {
         }
     }
 
-    /// Adds what the original does not tell.
-    pub(super) fn add_to(&self, families: &mut Families) {
+    /// Adds the process metrics that MinIO KES doesn't have.
+    pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
         families.gauge(
             "kes_process_open_files",
             "Number of files and sockets that the process has open.",
@@ -58,17 +57,17 @@ impl ProcessFigures {
     }
 }
 
-/// The fields `utime` and `stime` of `/proc/self/stat`, see proc(5).
+/// Returns the sum of `utime` and `stime` from `/proc/self/stat`, see proc(5).
 fn processor_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The second field is a name in parentheses, which may hold anything.
+    // The second field is the process name in parentheses, which may contain any character.
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let ticks = after_name.split_whitespace().skip(11).take(2);
     let ticks: u32 = ticks.filter_map(|field| field.parse::<u32>().ok()).sum();
     Duration::from_secs(ticks.into()) / TICKS_PER_SECOND
 }
 
-/// Logical processors of the machine.
+/// Returns the number of logical CPUs of the machine.
 pub fn processors() -> usize {
     std::fs::read_to_string("/proc/cpuinfo")
         .map(|text| {
@@ -81,12 +80,12 @@ pub fn processors() -> usize {
         .unwrap_or_else(usable_processors)
 }
 
-/// Processors that this process may use.
+/// Returns the number of CPUs that this process may use.
 pub fn usable_processors() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
-/// When the process started, for the uptime.
+/// Start time of the process, for measuring its uptime.
 #[derive(Clone, Copy, Debug)]
 pub struct Uptime(Instant);
 
@@ -96,7 +95,7 @@ impl Uptime {
         Self(Instant::now())
     }
 
-    /// Seconds since then.
+    /// Returns the uptime in seconds.
     pub fn seconds(&self) -> f64 {
         self.0.elapsed().as_secs_f64()
     }
@@ -107,12 +106,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_plausible() {
-        let figures = ProcessFigures::read();
+    fn process_stats_are_plausible() {
+        let figures = ProcessStats::read();
         assert!(figures.threads >= 1);
         assert!(figures.heap_bytes > 0);
         assert!(figures.open_files >= 3);
-        while ProcessFigures::read().processor_time == figures.processor_time {}
+        while ProcessStats::read().processor_time == figures.processor_time {}
         assert!(processors() >= usable_processors().min(1));
     }
 }

@@ -1,7 +1,7 @@
-//! For which request something is done: known to whatever is written while it is done.
+//! Tracks the request that the current task works on, so that log records can name it.
 //!
-//! Hot path: entering a request copies it into a variable of the task; nothing is allocated, and nobody
-//! looks at it unless a record is written.
+//! Hot path: entering a request copies its IDs into a task-local variable without allocating. The variable is only read
+//! when a record is written.
 
 use std::future::Future;
 
@@ -11,18 +11,18 @@ tokio::task_local! {
     static CURRENT: RequestTrace;
 }
 
-/// Does `work` for `request`.
+/// Runs `work` with `request` as the current request.
 pub fn for_request<F: Future>(request: RequestTrace, work: F) -> impl Future<Output = F::Output> {
     CURRENT.scope(request, work)
 }
 
-/// The request for which the caller works, if any.
+/// Returns the request that the current task works on, if any.
 pub fn current() -> Option<RequestTrace> {
     CURRENT.try_with(|request| *request).ok()
 }
 
-/// `work`, for the same request in whatever task it is done.
-pub fn carried<F: Future>(work: F) -> impl Future<Output = F::Output> {
+/// Wraps a future so that it keeps the current request's IDs when spawned as another task.
+pub fn with_current_request<F: Future>(work: F) -> impl Future<Output = F::Output> {
     let request = current();
     async move {
         match request {
@@ -35,13 +35,14 @@ pub fn carried<F: Future>(work: F) -> impl Future<Output = F::Output> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::task;
 
     #[tokio::test]
-    async fn a_request_goes_along_only_where_it_is_carried() {
+    async fn the_current_request_reaches_another_task_only_if_propagated() {
         let request = RequestTrace::begin(None);
         let (seen, lost, before) = for_request(request, async {
-            let carried = tokio::spawn(carried(async { current() }));
-            let lost = tokio::spawn(async { current() });
+            let carried = task::spawn(with_current_request(async { current() }));
+            let lost = task::spawn(async { current() });
             (
                 carried.await.ok().flatten(),
                 lost.await.ok().flatten(),

@@ -1,7 +1,7 @@
-//! The text form of a log record: `key=value` pairs, as Go's slog text handler writes them.
+//! Formats log records as `key=value` pairs, like the text handler of Go's slog.
 //!
-//! Scripts parse this form: `time=… level=INFO msg="…" req.method=PUT …`. The JSON form of a record
-//! has the same members, dotted names as nested objects.
+//! Scripts parse this format: `time=… level=INFO msg="…" req.method=PUT …`. The JSON format has the same fields, with
+//! dotted names as nested objects.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,8 +10,8 @@ use std::fmt::Write as _;
 use serde_json::{Map, Value};
 
 use crate::base::clock::Timestamp;
-use crate::base::printable::{is_deceptive, shown_json};
-use crate::base::redaction::without_keys;
+use crate::base::printable::{escape_json_for_display, is_deceptive};
+use crate::base::redaction::redact_keys;
 
 /// Severity of a record, on Go's slog scale: DEBUG -4, INFO 0, WARN 4, ERROR 8.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -20,14 +20,14 @@ pub struct Severity(pub i32);
 impl Severity {
     /// Details of normal operation.
     pub const DEBUG: Self = Self(-4);
-    /// Normal but notable.
+    /// Normal but notable events.
     pub const INFO: Self = Self(0);
     /// Something an operator should look at.
     pub const WARN: Self = Self(4);
-    /// A request failed for a reason that is not the client's.
+    /// A request failed for a reason other than a client error.
     pub const ERROR: Self = Self(8);
 
-    /// Reads what is displayed, `WARN` or `ERROR+1`, in any case of letters.
+    /// Parses a severity such as `WARN` or `ERROR+1`, ignoring case. Returns `None` if `text` is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         let names = [
             ("DEBUG", Self::DEBUG),
@@ -63,31 +63,31 @@ impl fmt::Display for Severity {
     }
 }
 
-/// How records are written to the console.
+/// Format of the log records on the console.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Format {
     /// `key=value` pairs.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// One record: when, how severe, what, and named values in order.
+/// A log record.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// When it happened.
+    /// Time of the event.
     pub time: Timestamp,
-    /// How severe it is.
+    /// Severity of the event.
     pub severity: Severity,
-    /// What happened.
+    /// Description of the event.
     pub message: String,
-    /// Named values, such as `req.method`.
+    /// Named values in order, such as `req.method`.
     pub fields: Vec<(Cow<'static, str>, String)>,
 }
 
 impl Record {
-    /// The record in text form, without a line break.
+    /// Formats the record as text, without a line break.
     pub fn to_text(&self) -> String {
         let mut line = String::with_capacity(160);
         line.push_str("time=");
@@ -101,23 +101,23 @@ impl Record {
             line.push('=');
             push_value(&mut line, value);
         }
-        masked(line)
+        redact_secrets(line)
     }
 
-    /// The record as a JSON object, without a line break.
+    /// Formats the record as a JSON object, without a line break.
     pub fn to_json(&self) -> String {
         let mut object = Map::new();
         for (name, value) in &self.fields {
             insert_nested(&mut object, name, value);
         }
-        // Last: no field of an event may stand in their place.
+        // Insert these last, so that no field of the event can overwrite them.
         object.insert("time".into(), self.time.to_rfc3339_local().into());
         object.insert("level".into(), self.severity.to_string().into());
         object.insert("msg".into(), self.message.clone().into());
-        masked(shown_json(&Value::Object(object).to_string()).into_owned())
+        redact_secrets(escape_json_for_display(&Value::Object(object).to_string()).into_owned())
     }
 
-    /// The record in `format`, without a line break.
+    /// Formats the record in `format`, without a line break.
     pub fn to_line(&self, format: Format) -> String {
         match format {
             Format::Text => self.to_text(),
@@ -126,9 +126,9 @@ impl Record {
     }
 }
 
-/// A record without the secrets that users have put in the place of names.
-fn masked(line: String) -> String {
-    let masked = match without_keys(&line) {
+/// Redacts secret keys in `line`. Users sometimes pass one where a name is expected.
+fn redact_secrets(line: String) -> String {
+    let masked = match redact_keys(&line) {
         Cow::Borrowed(_) => None,
         Cow::Owned(masked) => Some(masked),
     };
@@ -150,7 +150,7 @@ fn insert_nested(object: &mut Map<String, Value>, name: &str, value: &str) {
     }
 }
 
-/// Appends `value`, quoted if a reader could not tell where it ends.
+/// Appends `value`, quoted and escaped if it would otherwise be ambiguous.
 fn push_value(line: &mut String, value: &str) {
     let needs_quotes = value.is_empty()
         || value.chars().any(|c| {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_deceives_who_reads_a_record() {
+    fn control_and_invisible_characters_are_escaped() {
         let value = "a\u{1b}\u{85}\u{202e}\u{e0041}ä";
         let record = record("m", &[("x", value)]);
         let text = record.to_text();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_in_the_place_of_names_are_left_out() {
+    fn secret_keys_passed_as_names_are_redacted() {
         let record = record("member kes:v1:AAAA is gone", &[("x", "/v1/kes:v1:AA/A+A=")]);
         let text = record.to_text();
         let shown = "msg=\"member kes:v1:… is gone\" x=\"/v1/kes:v1:…\"";

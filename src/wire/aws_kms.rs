@@ -1,4 +1,4 @@
-//! The JSON of the AWS KMS API, as far as this server speaks it. Blobs are base64, and times are seconds.
+//! JSON bodies for the supported AWS KMS operations. Blobs are base64, and times are in seconds.
 
 use std::collections::BTreeMap;
 
@@ -8,43 +8,43 @@ use super::object;
 use crate::base::base64;
 use crate::base::secret::SecretBytes;
 
-/// What is sent with any operation; each has its own members of these.
+/// Request body of any AWS KMS operation. Each operation uses only some of the fields.
 #[derive(Deserialize, Default)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct AwsRequest {
-    /// The key, by whatever name.
+    /// ID, ARN or alias of the key.
     pub key_id: Option<String>,
-    /// What to encrypt.
+    /// Data to encrypt.
     #[serde(deserialize_with = "secret")]
     pub plaintext: SecretBytes,
-    /// What to decrypt.
+    /// Data to decrypt.
     #[serde(deserialize_with = "object::base64")]
     pub ciphertext_blob: Vec<u8>,
-    /// Bound to the ciphertext.
+    /// Associated data that is bound to the ciphertext.
     pub encryption_context: Option<BTreeMap<String, String>>,
-    /// Kind of a data key.
+    /// Type of the data key, or of the key to create.
     pub key_spec: Option<String>,
-    /// What a key is for.
+    /// Intended use of the key to create.
     pub key_usage: Option<String>,
-    /// The former name of `key_spec`.
+    /// Deprecated name of `key_spec`.
     pub customer_master_key_spec: Option<String>,
-    /// Where the material of a key comes from.
+    /// Source of the key material.
     pub origin: Option<String>,
-    /// Length of a data key.
+    /// Length of the data key.
     pub number_of_bytes: Option<u64>,
-    /// Only whether it would be done.
+    /// Whether to only check that the request would succeed.
     pub dry_run: Option<bool>,
-    /// The key that a ciphertext was made with.
+    /// For `ReEncrypt`: key that encrypted the ciphertext.
     pub source_key_id: Option<String>,
-    /// What it was bound to.
+    /// For `ReEncrypt`: encryption context of the old ciphertext.
     pub source_encryption_context: Option<BTreeMap<String, String>>,
-    /// The key that it is to be encrypted with.
+    /// For `ReEncrypt`: key for the new ciphertext.
     pub destination_key_id: Option<String>,
-    /// What it is to be bound to.
+    /// For `ReEncrypt`: encryption context of the new ciphertext.
     pub destination_encryption_context: Option<BTreeMap<String, String>>,
-    /// Keys of a page.
+    /// Maximum number of keys per page.
     pub limit: Option<usize>,
-    /// Where a listing goes on.
+    /// Pagination marker from the previous page.
     pub marker: Option<String>,
     /// Days between rotations.
     pub rotation_period_in_days: Option<u32>,
@@ -54,21 +54,21 @@ fn secret<'de, D: Deserializer<'de>>(value: D) -> Result<SecretBytes, D::Error> 
     object::base64(value).map(SecretBytes::new)
 }
 
-/// An answer with data that were used.
+/// Response body of an operation that encrypts, decrypts or generates a data key.
 #[derive(Default)]
-pub struct AwsUsed<'a> {
-    /// What was encrypted, if the client may know.
+pub struct AwsCryptoResponse<'a> {
+    /// The plaintext, if the operation returns it.
     pub plaintext: Option<&'a [u8]>,
-    /// The ciphertext.
+    /// The ciphertext, if the operation returns it.
     pub ciphertext: Option<&'a [u8]>,
-    /// The key.
+    /// ARN of the key that was used.
     pub key: &'a str,
-    /// The key that the ciphertext had before.
+    /// For `ReEncrypt`: ARN of the key that encrypted the original ciphertext.
     pub source_key: Option<&'a str>,
 }
 
-impl AwsUsed<'_> {
-    /// Writes it into a buffer of sufficient size, so that no copy of a plaintext is left behind.
+impl AwsCryptoResponse<'_> {
+    /// Encodes the response into a preallocated buffer, so that no reallocation leaves a copy of the plaintext behind.
     pub fn to_json(&self) -> Vec<u8> {
         let encoded = |bytes: Option<&[u8]>| bytes.map_or(0, |bytes| bytes.len().div_ceil(3) * 4);
         let names = self.key.len() + self.source_key.map_or(0, str::len);
@@ -98,13 +98,13 @@ impl AwsUsed<'_> {
     }
 }
 
-/// Why a request was refused.
+/// Error response of the AWS KMS API.
 #[derive(Serialize)]
 pub struct AwsError<'a> {
-    /// The kind of the error.
+    /// Name of the AWS exception.
     #[serde(rename = "__type")]
     pub kind: &'a str,
-    /// The text. Clients of different languages read it under different names.
+    /// Error message. AWS SDKs disagree on this field's name.
     pub message: &'a str,
 }
 
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_have_only_what_they_need() {
+    fn request_fields_are_optional() {
         let body =
             br#"{"KeyId":"alias/k","Plaintext":"aGk=","EncryptionContext":{"b":"2","a":"1"}}"#;
         let request: AwsRequest = serde_json::from_slice(body).expect("a request");
@@ -129,8 +129,8 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_json_and_fit_into_their_buffer() {
-        let answer = AwsUsed {
+    fn responses_are_json_and_fit_into_their_buffer() {
+        let answer = AwsCryptoResponse {
             plaintext: Some(b"hi"),
             ciphertext: Some(&[0; 1000]),
             key: "arn:x",

@@ -1,16 +1,17 @@
-//! The requests and answers below `/v1/cluster/`, which the original does not have.
+//! Request and response bodies of `/v1/cluster/`, an API that MinIO KES doesn't have.
+
+use std::collections::BTreeSet;
 
 use serde::de::MapAccess;
 use serde::{Deserialize, Serialize};
 
 use super::go_json;
-use super::lenient::or_default;
-use super::object::{self, Members, is};
+use super::object::{self, Members, is_field};
 use super::request::InvalidBody;
 use super::status::reader;
 
-/// What the paths begin with that only servers of a cluster have.
-const CLUSTERED: [&str; 5] = [
+/// Path prefixes of the routes that only cluster nodes serve.
+const CLUSTER_ONLY_PATHS: [&str; 5] = [
     "/v1/cluster/",
     "/v1/policy/write/",
     "/v1/policy/assign/",
@@ -18,144 +19,119 @@ const CLUSTERED: [&str; 5] = [
     "/v1/identity/delete/",
 ];
 
-/// The type of the answer of `/v1/cluster/snapshot`.
+/// Content type of the response of `/v1/cluster/snapshot`.
 pub const SNAPSHOT_CONTENT_TYPE: &str = "application/octet-stream";
 
-/// Most bytes of one piece of a backup that is sent to `/v1/cluster/restore/data/`.
+/// Maximum chunk size when uploading a snapshot file to `/v1/cluster/restore/data/`.
 pub const RESTORE_CHUNK_BYTES_MAX: usize = 512 << 10;
 
-/// Whether only servers of a cluster have `path`.
-pub fn is_clustered(path: &str) -> bool {
-    CLUSTERED.iter().any(|start| path.starts_with(start))
+/// Returns whether only cluster nodes serve `path`.
+pub fn is_cluster_only_path(path: &str) -> bool {
+    CLUSTER_ONLY_PATHS
+        .iter()
+        .any(|start| path.starts_with(start))
 }
 
-/// The answer of `/v1/cluster/status`.
+/// Response body of `/v1/cluster/status`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterStatus {
-    /// Hex; empty if the node belongs to no cluster.
-    #[serde(deserialize_with = "or_default")]
+    /// Cluster ID in hex; empty if the node belongs to no cluster.
     pub cluster_id: String,
-    /// Name of the node that answers. All the rest is what this node knows.
-    #[serde(deserialize_with = "or_default")]
+    /// Name of the responding node. All other fields are that node's view.
     pub node: String,
     /// Name of the leader; empty if there is none.
-    #[serde(deserialize_with = "or_default")]
     pub leader: String,
-    /// The current term.
-    #[serde(deserialize_with = "or_default")]
+    /// Current Raft term.
     pub term: u64,
-    /// How the cluster is doing.
-    #[serde(deserialize_with = "or_default")]
+    /// Health of the cluster.
     pub health: ClusterHealth,
     /// Index of the last entry that the node has applied.
-    #[serde(deserialize_with = "or_default")]
     pub applied: u64,
     /// Index of the last entry that is known to be committed.
-    #[serde(deserialize_with = "or_default")]
     pub committed: u64,
     /// Number of keys.
-    #[serde(deserialize_with = "or_default")]
     pub keys: u64,
-    /// Number of policies that are not from a configuration.
-    #[serde(deserialize_with = "or_default")]
+    /// Number of policies, excluding those from a configuration file.
     pub policies: u64,
-    /// Number of identities that are not from a configuration.
-    #[serde(deserialize_with = "or_default")]
+    /// Number of identities, excluding those from a configuration file.
     pub identities: u64,
-    /// Keys are in an external keystore, so that there are none here.
-    #[serde(deserialize_with = "or_default")]
+    /// Whether the keys are in an external keystore instead of the cluster.
     pub keys_elsewhere: bool,
-    /// The migration of the keys, if one is under way.
-    #[serde(
-        deserialize_with = "or_default",
-        skip_serializing_if = "MigrationStatus::is_none"
-    )]
+    /// Status of the key migration; omitted if none is in progress.
+    #[serde(skip_serializing_if = "MigrationStatus::is_none")]
     pub migration: MigrationStatus,
-    /// Number of keys that are being created or deleted there.
-    #[serde(deserialize_with = "or_default")]
+    /// Number of keys that are being created or deleted in the external keystore.
     pub pending: u64,
-    /// What keys are sealed with.
-    #[serde(deserialize_with = "or_default")]
+    /// Status of the root key.
     pub root_key: RootKeyStatus,
-    /// Everybody who belongs to the cluster.
-    #[serde(deserialize_with = "or_default")]
+    /// All members of the cluster.
     pub members: Vec<MemberStatus>,
-    /// The feature level: which formats the nodes write. Older servers say nothing of it.
+    /// Feature level, which decides the formats that the nodes write. Older servers omit it.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "Option::deserialize"
     )]
     pub level: Option<u64>,
-    /// The next one, and what it waits for; left out if the node knows no higher one.
-    #[serde(
-        deserialize_with = "or_default",
-        skip_serializing_if = "NextLevel::is_none"
-    )]
-    pub next_level: NextLevel,
-    /// What an operator has to do so that the cluster does everything again; left out if there is nothing.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    /// The next feature level and what is blocking it. Omitted if the node supports no higher level.
+    #[serde(skip_serializing_if = "PendingFeatureLevel::is_none")]
+    pub next_level: PendingFeatureLevel,
+    /// Operator action needed to make the cluster fully functional; omitted if there is none.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,
 }
 
-/// A feature level that is not in force yet.
+/// A feature level that is not in effect yet.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct NextLevel {
-    /// Its number.
-    #[serde(deserialize_with = "or_default")]
+pub struct PendingFeatureLevel {
+    /// Number of the level.
     pub level: u64,
-    /// The first release that supports it.
-    #[serde(deserialize_with = "or_default")]
+    /// First release that supports the level.
     pub release: String,
-    /// Names of the members that do not support it, or do not answer.
-    #[serde(deserialize_with = "or_default")]
+    /// Names of the members that don't support the level or don't respond.
     pub members: Vec<String>,
-    /// For how long all members must go on to support it.
-    #[serde(deserialize_with = "or_default")]
+    /// Seconds until the level takes effect, provided that all members keep supporting it.
     pub seconds: u64,
-    /// The configuration holds it back.
-    #[serde(deserialize_with = "or_default")]
+    /// Whether the configuration prevents the upgrade to this level.
     pub held: bool,
 }
 
-impl NextLevel {
-    /// Whether there is none.
+impl PendingFeatureLevel {
+    /// Returns whether there is no next level.
     pub fn is_none(&self) -> bool {
         self.level == 0
     }
 }
 
-/// How a cluster is doing, as one of its nodes sees it.
+/// Health of a cluster, as one of its nodes sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ClusterHealth {
-    /// All members can be reached and follow closely.
+    /// All members are reachable and up to date.
     Healthy,
-    /// There is a quorum, but not everybody is there.
+    /// The cluster has a quorum but needs attention. A member is unreachable, unable to serve or lagging, or the
+    /// `problem` field is set.
     Degraded,
-    /// The disk of a member is nearly full. If that leads, nothing can be changed.
+    /// The disk of a member is nearly full. If that member is the leader, writes fail.
     #[serde(rename = "disk full")]
     DiskFull,
-    /// Nothing can be changed, and before long nothing be read.
+    /// There is no quorum. Writes fail, and reads will soon fail too.
     #[serde(rename = "no quorum")]
     NoQuorum,
-    /// The node waits to be admitted, or has left.
+    /// The node is waiting to be added to the cluster, or has left it.
     #[serde(rename = "not a member")]
     NotAMember,
-    /// A backup is being read back.
+    /// A snapshot file is being restored.
     Restoring,
-    /// Something that only newer versions know.
+    /// A health value from a newer release that this one doesn't recognize.
     #[default]
     #[serde(other)]
     Unknown,
 }
 
 impl ClusterHealth {
-    /// As it is on the wire.
+    /// Returns the name used in JSON.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
@@ -169,138 +145,116 @@ impl ClusterHealth {
     }
 }
 
-/// A migration of the keys.
+/// Status of a key migration between the cluster and an external keystore.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MigrationStatus {
-    /// Where keys go: `cluster` or `keystore`; empty if none is under way.
-    #[serde(deserialize_with = "or_default")]
+    /// Destination: `cluster` or `keystore`; empty if no migration is in progress.
     pub to: String,
-    /// `starting`, `copying`, `complete`, `cutting over` or `rolling back`.
-    #[serde(deserialize_with = "or_default")]
+    /// Current step: `starting`, `copying`, `complete`, `cutting over` or `rolling back`.
     pub step: String,
-    /// Names seen so far by the node that copies: the leader. Others do not know this nor what follows.
-    #[serde(deserialize_with = "or_default")]
+    /// Number of key names examined so far. This field and those below are only reported by the leader, which does the
+    /// copying.
     pub seen: u64,
-    /// Of these, how many had to be copied.
-    #[serde(deserialize_with = "or_default")]
+    /// Number of examined keys that had to be copied.
     pub copied: u64,
-    /// Names of keys that are in the way, the first of them.
-    #[serde(deserialize_with = "or_default")]
+    /// Names of keys that conflict with a key at the destination. A long list is truncated.
     pub conflicts: Vec<String>,
-    /// Why keys could not be copied.
-    #[serde(deserialize_with = "or_default")]
+    /// Reason why keys could not be copied.
     pub problem: String,
 }
 
 impl MigrationStatus {
-    /// Whether none is under way.
+    /// Returns whether no migration is in progress.
     pub fn is_none(&self) -> bool {
         self.to.is_empty()
     }
 }
 
-/// The root key that is in use.
+/// Status of the current root key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RootKeyStatus {
-    /// How many there have been, this one included.
-    #[serde(deserialize_with = "or_default")]
+    /// Sequence number of the root key, starting at 1.
     pub epoch: u32,
-    /// Hex. It tells root keys apart, and reveals nothing of them.
-    #[serde(deserialize_with = "or_default")]
+    /// ID of the root key in hex. It reveals nothing about the key.
     pub key_id: String,
-    /// Some keys are still sealed with an older one.
-    #[serde(deserialize_with = "or_default")]
+    /// Whether a rotation is in progress, so that some keys are still encrypted with an older root key.
     pub rotating: bool,
-    /// Why the node that answers could not start again, if a root key is lost; left out if it could.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    /// Explains why an unavailable root key would prevent this node from restarting. Omitted if all root keys are
+    /// available.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,
-    /// Names of the members on whose disks there may be records that an older one opens; left out if there are none.
-    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "or_default")]
+    /// Members that may still have records on disk encrypted with an older root key; omitted if empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub old_records: Vec<String>,
 }
 
-/// One member of a cluster.
+/// Status of one member of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberStatus {
-    /// Its name.
-    #[serde(deserialize_with = "or_default")]
+    /// Name of the member.
     pub name: String,
-    /// Hex. A node that lost its disk comes back with another.
-    #[serde(deserialize_with = "or_default")]
+    /// Node ID in hex. A node that lost its disk rejoins with a new ID.
     pub id: String,
-    /// How other nodes reach it, `HOST:PORT`.
-    #[serde(deserialize_with = "or_default")]
+    /// Address for other nodes, as `HOST:PORT`.
     pub address: String,
-    /// How clients reach it, `https://HOST:PORT`; may be empty.
-    #[serde(deserialize_with = "or_default")]
+    /// Address for clients, as `https://HOST:PORT`; may be empty.
     pub api: String,
-    /// What it does at present.
-    #[serde(deserialize_with = "or_default")]
+    /// Current Raft role.
     pub role: MemberRole,
-    /// Whether it counts for a quorum.
-    #[serde(deserialize_with = "or_default")]
+    /// Whether the member counts towards the quorum.
     pub voter: bool,
-    /// Index of the last entry that it is known to have; left out if that is not known.
+    /// Index of the last entry that the member is known to have; omitted if unknown.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "Option::deserialize"
     )]
     pub applied: Option<u64>,
-    /// By how many entries it is behind the newest one that the node knows of; left out with `applied`.
+    /// Replication lag in log entries, relative to the newest entry known to the responding node. Omitted if unknown.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "Option::deserialize"
     )]
     pub lag: Option<u64>,
-    /// Whether it answers.
-    #[serde(deserialize_with = "or_default")]
+    /// Whether the member responds.
     pub reachable: bool,
-    /// Whether its disk has no room for changes.
-    #[serde(deserialize_with = "or_default")]
+    /// Whether the member's disk is too full for writes.
     pub disk_full: bool,
-    /// Version of its program; empty if it does not answer.
-    #[serde(deserialize_with = "or_default")]
+    /// Program version of the member; empty if it doesn't respond.
     pub version: String,
-    /// The highest feature level that it supports; left out if it does not answer.
+    /// Highest feature level that the member supports; omitted if it doesn't respond.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "Option::deserialize"
     )]
     pub level: Option<u64>,
-    /// What it can do at present, in the words of `/v1/status`; left out if it does not say.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    /// The member's readiness, as in the `phase` field of `/v1/status`; omitted if not reported.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub phase: String,
 }
 
-/// What a member does at present.
+/// Raft role of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberRole {
-    /// Decides what is changed, and in what order.
+    /// The member is the Raft leader.
     Leader,
-    /// Follows, and may become leader.
+    /// The member replicates the leader's log and votes.
     Follower,
-    /// Wants to become leader.
+    /// The member campaigns for leadership.
     Candidate,
-    /// Follows without a vote.
+    /// The member replicates the leader's log but doesn't vote.
     Learner,
-    /// Nobody knows.
+    /// The role is unknown, or was added in a newer release.
     #[default]
     #[serde(other)]
     Unknown,
 }
 
 impl MemberRole {
-    /// As it is on the wire.
+    /// Returns the name used in JSON.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Leader => "leader",
@@ -312,24 +266,24 @@ impl MemberRole {
     }
 }
 
-/// The body of `/v1/cluster/join`.
+/// Request body of `/v1/cluster/join`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct JoinRequest {
-    /// The name that the new member must have.
+    /// Name that the joining node must have.
     pub name: String,
-    /// Where it listens for other nodes, `HOST:PORT`.
+    /// Address on which the joining node listens for other nodes, as `HOST:PORT`.
     pub address: String,
-    /// It stays without a vote.
+    /// Whether the node stays a learner, without a vote.
     pub learner: bool,
 }
 
 impl<'de> Members<'de> for JoinRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        if is(name, "name") {
+        if is_field(name, "name") {
             self.name = object::text(map)?;
-        } else if is(name, "address") {
+        } else if is_field(name, "address") {
             self.address = object::text(map)?;
-        } else if is(name, "learner") {
+        } else if is_field(name, "learner") {
             self.learner = map.next_value::<Option<bool>>()?.unwrap_or_default();
         } else {
             return Ok(false);
@@ -338,30 +292,30 @@ impl<'de> Members<'de> for JoinRequest {
     }
 }
 
-/// Writes the body of `/v1/cluster/join`.
+/// Encodes the request body of `/v1/cluster/join`.
 pub fn join(request: &JoinRequest) -> Vec<u8> {
     go_json::to_go_json(request)
 }
 
-/// Parses the body of `/v1/cluster/join`.
+/// Parses the request body of `/v1/cluster/join`.
 ///
 /// # Errors
 ///
-/// [`InvalidBody`] if it is empty, not JSON, or a member has a value of the wrong type.
+/// [`InvalidBody`] if the body is empty, is not JSON, or has a field of the wrong type.
 pub fn parse_join(body: &[u8]) -> Result<JoinRequest, InvalidBody> {
     object::parse(body).map_err(|_| InvalidBody)
 }
 
-/// The body of `/v1/cluster/promote/`, `/v1/cluster/remove/` and `/v1/cluster/leave`, which may be left out.
+/// Optional request body of `/v1/cluster/promote/`, `/v1/cluster/remove/` and `/v1/cluster/leave`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
-pub struct MemberChange {
-    /// Also if the members that are there could change nothing afterwards.
+pub struct MemberChangeRequest {
+    /// Whether to proceed even if the reachable members would have no quorum afterwards.
     pub force: bool,
 }
 
-impl<'de> Members<'de> for MemberChange {
+impl<'de> Members<'de> for MemberChangeRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        if !is(name, "force") {
+        if !is_field(name, "force") {
             return Ok(false);
         }
         self.force = map.next_value::<Option<bool>>()?.unwrap_or_default();
@@ -369,96 +323,85 @@ impl<'de> Members<'de> for MemberChange {
     }
 }
 
-/// Writes the body of a change of a member.
-pub fn member_change(change: &MemberChange) -> Vec<u8> {
+/// Encodes the request body of a membership change.
+pub fn member_change(change: &MemberChangeRequest) -> Vec<u8> {
     go_json::to_go_json(change)
 }
 
-/// Parses the body of a change of a member. These calls had none at first and ignored what was sent, so what
-/// cannot be understood asks for nothing.
-pub fn parse_member_change(body: &[u8]) -> MemberChange {
+/// Parses the request body of a membership change. An invalid body yields the default, for compatibility with releases
+/// that ignored the body.
+pub fn parse_member_change(body: &[u8]) -> MemberChangeRequest {
     object::parse(body).unwrap_or_default()
 }
 
-/// The answer of `/v1/cluster/unseal`, whose body is the text of a key share. The root key is open if `shares` is `required`.
+/// Response body of `/v1/cluster/unseal`, which accepts a key share as text. The node has recovered the root key once
+/// `shares` equals `required`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KeyShareStatus {
-    /// Id of the root key that the share belongs to.
-    #[serde(deserialize_with = "or_default")]
+    /// ID of the root key that the share belongs to.
     pub root_key: String,
-    /// How many of its shares were entered at this server.
-    #[serde(deserialize_with = "or_default")]
+    /// Number of shares submitted to this node for this root key.
     pub shares: u64,
-    /// How many open it.
-    #[serde(deserialize_with = "or_default")]
+    /// Number of shares needed to recover the root key.
     pub required: u64,
-    /// This one was entered before.
-    #[serde(
-        deserialize_with = "or_default",
-        skip_serializing_if = "std::ops::Not::not"
-    )]
+    /// Whether this share had already been submitted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub repeated: bool,
 }
 
-/// The answer of `/v1/cluster/restore/begin`.
+/// Response body of `/v1/cluster/restore/begin`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct RestoreBegun {
-    /// What the other calls name this restore by.
-    #[serde(deserialize_with = "or_default")]
+pub struct RestoreBeginResponse {
+    /// ID that identifies this restore in later requests.
     pub id: String,
 }
 
-/// The answer of `/v1/cluster/restore/commit/`: what is there now.
+/// Response body of `/v1/cluster/restore/commit/`. Summarizes the restored data.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestoreSummary {
     /// Number of keys.
-    #[serde(deserialize_with = "or_default")]
     pub keys: u64,
     /// Number of policies.
-    #[serde(deserialize_with = "or_default")]
     pub policies: u64,
     /// Number of identities.
-    #[serde(deserialize_with = "or_default")]
     pub identities: u64,
 }
 
-/// The answer of `/v1/cluster/merge/compare/` and `/v1/cluster/merge/commit/`: the keys of a backup beside those of the
-/// cluster.
+/// Response body of `/v1/cluster/merge/compare/` and `/v1/cluster/merge/commit/`. Compares a snapshot file's keys with
+/// the cluster's.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MergeSummary {
-    /// Keys that only the backup had.
-    #[serde(deserialize_with = "or_default")]
-    pub missing: KeyNames,
-    /// Keys that were deleted in the cluster, and stay so.
-    #[serde(deserialize_with = "or_default")]
-    pub deleted: KeyNames,
-    /// Names under which the cluster has another key, which stays.
-    #[serde(deserialize_with = "or_default")]
-    pub conflicts: KeyNames,
-    /// Number of keys that both have.
-    #[serde(deserialize_with = "or_default")]
+    /// Keys in the snapshot file that were missing from the cluster.
+    pub missing: TruncatedKeyList,
+    /// Keys that were deleted in the cluster and stay deleted.
+    pub deleted: TruncatedKeyList,
+    /// Keys that can't be fully merged, for example because the cluster has a different key with the same name.
+    pub conflicts: TruncatedKeyList,
+    /// Number of keys that both the snapshot file and the cluster have.
     pub same: u64,
+    /// Deleted but restorable keys in the snapshot file that were missing from the cluster.
+    pub removed: TruncatedKeyList,
+    /// The reasons for the conflicts. Empty before release 0.4.0.
+    pub reasons: Vec<String>,
 }
 
-/// Some keys.
+/// A count of keys, with a truncated list of their names.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct KeyNames {
-    /// How many they are.
-    #[serde(deserialize_with = "or_default")]
+pub struct TruncatedKeyList {
+    /// Total number of keys.
     pub count: u64,
-    /// The first [`MERGED_NAMES_MAX`] of them.
-    #[serde(deserialize_with = "or_default")]
+    /// The first [`MERGED_NAMES_MAX`] names.
     pub names: Vec<String>,
 }
 
-impl KeyNames {
-    /// Those of `names`.
-    pub fn of(names: &[String]) -> Self {
+impl TruncatedKeyList {
+    /// Counts `names` and keeps the first `MERGED_NAMES_MAX`.
+    pub fn of(names: &BTreeSet<String>) -> Self {
         Self {
             count: names.len() as u64,
             names: names.iter().take(MERGED_NAMES_MAX).cloned().collect(),
@@ -466,65 +409,52 @@ impl KeyNames {
     }
 }
 
-/// Names of keys of one sort that [`MergeSummary`] has.
+/// Maximum number of key names per category in a [`MergeSummary`].
 pub const MERGED_NAMES_MAX: usize = 10_000;
 
-/// The answer of `/v1/cluster/snapshot/inspect`: what is in a backup.
+/// Response body of `/v1/cluster/snapshot/inspect`. Summarizes a snapshot file.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotSummary {
-    /// The cluster that was backed up, in hex.
-    #[serde(deserialize_with = "or_default")]
+    /// ID of the cluster that the snapshot file was saved from, in hex.
     pub cluster_id: String,
-    /// The root key that opens it, in hex.
-    #[serde(deserialize_with = "or_default")]
+    /// ID of the root key that decrypts the snapshot file, in hex.
     pub root_key_id: String,
     /// Number of keys.
-    #[serde(deserialize_with = "or_default")]
     pub keys: u64,
     /// Number of policies.
-    #[serde(deserialize_with = "or_default")]
     pub policies: u64,
     /// Number of identities.
-    #[serde(deserialize_with = "or_default")]
     pub identities: u64,
-    /// The cluster that answers is that one, and has its keys in an external keystore.
-    #[serde(deserialize_with = "or_default")]
+    /// Whether the snapshot file comes from this cluster and the cluster keeps its keys in an external keystore.
     pub keys_elsewhere: bool,
-    /// Why it may not be possible to restore it; left out if nothing is known against it.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    /// Reason why restoring the snapshot file may fail; omitted if none is known.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,
 }
 
-/// The answer of `/v1/cluster/root-key/rotate`.
+/// Response body of `/v1/cluster/root-key/rotate`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RotationSummary {
-    /// How many root keys there have been, the new one included.
-    #[serde(deserialize_with = "or_default")]
+    /// Sequence number of the new root key.
     pub epoch: u32,
-    /// The new root key, in hex.
-    #[serde(deserialize_with = "or_default")]
+    /// ID of the new root key, in hex.
     pub key_id: String,
-    /// How many records were sealed again.
-    #[serde(deserialize_with = "or_default")]
+    /// Number of records that were re-encrypted.
     pub resealed: u64,
 }
 
-/// The answer of `/v1/cluster/upgrade`.
+/// Response body of `/v1/cluster/upgrade`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UpgradeSummary {
-    /// The feature level that is in force now.
-    #[serde(deserialize_with = "or_default")]
+    /// Feature level that is now in effect.
     pub level: u64,
 }
 
 reader!(parse_cluster_status -> ClusterStatus, "/v1/cluster/status");
-reader!(parse_restore_begun -> RestoreBegun, "/v1/cluster/restore/begin");
+reader!(parse_restore_begun -> RestoreBeginResponse, "/v1/cluster/restore/begin");
 reader!(parse_restore_summary -> RestoreSummary, "/v1/cluster/restore/commit/");
 reader!(parse_merge_summary -> MergeSummary, "/v1/cluster/merge/commit/");
 reader!(parse_snapshot_summary -> SnapshotSummary, "/v1/cluster/snapshot/inspect");
@@ -579,7 +509,7 @@ mod tests {
                 phase: "ready".to_owned(),
             }],
             level: Some(2),
-            next_level: NextLevel::default(),
+            next_level: PendingFeatureLevel::default(),
             problem: String::new(),
         }
     }
@@ -626,11 +556,11 @@ mod tests {
         let read = parse_cluster_status(text(&rotated).as_bytes()).expect("JSON");
         assert_eq!(read, rotated);
         let waiting = ClusterStatus {
-            next_level: NextLevel {
+            next_level: PendingFeatureLevel {
                 level: 3,
                 release: "1.2.3".to_owned(),
                 members: vec!["node2".to_owned()],
-                ..NextLevel::default()
+                ..PendingFeatureLevel::default()
             },
             ..status()
         };
@@ -642,7 +572,7 @@ mod tests {
     }
 
     #[test]
-    fn every_word_is_written_and_read_and_others_are_tolerated() {
+    fn enum_values_round_trip_and_unknown_values_are_tolerated() {
         for health in [
             ClusterHealth::Healthy,
             ClusterHealth::Degraded,
@@ -700,7 +630,7 @@ mod tests {
 
     #[test]
     fn only_true_forces_a_change() {
-        let change = MemberChange { force: true };
+        let change = MemberChangeRequest { force: true };
         let body = member_change(&change);
         assert_eq!(body, b"{\"force\":true}\n");
         assert_eq!(parse_member_change(&body), change);
@@ -711,13 +641,13 @@ mod tests {
             b"{\"force\":\"true\"}",
             b"[true]",
         ] {
-            assert_eq!(parse_member_change(body), MemberChange::default());
+            assert_eq!(parse_member_change(body), MemberChangeRequest::default());
         }
     }
 
     #[test]
-    fn the_other_answers_are_written_as_documented() {
-        let begun = RestoreBegun { id: "7".to_owned() };
+    fn the_other_responses_are_written_as_documented() {
+        let begun = RestoreBeginResponse { id: "7".to_owned() };
         assert_eq!(text(&begun), "{\"id\":\"7\"}\n");
         assert_eq!(parse_restore_begun(b"{\"id\":\"7\"}").ok(), Some(begun));
         let summary = RestoreSummary {
@@ -730,12 +660,12 @@ mod tests {
         let read = parse_restore_summary(expected.as_bytes());
         assert_eq!(read.ok(), Some(summary));
         let merged = MergeSummary {
-            missing: KeyNames::of(&["a".to_owned()]),
+            missing: TruncatedKeyList::of(&["a".to_owned()].into()),
             same: 7,
             ..MergeSummary::default()
         };
         let expected = "{\"missing\":{\"count\":1,\"names\":[\"a\"]},\"deleted\":{\"count\":0,\"names\":[]},\
-            \"conflicts\":{\"count\":0,\"names\":[]},\"same\":7}\n";
+            \"conflicts\":{\"count\":0,\"names\":[]},\"same\":7,\"removed\":{\"count\":0,\"names\":[]},\"reasons\":[]}\n";
         assert_eq!(text(&merged), expected);
         let read = parse_merge_summary(expected.as_bytes());
         assert_eq!(read.ok(), Some(merged));

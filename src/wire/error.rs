@@ -1,43 +1,44 @@
-//! The body of a refusal, and the texts that are part of the protocol.
+//! Body of an error response, and the error messages that are part of the protocol.
 
 use serde::Deserialize;
 
 use super::{go_json, lenient};
-use crate::base::redaction::without_keys;
+use crate::base::redaction::redact_keys;
 
-/// 403, whoever asks for what they may not do.
+/// Error message (403) when the client's policy doesn't allow the request.
 pub const NOT_ALLOWED: &str = "not authorized: insufficient permissions";
-/// 404, no such key.
+/// Error message (404) when the key doesn't exist.
 pub const KEY_NOT_FOUND: &str = "key does not exist";
-/// 400, there is such a key.
+/// Error message (400) when a key with that name already exists.
 pub const KEY_EXISTS: &str = "key already exists";
-/// 400, the ciphertext is not what this key made with this context.
+/// Error message (400) when the ciphertext was not created with this key and context.
 pub const DECRYPT_FAILED: &str = "decryption failed: ciphertext is not authentic";
-/// 403, nobody can use the key until it is enabled again.
+/// Error message (403) when the key is disabled.
 pub const KEY_DISABLED: &str = "key is disabled";
-/// 404, no such policy.
+/// Error message (404) when the policy doesn't exist.
 pub const POLICY_NOT_FOUND: &str = "policy does not exist";
-/// 409, a policy is deleted only if it is unused: within a text that tells whose it is.
+/// Part of the error message (409) when a policy can't be deleted because it is still assigned.
 pub const POLICY_IN_USE: &str = "is in use by";
-/// 404, no such identity.
+/// Error message (404) when the identity doesn't exist.
 pub const IDENTITY_NOT_FOUND: &str = "identity does not exist";
 
-/// 404 of a server that does not have the route, as plain text.
+/// Plain-text 404 body for an unknown route.
 pub const ROUTE_NOT_FOUND: &str = "404 page not found\n";
 
-/// 400, `name` cannot be the name of `what`.
+/// Returns the error message (400) for an invalid name. `what` describes the name, such as "key name".
 pub fn invalid_name(what: &str, name: &str) -> String {
-    let name = without_keys(name);
+    let name = redact_keys(name);
     format!("{what} '{name}' is empty, too long or contains invalid characters")
 }
 
-/// 400, `pattern` is none of a listing.
+/// Returns the error message (400) for an invalid list pattern.
 pub fn invalid_pattern(pattern: &str) -> String {
-    let pattern = without_keys(pattern);
+    let pattern = redact_keys(pattern);
     format!("listing pattern '{pattern}' is empty, too long or is invalid")
 }
 
-/// Writes the body of a refusal: `{"message":"…"⏎}`, with the line break before the brace, none after it.
+/// Encodes the body of an error response as `{"message":"…"⏎}`. The line break is before the closing brace, not after
+/// it.
 pub fn error_body(message: &str) -> Vec<u8> {
     let quoted = go_json::string(message);
     let mut body = Vec::with_capacity(quoted.len() + 13);
@@ -47,10 +48,10 @@ pub fn error_body(message: &str) -> Vec<u8> {
     body
 }
 
-/// Reads the text of a refusal with this `status`, in today's form or in one of the older ones.
+/// Extracts the message from an error response, in either the current or a legacy format.
 ///
-/// Anything that is not JSON is a text itself, as it stands. The texts of before 2022 are translated, so
-/// that they can be compared with the constants of this module.
+/// A non-JSON body is returned unchanged. Messages from pre-2022 servers are translated to match this module's
+/// constants.
 pub fn error_message(status: u16, content_type: &str, body: &[u8]) -> String {
     #[derive(Deserialize)]
     struct Refusal {
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_of_refusal_is_read() {
+    fn every_error_body_format_is_parsed() {
         const JSON: &str = "application/json; charset=utf-8";
         for (status, content_type, body, expected) in [
             (

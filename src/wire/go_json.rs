@@ -1,21 +1,21 @@
-//! JSON as Go's encoder writes it: compact, and safe inside of HTML.
+//! Encodes JSON like Go's encoder: compact, and safe to embed in HTML.
 //!
-//! `<`, `>` and `&` are `\u003c`, `\u003e` and `\u0026`; U+2028 and U+2029 are escaped, too. Clients
-//! compare texts byte by byte, hence the same bytes here.
+//! `<`, `>` and `&` become `\u003c`, `\u003e` and `\u0026`, and U+2028 and U+2029 are escaped too. The output must
+//! match Go's exactly, because clients compare it byte by byte.
 
 use std::io::{self, Write};
 
 use serde::Serialize;
 use serde_json::ser::{CompactFormatter, Formatter};
 
-/// Writes `value` and one line break, as answers have it.
+/// Encodes `value` followed by a line break, as in a response body.
 pub fn to_go_json(value: &impl Serialize) -> Vec<u8> {
     let mut text = to_go_json_value(value);
     text.push(b'\n');
     text
 }
 
-/// Writes `value` without a line break.
+/// Encodes `value` without a line break.
 pub fn to_go_json_value(value: &impl Serialize) -> Vec<u8> {
     let mut text = Vec::with_capacity(128);
     let mut serializer = serde_json::Serializer::with_formatter(&mut text, GoFormatter);
@@ -27,7 +27,7 @@ pub fn to_go_json_value(value: &impl Serialize) -> Vec<u8> {
     text
 }
 
-/// Writes `text` as a JSON string, with its quotes.
+/// Encodes `text` as a JSON string, including the quotes.
 pub fn string(text: &str) -> String {
     String::from_utf8(to_go_json_value(&text)).unwrap_or_default()
 }

@@ -1,77 +1,64 @@
-//! The answers about identities: `/v1/identity/describe/`, `/v1/identity/self/describe` and
-//! `/v1/identity/list/`.
+//! Response bodies of `/v1/identity/describe/`, `/v1/identity/self/describe` and `/v1/identity/list/`.
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::lenient::{is_false, or_default, zero_time};
+use super::lenient::{is_false, zero_time};
 use super::policy::{Patterns, PolicyResponse};
 use super::status::reader;
 
-/// The answer of `/v1/identity/describe/`.
+/// Response body of `/v1/identity/describe/`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct IdentityDescription {
-    /// Whether it is the admin; left out if not.
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "is_false"
-    )]
+    /// Whether the identity is the admin; omitted if false.
+    #[serde(default, skip_serializing_if = "is_false")]
     pub admin: bool,
-    /// Name of its policy; left out if empty.
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "String::is_empty"
-    )]
+    /// Name of the assigned policy; omitted if empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub policy: String,
-    /// RFC 3339, in the time zone of the server.
+    /// Creation time in RFC 3339 format, in the server's time zone.
     #[serde(default = "zero_time")]
     pub created_at: String,
-    /// The identity of the admin; left out if empty.
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "String::is_empty"
-    )]
+    /// Identity of the admin that created this identity; omitted if empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub created_by: String,
 }
 
-/// The answer of `/v1/identity/self/describe`.
+/// Response body of `/v1/identity/self/describe`.
 ///
-/// Three shapes are read, but only one is written: other servers have the policy as an object, with or
-/// without its name in it, in place of the members `policy`, `allow` and `deny`.
+/// The parser also accepts two formats of other servers. Instead of the fields `policy`, `allow` and `deny`, they send
+/// the policy as an object, with or without its name.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(from = "SelfShape")]
+#[serde(from = "SelfDescriptionFormats")]
 pub struct SelfDescription {
-    /// The caller.
+    /// Identity of the caller.
     pub identity: String,
-    /// Whether it is the admin; left out if not.
+    /// Whether the caller is the admin; omitted if false.
     #[serde(skip_serializing_if = "is_false")]
     pub admin: bool,
-    /// RFC 3339, in the time zone of the server.
+    /// Creation time in RFC 3339 format, in the server's time zone.
     pub created_at: String,
-    /// The identity of the admin; left out if empty.
+    /// Identity of the admin that created this identity; omitted if empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub created_by: String,
-    /// Name of its policy; left out if empty.
+    /// Name of the caller's policy; omitted if empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub policy: String,
-    /// What the policy allows; left out if empty.
+    /// Path patterns that the policy allows; omitted if empty.
     #[serde(skip_serializing_if = "Patterns::is_empty")]
     pub allow: Patterns,
-    /// What the policy denies; left out if empty.
+    /// Path patterns that the policy denies; omitted if empty.
     #[serde(skip_serializing_if = "Patterns::is_empty")]
     pub deny: Patterns,
 }
 
-/// The answer of `/v1/identity/list/`.
+/// Response body of `/v1/identity/list/`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct IdentityList {
     /// Identities, sorted bytewise.
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default)]
     pub identities: Vec<String>,
-    /// Always there, and always empty: identities come in one page.
-    #[serde(default, deserialize_with = "or_default")]
+    /// Always present and always empty: all identities are returned in one page.
+    #[serde(default)]
     pub continue_at: String,
 }
 
@@ -79,21 +66,21 @@ reader!(parse_identity_description -> IdentityDescription, "/v1/identity/describ
 reader!(parse_self_description -> SelfDescription, "/v1/identity/self/describe");
 reader!(parse_identity_list -> IdentityList, "/v1/identity/list/");
 
-/// All shapes of [`SelfDescription`] in one.
+/// Union of all accepted formats of [`SelfDescription`].
 #[derive(Deserialize)]
-struct SelfShape {
-    #[serde(default, deserialize_with = "or_default")]
+struct SelfDescriptionFormats {
+    #[serde(default)]
     identity: String,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default)]
     admin: bool,
     #[serde(default = "zero_time")]
     created_at: String,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default)]
     created_by: String,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default)]
     policy_name: String,
     #[serde(default, deserialize_with = "policy")]
-    policy: Option<PolicyShape>,
+    policy: Option<PolicyNameOrBody>,
     #[serde(default)]
     allow: Patterns,
     #[serde(default)]
@@ -102,24 +89,24 @@ struct SelfShape {
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum PolicyShape {
+enum PolicyNameOrBody {
     Name(String),
     Whole(Box<PolicyResponse>),
 }
 
-fn policy<'de, D: Deserializer<'de>>(value: D) -> Result<Option<PolicyShape>, D::Error> {
+fn policy<'de, D: Deserializer<'de>>(value: D) -> Result<Option<PolicyNameOrBody>, D::Error> {
     Option::deserialize(value)
 }
 
-impl From<SelfShape> for SelfDescription {
-    fn from(shape: SelfShape) -> Self {
+impl From<SelfDescriptionFormats> for SelfDescription {
+    fn from(shape: SelfDescriptionFormats) -> Self {
         let (name, allow, deny) = match shape.policy {
             None => (shape.policy_name, shape.allow, shape.deny),
-            Some(PolicyShape::Name(name)) => (name, shape.allow, shape.deny),
-            Some(PolicyShape::Whole(policy)) if policy.name.is_empty() => {
+            Some(PolicyNameOrBody::Name(name)) => (name, shape.allow, shape.deny),
+            Some(PolicyNameOrBody::Whole(policy)) if policy.name.is_empty() => {
                 (shape.policy_name, policy.allow, policy.deny)
             }
-            Some(PolicyShape::Whole(policy)) => (policy.name, policy.allow, policy.deny),
+            Some(PolicyNameOrBody::Whole(policy)) => (policy.name, policy.allow, policy.deny),
         };
         Self {
             identity: shape.identity,

@@ -1,4 +1,4 @@
-//! The answers about keys: `/v1/key/describe/`, `/v1/key/list/` and `/v1/key/rotate/`.
+//! Request and response bodies of the routes that describe, list and manage keys.
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -6,209 +6,175 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::lenient::{or_default, zero_time};
 use super::status::reader;
 
-/// The answer of `/v1/key/describe/`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+/// Response body of `/v1/key/describe/`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyDescription {
     /// Name of the key.
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default)]
     pub name: String,
-    /// Only servers before 2023-10 send one; ours do not.
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "String::is_empty"
-    )]
+    /// Key ID, which only MinIO KES servers from before 2023-10 send.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
-    /// `AES256` or `ChaCha20`. The older spellings of the same are read as these.
+    /// `AES256` or `ChaCha20`. The parser converts older spellings to these.
     #[serde(default = "default_algorithm", deserialize_with = "algorithm")]
     pub algorithm: String,
-    /// RFC 3339; `0001-01-01T00:00:00Z` if nobody knows.
+    /// Creation time in RFC 3339 format; `0001-01-01T00:00:00Z` if unknown.
     #[serde(default = "zero_time")]
     pub created_at: String,
-    /// Identity of the creator; empty, and left out, if nobody knows.
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "String::is_empty"
-    )]
+    /// Identity of the creator; omitted if unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub created_by: String,
-    /// The versions of a key that was rotated, the first one included; only if the request has [`WITH_VERSIONS`].
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "Vec::is_empty"
-    )]
+    /// All versions of a rotated key, including the first. Only present if the request uses the [`WITH_VERSIONS`]
+    /// query.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<KeyVersionDescription>,
-    /// `disabled`, or left out. This and what follows is told with the versions only.
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "String::is_empty"
-    )]
+    /// `disabled` if the key is disabled, otherwise omitted. This field and those below are only present if the client
+    /// requests key versions.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub state: String,
     /// Hours between two scheduled rotations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotate_every_hours: Option<u32>,
-    /// Hours until the next of them.
+    /// Hours until the next scheduled rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotate_in_hours: Option<u64>,
-    /// When it was used last, if that is known.
+    /// Last use of the key, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_use: Option<KeyLastUse>,
 }
 
-/// When a key or a version was used last.
+/// Last use of a key or a key version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyLastUse {
-    /// The beginning of the hour that it was in, by RFC 3339.
+    /// Start of the hour of the last use, in RFC 3339 format.
     pub at: String,
-    /// What for in that hour: `encrypt`, `decrypt`, `generate`, `hmac`, `rewrap`.
-    #[serde(default, deserialize_with = "or_default")]
+    /// Operations performed in that hour: `encrypt`, `decrypt`, `generate`, `hmac`, `rewrap`.
+    #[serde(default)]
     pub operations: Vec<String>,
 }
 
-/// The query that asks for the versions of a key, too.
+/// Query string that asks the server to include key versions in the description.
 pub const WITH_VERSIONS: &str = "?versions";
 
-/// One version in a [`KeyDescription`].
+/// One key version in a [`KeyDescription`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyVersionDescription {
-    /// Its number; the first is 1.
+    /// Version number, starting at 1.
     pub version: u32,
-    /// As [`KeyDescription::algorithm`]; left out if the version is erased.
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "String::is_empty"
-    )]
+    /// Cipher, as in [`KeyDescription::algorithm`]; omitted if the version is erased.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub algorithm: String,
-    /// As [`KeyDescription::created_at`].
+    /// Creation time of the version, as in [`KeyDescription::created_at`].
     #[serde(default = "zero_time")]
     pub created_at: String,
-    /// As [`KeyDescription::created_by`].
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "String::is_empty"
-    )]
+    /// Identity of the version's creator, as in [`KeyDescription::created_by`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub created_by: String,
-    /// `added`, `disabled`, `removed` or `erased`; left out if it can be used.
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "String::is_empty"
-    )]
+    /// `added`, `disabled`, `removed` or `erased`; omitted if the version is usable.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub state: String,
-    /// For how many hours a removed version can be restored.
+    /// Hours left to restore a removed version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purge_in_hours: Option<u64>,
-    /// When it was used last, if that is known.
+    /// Last use of the version, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_use: Option<KeyLastUse>,
 }
 
-/// The body of `/v1/key/schedule/`.
+/// Request body of `/v1/key/schedule/`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ScheduleRequest {
-    /// Hours between two rotations; 0 ends the schedule.
+pub struct RotationScheduleRequest {
+    /// Hours between two rotations. 0 cancels the schedule.
     pub every_hours: u32,
 }
 
-/// The body of `/v1/key/disable/`, `/v1/key/enable/` and `/v1/key/remove/`.
+/// Request body of `/v1/key/disable/`, `/v1/key/enable/` and `/v1/key/remove/`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct VersionRequest {
-    /// The version; without it the key as a whole.
+pub struct KeyVersionChangeRequest {
+    /// Version to change, or `None` for the whole key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
 }
 
-/// The body of `/v1/key/restore/` and `/v1/key/purge/`: a version, or a deleted key.
+/// Request body of `/v1/key/restore/` and `/v1/key/purge/`. Selects a removed version or a removed key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct RestoreRequest {
-    /// The version.
+pub struct RestoreOrPurgeRequest {
+    /// Number of the removed version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
-    /// The id of the deleted key, as `/v1/key/deleted/` tells it.
+    /// ID of the removed key, as listed by `/v1/key/deleted/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Another name to restore the key under.
+    /// New name under which to restore the key.
     #[serde(default, rename = "as", skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Whether the deleted key becomes a part of the one that has its name by now.
+    /// Whether to make the removed key part of the current key with the same name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub add: bool,
-    /// Whether HMACs are those of the deleted key then.
+    /// Whether to compute HMACs with the removed key once it is part of the current key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hmac: bool,
-    /// Whether to purge although a member of the cluster has not confirmed the removal. Data that its clients still encrypt
-    /// with the removed key is lost then.
+    /// Whether to purge the key even if a cluster member has not confirmed its removal. Any data that this member still
+    /// encrypts with the key becomes unrecoverable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_member_check: bool,
 }
 
-/// The answer of `/v1/key/purge/`.
+/// Response body of `/v1/key/purge/`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct KeyPurge {
-    /// Names of the nodes whose disks may still have something of it.
-    #[serde(default, deserialize_with = "or_default")]
+pub struct KeyPurgeResponse {
+    /// Names of the nodes whose disks may still have traces of the purged key.
+    #[serde(default)]
     pub pending: Vec<String>,
 }
 
-/// The answer of `/v1/key/deleted/`: one page.
+/// Response body of `/v1/key/deleted/`: one page of removed keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct DeletedKeyList {
-    /// The keys, sorted by names.
-    #[serde(default, deserialize_with = "or_default")]
+    /// Removed keys, sorted by name.
+    #[serde(default)]
     pub keys: Vec<DeletedKeyDescription>,
-    /// As [`KeyList::continue_at`].
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "String::is_empty"
-    )]
+    /// Pattern that requests the next page, as in [`KeyList::continue_at`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub continue_at: String,
 }
 
-/// One key in a [`DeletedKeyList`].
+/// One removed key in a [`DeletedKeyList`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DeletedKeyDescription {
     /// Name of the key.
     pub name: String,
-    /// Tells it from others that had this name.
+    /// ID that distinguishes the key from others that had the same name.
     pub id: String,
-    /// When it was deleted, by RFC 3339.
+    /// Time of the deletion in RFC 3339 format.
     pub deleted_at: String,
-    /// For how many hours it can be restored; left out if it is part of the key that has its name by now.
+    /// Hours left to restore the key. Omitted if it has become part of the current key with the same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purge_in_hours: Option<u64>,
 }
 
-/// The answer of `/v1/key/rotate/`.
+/// Response body of `/v1/key/rotate/`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct KeyRotation {
+pub struct KeyRotationResponse {
     /// Number of the new version.
     pub version: u32,
 }
 
-/// The answer of `/v1/key/list/`: one page.
+/// Response body of `/v1/key/list/`: one page of key names.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyList {
-    /// Names, sorted bytewise.
-    #[serde(default, deserialize_with = "or_default")]
+    /// Key names, sorted bytewise.
+    #[serde(default)]
     pub names: Vec<String>,
-    /// The pattern that continues the listing; empty, and left out, on the last page.
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "String::is_empty"
-    )]
+    /// Pattern that requests the next page; omitted on the last page.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub continue_at: String,
 }
 
 reader!(parse_key_description -> KeyDescription, "/v1/key/describe/");
 reader!(parse_key_list -> KeyList, "/v1/key/list/");
-reader!(parse_key_rotation -> KeyRotation, "/v1/key/rotate/");
-reader!(parse_key_purge -> KeyPurge, "/v1/key/purge/");
+reader!(parse_key_rotation -> KeyRotationResponse, "/v1/key/rotate/");
+reader!(parse_key_purge -> KeyPurgeResponse, "/v1/key/purge/");
 reader!(parse_deleted_keys -> DeletedKeyList, "/v1/key/deleted/");
 
 fn default_algorithm() -> String {

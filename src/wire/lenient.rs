@@ -1,10 +1,13 @@
-//! What the client tolerates in answers: `null` for any zero value, and numbers in another notation.
+//! Lenient response parsing for the client. `null` is read as the default value, and integers may have a fractional
+//! part.
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
+use serde_json::Value;
 
 use crate::base::clock::Timestamp;
 
-/// Reads a value; `null` is its zero value.
+/// Deserializes a value, treating `null` as the default.
 pub(super) fn or_default<'de, T, D>(value: D) -> Result<T, D::Error>
 where
     T: Default + Deserialize<'de>,
@@ -13,8 +16,8 @@ where
     Option::deserialize(value).map(Option::unwrap_or_default)
 }
 
-/// Reads a count that some servers write with a fraction, which is cut off.
-pub(super) fn whole<'de, D: Deserializer<'de>>(value: D) -> Result<u64, D::Error> {
+/// Deserializes an integer. Some servers send a fraction, which is truncated.
+pub(super) fn truncated_integer<'de, D: Deserializer<'de>>(value: D) -> Result<u64, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum Number {
@@ -30,26 +33,65 @@ pub(super) fn whole<'de, D: Deserializer<'de>>(value: D) -> Result<u64, D::Error
     }
 }
 
-/// What stands for a point in time that nobody knows.
+/// Returns Go's zero time, which stands for an unknown time.
 pub(super) fn zero_time() -> String {
     Timestamp::ZERO.to_rfc3339()
 }
 
-/// Whether a member is left out because it is zero.
+/// Predicate for `skip_serializing_if` that omits a zero.
 pub(super) fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// Whether a member is left out because it is false.
+/// Predicate for `skip_serializing_if` that omits `false`.
 pub(super) fn is_false(flag: &bool) -> bool {
     !*flag
 }
 
-/// Reads an answer off the front of `body`; what follows is ignored.
+/// Parses the JSON value at the start of `body` and ignores the rest.
 ///
 /// # Errors
 ///
 /// If `body` does not begin with JSON of the expected shape.
 pub(super) fn read<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, serde_json::Error> {
     T::deserialize(&mut serde_json::Deserializer::from_slice(body))
+}
+
+/// Parses a response like [`read`], but treats `null` fields as absent. Go servers write `null` for empty lists and
+/// maps. Don't use this for responses with secrets: the intermediate copy is not wiped.
+///
+/// # Errors
+///
+/// If `body` does not begin with JSON of the expected shape.
+pub(super) fn read_without_nulls<T: DeserializeOwned>(body: &[u8]) -> Result<T, serde_json::Error> {
+    let mut value = read(body)?;
+    remove_nulls(&mut value);
+    T::deserialize(value)
+}
+
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        Value::Object(members) => members.retain(|name, member| {
+            // Keep nulls inside `allow` and `deny`: each field there is a policy rule, regardless of its value.
+            if name != "allow" && name != "deny" {
+                remove_nulls(member);
+            }
+            !member.is_null()
+        }),
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn null_members_are_absent_but_no_rule_is_lost() {
+        let body =
+            br#"{"a":null,"list":[{"b":null}],"policy":{"allow":null,"deny":{"/v1/key/*":null}}}"#;
+        let expected = serde_json::json!({"list": [{}], "policy": {"deny": {"/v1/key/*": null}}});
+        assert_eq!(read_without_nulls::<Value>(body).expect("JSON"), expected);
+    }
 }

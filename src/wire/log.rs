@@ -1,29 +1,29 @@
-//! The lines of `/v1/log/audit` and `/v1/log/error`.
+//! The events streamed by `/v1/log/audit` and `/v1/log/error`.
 
 use serde::{Deserialize, Serialize};
 
 use super::go_json::to_go_json;
 use super::lenient::{or_default, zero_time};
 
-/// One line of the audit log: a request, and how it was answered.
+/// An audit event: a request and its response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AuditEvent {
-    /// RFC 3339 with nanoseconds, in the time zone of the server.
+    /// Time in RFC 3339 format with nanoseconds, in the server's time zone.
     #[serde(default = "zero_time")]
     pub time: String,
-    /// What was asked.
+    /// The request.
     #[serde(default, deserialize_with = "or_default")]
     pub request: AuditRequest,
-    /// What was answered.
+    /// The response.
     #[serde(default, deserialize_with = "or_default")]
     pub response: AuditResponse,
 }
 
-/// What was asked.
+/// The request in an audit event.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AuditRequest {
-    /// Address of the client without its port; left out if empty.
+    /// IP address of the client; omitted if empty.
     #[serde(
         deserialize_with = "or_default",
         skip_serializing_if = "String::is_empty"
@@ -32,7 +32,7 @@ pub struct AuditRequest {
     /// Path of the URL, percent-decoded.
     #[serde(deserialize_with = "or_default")]
     pub path: String,
-    /// Who asked; left out if empty.
+    /// Identity of the client; omitted if empty.
     #[serde(
         deserialize_with = "or_default",
         skip_serializing_if = "String::is_empty"
@@ -40,15 +40,14 @@ pub struct AuditRequest {
     pub identity: String,
 }
 
-/// What was answered.
+/// The response in an audit event.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AuditResponse {
     /// HTTP status.
     #[serde(deserialize_with = "or_default")]
     pub code: u16,
-    /// Nanoseconds from the request to the answer. The original writes milliseconds here, but every client
-    /// reads nanoseconds.
+    /// Response time in nanoseconds. MinIO KES writes milliseconds here, but every client reads nanoseconds.
     #[serde(deserialize_with = "or_default")]
     pub time: u64,
 }
@@ -57,18 +56,18 @@ pub struct AuditResponse {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ErrorEvent {
-    /// One log record, in the text form of the console, without a line break.
+    /// One log record in the console's text format, without a line break.
     #[serde(deserialize_with = "or_default")]
     pub message: String,
 }
 
 impl AuditEvent {
-    /// The event as the server streams it: one object, one line break.
+    /// Encodes the event as the server streams it: one JSON object and a line break.
     pub fn to_line(&self) -> Vec<u8> {
         to_go_json(self)
     }
 
-    /// The event as the official client repeats it: as [`Self::to_line`], but nothing is left out.
+    /// Encodes the event as the MinIO KES client prints it. Unlike [`Self::to_line`], this includes empty fields.
     pub fn to_client_line(&self) -> Vec<u8> {
         #[derive(Serialize)]
         struct Event<'a> {
@@ -95,7 +94,7 @@ impl AuditEvent {
 }
 
 impl ErrorEvent {
-    /// The event as the server streams it: one object, one line break.
+    /// Encodes the event as the server streams it: one JSON object and a line break.
     pub fn to_line(&self) -> Vec<u8> {
         to_go_json(self)
     }
@@ -131,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_unknown_is_left_out_but_not_repeated_so() {
+    fn empty_client_fields_are_omitted_by_the_server_but_printed_by_the_client() {
         let mut event = event();
         event.time = "t".to_owned();
         event.request = AuditRequest {

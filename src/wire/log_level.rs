@@ -1,32 +1,31 @@
-//! The request and the answer of `/v1/log/level`, which the original does not have.
+//! Request and response bodies of `/v1/log/level`, a route that MinIO KES doesn't have.
 
 use serde::de::MapAccess;
 use serde::{Deserialize, Serialize};
 
 use super::go_json;
-use super::lenient::or_default;
-use super::object::{self, Members, is};
+use super::object::{self, Members, is_field};
 use super::request::InvalidBody;
 use super::status::reader;
 
-/// The body: a change of the level of one part of the server. Without a part nothing is changed.
+/// Request body of `/v1/log/level`, which temporarily changes the log level of one module.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
-pub struct LevelChange {
-    /// The part, named as in `log.levels` of the configuration; empty: change nothing.
+pub struct ModuleLevelOverride {
+    /// Name of the module, as in `log.levels` of the configuration. If empty, nothing is changed.
     pub module: String,
-    /// The level, as in the configuration.
+    /// New log level, written as in the configuration.
     pub level: String,
-    /// For how many seconds; 0: as long as the server likes.
+    /// Duration of the change. 0 selects the server's default.
     pub seconds: u64,
 }
 
-impl<'de> Members<'de> for LevelChange {
+impl<'de> Members<'de> for ModuleLevelOverride {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        if is(name, "module") {
+        if is_field(name, "module") {
             self.module = object::text(map)?;
-        } else if is(name, "level") {
+        } else if is_field(name, "level") {
             self.level = object::text(map)?;
-        } else if is(name, "seconds") {
+        } else if is_field(name, "seconds") {
             self.seconds = map.next_value::<Option<u64>>()?.unwrap_or_default();
         } else {
             return Ok(false);
@@ -35,47 +34,41 @@ impl<'de> Members<'de> for LevelChange {
     }
 }
 
-/// Writes the body.
-pub fn change(change: &LevelChange) -> Vec<u8> {
+/// Encodes the request body of `/v1/log/level`.
+pub fn encode_change(change: &ModuleLevelOverride) -> Vec<u8> {
     go_json::to_go_json(change)
 }
 
-/// Parses the body.
+/// Parses the request body of `/v1/log/level`.
 ///
 /// # Errors
 ///
-/// [`InvalidBody`] if it is empty, not JSON, or a member has a value of the wrong type.
-pub fn parse_change(body: &[u8]) -> Result<LevelChange, InvalidBody> {
+/// [`InvalidBody`] if the body is empty, is not JSON, or has a field of the wrong type.
+pub fn parse_change(body: &[u8]) -> Result<ModuleLevelOverride, InvalidBody> {
     object::parse(body).map_err(|_| InvalidBody)
 }
 
-/// The answer: which levels hold.
+/// Response body of `/v1/log/level`: the log levels in effect.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LogLevels {
-    /// Where nothing else is said.
-    #[serde(deserialize_with = "or_default")]
+    /// Level of the modules without their own setting.
     pub default: String,
-    /// What the configuration says for parts of the server.
-    #[serde(deserialize_with = "or_default")]
+    /// Levels of individual modules from the configuration.
     pub configured: Vec<ModuleLevel>,
-    /// What was changed for a time, which counts before that.
-    #[serde(deserialize_with = "or_default")]
+    /// Temporary changes, which override the configured levels.
     pub temporary: Vec<ModuleLevel>,
 }
 
-/// The level of a part of the server.
+/// Log level of one module.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ModuleLevel {
-    /// The part.
-    #[serde(deserialize_with = "or_default")]
+    /// Name of the module.
     pub module: String,
-    /// `DEBUG`, `INFO`, `WARN`, `ERROR`, or one of these with a number, `ERROR+1`.
-    #[serde(deserialize_with = "or_default")]
+    /// `DEBUG`, `INFO`, `WARN` or `ERROR`, optionally with an offset, as in `ERROR+1`.
     pub level: String,
-    /// For how many seconds it still holds; 0: until it is changed.
-    #[serde(deserialize_with = "or_default")]
+    /// Seconds until the level expires, or 0 if it is permanent.
     pub seconds: u64,
 }
 
@@ -87,16 +80,16 @@ mod tests {
 
     #[test]
     fn a_change_is_read_as_it_is_written() {
-        let raft = LevelChange {
+        let raft = ModuleLevelOverride {
             module: "raft".to_owned(),
             level: "debug".to_owned(),
             seconds: 600,
         };
-        let body = change(&raft);
+        let body = encode_change(&raft);
         let expected = b"{\"module\":\"raft\",\"level\":\"debug\",\"seconds\":600}\n";
         assert_eq!(body, expected);
         assert_eq!(parse_change(&body), Ok(raft));
-        assert_eq!(parse_change(b"{}"), Ok(LevelChange::default()));
+        assert_eq!(parse_change(b"{}"), Ok(ModuleLevelOverride::default()));
         for body in [&b""[..], b"[]", b"{\"seconds\":-1}"] {
             assert_eq!(parse_change(body), Err(InvalidBody));
         }

@@ -1,8 +1,7 @@
-//! The JSON of the KES API, for both ends: the server parses requests and writes responses, the
-//! client does the reverse. And that of the Vault transit API and of AWS KMS, for the
-//! server.
+//! JSON wire formats. The server and client share the KES formats; the Vault transit and AWS KMS formats are
+//! server-only.
 //!
-//! Nothing here knows of HTTP, of keys or of policies; a type of this module says what is on the wire.
+//! This module only describes the wire format. It knows nothing about HTTP, keys or policies.
 
 pub mod aws_kms;
 pub mod cluster;

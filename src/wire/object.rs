@@ -1,12 +1,12 @@
-//! Reads one JSON object with the leniency that the clients of the API rely on.
+//! Parses a JSON object as leniently as Go's decoder, which clients of the API rely on.
 //!
-//! One value is read from the front of the text and whatever follows is ignored. Names of members match
-//! without regard to ASCII case, unknown members are skipped, of duplicates the last one counts, and
-//! `null` stands for the zero value, of a member as of the whole.
+//! Only the first value in the text is read, and the rest is ignored. Field names match regardless of ASCII case,
+//! unknown fields are skipped, and the last duplicate wins. `null` stands for the zero value of a field or of the whole
+//! object.
 //!
-//! Hot path: strings are borrowed from the text; nothing is allocated but the decoded bytes. Secrets
-//! must not pass through buffers that are not wiped; the one exception is a string with escapes, which
-//! `serde_json` unescapes in a buffer of its own, and no known client sends.
+//! Hot path: strings are borrowed from the text, and only decoded bytes are allocated. Secrets must not pass through
+//! buffers that are not wiped. The one exception is a string with escapes, which `serde_json` unescapes in its own
+//! buffer; no known client sends one.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -21,42 +21,41 @@ use crate::base::secret::SecretBytes;
 
 /// An object that [`parse`] can read.
 pub(super) trait Members<'de>: Default {
-    /// Takes the value of the member `name` out of `map`; `false`, and nothing taken, if there is no such
-    /// member.
+    /// Reads the value of the field `name` from `map`. Returns `false` without reading if the field is unknown.
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error>;
 }
 
-/// Reads the object at the front of `text`.
+/// Parses the object at the start of `text`.
 pub(super) fn parse<'de, T: Members<'de>>(text: &'de [u8]) -> Result<T, serde_json::Error> {
     serde_json::Deserializer::from_slice(text).deserialize_any(ObjectVisitor(PhantomData))
 }
 
-/// Whether a member called `name` is the one that is documented as `expected`.
-pub(super) fn is(name: &[u8], expected: &str) -> bool {
+/// Returns whether the field `name` matches `expected`, ignoring ASCII case.
+pub(super) fn is_field(name: &[u8], expected: &str) -> bool {
     name.eq_ignore_ascii_case(expected.as_bytes())
 }
 
-/// Takes a value of bytes.
+/// Reads the next value of `map` as bytes.
 pub(super) fn bytes<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Vec<u8>, A::Error> {
     map.next_value_seed(Bytes)
 }
 
-/// Takes a value of bytes that must not be seen.
+/// Reads the next value of `map` as secret bytes.
 pub(super) fn secret<'de, A: MapAccess<'de>>(map: &mut A) -> Result<SecretBytes, A::Error> {
     map.next_value_seed(Bytes).map(SecretBytes::new)
 }
 
-/// Takes a text. Invalid UTF-8 in it is replaced, as Go does.
+/// Reads the next value of `map` as a string. Replaces invalid UTF-8, as Go does.
 pub(super) fn text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<String, A::Error> {
     Ok(String::from_utf8_lossy(&raw_text(map)?).into_owned())
 }
 
-/// Takes a text as it stands there, UTF-8 or not.
+/// Reads the next value of `map` as a string, without validating UTF-8.
 pub(super) fn raw_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Cow<'de, [u8]>, A::Error> {
     map.next_value_seed(NullableText)
 }
 
-/// Reads a value of bytes that some other reader has found.
+/// Deserializes bytes, for use with `deserialize_with`.
 pub(super) fn base64<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Vec<u8>, D::Error> {
     Bytes.deserialize(value)
 }
@@ -85,7 +84,7 @@ impl<'de, T: Members<'de>> Visitor<'de> for ObjectVisitor<T> {
     }
 }
 
-/// A string as it stands in the text, UTF-8 or not.
+/// Deserializes a string without validating UTF-8.
 struct RawText;
 
 impl<'de> DeserializeSeed<'de> for RawText {
@@ -112,7 +111,7 @@ impl<'de> Visitor<'de> for RawText {
     }
 }
 
-/// A string as [`RawText`], or `null` for the empty one.
+/// Deserializes a string like [`RawText`], and `null` as the empty string.
 struct NullableText;
 
 impl<'de> DeserializeSeed<'de> for NullableText {
@@ -139,7 +138,7 @@ impl<'de> Visitor<'de> for NullableText {
     }
 }
 
-/// Bytes: a string of base64, an array of integers from 0 to 255, or `null` for none.
+/// Deserializes bytes from a base64 string, an array of integers from 0 to 255, or `null` (no bytes).
 struct Bytes;
 
 impl<'de> DeserializeSeed<'de> for Bytes {
@@ -174,7 +173,7 @@ impl<'de> Visitor<'de> for Bytes {
     }
 }
 
-/// Appends `byte`; a buffer that has become too small is wiped before it is given back.
+/// Appends `byte`. If the buffer has to grow, wipes the old allocation before freeing it.
 fn push_wiping(bytes: &mut Vec<u8>, byte: u8) {
     if bytes.len() == bytes.capacity() {
         let mut larger = Vec::with_capacity((bytes.capacity() * 2).max(64));

@@ -1,68 +1,60 @@
-//! The answers about policies: `/v1/policy/describe/`, `/v1/policy/read/` and `/v1/policy/list/`.
+//! Response bodies of `/v1/policy/describe/`, `/v1/policy/read/` and `/v1/policy/list/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::lenient::{or_default, zero_time};
+use super::lenient::zero_time;
 use super::status::reader;
 
-/// The patterns of a policy: on the wire an object with the patterns as names, sorted, and empty objects
-/// as values. Servers before 2023-10 wrote an array of strings, which is read as well.
+/// A policy's path patterns. Encoded as a JSON object that maps each pattern to `{}`, in sorted order. The parser also
+/// accepts a string array, which servers sent before 2023-10.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Patterns(pub BTreeSet<String>);
 
-/// The answer of `/v1/policy/describe/`.
+/// Response body of `/v1/policy/describe/`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PolicyDescription {
     /// Name of the policy.
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default)]
     pub name: String,
-    /// RFC 3339, in the time zone of the server.
+    /// Creation time in RFC 3339 format, in the server's time zone.
     #[serde(default = "zero_time")]
     pub created_at: String,
-    /// The identity of the admin; left out if empty.
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "String::is_empty"
-    )]
+    /// Identity of the admin that created the policy; omitted if empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub created_by: String,
 }
 
-/// The answer of `/v1/policy/read/`.
+/// Response body of `/v1/policy/read/`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PolicyResponse {
-    /// Name of the policy; servers before 2023-10 do not say.
-    #[serde(default, deserialize_with = "or_default")]
+    /// Name of the policy. Servers from before 2023-10 omit it.
+    #[serde(default)]
     pub name: String,
-    /// What is allowed, unless denied; left out if empty.
+    /// Path patterns that are allowed unless also denied; omitted if empty.
     #[serde(default, skip_serializing_if = "Patterns::is_empty")]
     pub allow: Patterns,
-    /// What is denied; left out if empty.
+    /// Path patterns that are denied; omitted if empty.
     #[serde(default, skip_serializing_if = "Patterns::is_empty")]
     pub deny: Patterns,
-    /// RFC 3339, in the time zone of the server.
+    /// Creation time in RFC 3339 format, in the server's time zone.
     #[serde(default = "zero_time")]
     pub created_at: String,
-    /// The identity of the admin; left out if empty.
-    #[serde(
-        default,
-        deserialize_with = "or_default",
-        skip_serializing_if = "String::is_empty"
-    )]
+    /// Identity of the admin that created the policy; omitted if empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub created_by: String,
 }
 
-/// The answer of `/v1/policy/list/`.
+/// Response body of `/v1/policy/list/`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct PolicyList {
-    /// Names, sorted bytewise.
-    #[serde(default, deserialize_with = "or_default")]
+    /// Policy names, sorted bytewise.
+    #[serde(default)]
     pub names: Vec<String>,
-    /// Always there, and always empty: policies come in one page.
-    #[serde(default, deserialize_with = "or_default")]
+    /// Always present and always empty: all policies are returned in one page.
+    #[serde(default)]
     pub continue_at: String,
 }
 
@@ -71,7 +63,7 @@ reader!(parse_policy -> PolicyResponse, "/v1/policy/read/");
 reader!(parse_policy_list -> PolicyList, "/v1/policy/list/");
 
 impl Patterns {
-    /// Whether there are none.
+    /// Returns whether there are no patterns.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -109,7 +101,7 @@ impl<'de> Deserialize<'de> for Patterns {
     }
 }
 
-/// What a pattern stands for: nothing more than itself.
+/// The empty object that is the JSON value of each pattern.
 #[derive(Serialize)]
 struct Rule {}
 

@@ -1,53 +1,54 @@
-//! Changes of policies. The bodies of `/v1/policy/write/` and `/v1/policy/assign/`: parsers for the server, writers for
-//! the client. Leniency is that of [`super::request`]: clients of before 2023-10 capitalize members.
+//! Request bodies of `/v1/policy/write/` and `/v1/policy/assign/`: parsers for the server and encoders for the client.
+//! The parsers are as lenient as those of [`super::request`], because clients from before 2023-10 capitalize field
+//! names.
 
 use serde::Serialize;
 use serde::de::MapAccess;
 
 use super::go_json::to_go_json;
-use super::object::{self, Members, is};
+use super::object::{self, Members, is_field};
 use super::policy::Patterns;
 use super::request::InvalidBody;
 
-/// The query of `/v1/policy/delete/` that refuses to delete a policy which somebody is under.
+/// Query parameter of `/v1/policy/delete/` that makes the deletion fail if the policy is still assigned to an identity.
 pub const ONLY_UNUSED: &str = "unused";
 
-/// The body of `/v1/policy/write/`.
+/// Request body of `/v1/policy/write/`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct PolicyRequest {
-    /// What is allowed, unless denied.
+pub struct WritePolicyRequest {
+    /// Path patterns that are allowed unless also denied.
     pub allow: Patterns,
-    /// What is denied.
+    /// Path patterns that are denied.
     pub deny: Patterns,
 }
 
-/// The body of `/v1/policy/assign/`.
+/// Request body of `/v1/policy/assign/`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AssignRequest {
-    /// Whom to put under the policy; empty if nobody is named.
+    /// Identity to assign the policy to; empty if missing.
     pub identity: String,
 }
 
-/// Parses the body of a policy; its patterns are an array, or an object with the patterns as names.
+/// Parses the request body of `/v1/policy/write/`. The patterns may be an array, or the keys of an object.
 ///
 /// # Errors
 ///
-/// [`InvalidBody`] if it is empty, not JSON, or a member has a value of the wrong type.
-pub fn parse_policy_request(body: &[u8]) -> Result<PolicyRequest, InvalidBody> {
+/// [`InvalidBody`] if the body is empty, is not JSON, or has a field of the wrong type.
+pub fn parse_policy_request(body: &[u8]) -> Result<WritePolicyRequest, InvalidBody> {
     object::parse(body).map_err(|_| InvalidBody)
 }
 
-/// Parses the body of an assignment.
+/// Parses the request body of `/v1/policy/assign/`.
 ///
 /// # Errors
 ///
-/// As [`parse_policy_request`].
+/// [`InvalidBody`] if the body is empty, is not JSON, or has a field of the wrong type.
 pub fn parse_assign_request(body: &[u8]) -> Result<AssignRequest, InvalidBody> {
     object::parse(body).map_err(|_| InvalidBody)
 }
 
-/// Writes the body of a policy: with arrays, which every server takes that ever had the route.
-pub fn policy_request(request: &PolicyRequest) -> Vec<u8> {
+/// Encodes the request body of `/v1/policy/write/`. Uses arrays, which every server with this route accepts.
+pub fn policy_request(request: &WritePolicyRequest) -> Vec<u8> {
     #[derive(Serialize)]
     struct Body<'a> {
         allow: Vec<&'a String>,
@@ -59,7 +60,7 @@ pub fn policy_request(request: &PolicyRequest) -> Vec<u8> {
     })
 }
 
-/// Writes the body of an assignment.
+/// Encodes the request body of `/v1/policy/assign/`.
 pub fn assign_request(identity: &str) -> Vec<u8> {
     #[derive(Serialize)]
     struct Body<'a> {
@@ -68,11 +69,11 @@ pub fn assign_request(identity: &str) -> Vec<u8> {
     to_go_json(&Body { identity })
 }
 
-impl<'de> Members<'de> for PolicyRequest {
+impl<'de> Members<'de> for WritePolicyRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        if is(name, "allow") {
+        if is_field(name, "allow") {
             self.allow = map.next_value()?;
-        } else if is(name, "deny") {
+        } else if is_field(name, "deny") {
             self.deny = map.next_value()?;
         } else {
             return Ok(false);
@@ -83,7 +84,7 @@ impl<'de> Members<'de> for PolicyRequest {
 
 impl<'de> Members<'de> for AssignRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        let known = is(name, "identity");
+        let known = is_field(name, "identity");
         if known {
             self.identity = object::text(map)?;
         }
@@ -95,8 +96,8 @@ impl<'de> Members<'de> for AssignRequest {
 mod tests {
     use super::*;
 
-    fn request(allow: &[&str], deny: &[&str]) -> PolicyRequest {
-        PolicyRequest {
+    fn request(allow: &[&str], deny: &[&str]) -> WritePolicyRequest {
+        WritePolicyRequest {
             allow: allow.iter().copied().collect(),
             deny: deny.iter().copied().collect(),
         }
@@ -116,12 +117,12 @@ mod tests {
         }
         for body in ["null", "{}", r#"{"allow":null}"#] {
             let read = parse_policy_request(body.as_bytes()).expect(body);
-            assert_eq!(read, PolicyRequest::default(), "{body}");
+            assert_eq!(read, WritePolicyRequest::default(), "{body}");
         }
     }
 
     #[test]
-    fn what_is_no_policy_is_refused() {
+    fn an_invalid_policy_body_is_rejected() {
         for body in [
             "",
             "[]",

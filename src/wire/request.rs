@@ -1,12 +1,11 @@
-//! The bodies of requests: parsers for the server, writers for the client.
+//! Request bodies of the cryptographic routes: parsers for the server and encoders for the client.
 //!
-//! The parsers must accept exactly what Go's decoder accepts (`object.rs` says what), neither more nor
-//! less: an empty body in particular is an error, because a well-known client bug sends one instead of
-//! the context it means.
+//! The parsers must accept exactly what Go's decoder accepts (see `object.rs`). In particular, an empty body is an
+//! error, because a known client bug sends one instead of the intended context.
 
 use serde::de::MapAccess;
 
-use super::object::{self, Members, is};
+use super::object::{self, Members, is_field};
 use super::response;
 use crate::base::secret::SecretBytes;
 
@@ -15,59 +14,58 @@ use crate::base::secret::SecretBytes;
 #[error("invalid request body")]
 pub struct InvalidBody;
 
-/// The body of `/v1/key/import/`.
+/// Request body of `/v1/key/import/`.
 #[derive(Default)]
 pub struct ImportRequest {
-    /// The key, of whatever length the client sent. Also read from `bytes`, its name until 2023.
+    /// Key material, of any length. The legacy field name `bytes` (used until 2023) is also accepted.
     pub key: SecretBytes,
-    /// The name of the cipher as sent; empty if there was none. Also read from `algorithm`.
+    /// Cipher name exactly as the client sent it, or empty if missing. The legacy field name `algorithm` is also
+    /// accepted.
     pub cipher: String,
-    /// Whether the body has the members of 2023 and before, `bytes` or `algorithm`. There, a missing
-    /// cipher means AES-256.
+    /// Whether the client used the legacy `bytes` field (2023 and earlier). If so, the cipher defaults to AES-256.
     pub is_legacy: bool,
     has_key: bool,
     has_cipher: bool,
 }
 
-/// The body of `/v1/key/encrypt/`.
+/// Request body of `/v1/key/encrypt/`.
 #[derive(Default)]
 pub struct EncryptRequest {
-    /// What to encrypt; may be empty.
+    /// Data to encrypt; may be empty.
     pub plaintext: SecretBytes,
-    /// Bound to the ciphertext but not part of it.
+    /// Associated data, which is bound to the ciphertext but not stored in it.
     pub context: Vec<u8>,
 }
 
-/// The body of `/v1/key/generate/`.
+/// Request body of `/v1/key/generate/`.
 #[derive(Default)]
 pub struct GenerateRequest {
-    /// Bound to the ciphertext but not part of it.
+    /// Associated data, which is bound to the ciphertext but not stored in it.
     pub context: Vec<u8>,
 }
 
-/// The body of `/v1/key/decrypt/`.
+/// Request body of `/v1/key/decrypt/`.
 #[derive(Default)]
 pub struct DecryptRequest {
-    /// What to decrypt.
+    /// Data to decrypt.
     pub ciphertext: Vec<u8>,
-    /// The context it was encrypted with.
+    /// Associated data that was used for the encryption.
     pub context: Vec<u8>,
 }
 
-/// The body of `/v1/key/hmac/`.
+/// Request body of `/v1/key/hmac/`.
 #[derive(Default)]
 pub struct HmacRequest {
-    /// What to authenticate.
+    /// Data to authenticate.
     pub message: Vec<u8>,
 }
 
 macro_rules! parser {
     ($(#[$doc:meta])* $name:ident -> $request:ty) => {
         $(#[$doc])*
-        ///
         /// # Errors
         ///
-        /// [`InvalidBody`] if it is empty, not JSON, or a member has a value of the wrong type.
+        /// [`InvalidBody`] if the body is empty, is not JSON, or has a field of the wrong type.
         pub fn $name(body: &[u8]) -> Result<$request, InvalidBody> {
             object::parse(body).map_err(|_| InvalidBody)
         }
@@ -75,32 +73,31 @@ macro_rules! parser {
 }
 
 parser!(
-    /// Parses the body of an import.
+    /// Parses the request body of `/v1/key/import/`.
     parse_import -> ImportRequest
 );
 parser!(
-    /// Parses the body of an encryption. Hot path.
+    /// Parses the request body of `/v1/key/encrypt/`. Hot path.
     parse_encrypt -> EncryptRequest
 );
 parser!(
-    /// Parses the body of a data key generation. Whether there is a body to parse at all is the caller's
-    /// decision. Hot path.
+    /// Parses the request body of `/v1/key/generate/`. The caller must handle a request without a body. Hot path.
     parse_generate -> GenerateRequest
 );
 parser!(
-    /// Parses the body of a decryption. Hot path.
+    /// Parses the request body of `/v1/key/decrypt/`. Hot path.
     parse_decrypt -> DecryptRequest
 );
 parser!(
-    /// Parses the body of an HMAC computation. Hot path.
+    /// Parses the request body of `/v1/key/hmac/`. Hot path.
     parse_hmac -> HmacRequest
 );
 
-/// Writes the body of an import.
+/// Encodes the request body of `/v1/key/import/`.
 pub fn import(key: &[u8], cipher: &str) -> Vec<u8> {
-    // The cipher is escaped on its own, so that the key is written by the one writer for secrets.
+    // Escape the cipher separately, so that the key only passes through the encoder for secrets.
     let cipher = super::go_json::string(cipher);
-    let mut body = response::members_of_bytes(&[("key", key)], cipher.len() + 10);
+    let mut body = response::encode_base64_fields(&[("key", key)], cipher.len() + 10);
     body.truncate(body.len() - 2);
     body.extend_from_slice(b",\"cipher\":");
     body.extend_from_slice(cipher.as_bytes());
@@ -108,49 +105,49 @@ pub fn import(key: &[u8], cipher: &str) -> Vec<u8> {
     body
 }
 
-/// Writes the body of an encryption.
+/// Encodes the request body of `/v1/key/encrypt/`.
 pub fn encrypt(plaintext: &[u8], context: &[u8]) -> Vec<u8> {
     with_context(("plaintext", plaintext), context)
 }
 
-/// Writes the body of a data key generation.
+/// Encodes the request body of `/v1/key/generate/`.
 pub fn generate(context: &[u8]) -> Vec<u8> {
     match context {
         [] => b"{}\n".to_vec(),
-        _ => response::members_of_bytes(&[("context", context)], 0),
+        _ => response::encode_base64_fields(&[("context", context)], 0),
     }
 }
 
-/// Writes the body of a decryption.
+/// Encodes the request body of `/v1/key/decrypt/`.
 pub fn decrypt(ciphertext: &[u8], context: &[u8]) -> Vec<u8> {
     with_context(("ciphertext", ciphertext), context)
 }
 
-/// Writes the body of an HMAC computation.
+/// Encodes the request body of `/v1/key/hmac/`.
 pub fn hmac(message: &[u8]) -> Vec<u8> {
-    response::members_of_bytes(&[("message", message)], 0)
+    response::encode_base64_fields(&[("message", message)], 0)
 }
 
 fn with_context(member: (&str, &[u8]), context: &[u8]) -> Vec<u8> {
     match context {
-        [] => response::members_of_bytes(&[member], 0),
-        _ => response::members_of_bytes(&[member, ("context", context)], 0),
+        [] => response::encode_base64_fields(&[member], 0),
+        _ => response::encode_base64_fields(&[member, ("context", context)], 0),
     }
 }
 
 impl<'de> Members<'de> for ImportRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        // Today's names win over the older ones, whatever their order.
-        if is(name, "key") {
+        // Current field names override legacy ones, whichever comes first.
+        if is_field(name, "key") {
             self.key = object::secret(map)?;
             (self.has_key, self.is_legacy) = (true, false);
-        } else if is(name, "cipher") {
+        } else if is_field(name, "cipher") {
             self.cipher = object::text(map)?;
             self.has_cipher = true;
-        } else if is(name, "bytes") && !self.has_key {
+        } else if is_field(name, "bytes") && !self.has_key {
             self.key = object::secret(map)?;
             self.is_legacy = true;
-        } else if is(name, "algorithm") && !self.has_cipher {
+        } else if is_field(name, "algorithm") && !self.has_cipher {
             self.cipher = object::text(map)?;
         } else {
             return Ok(false);
@@ -161,9 +158,9 @@ impl<'de> Members<'de> for ImportRequest {
 
 impl<'de> Members<'de> for EncryptRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        if is(name, "plaintext") {
+        if is_field(name, "plaintext") {
             self.plaintext = object::secret(map)?;
-        } else if is(name, "context") {
+        } else if is_field(name, "context") {
             self.context = object::bytes(map)?;
         } else {
             return Ok(false);
@@ -174,7 +171,7 @@ impl<'de> Members<'de> for EncryptRequest {
 
 impl<'de> Members<'de> for GenerateRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        let known = is(name, "context");
+        let known = is_field(name, "context");
         if known {
             self.context = object::bytes(map)?;
         }
@@ -184,9 +181,9 @@ impl<'de> Members<'de> for GenerateRequest {
 
 impl<'de> Members<'de> for DecryptRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        if is(name, "ciphertext") {
+        if is_field(name, "ciphertext") {
             self.ciphertext = object::bytes(map)?;
-        } else if is(name, "context") {
+        } else if is_field(name, "context") {
             self.context = object::bytes(map)?;
         } else {
             return Ok(false);
@@ -197,7 +194,7 @@ impl<'de> Members<'de> for DecryptRequest {
 
 impl<'de> Members<'de> for HmacRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        let known = is(name, "message");
+        let known = is_field(name, "message");
         if known {
             self.message = object::bytes(map)?;
         }

@@ -1,36 +1,36 @@
-//! The answers of the cryptographic routes: writers for the server, parsers for the client.
+//! Response bodies of the cryptographic routes: encoders for the server and parsers for the client.
 //!
-//! Hot path: the writers fill one buffer of exactly the right size, so that no copy of a plaintext is
-//! left behind by a reallocation. Who gets the buffer decides when it is wiped.
+//! Hot path: each encoder fills one buffer of exactly the right size, so that no reallocation leaves a copy of a
+//! plaintext behind. The caller is responsible for wiping the buffer.
 
 use serde::de::MapAccess;
 
-use super::object::{self, Members, is};
+use super::object::{self, Members, is_field};
 use crate::base::base64;
 use crate::base::secret::SecretBytes;
 
-/// Writes the answer of `/v1/key/generate/`.
+/// Encodes the response body of `/v1/key/generate/`.
 pub fn data_key(plaintext: &[u8], ciphertext: &[u8]) -> Vec<u8> {
-    members_of_bytes(&[("plaintext", plaintext), ("ciphertext", ciphertext)], 0)
+    encode_base64_fields(&[("plaintext", plaintext), ("ciphertext", ciphertext)], 0)
 }
 
-/// Writes the answer of `/v1/key/encrypt/`.
+/// Encodes the response body of `/v1/key/encrypt/`.
 pub fn ciphertext(ciphertext: &[u8]) -> Vec<u8> {
-    members_of_bytes(&[("ciphertext", ciphertext)], 0)
+    encode_base64_fields(&[("ciphertext", ciphertext)], 0)
 }
 
-/// Writes the answer of `/v1/key/decrypt/`.
+/// Encodes the response body of `/v1/key/decrypt/`.
 pub fn plaintext(plaintext: &[u8]) -> Vec<u8> {
-    members_of_bytes(&[("plaintext", plaintext)], 0)
+    encode_base64_fields(&[("plaintext", plaintext)], 0)
 }
 
-/// Writes the answer of `/v1/key/hmac/`.
+/// Encodes the response body of `/v1/key/hmac/`.
 pub fn hmac(hmac: &[u8]) -> Vec<u8> {
-    members_of_bytes(&[("hmac", hmac)], 0)
+    encode_base64_fields(&[("hmac", hmac)], 0)
 }
 
-/// Writes an object whose members are all bytes, and a line break, with room for `spare` more bytes.
-pub(super) fn members_of_bytes(members: &[(&str, &[u8])], spare: usize) -> Vec<u8> {
+/// Encodes an object of base64 fields, followed by a line break. Reserves `spare` extra bytes of capacity.
+pub(super) fn encode_base64_fields(members: &[(&str, &[u8])], spare: usize) -> Vec<u8> {
     let size = |&(name, bytes): &(&str, &[u8])| name.len() + bytes.len().div_ceil(3) * 4 + 6;
     let total = members.iter().map(size).sum::<usize>() + 2 + spare;
     let mut text = String::with_capacity(total);
@@ -47,47 +47,47 @@ pub(super) fn members_of_bytes(members: &[(&str, &[u8])], spare: usize) -> Vec<u
     text.into_bytes()
 }
 
-/// A data key, as generated: once in the clear and once encrypted.
+/// A generated data key, in plaintext and encrypted.
 #[derive(Default)]
 pub struct DataKey {
-    /// The key. Never stored.
+    /// The plaintext key, which must never be stored.
     pub plaintext: SecretBytes,
-    /// The key encrypted by the server, to be stored.
+    /// The key as encrypted by the server, which the client stores.
     pub ciphertext: Vec<u8>,
 }
 
-/// Parses the answer of `/v1/key/generate/`.
+/// Parses the response body of `/v1/key/generate/`.
 ///
 /// # Errors
 ///
-/// If `body` does not begin with a JSON object, or a member is not base64.
+/// If `body` does not begin with a JSON object, or a field is not base64.
 pub fn parse_data_key(body: &[u8]) -> Result<DataKey, serde_json::Error> {
     object::parse(body)
 }
 
-/// Parses the answer of `/v1/key/encrypt/`.
+/// Parses the response body of `/v1/key/encrypt/`.
 ///
 /// # Errors
 ///
-/// As [`parse_data_key`].
+/// If `body` does not begin with a JSON object, or a field is not base64.
 pub fn parse_ciphertext(body: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
     parse_data_key(body).map(|answer| answer.ciphertext)
 }
 
-/// Parses the answer of `/v1/key/decrypt/`.
+/// Parses the response body of `/v1/key/decrypt/`.
 ///
 /// # Errors
 ///
-/// As [`parse_data_key`].
+/// If `body` does not begin with a JSON object, or a field is not base64.
 pub fn parse_plaintext(body: &[u8]) -> Result<SecretBytes, serde_json::Error> {
     parse_data_key(body).map(|answer| answer.plaintext)
 }
 
-/// Parses the answer of `/v1/key/hmac/`.
+/// Parses the response body of `/v1/key/hmac/`.
 ///
 /// # Errors
 ///
-/// As [`parse_data_key`].
+/// If `body` does not begin with a JSON object, or a field is not base64.
 pub fn parse_hmac(body: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
     object::parse::<HmacResponse>(body).map(|answer| answer.hmac)
 }
@@ -99,9 +99,9 @@ struct HmacResponse {
 
 impl<'de> Members<'de> for DataKey {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        if is(name, "plaintext") {
+        if is_field(name, "plaintext") {
             self.plaintext = object::secret(map)?;
-        } else if is(name, "ciphertext") {
+        } else if is_field(name, "ciphertext") {
             self.ciphertext = object::bytes(map)?;
         } else {
             return Ok(false);
@@ -112,7 +112,7 @@ impl<'de> Members<'de> for DataKey {
 
 impl<'de> Members<'de> for HmacResponse {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        let known = is(name, "hmac");
+        let known = is_field(name, "hmac");
         if known {
             self.hmac = object::bytes(map)?;
         }
@@ -124,22 +124,31 @@ impl<'de> Members<'de> for HmacResponse {
 mod tests {
     use super::*;
 
-    /// The text, after a check that no byte of room was wasted or missing.
-    fn exact(body: Vec<u8>) -> String {
+    /// Asserts that `body` was allocated with the exact size, and returns it as text.
+    fn assert_exact_capacity(body: Vec<u8>) -> String {
         let spare = body.capacity() - body.len();
         assert!(spare <= 1, "{spare} bytes of room left over");
         String::from_utf8(body).expect("ASCII")
     }
 
     #[test]
-    fn answers_are_compact_and_end_in_a_line_break() {
+    fn responses_are_compact_and_end_in_a_line_break() {
         assert_eq!(
-            exact(data_key(b"hi", b"\xff\xff\xfe")),
+            assert_exact_capacity(data_key(b"hi", b"\xff\xff\xfe")),
             "{\"plaintext\":\"aGk=\",\"ciphertext\":\"///+\"}\n"
         );
-        assert_eq!(exact(ciphertext(b"a")), "{\"ciphertext\":\"YQ==\"}\n");
-        assert_eq!(exact(plaintext(b"")), "{\"plaintext\":\"\"}\n");
-        assert_eq!(exact(hmac(&[0; 3])), "{\"hmac\":\"AAAA\"}\n");
+        assert_eq!(
+            assert_exact_capacity(ciphertext(b"a")),
+            "{\"ciphertext\":\"YQ==\"}\n"
+        );
+        assert_eq!(
+            assert_exact_capacity(plaintext(b"")),
+            "{\"plaintext\":\"\"}\n"
+        );
+        assert_eq!(
+            assert_exact_capacity(hmac(&[0; 3])),
+            "{\"hmac\":\"AAAA\"}\n"
+        );
     }
 
     #[test]

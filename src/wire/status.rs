@@ -1,79 +1,73 @@
-//! The answers about the server itself: `/version`, `/v1/status` and `/v1/api`.
+//! Response bodies of `/version`, `/v1/status` and `/v1/api`.
 
 use serde::{Deserialize, Serialize};
 
-use super::lenient::{is_false, is_zero, or_default, whole};
+use super::lenient::{is_false, is_zero, truncated_integer};
 
-/// The answer of `/version`.
+/// Response body of `/version`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct VersionResponse {
     /// Version of the server.
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default)]
     pub version: String,
-    /// The commit it was built from; servers before 2022-12 do not say.
-    #[serde(default, deserialize_with = "or_default")]
+    /// Commit that the server was built from. Servers from before 2022-12 omit it.
+    #[serde(default)]
     pub commit: String,
 }
 
-/// The answer of `/v1/status`.
+/// Response body of `/v1/status`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StatusResponse {
     /// Version of the server.
-    #[serde(deserialize_with = "or_default")]
     pub version: String,
-    /// Operating system in the spelling of Go: `linux`, `darwin`, `windows`.
-    #[serde(deserialize_with = "or_default")]
+    /// Operating system, as Go names it: `linux`, `darwin`, `windows`.
     pub os: String,
-    /// Processor in the spelling of Go: `amd64`, `arm64`, `ppc64le`.
-    #[serde(deserialize_with = "or_default")]
+    /// CPU architecture, as Go names it: `amd64`, `arm64`, `ppc64le`.
     pub arch: String,
     /// Seconds since the start of the server.
-    #[serde(deserialize_with = "whole")]
+    #[serde(deserialize_with = "truncated_integer")]
     pub uptime: u64,
-    /// Logical CPUs of the host.
-    #[serde(deserialize_with = "or_default")]
+    /// Number of logical CPUs of the host.
     pub num_cpu: u64,
-    /// CPUs that the server may use.
-    #[serde(deserialize_with = "or_default")]
+    /// Number of CPUs that the server may use.
     pub num_cpu_used: u64,
     /// Bytes of memory in use on the heap.
-    #[serde(deserialize_with = "or_default")]
     pub mem_heap_used: u64,
     /// Bytes of memory in use by stacks.
-    #[serde(deserialize_with = "or_default")]
     pub mem_stack_used: u64,
-    /// Milliseconds that the keystore took to answer, at least 1; 0, and left out, if it did not.
-    #[serde(skip_serializing_if = "is_zero", deserialize_with = "whole")]
+    /// Response time of the keystore in milliseconds, at least 1; omitted if it didn't respond.
+    #[serde(
+        skip_serializing_if = "is_zero",
+        deserialize_with = "truncated_integer"
+    )]
     pub keystore_latency: u64,
-    /// The status of the keystore is an error. Every client insists on it beside `keystore_unreachable`.
-    #[serde(skip_serializing_if = "is_false", deserialize_with = "or_default")]
+    /// Whether the keystore status check failed. Clients expect this to be true whenever `keystore_unreachable` is
+    /// true.
+    #[serde(skip_serializing_if = "is_false")]
     pub keystore_unavailable: bool,
-    /// The error is that the keystore cannot be reached.
-    #[serde(skip_serializing_if = "is_false", deserialize_with = "or_default")]
+    /// Whether the status check failed because the keystore is unreachable.
+    #[serde(skip_serializing_if = "is_false")]
     pub keystore_unreachable: bool,
-    /// The keystore, for whoever is authorized. The original does not have it.
+    /// Keystore details. Only sent to authorized clients, and not by MinIO KES.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "Option::deserialize"
     )]
     pub keystore: Option<KeystoreStatus>,
-    /// What the server can do at present, for whoever is authorized: `ready`, `starting`, `no quorum`,
-    /// `stale`, `sealed`, `outdated`, `excluded`, `removed`,
-    /// `restoring`, `draining`, `disk full`, `keystore unreachable`,
-    /// `keystore unavailable` or `overloaded`. The original does not have it.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    /// Whether the server can serve requests, and if not, why. Only sent to authorized clients, and not by MinIO KES.
+    ///
+    /// One of `ready`, `starting`, `no quorum`, `stale`, `sealed`, `outdated`, `excluded`, `removed`, `restoring`,
+    /// `draining`, `disk full`, `keystore unreachable`, `keystore unavailable` or `overloaded`.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub phase: String,
-    /// The server's part of its cluster, for whoever is authorized. The original does not have it.
+    /// Cluster node status. Only sent to authorized clients, and not by MinIO KES.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "Option::deserialize"
     )]
     pub cluster: Option<NodeStatus>,
-    /// The cache, for whoever is authorized. The original does not have it.
+    /// Key cache status. Only sent to authorized clients, and not by MinIO KES.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "Option::deserialize"
@@ -81,69 +75,47 @@ pub struct StatusResponse {
     pub cache: Option<CacheStatus>,
 }
 
-/// The part of a cluster that the server is, in the answer of `/v1/status`.
+/// Status of a cluster node, in the response of `/v1/status`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeStatus {
-    /// Its name in the cluster.
-    #[serde(deserialize_with = "or_default")]
+    /// Name of the node.
     pub node: String,
-    /// `leader`, `follower`, `candidate`, `learner` or `stopped`.
-    #[serde(deserialize_with = "or_default")]
+    /// Raft role: `leader`, `follower`, `candidate`, `learner` or `stopped`.
     pub role: String,
-    /// Name of the leader; empty if it knows of none.
-    #[serde(deserialize_with = "or_default")]
+    /// Name of the leader; empty if unknown.
     pub leader: String,
-    /// The term that it is in.
-    #[serde(deserialize_with = "or_default")]
+    /// Current Raft term.
     pub term: u64,
-    /// Index of the last entry that it has applied.
-    #[serde(deserialize_with = "or_default")]
+    /// Index of the last entry that the node has applied.
     pub applied: u64,
-    /// As `problem` in the answer of `/v1/cluster/status`.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    /// Required operator action, if any. Same as the `problem` field of `/v1/cluster/status`.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,
 }
 
-/// The keystore in the answer of `/v1/status`. Times are as of RFC 3339.
+/// Status of the keystore, in the response of `/v1/status`. Times are in RFC 3339 format.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KeystoreStatus {
-    /// `Filesystem`, `Hashicorp Vault`, ...
-    #[serde(deserialize_with = "or_default")]
+    /// Type of the keystore, such as `Filesystem` or `Hashicorp Vault`.
     pub kind: String,
     /// Path or addresses, without passwords; may be empty.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub location: String,
-    /// `ok`, `unreachable`, `unavailable` (it says that it cannot at the moment), `circuit open` (it is
-    /// left alone for a moment after repeated failures), or `failed` (it answers, and refuses or fails).
-    #[serde(deserialize_with = "or_default")]
+    /// `ok`, `unreachable`, `unavailable` (the keystore reports a temporary failure), `circuit open` (calls are paused
+    /// after repeated failures), or `failed` (the keystore responds with an error).
     pub state: String,
-    /// Since when the state is not `ok`.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    /// When the keystore stopped being `ok`.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub since: String,
-    /// What it failed with last, if nothing went well since.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    /// Most recent keystore error. Cleared by a successful call.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
-    /// When a call went well the last time; empty if none did.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    /// Time of the last successful call; empty if there was none.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub last_success: String,
-    /// Keys on their way to another keystore, if they are.
+    /// Migration to another keystore, if one is in progress.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "Option::deserialize"
@@ -151,69 +123,57 @@ pub struct KeystoreStatus {
     pub migration: Option<KeystoreMigration>,
 }
 
-/// Keys on their way to another keystore, in the answer of `/v1/status`.
+/// Status of a migration to another keystore, in the response of `/v1/status`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KeystoreMigration {
-    /// Kind and location of that keystore, without passwords.
-    #[serde(deserialize_with = "or_default")]
+    /// Type and location of the destination keystore, without passwords.
     pub to: String,
-    /// `copying`, or `complete`: it has all keys, and gets all changes.
-    #[serde(deserialize_with = "or_default")]
+    /// `copying`, or `complete` once the destination has all keys and receives all changes.
     pub step: String,
-    /// Keys that were compared in this round.
-    #[serde(deserialize_with = "whole")]
+    /// Number of keys compared in the current migration pass.
+    #[serde(deserialize_with = "truncated_integer")]
     pub seen: u64,
-    /// Of these, how many had to be copied.
-    #[serde(deserialize_with = "whole")]
+    /// Number of compared keys that had to be copied.
+    #[serde(deserialize_with = "truncated_integer")]
     pub copied: u64,
-    /// Keys that cannot be copied, or did not come from here; not all, if there are many.
-    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "or_default")]
+    /// Keys that can't be copied, or that exist at the destination but didn't come from this keystore. A long list is
+    /// truncated.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conflicts: Vec<String>,
-    /// Why the last round could not be finished.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    /// Error that stopped the last migration pass.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,
 }
 
-/// The cache in the answer of `/v1/status`. Times are as of RFC 3339.
+/// Status of the key cache, in the response of `/v1/status`. Times are in RFC 3339 format.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CacheStatus {
-    /// How many keys are cached.
-    #[serde(deserialize_with = "or_default")]
+    /// Number of cached keys.
     pub keys: u64,
-    /// Since when cached keys are all that can be served; empty if the keystore is there.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    /// When the keystore went offline, leaving only cached keys to serve; empty while it is online.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub offline_since: String,
-    /// Until when they are kept, or were; empty if they expire as always.
-    #[serde(
-        skip_serializing_if = "String::is_empty",
-        deserialize_with = "or_default"
-    )]
+    /// When cached keys will be dropped because the keystore is offline; may be in the past. Empty if normal expiry
+    /// applies.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub offline_until: String,
 }
 
-/// One route in the answer of `/v1/api`, which is an array of them.
+/// One route in the `/v1/api` response.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ApiRoute {
     /// HTTP method.
-    #[serde(deserialize_with = "or_default")]
     pub method: String,
     /// Path, or its prefix if it ends in a slash.
-    #[serde(deserialize_with = "or_default")]
     pub path: String,
-    /// Bytes of the largest body.
-    #[serde(deserialize_with = "whole")]
+    /// Maximum size of the request body in bytes.
+    #[serde(deserialize_with = "truncated_integer")]
     pub max_body: u64,
-    /// Seconds until the connection is cut; 0 for never.
-    #[serde(deserialize_with = "whole")]
+    /// Request timeout in seconds; 0 means no timeout.
+    #[serde(deserialize_with = "truncated_integer")]
     pub timeout: u64,
 }
 
@@ -225,7 +185,7 @@ macro_rules! reader {
         ///
         /// If `body` does not begin with JSON of that shape.
         pub fn $name(body: &[u8]) -> Result<$answer, serde_json::Error> {
-            super::lenient::read(body)
+            super::lenient::read_without_nulls(body)
         }
     };
 }
@@ -298,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_of_the_keystore_follows_what_the_original_says() {
+    fn keystore_details_come_after_the_fields_of_minio_kes() {
         let detailed = StatusResponse {
             keystore: Some(KeystoreStatus {
                 kind: "Filesystem".to_owned(),

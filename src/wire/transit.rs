@@ -1,7 +1,7 @@
-//! The JSON of the Vault transit API, as far as this server speaks it.
+//! JSON bodies of the supported part of the Vault transit API.
 //!
-//! Hot path: what is sent is decoded where it stands, and an answer is written into one buffer of sufficient size, so that
-//! no copy of a plaintext is left behind by a reallocation.
+//! Hot path: requests are decoded straight from the body, and each response is written into one preallocated buffer, so
+//! that no reallocation leaves a copy of a plaintext behind.
 
 use std::fmt::{Display, Write as _};
 
@@ -9,44 +9,44 @@ use serde::Deserialize;
 use serde::de::MapAccess;
 use serde_json::Value;
 
-use super::object::{self, Members, is};
+use super::object::{self, Members, is_field};
 use super::request::InvalidBody;
 use crate::base::base64;
 use crate::base::secret::{SecretBytes, SecretString};
 
-/// What stands before a ciphertext and the number of its version.
+/// Prefix of a Vault ciphertext. The key version follows.
 const PREFIX: &str = "vault:v";
 
-/// Room for everything in an answer that is neither data nor the number of the request.
-const FRAME_BYTES: usize = 192;
+/// Buffer space for the envelope of a response, excluding the data and the request ID.
+const ENVELOPE_BYTES: usize = 192;
 
-/// What is sent to use a key. Members that a route does not know are ignored, as Vault does.
+/// Request body of a cryptographic operation. As in Vault, fields that a route doesn't know are ignored.
 #[derive(Default)]
 pub struct TransitRequest {
-    /// What to encrypt; may be empty.
+    /// Data to encrypt; may be empty.
     pub plaintext: Option<SecretBytes>,
-    /// What to decrypt, and the version that it names.
+    /// Key version and ciphertext to decrypt.
     pub ciphertext: Option<(u32, Vec<u8>)>,
-    /// Bound to the ciphertext.
+    /// Associated data, which is bound to the ciphertext.
     pub context: Vec<u8>,
-    /// The same, under another name.
+    /// Alternative field for the associated data.
     pub associated_data: Vec<u8>,
-    /// Length of a data key, as it was sent.
+    /// Length of a data key in bits, not yet validated.
     pub bits: Option<Value>,
-    /// The version to encrypt with, as it was sent.
+    /// Key version to encrypt with, not yet validated.
     pub key_version: Option<Value>,
-    /// Whether there are several things to do.
+    /// Whether the request has `batch_input`.
     pub is_batch: bool,
-    /// The first thing that is wrong with it.
+    /// Error message for the first invalid field, if any.
     pub fault: Option<&'static str>,
 }
 
-/// Parses what is sent to use a key. Nothing at all is as good as an empty object.
+/// Parses the request body of a cryptographic operation. An empty body counts as an empty object.
 ///
 /// # Errors
 ///
-/// [`InvalidBody`] if it is no JSON object, or a member has a value of the wrong type.
-pub fn parse_use(body: &[u8]) -> Result<TransitRequest, InvalidBody> {
+/// [`InvalidBody`] if the body is not a JSON object, or has a field of the wrong type.
+pub fn parse_crypto_request(body: &[u8]) -> Result<TransitRequest, InvalidBody> {
     if body.is_empty() {
         return Ok(TransitRequest::default());
     }
@@ -54,7 +54,7 @@ pub fn parse_use(body: &[u8]) -> Result<TransitRequest, InvalidBody> {
 }
 
 impl TransitRequest {
-    fn decoded(&mut self, text: &[u8], fault: &'static str) -> Vec<u8> {
+    fn decode_base64_field(&mut self, text: &[u8], fault: &'static str) -> Vec<u8> {
         base64::decode(text).unwrap_or_else(|_| {
             self.fault.get_or_insert(fault);
             Vec::new()
@@ -64,28 +64,29 @@ impl TransitRequest {
 
 impl<'de> Members<'de> for TransitRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
-        if is(name, "ciphertext") {
+        if is_field(name, "ciphertext") {
             match parse_ciphertext(&object::raw_text(map)?) {
                 Ok(ciphertext) => self.ciphertext = ciphertext,
                 Err(fault) => {
                     self.fault.get_or_insert(fault);
                 }
             }
-        } else if is(name, "plaintext") {
+        } else if is_field(name, "plaintext") {
             let text = object::raw_text(map)?;
-            let plaintext = self.decoded(&text, "failed to base64-decode plaintext");
+            let plaintext = self.decode_base64_field(&text, "failed to base64-decode plaintext");
             self.plaintext = Some(SecretBytes::new(plaintext));
-        } else if is(name, "context") {
+        } else if is_field(name, "context") {
             let text = object::raw_text(map)?;
-            self.context = self.decoded(&text, "failed to base64-decode context");
-        } else if is(name, "associated_data") {
+            self.context = self.decode_base64_field(&text, "failed to base64-decode context");
+        } else if is_field(name, "associated_data") {
             let text = object::raw_text(map)?;
-            self.associated_data = self.decoded(&text, "failed to base64-decode associated_data");
-        } else if is(name, "bits") {
+            self.associated_data =
+                self.decode_base64_field(&text, "failed to base64-decode associated_data");
+        } else if is_field(name, "bits") {
             self.bits = map.next_value()?;
-        } else if is(name, "key_version") {
+        } else if is_field(name, "key_version") {
             self.key_version = map.next_value()?;
-        } else if is(name, "batch_input") {
+        } else if is_field(name, "batch_input") {
             self.is_batch = map.next_value::<Option<serde::de::IgnoredAny>>()?.is_some();
         } else {
             return Ok(false);
@@ -94,7 +95,7 @@ impl<'de> Members<'de> for TransitRequest {
     }
 }
 
-/// The version that `text` names, and the ciphertext; `None` if there is nothing.
+/// Parses `vault:v<version>:<base64>` into the key version and the ciphertext. Returns `None` if `text` is empty.
 fn parse_ciphertext(text: &[u8]) -> Result<Option<(u32, Vec<u8>)>, &'static str> {
     if text.is_empty() {
         return Ok(None);
@@ -113,10 +114,10 @@ fn parse_ciphertext(text: &[u8]) -> Result<Option<(u32, Vec<u8>)>, &'static str>
     Ok(Some((number, ciphertext)))
 }
 
-/// What is sent to log in with a role.
+/// Request body of an AppRole login.
 #[derive(Deserialize)]
 pub struct AppRoleLogin {
-    /// Whose role it is.
+    /// Role ID of the client.
     #[serde(default)]
     pub role_id: String,
     #[serde(default)]
@@ -124,38 +125,42 @@ pub struct AppRoleLogin {
 }
 
 impl AppRoleLogin {
-    /// Takes the secret out.
+    /// Moves the secret ID out of the request.
     pub fn take_secret(&mut self) -> SecretString {
         SecretString::new(std::mem::take(&mut self.secret_id))
     }
 }
 
-/// What is sent to create or to configure a key.
+/// Request body for creating or configuring a key.
 #[derive(Deserialize, Default)]
 #[serde(default)]
 pub struct TransitKeySettings {
-    /// The kind of the key.
+    /// Type of the key.
     #[serde(rename = "type")]
     pub kind: Option<String>,
-    /// Whether the key may leave the server.
+    /// Whether the key may be exported.
     pub exportable: Option<bool>,
-    /// The same for backups.
+    /// Whether the key may be backed up in plaintext.
     pub allow_plaintext_backup: Option<bool>,
     /// Whether equal plaintexts have equal ciphertexts.
     pub convergent_encryption: Option<bool>,
     /// Whether the key may be deleted.
     pub deletion_allowed: Option<bool>,
-    /// The first version that decrypts.
+    /// Oldest version that may decrypt.
     pub min_decryption_version: Option<u32>,
-    /// The first version that encrypts.
+    /// Oldest version that may encrypt.
     pub min_encryption_version: Option<u32>,
-    /// Seconds between rotations, or a duration as Go writes it.
+    /// Time between rotations, in seconds or as a Go duration.
     pub auto_rotate_period: Option<Value>,
 }
 
-/// Writes an answer of which `data` writes the data, which take at most `bytes`.
-fn answer(request: &impl Display, bytes: usize, data: impl FnOnce(&mut String)) -> Vec<u8> {
-    let mut text = String::with_capacity(FRAME_BYTES + bytes);
+/// Encodes a response envelope. The closure `data` writes the `data` field, in at most `bytes` bytes.
+fn encode_envelope(
+    request: &impl Display,
+    bytes: usize,
+    data: impl FnOnce(&mut String),
+) -> Vec<u8> {
+    let mut text = String::with_capacity(ENVELOPE_BYTES + bytes);
     // Writing to a String cannot fail.
     let _ = write!(text, r#"{{"request_id":"{request}","lease_id":"","#);
     text.push_str(r#""renewable":false,"lease_duration":0,"data":"#);
@@ -169,15 +174,16 @@ fn encoded_length(bytes: &[u8]) -> usize {
     bytes.len().div_ceil(3) * 4
 }
 
-/// Writes the answer to `request` that has a ciphertext of `version`, and of a data key also what was encrypted.
-pub fn encrypted(
+/// Encodes a response with a ciphertext and its key version. Data key responses can also include the plaintext.
+/// `request` is the request ID.
+pub fn ciphertext_response(
     request: &impl Display,
     version: u32,
     ciphertext: &[u8],
     plaintext: Option<&[u8]>,
 ) -> Vec<u8> {
     let bytes = encoded_length(ciphertext) + encoded_length(plaintext.unwrap_or_default()) + 80;
-    answer(request, bytes, |text| {
+    encode_envelope(request, bytes, |text| {
         let _ = write!(text, r#"{{"ciphertext":"{PREFIX}{version}:"#);
         base64::encode_into(ciphertext, text);
         let _ = write!(text, r#"","key_version":{version}"#);
@@ -190,28 +196,33 @@ pub fn encrypted(
     })
 }
 
-/// Writes the answer to `request` that has a plaintext.
-pub fn decrypted(request: &impl Display, plaintext: &[u8]) -> Vec<u8> {
-    answer(request, encoded_length(plaintext) + 16, |text| {
+/// Encodes a response with a plaintext. `request` is the request ID.
+pub fn plaintext_response(request: &impl Display, plaintext: &[u8]) -> Vec<u8> {
+    encode_envelope(request, encoded_length(plaintext) + 16, |text| {
         text.push_str(r#"{"plaintext":""#);
         base64::encode_into(plaintext, text);
         text.push_str(r#""}"#);
     })
 }
 
-/// Writes the answer to `request` with other data.
-pub fn described(request: &impl Display, data: &Value) -> Vec<u8> {
+/// Encodes a response with arbitrary `data`. `request` is the request ID.
+pub fn data_response(request: &impl Display, data: &Value) -> Vec<u8> {
     let data = data.to_string();
-    answer(request, data.len(), |text| text.push_str(&data))
+    encode_envelope(request, data.len(), |text| text.push_str(&data))
 }
 
-/// Writes the answer to a login with a `token` that is good for so many `seconds`, under the name `display_name`.
-pub fn logged_in(request: &impl Display, token: &str, display_name: &str, seconds: u64) -> Vec<u8> {
+/// Encodes a login response. `display_name` is the client's identity, and `seconds` is the token's lifetime.
+pub fn login_response(
+    request: &impl Display,
+    token: &str,
+    display_name: &str,
+    seconds: u64,
+) -> Vec<u8> {
     let mut text = String::with_capacity(640 + token.len() + display_name.len());
     let _ = write!(text, r#"{{"request_id":"{request}","lease_id":"","#);
     text.push_str(r#""renewable":false,"lease_duration":0,"data":null,"wrap_info":null,"#);
     text.push_str(r#""warnings":null,"auth":{"client_token":"#);
-    // A token has no character that needs an escape, or it would not have been accepted.
+    // The token needs no escaping: a token with special characters would have been rejected.
     let _ = write!(text, r#""{token}","accessor":"","policies":["default"],"#);
     text.push_str(r#""token_policies":["default"],"#);
     let _ = write!(text, r#""metadata":{{"identity":"{display_name}"}},"#);
@@ -222,8 +233,8 @@ pub fn logged_in(request: &impl Display, token: &str, display_name: &str, second
     text.into_bytes()
 }
 
-/// Writes why a request was refused; nothing but that it was if there is no text.
-pub fn errors(text: &str) -> Vec<u8> {
+/// Encodes an error response. An empty `text` gives an empty list of errors.
+pub fn error_response(text: &str) -> Vec<u8> {
     let errors: &[&str] = match text {
         "" => &[],
         text => &[text],
@@ -260,45 +271,49 @@ mod tests {
     }
 
     #[test]
-    fn the_first_fault_of_a_request_is_told() {
-        let fault = |body: &str| parse_use(body.as_bytes()).expect("an object").fault;
+    fn the_first_invalid_field_is_reported() {
+        let fault = |body: &str| {
+            parse_crypto_request(body.as_bytes())
+                .expect("an object")
+                .fault
+        };
         assert_eq!(fault(""), None);
         assert_eq!(fault(r#"{"plaintext":null,"type":"x"}"#), None);
         assert_eq!(
             fault(r#"{"context":"%","plaintext":"%"}"#),
             Some("failed to base64-decode context")
         );
-        assert!(parse_use(b"[]").is_err());
-        assert!(parse_use(br#"{"plaintext":5}"#).is_err());
+        assert!(parse_crypto_request(b"[]").is_err());
+        assert!(parse_crypto_request(br#"{"plaintext":5}"#).is_err());
     }
 
     #[test]
-    fn answers_are_json_and_fit_into_their_buffer() {
+    fn responses_are_json_and_fit_into_their_buffer() {
         let plaintext = [0xa5; 64];
         for body in [
-            encrypted(
+            ciphertext_response(
                 &"0123456789abcdef",
                 u32::MAX,
                 &[7; 300],
                 Some(&plaintext[..]),
             ),
-            encrypted(&"0123456789abcdef", 1, b"", None),
-            decrypted(&"0123456789abcdef", &plaintext),
-            logged_in(&"0123456789abcdef", "kes:v1:x", &"f".repeat(64), u64::MAX),
+            ciphertext_response(&"0123456789abcdef", 1, b"", None),
+            plaintext_response(&"0123456789abcdef", &plaintext),
+            login_response(&"0123456789abcdef", "kes:v1:x", &"f".repeat(64), u64::MAX),
         ] {
-            // A larger one would have taken the place of the first, and left it behind.
+            // A reallocation would have left a copy of the plaintext behind.
             assert!(
-                body.capacity() < 2 * FRAME_BYTES + body.len(),
+                body.capacity() < 2 * ENVELOPE_BYTES + body.len(),
                 "it has grown"
             );
             let answer: Value = serde_json::from_slice(&body).expect("JSON");
             assert_eq!(answer["request_id"], "0123456789abcdef");
         }
-        let body = encrypted(&7, 3, b"hi", Some(&b"ab"[..]));
+        let body = ciphertext_response(&7, 3, b"hi", Some(&b"ab"[..]));
         let answer: Value = serde_json::from_slice(&body).expect("JSON");
         let data = serde_json::json!({"ciphertext": "vault:v3:aGk=", "key_version": 3, "plaintext": "YWI="});
         assert_eq!(answer["data"], data);
-        assert_eq!(errors(""), b"{\"errors\":[]}\n");
-        assert_eq!(errors("a\"b"), b"{\"errors\":[\"a\\\"b\"]}\n");
+        assert_eq!(error_response(""), b"{\"errors\":[]}\n");
+        assert_eq!(error_response("a\"b"), b"{\"errors\":[\"a\\\"b\"]}\n");
     }
 }

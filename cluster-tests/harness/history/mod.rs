@@ -1,20 +1,19 @@
-//! What clients asked and were told, and whether a correct store can have told it.
+//! Records the requests and responses of clients, and checks whether a correct keystore could have produced them.
 //!
-//! A name is a register: a create or an import sets it if it is not set, a delete clears it, a read
-//! shows which key it holds by the HMAC of a fixed message. The history of each name must be
-//! linearizable, that is: each operation takes effect at one moment between question and answer. What
-//! had no definite answer may have taken effect at any later moment, or never.
+//! Each key name is a register: a create or import sets it if it is unset, a delete clears it, and a read identifies
+//! the key by the HMAC of a fixed message. The history of each name must be linearizable: each operation takes effect
+//! at one instant between its request and its response. An operation without a definite response may take effect at any
+//! later time, or never.
 //!
-//! Two freedoms are the product's own, and written down in `src/docs/architecture.md`. A key that is
-//! *there* may be served by a node that has not heard of its deletion yet; but no node goes back to
-//! before what it has told already. Absence is never told from memory: it must hold at that moment.
+//! The product relaxes this in two ways, documented in `src/docs/architecture.md`. A node that has not yet learned of a
+//! deletion may still serve the key, but no node goes back to a state older than one it has reported. Absence is never
+//! reported from memory: it must be true at that instant.
 //!
-//! A node that is started on another disk, empty or older, has forgotten what it told: it may be late
-//! again, as a node that told nothing yet ([`History::forget`]). All else holds as before.
+//! A node that restarts on an empty or older disk has lost what it reported, so it may serve stale reads again like a
+//! node that has reported nothing ([`History::record_disk_replacement`]). All other rules still apply.
 //!
-//! So the invariants are: one name, one key, also over time (I1, I10); what was acknowledged stays
-//! (I2); no 404 for what is there (I3); one order that explains all answers (I4); a repeated create
-//! makes one key (I12).
+//! The invariants are: a name has one key, also over time (I1, I10); acknowledged changes persist (I2); no 404 for an
+//! existing key (I3); one order explains all responses (I4); a retried create makes one key (I12).
 
 mod model;
 mod search;
@@ -25,47 +24,47 @@ use std::sync::Mutex;
 use search::Failure;
 use tokio::time::Instant;
 
-/// What a client asked.
+/// An operation that a client requested.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Call {
     Create,
     Import,
     Delete,
     Read,
-    /// A read after all faults, on a node that has heard of everything: it shows the present.
+    /// A read after all faults have ended, on a node that has caught up. It must not be stale.
     LastRead,
 }
 
-/// What it was told.
+/// The response that a client received.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum CallResponse {
     /// The create, import or delete took effect.
     Done,
-    /// The delete took effect, or there was nothing to delete: some stores do not tell.
+    /// The key was deleted or didn't exist. Some keystores don't distinguish the two.
     Gone,
-    /// There is such a key already.
+    /// The key already exists.
     Exists,
-    /// The key exists, or another server deleted it while this server had it in its cache. A server outside of a cluster
-    /// rejects a create in both cases, because its cache may hold the last copy of a key that the keystore has lost.
+    /// The key exists, or another server deleted it while this server had it cached. A server without a cluster rejects
+    /// a create in both cases, because its cache may hold the last copy of a key that the keystore has lost.
     ExistsOrCached,
-    /// There is no such key.
+    /// The key doesn't exist.
     Absent,
-    /// There is a key; it gives this HMAC.
+    /// The key exists and produces this HMAC.
     Sum(String),
-    /// Nothing, or nothing definite.
+    /// No response, or no definite one.
     Unknown,
 }
 
-/// Nodes that are asked, at most.
-const PLACES: usize = 8;
+/// Maximum number of nodes in a history.
+const NODES_MAX: usize = 8;
 
-/// One question and its answer. Times are of one clock, in nanoseconds.
+/// A request and its response. Times are nanoseconds on a single clock.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
-    /// With [`PLACES`] more for each other disk that it was given.
+    /// Node index, plus [`NODES_MAX`] for each time the node's disk was replaced.
     pub(crate) node: usize,
     pub(crate) call: Call,
-    pub(crate) answer: Answer,
+    pub(crate) answer: CallResponse,
     pub(crate) start: u128,
     pub(crate) end: u128,
 }
@@ -73,34 +72,34 @@ pub(crate) struct Event {
 /// Collects events while clients run.
 pub(crate) struct History {
     began: Instant,
-    seen: Mutex<Seen>,
+    seen: Mutex<Observations>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct Observations {
     by_name: BTreeMap<String, Vec<Event>>,
-    /// Answers that no state of a store explains.
+    /// Responses that no keystore state can explain.
     impossible: Vec<String>,
-    /// Which node was given another disk, and when.
+    /// Node and time of each disk replacement.
     disks: Vec<(usize, u128)>,
-    figures: Figures,
+    figures: OperationCounts,
 }
 
-/// How much was done.
+/// Operation counts of a history.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Figures {
+pub(crate) struct OperationCounts {
     pub(crate) names: usize,
-    /// Changes that were answered for certain.
+    /// Number of changes with a definite response.
     pub(crate) changes: usize,
-    /// Reads that were answered.
+    /// Number of reads with a response.
     pub(crate) reads: usize,
-    /// Changes of which nobody knows whether they took effect.
+    /// Number of changes with an unknown outcome.
     pub(crate) ambiguous: usize,
-    /// Reads without an answer.
+    /// Number of reads without a response.
     pub(crate) failed_reads: usize,
 }
 
-impl Figures {
+impl OperationCounts {
     pub(crate) fn add(&mut self, other: Self) {
         self.names += other.names;
         self.changes += other.changes;
@@ -118,8 +117,15 @@ impl History {
         }
     }
 
-    /// Notes what came of a question that was asked at `asked`.
-    pub(crate) fn note(&self, name: &str, node: usize, call: Call, asked: Instant, answer: Answer) {
+    /// Records the outcome of a request that was sent at `asked`.
+    pub(crate) fn record_response(
+        &self,
+        name: &str,
+        node: usize,
+        call: Call,
+        asked: Instant,
+        answer: CallResponse,
+    ) {
         let event = Event {
             node,
             call,
@@ -128,39 +134,39 @@ impl History {
             end: self.began.elapsed().as_nanos(),
         };
         let mut seen = self.seen.lock().expect("history");
-        // Who was asked before answered from the disk before.
+        // A request that was sent before a disk replacement was served from the previous disk.
         let is_before = |(other, at): &&(usize, u128)| *other == node && *at <= event.start;
         let disks = seen.disks.iter().filter(is_before).count();
         let event = Event {
-            node: node + disks * PLACES,
+            node: node + disks * NODES_MAX,
             ..event
         };
         let is_read = matches!(call, Call::Read | Call::LastRead);
         let figures = &mut seen.figures;
-        match (is_read, event.answer == Answer::Unknown) {
+        match (is_read, event.answer == CallResponse::Unknown) {
             (true, true) => figures.failed_reads += 1,
             (true, false) => figures.reads += 1,
             (false, true) => figures.ambiguous += 1,
             (false, false) => figures.changes += 1,
         }
-        if !(is_read && event.answer == Answer::Unknown) {
+        if !(is_read && event.answer == CallResponse::Unknown) {
             seen.by_name.entry(name.to_owned()).or_default().push(event);
         }
     }
 
-    /// Notes that `node`, which is down, is given a disk on which it did not tell what it told.
-    pub(crate) fn forget(&self, node: usize) {
+    /// Records that the stopped `node` gets a different disk, which may lack what the node has reported so far.
+    pub(crate) fn record_disk_replacement(&self, node: usize) {
         let now = self.began.elapsed().as_nanos();
         let mut seen = self.seen.lock().expect("history");
         seen.disks.push((node, now));
     }
 
-    /// Notes that there may be a key `name`, or not: from a time of which this history does not tell.
-    pub(crate) fn may_have(&self, name: &str) {
+    /// Records that the key `name` may have existed before this history began.
+    pub(crate) fn record_possible_key(&self, name: &str) {
         let event = Event {
             node: 0,
             call: Call::Create,
-            answer: Answer::Unknown,
+            answer: CallResponse::Unknown,
             start: 0,
             end: 0,
         };
@@ -168,37 +174,37 @@ impl History {
         seen.by_name.entry(name.to_owned()).or_default().push(event);
     }
 
-    /// The HMAC of the first key that was read under a name.
-    pub(crate) fn first_sum(&self, name: &str) -> Option<Answer> {
+    /// Returns the HMAC of the first key that was read under `name`, if any.
+    pub(crate) fn first_hmac(&self, name: &str) -> Option<CallResponse> {
         let seen = self.seen.lock().expect("history");
         let mut answers = seen.by_name.get(name)?.iter().map(|event| &event.answer);
         answers
-            .find(|answer| matches!(answer, Answer::Sum(_)))
+            .find(|answer| matches!(answer, CallResponse::Sum(_)))
             .cloned()
     }
 
-    /// Notes an answer that must never be given.
-    pub(crate) fn impossible(&self, text: String) {
+    /// Records a response that a correct node never gives.
+    pub(crate) fn record_violation(&self, text: String) {
         self.seen.lock().expect("history").impossible.push(text);
     }
 
-    /// Names that somebody asked for.
+    /// Returns all key names that appear in the history.
     pub(crate) fn names(&self) -> Vec<String> {
         let seen = self.seen.lock().expect("history");
         seen.by_name.keys().cloned().collect()
     }
 
-    pub(crate) fn figures(&self) -> Figures {
+    pub(crate) fn operation_counts(&self) -> OperationCounts {
         let seen = self.seen.lock().expect("history");
-        Figures {
+        OperationCounts {
             names: seen.by_name.len(),
             ..seen.figures
         }
     }
 
-    /// Panics if there is a violation, and shows some.
+    /// Panics if the history has violations, and prints the first five.
     #[track_caller]
-    pub(crate) fn assert_sound(&self) {
+    pub(crate) fn assert_no_violations(&self) {
         let violations = self.violations();
         let shown = violations[..violations.len().min(5)].join("\n");
         assert!(
@@ -208,22 +214,22 @@ impl History {
         );
     }
 
-    /// All violations, for people.
+    /// Returns a description of each violation.
     fn violations(&self) -> Vec<String> {
         let seen = self.seen.lock().expect("history");
         let mut violations = seen.impossible.clone();
         for (name, events) in &seen.by_name {
             if let Err(problem) = check(events) {
-                violations.push(format!("{name}: {problem}\n{}", table(events)));
+                violations.push(format!("{name}: {problem}\n{}", format_events(events)));
             }
         }
         violations
     }
 }
 
-/// Checks the events of one name.
+/// Checks the events of one key name.
 pub(crate) fn check(events: &[Event]) -> Result<(), String> {
-    obvious(events)?;
+    check_undeleted_name(events)?;
     match search::linearize(events) {
         Ok(()) => Ok(()),
         Err(Failure::Contradiction(start)) => Err(format!(
@@ -235,13 +241,14 @@ pub(crate) fn check(events: &[Event]) -> Result<(), String> {
     }
 }
 
-/// What needs no search, for a clear word about it: names that nobody tried to delete.
-fn obvious(events: &[Event]) -> Result<(), String> {
+/// Checks the events of a key name that no client tried to delete. This is simpler than the full search and gives
+/// clearer messages.
+fn check_undeleted_name(events: &[Event]) -> Result<(), String> {
     if events.iter().any(|event| event.call == Call::Delete) {
         return Ok(());
     }
     let mut sums = events.iter().filter_map(|event| match &event.answer {
-        Answer::Sum(sum) => Some(sum),
+        CallResponse::Sum(sum) => Some(sum),
         _ => None,
     });
     if let Some(first) = sums.next()
@@ -250,12 +257,15 @@ fn obvious(events: &[Event]) -> Result<(), String> {
         return Err(format!("I1: two keys, {first} and {other}"));
     }
     let there_since = |event: &&Event| match event.answer {
-        Answer::Done | Answer::Exists | Answer::ExistsOrCached | Answer::Sum(_) => Some(event.end),
-        Answer::Gone | Answer::Absent | Answer::Unknown => None,
+        CallResponse::Done
+        | CallResponse::Exists
+        | CallResponse::ExistsOrCached
+        | CallResponse::Sum(_) => Some(event.end),
+        CallResponse::Gone | CallResponse::Absent | CallResponse::Unknown => None,
     };
     let known = events.iter().filter_map(|event| there_since(&event)).min();
     let is_lost = |event: &&Event| {
-        event.answer == Answer::Absent && known.is_some_and(|known| known < event.start)
+        event.answer == CallResponse::Absent && known.is_some_and(|known| known < event.start)
     };
     match events.iter().find(is_lost) {
         Some(event) if event.call == Call::LastRead => {
@@ -266,7 +276,7 @@ fn obvious(events: &[Event]) -> Result<(), String> {
     }
 }
 
-fn table(events: &[Event]) -> String {
+fn format_events(events: &[Event]) -> String {
     let mut sorted: Vec<&Event> = events.iter().collect();
     sorted.sort_by_key(|event| event.start);
     let line = |event: &&Event| {
@@ -275,7 +285,7 @@ fn table(events: &[Event]) -> String {
         } = event;
         let millis = |nanos: u128| nanos / 1_000_000;
         let (start, end) = (millis(event.start), millis(event.end));
-        let (node, disk) = (node % PLACES, node / PLACES);
+        let (node, disk) = (node % NODES_MAX, node / NODES_MAX);
         let disk = match disk {
             0 => String::new(),
             number => format!(" (disk {})", number + 1),

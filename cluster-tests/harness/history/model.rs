@@ -1,43 +1,45 @@
-//! One name of a correct store, and what each node has told of it.
+//! Models one key name in a correct keystore, and what each node has reported about it.
 
-use super::{Answer, Call};
+use super::{Call, CallResponse};
 
-/// Keys that may lie behind one another under a name.
+/// Number of times a name has been set or cleared.
 type Version = u16;
 
-/// The history of a name so far, as one possible order of operations has it. Versions count its
-/// changes: the name is set in odd versions.
+/// State of a key name after one possible order of operations. The version counts creates and deletes, so the key
+/// exists in odd versions.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct State {
     version: Version,
-    /// The key of each odd version: its sum as a number, once somebody has read it.
+    /// For each odd version, the number that stands for its key's HMAC, once a client has read it.
     sums: Vec<Option<u32>>,
-    /// By node.
-    told: Vec<Told>,
+    /// What each node has reported, by node index.
+    told: Vec<ReportedVersions>,
 }
 
-/// What a node has told. From the end of an answer on it must not show anything older; before that it
-/// may, for what it is about to tell may have happened elsewhere already.
+/// The versions that a node has reported.
+///
+/// After a response has ended, the node must not show an older version. Until then it may, because the change that it
+/// is about to report may already have taken effect on other nodes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-struct Told {
-    /// Whatever is asked now, it shows this version or a later one.
+struct ReportedVersions {
+    /// Oldest version that the node may show in response to any remaining request.
     floor: Version,
-    /// The same for what is asked after this time, by time. Both rise.
+    /// Pairs of a time and the oldest version allowed for requests after that time. Both values increase.
     later: Vec<(u128, Version)>,
 }
 
-/// An operation with what it was told, sums as numbers.
+/// An operation and its response, with HMACs replaced by numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Step {
     pub(super) node: usize,
     pub(super) call: Call,
-    pub(super) answer: StepAnswer,
+    pub(super) answer: StepResponse,
     pub(super) start: u128,
     pub(super) end: u128,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) enum StepAnswer {
+pub(super) enum StepResponse {
     Done,
     Gone,
     Exists,
@@ -49,7 +51,7 @@ pub(super) enum StepAnswer {
 impl State {
     pub(super) fn new(nodes: usize) -> Self {
         Self {
-            told: vec![Told::default(); nodes],
+            told: vec![ReportedVersions::default(); nodes],
             ..Self::default()
         }
     }
@@ -58,40 +60,46 @@ impl State {
         self.version % 2 == 1
     }
 
-    /// The states in which the name can be after a step with this answer; none if it cannot be given.
+    /// Returns the possible states after `step`. The result is empty if the step's response is impossible.
     pub(super) fn after(&self, step: Step) -> Vec<Self> {
         match (step.call, step.answer) {
-            (Call::Create | Call::Import, StepAnswer::Done) if !self.is_set() => {
-                vec![self.changed().told_by(step)]
+            (Call::Create | Call::Import, StepResponse::Done) if !self.is_set() => {
+                vec![self.after_change().with_reported_version(step)]
             }
-            (Call::Create | Call::Import, StepAnswer::Exists | StepAnswer::ExistsOrCached)
+            (Call::Create | Call::Import, StepResponse::Exists | StepResponse::ExistsOrCached)
                 if self.is_set() =>
             {
-                vec![self.clone().told_by(step)]
+                vec![self.clone().with_reported_version(step)]
             }
             // The node can have the deleted key in its cache only until it has reported the deletion.
-            (Call::Create | Call::Import, StepAnswer::ExistsOrCached)
-                if self.told[step.node].at(step.start) < self.version =>
+            (Call::Create | Call::Import, StepResponse::ExistsOrCached)
+                if self.told[step.node].oldest_allowed_at(step.start) < self.version =>
             {
                 vec![self.clone()]
             }
-            (Call::Delete, StepAnswer::Done | StepAnswer::Gone) if self.is_set() => {
-                vec![self.changed().told_by(step)]
+            (Call::Delete, StepResponse::Done | StepResponse::Gone) if self.is_set() => {
+                vec![self.after_change().with_reported_version(step)]
             }
-            (Call::Delete, StepAnswer::Gone) => vec![self.clone().told_by(step)],
-            (Call::Delete | Call::Read | Call::LastRead, StepAnswer::Absent) if !self.is_set() => {
-                vec![self.clone().told_by(step)]
+            (Call::Delete, StepResponse::Gone) => vec![self.clone().with_reported_version(step)],
+            (Call::Delete | Call::Read | Call::LastRead, StepResponse::Absent)
+                if !self.is_set() =>
+            {
+                vec![self.clone().with_reported_version(step)]
             }
-            (Call::Read, StepAnswer::Sum(sum)) => {
-                self.showing(step, sum, self.told[step.node].at(step.start))
+            (Call::Read, StepResponse::Sum(sum)) => self.states_after_read(
+                step,
+                sum,
+                self.told[step.node].oldest_allowed_at(step.start),
+            ),
+            (Call::LastRead, StepResponse::Sum(sum)) => {
+                self.states_after_read(step, sum, self.version)
             }
-            (Call::LastRead, StepAnswer::Sum(sum)) => self.showing(step, sum, self.version),
             _ => Vec::new(),
         }
     }
 
-    /// The next version, as after a create or a delete that takes effect.
-    pub(super) fn changed(&self) -> Self {
+    /// Returns the state after a successful create or delete.
+    pub(super) fn after_change(&self) -> Self {
         let mut next = self.clone();
         next.version += 1;
         if next.is_set() {
@@ -100,21 +108,21 @@ impl State {
         next
     }
 
-    /// Nothing that is still to come was asked before `time`.
-    pub(super) fn forget_before(&mut self, time: u128) {
+    /// Drops constraints that only matter for requests before `time`. No remaining operation may start earlier.
+    pub(super) fn prune_before(&mut self, time: u128) {
         for told in &mut self.told {
-            told.forget_before(time);
+            told.prune_before(time);
         }
     }
 
-    fn told_by(mut self, step: Step) -> Self {
+    fn with_reported_version(mut self, step: Step) -> Self {
         self.told[step.node].add(step.end, self.version);
         self
     }
 
-    /// The key with this sum is shown, of the version `oldest` or a later one. A key that nobody has
-    /// read yet may be any that no other version has.
-    fn showing(&self, step: Step, sum: u32, oldest: Version) -> Vec<Self> {
+    /// Returns the possible states after a read returned the key with HMAC `sum`, in version `oldest` or later. An HMAC
+    /// that no client has seen yet may belong to any unread version.
+    fn states_after_read(&self, step: Step, sum: u32, oldest: Version) -> Vec<Self> {
         let known = self.sums.iter().position(|known| *known == Some(sum));
         let mut states = Vec::new();
         for (index, present) in self.sums.iter().enumerate() {
@@ -134,16 +142,16 @@ impl State {
     }
 }
 
-impl Told {
-    /// The oldest version that may be shown when it is asked for at `time`.
-    fn at(&self, time: u128) -> Version {
+impl ReportedVersions {
+    /// Returns the oldest version that the node may show for a request sent at `time`.
+    fn oldest_allowed_at(&self, time: u128) -> Version {
         let before = self.later.iter().take_while(|(end, _)| *end < time);
         before.last().map_or(self.floor, |(_, version)| *version)
     }
 
     fn add(&mut self, end: u128, version: Version) {
-        // What was told before, and of something newer, says more.
-        if self.at(end + 1) >= version {
+        // Nothing to add if the node has already reported this or a newer version.
+        if self.oldest_allowed_at(end + 1) >= version {
             return;
         }
         self.later
@@ -152,23 +160,23 @@ impl Told {
         self.later.insert(at, (end, version));
     }
 
-    fn forget_before(&mut self, time: u128) {
-        self.floor = self.at(time);
+    fn prune_before(&mut self, time: u128) {
+        self.floor = self.oldest_allowed_at(time);
         self.later.retain(|(end, _)| *end >= time);
     }
 }
 
-impl StepAnswer {
-    /// `None`: nobody knows.
-    pub(super) fn of(answer: &Answer, number: impl FnOnce(&str) -> u32) -> Option<Self> {
+impl StepResponse {
+    /// Converts `answer`. Returns `None` if the outcome is unknown.
+    pub(super) fn of(answer: &CallResponse, number: impl FnOnce(&str) -> u32) -> Option<Self> {
         match answer {
-            Answer::Done => Some(Self::Done),
-            Answer::Gone => Some(Self::Gone),
-            Answer::Exists => Some(Self::Exists),
-            Answer::ExistsOrCached => Some(Self::ExistsOrCached),
-            Answer::Absent => Some(Self::Absent),
-            Answer::Sum(sum) => Some(Self::Sum(number(sum))),
-            Answer::Unknown => None,
+            CallResponse::Done => Some(Self::Done),
+            CallResponse::Gone => Some(Self::Gone),
+            CallResponse::Exists => Some(Self::Exists),
+            CallResponse::ExistsOrCached => Some(Self::ExistsOrCached),
+            CallResponse::Absent => Some(Self::Absent),
+            CallResponse::Sum(sum) => Some(Self::Sum(number(sum))),
+            CallResponse::Unknown => None,
         }
     }
 }

@@ -1,51 +1,51 @@
-//! Looks for an order of operations that explains all answers: the search of Wing and Gong (1993) with
-//! the memory of Lowe (2017).
+//! Searches for an order of operations that explains all responses, using the algorithm of Wing and Gong (1993) with
+//! the memoization of Lowe (2017).
 
 use std::collections::{HashMap, HashSet};
 
-use super::model::{State, Step, StepAnswer};
+use super::model::{State, Step, StepResponse};
 use super::{Call, Event};
 
-/// Orders that are tried before the search gives up.
-const CONFIGURATIONS_MAX: usize = 3_000_000;
+/// Maximum number of search states (`SearchState`) to try before giving up.
+const SEARCH_STATES_MAX: usize = 3_000_000;
 
-/// No order was found.
+/// Why no order was found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Failure {
-    /// There is none: every order ends before an operation that was asked at this time.
+    /// No order exists: every attempt gets stuck at or before the operation that started at this time.
     Contradiction(u128),
     /// The search gave up.
     Undecided,
 }
 
-/// The operations of one name. All are sorted by their start.
+/// The operations on one key name. Each list is sorted by start time.
 struct Operations {
     definite: Vec<Step>,
-    /// Starts of creates and imports that may have taken effect at any time since, or never.
+    /// Start times of creates and imports with unknown outcome. They may take effect at any later time, or never.
     creates: Vec<u128>,
-    /// Starts of such deletes.
+    /// Start times of deletes with unknown outcome.
     deletes: Vec<u128>,
 }
 
-/// How far an order has come: which operations are in it, and where they lead to.
+/// A search state: the operations that have been ordered so far, and the resulting state of the key name.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Configuration {
-    /// Definite operations before this one are in it,
+struct SearchState {
+    /// Index before which all operations with a definite response have been ordered.
     first: usize,
-    /// and these after it, one bit each.
+    /// Bit mask of the operations from index `first` on that have also been ordered.
     window: u128,
-    /// So many of the creates and deletes that nobody knows of took effect. Which ones makes no
-    /// difference but for their start, so they are always the earliest.
+    /// Number of creates (and, below, deletes) with unknown outcome that took effect. They differ only in their start
+    /// time, so the search always uses the earliest.
     creates: usize,
     deletes: usize,
     state: State,
 }
 
-/// Finds an order that explains all answers.
+/// Checks that some order of `events` explains all responses.
 pub(super) fn linearize(events: &[Event]) -> Result<(), Failure> {
     let operations = Operations::new(events);
     let nodes = events.iter().map(|event| event.node + 1).max();
-    let mut open = vec![Configuration {
+    let mut open = vec![SearchState {
         first: 0,
         window: 0,
         creates: 0,
@@ -59,11 +59,11 @@ pub(super) fn linearize(events: &[Event]) -> Result<(), Failure> {
         let Some(next) = operations.definite.get(configuration.first) else {
             return Ok(());
         };
-        configuration.state.forget_before(next.start);
+        configuration.state.prune_before(next.start);
         if !seen.insert(configuration.clone()) {
             continue;
         }
-        if seen.len() > CONFIGURATIONS_MAX {
+        if seen.len() > SEARCH_STATES_MAX {
             return Err(Failure::Undecided);
         }
         operations.extend(&configuration, &mut open)?;
@@ -80,7 +80,7 @@ impl Operations {
             deletes: Vec::new(),
         };
         for event in events {
-            let answer = StepAnswer::of(&event.answer, |sum| {
+            let answer = StepResponse::of(&event.answer, |sum| {
                 let next = u32::try_from(numbers.len()).expect("a number");
                 *numbers.entry(sum.to_owned()).or_insert(next)
             });
@@ -103,15 +103,15 @@ impl Operations {
         operations
     }
 
-    /// Adds every configuration that is one operation further.
-    fn extend(&self, from: &Configuration, open: &mut Vec<Configuration>) -> Result<(), Failure> {
+    /// Adds to `open` every search state that extends `from` by one operation.
+    fn extend(&self, from: &SearchState, open: &mut Vec<SearchState>) -> Result<(), Failure> {
         let waiting = self.definite.iter().enumerate().skip(from.first);
         let waiting = waiting.filter(|(index, _)| !from.has(*index));
-        // Nothing may come before what was answered before it was asked.
+        // An operation can't be ordered before one that ended before it started.
         let limit = waiting.clone().map(|(_, step)| step.end).min();
         let limit = limit.unwrap_or(u128::MAX);
-        open.extend(self.unknown(from, limit));
-        // The earliest is tried first: it lies on top.
+        open.extend(self.apply_next_ambiguous(from, limit));
+        // Push the earliest operation last, so that it is tried first.
         let mut next = Vec::new();
         for (index, step) in waiting.take_while(|(_, step)| step.start <= limit) {
             for state in from.state.after(*step) {
@@ -122,8 +122,9 @@ impl Operations {
         Ok(())
     }
 
-    /// What nobody knows of matters only where it changes something.
-    fn unknown(&self, from: &Configuration, limit: u128) -> Option<Configuration> {
+    /// Applies the next operation with unknown outcome, if one started by `limit`. Only operations that change the
+    /// state need to be considered.
+    fn apply_next_ambiguous(&self, from: &SearchState, limit: u128) -> Option<SearchState> {
         let (starts, used) = match from.state.is_set() {
             true => (&self.deletes, from.deletes),
             false => (&self.creates, from.creates),
@@ -136,18 +137,18 @@ impl Operations {
             true => next.deletes += 1,
             false => next.creates += 1,
         }
-        next.state = from.state.changed();
+        next.state = from.state.after_change();
         Some(next)
     }
 }
 
-impl Configuration {
+impl SearchState {
     fn has(&self, index: usize) -> bool {
         let bit = index - self.first;
         bit < 128 && self.window >> bit & 1 == 1
     }
 
-    /// The same with the operation `index`, which leads to `state`.
+    /// Returns this configuration extended by the operation `index`, which leads to `state`.
     fn with(&self, index: usize, state: State) -> Result<Self, Failure> {
         let bit = index - self.first;
         if bit >= 128 {

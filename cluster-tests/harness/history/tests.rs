@@ -1,14 +1,14 @@
-//! Histories by hand, good and bad, and many that a store with a known order makes.
+//! Tests the history checker with hand-written histories, both valid and invalid, and with generated ones.
 
 use tokio::time::Instant;
 
-use super::{Answer, Call, Event, History, check};
+use super::{Call, CallResponse, Event, History, check};
 use crate::harness::rng::Rng;
 
-use Answer::{Absent, Done, Exists, ExistsOrCached, Gone, Unknown};
 use Call::{Create, Delete, Import, LastRead, Read};
+use CallResponse::{Absent, Done, Exists, ExistsOrCached, Gone, Unknown};
 
-fn at(start: u128, end: u128, node: usize, call: Call, answer: Answer) -> Event {
+fn at(start: u128, end: u128, node: usize, call: Call, answer: CallResponse) -> Event {
     Event {
         node,
         call,
@@ -18,29 +18,29 @@ fn at(start: u128, end: u128, node: usize, call: Call, answer: Answer) -> Event 
     }
 }
 
-fn sum(text: &str) -> Answer {
-    Answer::Sum(text.to_owned())
+fn sum(text: &str) -> CallResponse {
+    CallResponse::Sum(text.to_owned())
 }
 
 #[track_caller]
-fn good(events: &[Event]) {
+fn assert_valid(events: &[Event]) {
     assert_eq!(check(events), Ok(()));
 }
 
 #[track_caller]
-fn bad(invariant: &str, events: &[Event]) {
+fn assert_violates(invariant: &str, events: &[Event]) {
     let problem = check(events).expect_err("a violation");
     assert!(problem.starts_with(invariant), "{problem}");
 }
 
 #[test]
-fn one_name_is_one_key() {
-    good(&[
+fn a_name_has_only_one_key() {
+    assert_valid(&[
         at(0, 1, 0, Create, Done),
         at(2, 3, 1, Read, sum("a")),
         at(4, 5, 2, Read, sum("a")),
     ]);
-    bad(
+    assert_violates(
         "I1",
         &[
             at(0, 1, 0, Create, Done),
@@ -48,8 +48,8 @@ fn one_name_is_one_key() {
             at(4, 5, 2, Read, sum("b")),
         ],
     );
-    // Also over a delete that cannot have come between.
-    bad(
+    // A delete that starts after both reads doesn't explain the two keys.
+    assert_violates(
         "I4",
         &[
             at(0, 1, 0, Create, Done),
@@ -58,15 +58,15 @@ fn one_name_is_one_key() {
             at(6, 7, 2, Delete, Done),
         ],
     );
-    good(&[
+    assert_valid(&[
         at(0, 1, 0, Create, Done),
         at(2, 3, 1, Read, sum("a")),
         at(4, 5, 2, Delete, Done),
         at(6, 7, 2, Import, Done),
         at(8, 9, 2, Read, sum("b")),
     ]);
-    // The first key does not come back.
-    bad(
+    // A deleted key must not reappear.
+    assert_violates(
         "I4",
         &[
             at(0, 1, 0, Create, Done),
@@ -80,19 +80,19 @@ fn one_name_is_one_key() {
 }
 
 #[test]
-fn what_was_acknowledged_stays() {
-    bad(
+fn acknowledged_changes_persist() {
+    assert_violates(
         "I2",
         &[at(0, 1, 0, Create, Done), at(2, 3, 1, LastRead, Absent)],
     );
-    bad(
+    assert_violates(
         "I3",
         &[at(0, 1, 0, Create, Done), at(2, 3, 1, Read, Absent)],
     );
-    // At the same time as the create it may be either.
-    good(&[at(0, 3, 0, Create, Done), at(2, 4, 1, Read, Absent)]);
-    // Whoever has seen it once has seen it for all.
-    bad(
+    // A read that overlaps the create may or may not see the key.
+    assert_valid(&[at(0, 3, 0, Create, Done), at(2, 4, 1, Read, Absent)]);
+    // Once one node has shown the key, no node may report it as absent.
+    assert_violates(
         "I3",
         &[
             at(0, 9, 0, Create, Unknown),
@@ -100,7 +100,7 @@ fn what_was_acknowledged_stays() {
             at(4, 5, 2, Read, Absent),
         ],
     );
-    bad(
+    assert_violates(
         "I4",
         &[
             at(0, 1, 0, Create, Done),
@@ -111,25 +111,25 @@ fn what_was_acknowledged_stays() {
 }
 
 #[test]
-fn a_create_happens_once_however_often_it_is_tried() {
-    good(&[
+fn a_retried_create_takes_effect_once() {
+    assert_valid(&[
         at(0, 9, 0, Create, Unknown),
         at(10, 11, 1, Create, Exists),
         at(12, 13, 2, Read, sum("a")),
     ]);
-    good(&[
+    assert_valid(&[
         at(0, 9, 0, Create, Unknown),
         at(10, 11, 1, Create, Done),
         at(12, 13, 2, Read, sum("a")),
     ]);
-    // Nobody can have created it.
-    bad("I4", &[at(10, 11, 1, Create, Exists)]);
-    bad(
+    // No operation can have created the key.
+    assert_violates("I4", &[at(10, 11, 1, Create, Exists)]);
+    assert_violates(
         "I4",
         &[at(0, 1, 0, Create, Done), at(2, 3, 1, Create, Done)],
     );
-    // The first one, late, must not make another key.
-    bad(
+    // If the first create takes effect late, it must not replace the key.
+    assert_violates(
         "I1",
         &[
             at(0, 9, 0, Create, Unknown),
@@ -141,7 +141,7 @@ fn a_create_happens_once_however_often_it_is_tried() {
 }
 
 #[test]
-fn what_nobody_knows_may_happen_late_or_never() {
+fn an_ambiguous_operation_may_take_effect_late_or_never() {
     let late = [
         at(0, 1, 0, Create, Done),
         at(2, 3, 0, Delete, Unknown),
@@ -149,12 +149,12 @@ fn what_nobody_knows_may_happen_late_or_never() {
         at(6, 7, 1, Read, Absent),
         at(8, 9, 2, Create, Done),
     ];
-    good(&late);
-    good(&late[..3]);
-    // But once.
-    bad("I4", &[&late[..], &[at(10, 11, 2, Read, Absent)]].concat());
-    // And not before it was asked for.
-    bad(
+    assert_valid(&late);
+    assert_valid(&late[..3]);
+    // The delete takes effect at most once.
+    assert_violates("I4", &[&late[..], &[at(10, 11, 2, Read, Absent)]].concat());
+    // The delete can't take effect before it was requested.
+    assert_violates(
         "I4",
         &[
             at(0, 1, 0, Create, Done),
@@ -165,44 +165,44 @@ fn what_nobody_knows_may_happen_late_or_never() {
 }
 
 #[test]
-fn a_node_may_be_late_but_never_goes_back() {
+fn reads_on_a_node_may_be_stale_but_are_monotonic() {
     let deleted = [
         at(0, 1, 0, Create, Done),
         at(2, 3, 0, Read, sum("a")),
         at(4, 5, 0, Delete, Done),
     ];
-    // Another node has not heard of it yet.
-    good(&[&deleted[..], &[at(6, 7, 1, Read, sum("a"))]].concat());
-    // The one that was asked has.
-    bad(
+    // Another node may not know of the deletion yet.
+    assert_valid(&[&deleted[..], &[at(6, 7, 1, Read, sum("a"))]].concat());
+    // The node that handled the delete knows of it.
+    assert_violates(
         "I4",
         &[&deleted[..], &[at(6, 7, 0, Read, sum("a"))]].concat(),
     );
-    // Absence is proven: afterwards it knows, too.
+    // A node that has reported the key as absent knows of the deletion.
     let known = [at(6, 7, 1, Read, Absent), at(8, 9, 1, Read, sum("a"))];
-    bad("I4", &[&deleted[..], &known].concat());
-    // Who says that a key exists, or makes one, has heard of all before.
+    assert_violates("I4", &[&deleted[..], &known].concat());
+    // A node that has responded to a create knows of all earlier changes.
     let created = [at(6, 7, 1, Create, Done), at(8, 9, 1, Read, sum("a"))];
-    bad("I4", &[&deleted[..], &created].concat());
-    // Absence is never told from memory.
+    assert_violates("I4", &[&deleted[..], &created].concat());
+    // A node must never report a key as absent based on stale state.
     let again = [at(6, 7, 0, Create, Done), at(8, 9, 1, Read, Absent)];
-    bad("I4", &[&deleted[..], &again].concat());
+    assert_violates("I4", &[&deleted[..], &again].concat());
 }
 
-/// A node that was given an older disk is late again; absence it still has to prove.
+/// A node with an older disk may serve stale keys again, but must still not report stale absence.
 #[test]
-fn a_node_with_another_disk_has_forgotten_what_it_told() {
+fn a_node_with_a_replaced_disk_may_serve_stale_reads_again() {
     let history = History::new();
     let ask = |call, answer| {
-        history.note("k", 1, call, Instant::now(), answer);
-        // Each comes after the one before.
+        history.record_response("k", 1, call, Instant::now(), answer);
+        // Wait for the clock to advance, so that the operations don't overlap.
         let told = history.began.elapsed();
         while history.began.elapsed() == told {}
     };
     ask(Create, Done);
     ask(Read, sum("a"));
     ask(Delete, Done);
-    history.forget(1);
+    history.record_disk_replacement(1);
     ask(Read, sum("a"));
     assert_eq!(history.violations(), Vec::<String>::new());
     ask(Read, Absent);
@@ -211,36 +211,37 @@ fn a_node_with_another_disk_has_forgotten_what_it_told() {
 }
 
 #[test]
-fn what_may_be_there_from_before_is_there_or_not() {
+fn a_key_from_before_the_history_may_exist_or_not() {
     for first in [sum("a"), Absent] {
         let history = History::new();
-        history.may_have("k");
-        history.note("k", 0, Read, Instant::now(), first.clone());
-        assert_eq!(history.first_sum("k").is_some(), first != Absent);
-        history.note("k", 0, Read, Instant::now(), sum("a"));
+        history.record_possible_key("k");
+        history.record_response("k", 0, Read, Instant::now(), first.clone());
+        assert_eq!(history.first_hmac("k").is_some(), first != Absent);
+        history.record_response("k", 0, Read, Instant::now(), sum("a"));
         assert_eq!(history.violations(), Vec::<String>::new());
-        history.note("k", 0, LastRead, Instant::now(), sum("b"));
+        history.record_response("k", 0, LastRead, Instant::now(), sum("b"));
         assert_eq!(history.violations().len(), 1);
     }
 }
 
-/// After the loss of a majority, a name had one value on the disk that was left and a later one on a disk that was found.
+/// After the cluster has lost a majority, a key name can have one value on the surviving disk and a newer value on a
+/// disk that is found later.
 #[test]
-fn each_disk_from_before_may_have_another_value() {
+fn each_earlier_disk_may_hold_a_different_key() {
     for disks in [1, 2] {
         let history = History::new();
-        (0..disks).for_each(|_| history.may_have("k"));
-        history.note("k", 0, Read, Instant::now(), sum("a"));
-        history.note("k", 0, Delete, Instant::now(), Done);
-        history.note("k", 0, Read, Instant::now(), sum("b"));
+        (0..disks).for_each(|_| history.record_possible_key("k"));
+        history.record_response("k", 0, Read, Instant::now(), sum("a"));
+        history.record_response("k", 0, Delete, Instant::now(), Done);
+        history.record_response("k", 0, Read, Instant::now(), sum("b"));
         let violations = usize::from(disks == 1);
         assert_eq!(history.violations().len(), violations, "{disks} disks");
     }
 }
 
-/// Recorded. Node 1 is about to tell of a deletion that others have built on already.
+/// A recorded history. Node 1 has not yet responded to a delete, but another node has already recreated the key.
 #[test]
-fn a_node_may_be_late_until_it_has_told() {
+fn a_node_may_serve_stale_reads_until_it_reports_the_change() {
     let recorded = [
         at(14704, 14930, 1, Import, Done),
         at(14915, 15110, 1, Delete, Done),
@@ -248,19 +249,19 @@ fn a_node_may_be_late_until_it_has_told() {
         at(15052, 15061, 1, Read, sum("a")),
         at(15212, 15213, 1, Read, sum("b")),
     ];
-    good(&recorded);
+    assert_valid(&recorded);
     let late = at(15214, 15215, 1, Read, sum("a"));
-    bad("I4", &[&recorded[..], &[late]].concat());
+    assert_violates("I4", &[&recorded[..], &[late]].concat());
     let mut told = recorded.to_vec();
     told[1].end = 15051;
-    bad("I4", &told);
+    assert_violates("I4", &told);
 }
 
 #[test]
-fn a_delete_deletes_something() {
-    bad("I4", &[at(0, 1, 0, Delete, Done)]);
-    good(&[at(0, 1, 0, Delete, Absent)]);
-    bad(
+fn a_successful_delete_requires_an_existing_key() {
+    assert_violates("I4", &[at(0, 1, 0, Delete, Done)]);
+    assert_valid(&[at(0, 1, 0, Delete, Absent)]);
+    assert_violates(
         "I4",
         &[
             at(0, 1, 0, Create, Done),
@@ -271,15 +272,15 @@ fn a_delete_deletes_something() {
 }
 
 #[test]
-fn a_store_need_not_tell_whether_there_was_something_to_delete() {
+fn a_keystore_need_not_report_whether_a_deleted_key_existed() {
     let deleted = [
         at(0, 1, 0, Delete, Gone),
         at(2, 3, 0, Create, Done),
         at(4, 5, 0, Delete, Gone),
         at(6, 7, 1, LastRead, Absent),
     ];
-    good(&deleted);
-    bad(
+    assert_valid(&deleted);
+    assert_violates(
         "I4",
         &[&deleted[..], &[at(8, 9, 1, LastRead, sum("a"))]].concat(),
     );
@@ -293,29 +294,29 @@ fn a_server_may_reject_a_create_because_it_has_a_deleted_key_in_its_cache() {
         at(4, 5, 1, Delete, Gone),
     ];
     let then = |more: &[Event]| [&deleted[..], more].concat();
-    good(&then(&[
+    assert_valid(&then(&[
         at(6, 7, 0, Create, ExistsOrCached),
         at(8, 9, 0, Create, Done),
     ]));
-    bad("I4", &then(&[at(6, 7, 0, Create, Exists)]));
+    assert_violates("I4", &then(&[at(6, 7, 0, Create, Exists)]));
     // A server that knows of the deletion has dropped the key.
-    bad("I4", &then(&[at(6, 7, 1, Create, ExistsOrCached)]));
-    bad(
+    assert_violates("I4", &then(&[at(6, 7, 1, Create, ExistsOrCached)]));
+    assert_violates(
         "I4",
         &then(&[
             at(6, 7, 0, Read, Absent),
             at(8, 9, 0, Create, ExistsOrCached),
         ]),
     );
-    bad("I4", &[at(0, 1, 0, Create, ExistsOrCached)]);
+    assert_violates("I4", &[at(0, 1, 0, Create, ExistsOrCached)]);
 }
 
-/// Recorded from servers into which a fault was planted, and cut to what matters; times are
-/// milliseconds. See `src/docs/testing.md`.
+/// Histories recorded from servers with a deliberate bug, reduced to the relevant events. Times are in milliseconds.
+/// See `src/docs/testing.md`.
 #[test]
-fn planted_faults_are_seen() {
-    // A leader answered before a quorum had the entry, and lost its place.
-    bad(
+fn histories_of_deliberate_bugs_are_rejected() {
+    // The leader responded before a quorum had the entry, and then lost leadership.
+    assert_violates(
         "I3",
         &[
             at(82, 234, 0, Create, Done),
@@ -324,7 +325,7 @@ fn planted_faults_are_seen() {
             at(5126, 5133, 2, Read, Absent),
         ],
     );
-    bad(
+    assert_violates(
         "I4",
         &[
             at(40, 50, 0, Read, Absent),
@@ -334,8 +335,8 @@ fn planted_faults_are_seen() {
             at(5015, 5017, 2, Read, sum("a")),
         ],
     );
-    // A miss was 404 without the read barrier, on a node that the others did not reach.
-    bad(
+    // An unreachable node returned 404 for a missing key without first catching up with the leader (read barrier).
+    assert_violates(
         "I3",
         &[
             at(1573, 1592, 1, Create, Done),
@@ -344,8 +345,8 @@ fn planted_faults_are_seen() {
             at(5929, 5930, 0, Read, sum("a")),
         ],
     );
-    // A deletion of what was not there was said to have deleted it, because it was the second attempt.
-    bad(
+    // A delete of a missing key was reported as successful because it was a retry.
+    assert_violates(
         "I4",
         &[
             at(89, 2009, 2, Create, Done),
@@ -356,9 +357,9 @@ fn planted_faults_are_seen() {
     );
 }
 
-/// What a store with one order answers to operations that take up to `spread` before and after the
-/// moment at which they take effect; `heard` of 100 are answered.
-fn some_history(rng: &mut Rng, spread: usize, heard: usize) -> Vec<Event> {
+/// Generates the history of a linearizable keystore. Each operation starts and ends within `spread` of the instant at
+/// which it takes effect, and `heard` percent get a response.
+fn random_valid_history(rng: &mut Rng, spread: usize, heard: usize) -> Vec<Event> {
     let mut events = Vec::new();
     let mut key: Option<usize> = None;
     for number in 1..=60 {
@@ -385,25 +386,25 @@ fn some_history(rng: &mut Rng, spread: usize, heard: usize) -> Vec<Event> {
 }
 
 #[test]
-fn whatever_a_correct_store_answers_is_good() {
+fn histories_of_a_correct_keystore_are_accepted() {
     let mut rng = Rng::new(7);
     for _ in 0..300 {
-        good(&some_history(&mut rng, 400, 85));
+        assert_valid(&random_valid_history(&mut rng, 400, 85));
     }
 }
 
 #[test]
-fn a_single_lie_is_found() {
+fn a_single_wrong_response_is_detected() {
     let mut rng = Rng::new(8);
     let mut lies = 0;
     for _ in 0..300 {
-        let mut events = some_history(&mut rng, 40, 100);
+        let mut events = random_valid_history(&mut rng, 40, 100);
         let index = rng.below(events.len());
         let lie = match (events[index].call, &events[index].answer) {
             (Create | Import, Done) => Exists,
             (Create | Import, _) | (Delete, Absent) => Done,
-            (Delete, _) | (Read, Answer::Sum(_)) => Absent,
-            // It may be shown from memory.
+            (Delete, _) | (Read, CallResponse::Sum(_)) => Absent,
+            // A read may be stale, so a wrong response is not always detectable.
             _ => continue,
         };
         events[index].answer = lie;

@@ -1,4 +1,4 @@
-//! HTTP/1.1: what is sent as it is said, and what comes back.
+//! An HTTP/1.1 client connection that sends requests verbatim and parses the responses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,8 +9,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::client::TlsStream;
 
-use super::{End, Request, Response};
-use crate::harness::certs::PATIENCE;
+use super::{ConnectionEnd, Request, Response};
+use crate::harness::certs::RESPONSE_TIMEOUT;
 
 /// An HTTP/1.1 connection.
 pub(crate) struct Connection {
@@ -28,45 +28,53 @@ impl Connection {
         }
     }
 
-    /// Whether the server named certificate authorities it wants.
+    /// Returns whether the server listed acceptable certificate authorities in the handshake.
     pub(crate) fn ca_names_seen(&self) -> bool {
         self.hints_seen.load(Ordering::Relaxed)
     }
 
-    /// Sends a request and reads its answer.
-    pub(crate) async fn exchange(&mut self, request: &Request) -> Result<Response, End> {
-        let deadline = Instant::now() + PATIENCE;
+    /// Sends a request and reads its response.
+    pub(crate) async fn exchange(&mut self, request: &Request) -> Result<Response, ConnectionEnd> {
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         let head_only = request.method == "HEAD";
         if request.expect_continue {
             self.send(&request.head()).await;
-            let patience = Instant::now() + Duration::from_secs(1);
-            match self.read_head(patience).await {
+            let wait_limit = Instant::now() + Duration::from_secs(1);
+            match self.read_head(wait_limit).await {
                 Ok(head) if head.status == 100 => {}
                 Ok(head) => return self.read_body(head, head_only, deadline).await,
-                Err(End::Open) => {}
+                Err(ConnectionEnd::Open) => {}
                 Err(end) => return Err(end),
             }
             return self
-                .send_and_read(request.framed_body(), head_only, deadline)
+                .send_and_read(&request.framed_body(), head_only, deadline)
                 .await;
         }
-        let mut bytes = request.head();
-        bytes.extend_from_slice(&request.framed_body());
-        self.send_and_read(bytes, head_only, deadline).await
+        self.send_and_read(&request.encode(), head_only, deadline)
+            .await
     }
 
-    /// Sends and reads at the same time: an answer may come before the body was taken.
+    /// Sends the result of [`Request::encode`] and reads the response. Several connections can share a large request.
+    pub(crate) async fn exchange_encoded(
+        &mut self,
+        request: &[u8],
+    ) -> Result<Response, ConnectionEnd> {
+        self.send_and_read(request, false, Instant::now() + RESPONSE_TIMEOUT)
+            .await
+    }
+
+    /// Sends and reads concurrently, because the server may respond before it has read the body.
     async fn send_and_read(
         &mut self,
-        bytes: Vec<u8>,
+        bytes: &[u8],
         head_only: bool,
         deadline: Instant,
-    ) -> Result<Response, End> {
+    ) -> Result<Response, ConnectionEnd> {
         let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
         let mut unread = std::mem::take(&mut self.unread);
         let writing = async {
-            // A peer that refuses the body may close early; what it said is read all the same.
-            let _ = writer.write_all(&bytes).await;
+            // Ignore write errors: a server that rejects the body may close early, and its response must still be read.
+            let _ = writer.write_all(bytes).await;
             let _ = writer.flush().await;
             std::future::pending::<()>().await;
         };
@@ -82,17 +90,17 @@ impl Connection {
         answer
     }
 
-    /// Sends bytes as they are; a closed connection shows when reading.
+    /// Sends raw bytes. Errors are ignored, because the next read detects a closed connection.
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
-        let _ = timeout(PATIENCE, async {
+        let _ = timeout(RESPONSE_TIMEOUT, async {
             let _ = self.stream.write_all(bytes).await;
             let _ = self.stream.flush().await;
         })
         .await;
     }
 
-    /// Reads the next head (which may be an interim answer).
-    pub(crate) async fn read_head(&mut self, deadline: Instant) -> Result<Response, End> {
+    /// Reads the next response head, which may be that of an interim (1xx) response.
+    pub(crate) async fn read_head(&mut self, deadline: Instant) -> Result<Response, ConnectionEnd> {
         read_head(&mut self.stream, &mut self.unread, deadline).await
     }
 
@@ -102,7 +110,7 @@ impl Connection {
         head: Response,
         head_only: bool,
         deadline: Instant,
-    ) -> Result<Response, End> {
+    ) -> Result<Response, ConnectionEnd> {
         read_body(
             &mut self.stream,
             &mut self.unread,
@@ -113,8 +121,8 @@ impl Connection {
         .await
     }
 
-    /// Reads whole answers until the connection ends or the deadline passes.
-    pub(crate) async fn read_all(&mut self, deadline: Instant) -> (Vec<Response>, End) {
+    /// Reads complete responses until the connection ends or the deadline passes.
+    pub(crate) async fn read_all(&mut self, deadline: Instant) -> (Vec<Response>, ConnectionEnd) {
         let mut responses = Vec::new();
         loop {
             let head = match self.read_head(deadline).await {
@@ -128,12 +136,12 @@ impl Connection {
         }
     }
 
-    /// The next line of a chunked body that has no end.
+    /// Reads the next line of an endless chunked body.
     pub(crate) async fn next_line(
         &mut self,
-        lines: &mut Lines,
+        lines: &mut ChunkedLineBuffer,
         deadline: Instant,
-    ) -> Result<String, End> {
+    ) -> Result<String, ConnectionEnd> {
         loop {
             lines.take_chunks(&mut self.unread)?;
             if let Some(line) = lines.pop() {
@@ -146,15 +154,15 @@ impl Connection {
 
 /// The decoded part of a chunked body that is read line by line.
 #[derive(Default)]
-pub(crate) struct Lines {
+pub(crate) struct ChunkedLineBuffer {
     text: Vec<u8>,
 }
 
-impl Lines {
-    fn take_chunks(&mut self, unread: &mut Vec<u8>) -> Result<(), End> {
+impl ChunkedLineBuffer {
+    fn take_chunks(&mut self, unread: &mut Vec<u8>) -> Result<(), ConnectionEnd> {
         while let Some((chunk, used)) = first_chunk(unread)? {
             if chunk.is_empty() {
-                return Err(End::Closed);
+                return Err(ConnectionEnd::Closed);
             }
             self.text.extend_from_slice(&chunk);
             unread.drain(..used);
@@ -169,14 +177,14 @@ impl Lines {
     }
 }
 
-/// The first complete chunk of `bytes` and how many bytes it took.
-fn first_chunk(bytes: &[u8]) -> Result<Option<(Vec<u8>, usize)>, End> {
+/// Returns the first chunk in `bytes` and its encoded length, or `None` if the chunk is incomplete.
+fn first_chunk(bytes: &[u8]) -> Result<Option<(Vec<u8>, usize)>, ConnectionEnd> {
     let Some(line) = bytes.windows(2).position(|pair| pair == b"\r\n") else {
         return Ok(None);
     };
     let text = String::from_utf8_lossy(&bytes[..line]).into_owned();
     let size = usize::from_str_radix(text.split(';').next().unwrap_or("").trim(), 16)
-        .map_err(|_| End::Malformed(format!("chunk size {text:?}")))?;
+        .map_err(|_| ConnectionEnd::Malformed(format!("chunk size {text:?}")))?;
     let end = line + 2 + size + 2;
     if bytes.len() < end {
         return Ok(None);
@@ -188,12 +196,12 @@ async fn read_more<R: AsyncRead + Unpin>(
     reader: &mut R,
     unread: &mut Vec<u8>,
     deadline: Instant,
-) -> Result<(), End> {
+) -> Result<(), ConnectionEnd> {
     match timeout_at(deadline, reader.read_buf(unread)).await {
-        Err(_) => Err(End::Open),
-        Ok(Ok(0)) => Err(End::Closed),
+        Err(_) => Err(ConnectionEnd::Open),
+        Ok(Ok(0)) => Err(ConnectionEnd::Closed),
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(End::from(error)),
+        Ok(Err(error)) => Err(ConnectionEnd::from(error)),
     }
 }
 
@@ -201,7 +209,7 @@ async fn final_head<R: AsyncRead + Unpin>(
     reader: &mut R,
     unread: &mut Vec<u8>,
     deadline: Instant,
-) -> Result<Response, End> {
+) -> Result<Response, ConnectionEnd> {
     loop {
         let head = read_head(reader, unread, deadline).await?;
         if head.status >= 200 {
@@ -214,7 +222,7 @@ async fn read_head<R: AsyncRead + Unpin>(
     reader: &mut R,
     unread: &mut Vec<u8>,
     deadline: Instant,
-) -> Result<Response, End> {
+) -> Result<Response, ConnectionEnd> {
     let end = loop {
         if let Some(end) = unread.windows(4).position(|four| four == b"\r\n\r\n") {
             break end;
@@ -225,7 +233,7 @@ async fn read_head<R: AsyncRead + Unpin>(
     unread.drain(..end + 4);
     let mut lines = text.split("\r\n");
     let status_line = lines.next().unwrap_or("");
-    let malformed = || End::Malformed(status_line.to_owned());
+    let malformed = || ConnectionEnd::Malformed(status_line.to_owned());
     if !status_line.starts_with("HTTP/1.") {
         return Err(malformed());
     }
@@ -250,7 +258,7 @@ async fn read_body<R: AsyncRead + Unpin>(
     mut head: Response,
     head_only: bool,
     deadline: Instant,
-) -> Result<Response, End> {
+) -> Result<Response, ConnectionEnd> {
     if head_only || matches!(head.status, 100..=199 | 204 | 304) {
         return Ok(head);
     }
@@ -274,7 +282,7 @@ async fn read_body<R: AsyncRead + Unpin>(
     let length = match head.header("content-length") {
         Some(text) => Some(
             text.parse::<usize>()
-                .map_err(|_| End::Malformed(text.to_owned()))?,
+                .map_err(|_| ConnectionEnd::Malformed(text.to_owned()))?,
         ),
         None => None,
     };
@@ -287,7 +295,7 @@ async fn read_body<R: AsyncRead + Unpin>(
         }
         match read_more(reader, unread, deadline).await {
             Ok(()) => {}
-            Err(End::Closed) if length.is_none() => {
+            Err(ConnectionEnd::Closed) if length.is_none() => {
                 head.body = std::mem::take(unread);
                 return Ok(head);
             }

@@ -19,24 +19,24 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::certs::{Credentials, PATIENCE};
-pub(crate) use connection::{Connection, Lines};
-use tls::{AcceptAny, Present};
+use super::certs::{Credentials, RESPONSE_TIMEOUT};
+pub(crate) use connection::{ChunkedLineBuffer, Connection};
+use tls::{AcceptAnyServer, FixedClientCertificate};
 
-/// How a connection ended without the answer that was wanted.
+/// Why a connection didn't deliver the expected response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum ConnectionEnd {
     /// The peer closed or reset the connection.
     Closed,
     /// The peer sent a fatal TLS alert.
     Alert(AlertDescription),
-    /// The connection was still open when the time was over.
+    /// The connection was still open at the deadline.
     Open,
-    /// The peer broke the protocol.
+    /// The peer violated the protocol.
     Malformed(String),
 }
 
-impl fmt::Display for End {
+impl fmt::Display for ConnectionEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed => f.write_str("closed"),
@@ -63,7 +63,7 @@ fn alert_name(alert: AlertDescription) -> String {
     }
 }
 
-impl From<io::Error> for End {
+impl From<io::Error> for ConnectionEnd {
     fn from(error: io::Error) -> Self {
         let tls = error
             .get_ref()
@@ -76,19 +76,19 @@ impl From<io::Error> for End {
     }
 }
 
-/// Where and how to connect.
+/// Port, credentials and TLS settings for connecting to a server.
 #[derive(Clone)]
-pub(crate) struct Dial {
+pub(crate) struct ClientSettings {
     pub(crate) port: u16,
     pub(crate) credentials: Option<Arc<Credentials>>,
     pub(crate) alpn: Vec<&'static str>,
     pub(crate) versions: Vec<&'static SupportedProtocolVersion>,
-    /// Only these cipher suites, if any are named.
+    /// Cipher suites to offer. Empty means the defaults.
     pub(crate) suites: Vec<SupportedCipherSuite>,
 }
 
-impl Dial {
-    /// HTTP/1.1 as nobody.
+impl ClientSettings {
+    /// Returns settings for HTTP/1.1 without a client certificate.
     pub(crate) fn anonymous(port: u16) -> Self {
         Self {
             port,
@@ -99,7 +99,7 @@ impl Dial {
         }
     }
 
-    /// HTTP/1.1 with these credentials.
+    /// Returns settings for HTTP/1.1 with `credentials`.
     pub(crate) fn with(port: u16, credentials: Arc<Credentials>) -> Self {
         Self {
             credentials: Some(credentials),
@@ -107,18 +107,18 @@ impl Dial {
         }
     }
 
-    /// HTTP/1.1 as a recorded identity.
+    /// Returns settings for HTTP/1.1 as the test identity `name`.
     pub(crate) fn named(port: u16, name: &str) -> Self {
         Self::with(port, Credentials::named(name))
     }
 
-    /// The same, offering `alpn` only.
+    /// Offers only the ALPN protocols `alpn`.
     pub(crate) fn alpn(mut self, alpn: &[&'static str]) -> Self {
         self.alpn = alpn.to_vec();
         self
     }
 
-    /// The same, with TLS 1.2 at most.
+    /// Offers only TLS 1.2.
     pub(crate) fn tls12(mut self) -> Self {
         self.versions = vec![&rustls::version::TLS12];
         self
@@ -141,8 +141,8 @@ impl Dial {
             .with_protocol_versions(&self.versions)
             .expect("TLS versions")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AcceptAny(provider)))
-            .with_client_cert_resolver(Arc::new(Present {
+            .with_custom_certificate_verifier(Arc::new(AcceptAnyServer(provider)))
+            .with_client_cert_resolver(Arc::new(FixedClientCertificate {
                 key: presented,
                 hints_seen: Arc::clone(hints_seen),
             }));
@@ -155,8 +155,8 @@ impl Dial {
         config
     }
 
-    /// Connects and shakes hands.
-    pub(crate) async fn connect(&self) -> Result<Connection, End> {
+    /// Connects and performs the TLS handshake.
+    pub(crate) async fn connect(&self) -> Result<Connection, ConnectionEnd> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
         let hints_seen = Arc::new(AtomicBool::new(false));
         let connector = TlsConnector::from(Arc::new(self.config(&hints_seen)));
@@ -166,41 +166,44 @@ impl Dial {
             let name = ServerName::try_from("127.0.0.1").expect("name");
             connector.connect(name, tcp).await
         };
-        match timeout(PATIENCE, shake).await {
+        match timeout(RESPONSE_TIMEOUT, shake).await {
             Ok(stream) => Ok(Connection::new(stream?, hints_seen)),
-            Err(_) => Err(End::Open),
+            Err(_) => Err(ConnectionEnd::Open),
         }
     }
 
-    /// One HTTP/1.1 request on a connection of its own.
-    pub(crate) async fn request(&self, request: &Request) -> Result<Response, End> {
+    /// Sends one HTTP/1.1 request on a new connection.
+    pub(crate) async fn request(&self, request: &Request) -> Result<Response, ConnectionEnd> {
         self.connect().await?.exchange(request).await
     }
 
-    /// `GET path` on a connection of its own.
-    pub(crate) async fn get(&self, path: &str) -> Result<Response, End> {
+    /// Sends `GET path` on a new connection.
+    pub(crate) async fn get(&self, path: &str) -> Result<Response, ConnectionEnd> {
         self.request(&Request::new("GET", path)).await
     }
 
-    /// One HTTP/2 request on a connection of its own.
-    pub(crate) async fn h2_request(&self, request: &Request) -> Result<Response, End> {
+    /// Sends one HTTP/2 request on a new connection.
+    pub(crate) async fn h2_request(&self, request: &Request) -> Result<Response, ConnectionEnd> {
         let connection = self.clone().alpn(&["h2"]).connect().await?;
-        timeout(PATIENCE, http2::exchange(connection.stream, request))
-            .await
-            .unwrap_or(Err(End::Open))
+        timeout(
+            RESPONSE_TIMEOUT,
+            http2::exchange(connection.stream, request),
+        )
+        .await
+        .unwrap_or(Err(ConnectionEnd::Open))
     }
 }
 
-/// One request.
+/// An HTTP request.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub(crate) method: String,
     pub(crate) path: String,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Option<Vec<u8>>,
-    /// Send the body in chunks, without a length.
+    /// Whether to send the body chunked, without `Content-Length`.
     pub(crate) chunked: bool,
-    /// Ask before the body is sent.
+    /// Whether to send `Expect: 100-continue` and wait before sending the body.
     pub(crate) expect_continue: bool,
 }
 
@@ -246,6 +249,11 @@ impl Request {
         head.into_bytes()
     }
 
+    /// Returns the head and the body as they are sent.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        [self.head(), self.framed_body()].concat()
+    }
+
     fn framed_body(&self) -> Vec<u8> {
         match &self.body {
             None => Vec::new(),
@@ -264,7 +272,7 @@ impl Request {
     }
 }
 
-/// One answer; header names are lower case.
+/// An HTTP response. Header names are lower case.
 #[derive(Clone, Debug)]
 pub(crate) struct Response {
     pub(crate) status: u16,
@@ -284,7 +292,7 @@ impl Response {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The body as JSON, `null` if it is none.
+    /// Parses the body as JSON. Returns `null` if it is not valid JSON.
     pub(crate) fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! The client's side of a handshake that trusts everybody.
+//! TLS client hooks that accept any server and present a fixed certificate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,11 +10,11 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, SignatureScheme};
 
-/// Accepts every server certificate; the signatures of the handshake are checked all the same.
+/// Accepts every server certificate, but still verifies the handshake signatures.
 #[derive(Debug)]
-pub(super) struct AcceptAny(pub(super) Arc<CryptoProvider>);
+pub(super) struct AcceptAnyServer(pub(super) Arc<CryptoProvider>);
 
-impl ServerCertVerifier for AcceptAny {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -51,14 +51,14 @@ impl ServerCertVerifier for AcceptAny {
     }
 }
 
-/// Presents the same certificates whatever the server asks for.
+/// Presents the same certificate chain regardless of what the server requests.
 #[derive(Debug)]
-pub(super) struct Present {
+pub(super) struct FixedClientCertificate {
     pub(super) key: Option<Arc<CertifiedKey>>,
     pub(super) hints_seen: Arc<AtomicBool>,
 }
 
-impl ResolvesClientCert for Present {
+impl ResolvesClientCert for FixedClientCertificate {
     fn resolve(
         &self,
         root_hint_subjects: &[&[u8]],

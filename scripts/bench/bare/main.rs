@@ -1,5 +1,5 @@
-//! What the server is measured against: actix-web with mutual TLS and a handler that reads the body
-//! and answers with constant bytes. It does nothing else, and must stay that way.
+//! Baseline for the benchmarks: actix-web with mutual TLS, and a handler that reads the body and returns constant
+//! bytes. It must not do anything else.
 
 #![allow(
     clippy::print_stderr,
@@ -28,7 +28,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, ServerConfig};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme, version};
 
-/// How long an idle connection is kept; as long as the measured server does.
+/// Idle timeout for connections, the same as in the measured server.
 const KEEP_ALIVE: Duration = Duration::from_secs(120);
 
 #[derive(Parser)]
@@ -47,8 +47,8 @@ struct Args {
     bodies: Vec<(String, usize)>,
 }
 
-/// The answers, by operation.
-type Bodies = HashMap<String, Bytes>;
+/// Response bodies by operation.
+type ResponseBodies = HashMap<String, Bytes>;
 
 fn main() -> ExitCode {
     match run(&Args::parse()) {
@@ -63,7 +63,7 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<(), Box<dyn Error>> {
     let tls = tls_config(args)?;
     let bodies = args.bodies.iter();
-    let bodies: Bodies = bodies
+    let bodies: ResponseBodies = bodies
         .map(|(operation, size)| (operation.clone(), Bytes::from(vec![b'A'; *size])))
         .collect();
     let bodies = web::Data::new(bodies);
@@ -73,7 +73,7 @@ fn run(args: &Args) -> Result<(), Box<dyn Error>> {
         HttpServer::new(move || {
             App::new()
                 .app_data(bodies.clone())
-                .route("/v1/key/{operation}/{name}", web::post().to(answer))
+                .route("/v1/key/{operation}/{name}", web::post().to(handle_request))
         })
         .workers(workers)
         .tcp_nodelay(true)
@@ -85,12 +85,12 @@ fn run(args: &Args) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn answer(
+async fn handle_request(
     path: web::Path<(String, String)>,
     request: Bytes,
-    bodies: web::Data<Bodies>,
+    bodies: web::Data<ResponseBodies>,
 ) -> HttpResponse {
-    // Read as a whole; what it says does not matter.
+    // The body is read completely, but its content is ignored.
     std::hint::black_box(&request);
     match bodies.get(&path.0) {
         Some(body) => HttpResponse::Ok()
@@ -108,7 +108,8 @@ fn parse_body(text: &str) -> Result<(String, usize), String> {
     Ok((operation.to_owned(), size))
 }
 
-/// The same handshakes as the measured server's: required certificates of any issuer, no resumption.
+/// Builds a TLS configuration with the same handshake as the measured server: client certificates from any issuer are
+/// required, and resumption is off.
 fn tls_config(args: &Args) -> Result<ServerConfig, Box<dyn Error>> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let chain = CertificateDer::pem_file_iter(&args.cert)?.collect::<Result<Vec<_>, _>>()?;
@@ -123,7 +124,7 @@ fn tls_config(args: &Args) -> Result<ServerConfig, Box<dyn Error>> {
     Ok(config)
 }
 
-/// Accepts any client certificate whose key the client holds.
+/// Accepts any client certificate, provided that the client has its private key.
 #[derive(Debug)]
 struct AnyCertificate(WebPkiSupportedAlgorithms);
 

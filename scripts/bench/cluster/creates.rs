@@ -1,4 +1,4 @@
-//! How many keys a second clients create.
+//! Measures how many keys per second clients can create.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,31 +12,31 @@ use crate::client::Target;
 use crate::operation::http1_request;
 use crate::report::median;
 
-/// Names that no two clients share.
+/// Counter that makes key names unique across clients.
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// Makes a request that creates another key each time.
-pub(super) type Creation = Arc<dyn Fn() -> Vec<u8> + Send + Sync>;
+/// Builds a request that creates a new key on each call.
+pub(super) type CreateRequestBuilder = Arc<dyn Fn() -> Vec<u8> + Send + Sync>;
 
-/// That for our nodes.
-pub(super) fn our_creation() -> Creation {
+/// Returns the `CreateRequestBuilder` for Keswick nodes.
+pub(super) fn kes_create_requests() -> CreateRequestBuilder {
     Arc::new(|| create_request().1)
 }
 
-/// A name that nobody has used.
+/// Returns an unused key name.
 pub(super) fn new_name() -> String {
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     format!("bench-{number}")
 }
 
-/// A name that nobody has used, and the request that creates it.
+/// Returns an unused key name and the request that creates it.
 pub(super) fn create_request() -> (String, Vec<u8>) {
     let name = new_name();
     let request = http1_request("PUT", &format!("/v1/key/create/{name}"), b"");
     (name, request)
 }
 
-/// One client, many at the leader, many at a follower.
+/// Measures creates with one client at the leader, and with 64 clients at the leader and at a follower.
 pub(super) async fn measure(nodes: &Nodes, rounds: u32, length: Duration) -> Result<(), Failure> {
     let leader = nodes.until_healthy().await?;
     let follower = (leader + 1) % COUNT;
@@ -47,10 +47,19 @@ pub(super) async fn measure(nodes: &Nodes, rounds: u32, length: Duration) -> Res
     ] {
         let mut measured = Vec::new();
         for _ in 0..rounds {
-            let until = Until::Time(Instant::now() + length);
-            measured.push(create(&nodes.targets[index], clients, until, &our_creation()).await?);
+            let until = StopCondition::Time(Instant::now() + length);
+            measured.push(
+                create(
+                    &nodes.targets[index],
+                    clients,
+                    until,
+                    &kes_create_requests(),
+                )
+                .await?,
+            );
         }
-        let figure = |figure: fn(&Creates) -> f64| median(measured.iter().map(figure).collect());
+        let figure =
+            |figure: fn(&CreateResults) -> f64| median(measured.iter().map(figure).collect());
         println!(
             "| {what} | {:.0} | {:.2} / {:.2} |",
             figure(|creates| creates.rate),
@@ -61,26 +70,26 @@ pub(super) async fn measure(nodes: &Nodes, rounds: u32, length: Duration) -> Res
     Ok(())
 }
 
-/// When to stop.
+/// When the clients stop creating keys.
 #[derive(Clone, Copy)]
-pub(super) enum Until {
+pub(super) enum StopCondition {
     Time(Instant),
-    /// So many keys, by each client.
+    /// After each client has created this many keys.
     Count(u64),
 }
 
-/// What creating keys showed.
-pub(super) struct Creates {
+/// Results of a round of creates.
+pub(super) struct CreateResults {
     /// Keys per second.
     pub(super) rate: f64,
-    /// How many keys.
+    /// Number of keys created.
     pub(super) count: usize,
-    /// Sorted.
+    /// Request latencies, in ascending order.
     latencies: Vec<Duration>,
 }
 
-impl Creates {
-    /// In ms.
+impl CreateResults {
+    /// Returns a latency percentile in milliseconds.
     pub(super) fn percentile(&self, percent: usize) -> f64 {
         let last = self.latencies.len().saturating_sub(1);
         let latency = self.latencies.get(last * percent / 100);
@@ -88,13 +97,13 @@ impl Creates {
     }
 }
 
-/// Creates keys with so many clients, each on a connection of its own.
+/// Creates keys with `clients` clients, each on its own connection.
 pub(super) async fn create(
     target: &Target,
     clients: usize,
-    until: Until,
-    creation: &Creation,
-) -> Result<Creates, Failure> {
+    until: StopCondition,
+    creation: &CreateRequestBuilder,
+) -> Result<CreateResults, Failure> {
     let target = Arc::new(target.clone());
     let started = Instant::now();
     let mut tasks = JoinSet::new();
@@ -106,7 +115,7 @@ pub(super) async fn create(
         latencies.extend(ended??);
     }
     latencies.sort_unstable();
-    Ok(Creates {
+    Ok(CreateResults {
         rate: latencies.len() as f64 / started.elapsed().as_secs_f64(),
         count: latencies.len(),
         latencies,
@@ -115,15 +124,15 @@ pub(super) async fn create(
 
 async fn client(
     target: Arc<Target>,
-    until: Until,
-    creation: Creation,
+    until: StopCondition,
+    creation: CreateRequestBuilder,
 ) -> Result<Vec<Duration>, Failure> {
     let mut connection = target.connect_http1().await?;
     let mut latencies: Vec<Duration> = Vec::new();
     loop {
         let is_done = match until {
-            Until::Time(end) => Instant::now() >= end,
-            Until::Count(count) => latencies.len() as u64 >= count,
+            StopCondition::Time(end) => Instant::now() >= end,
+            StopCondition::Count(count) => latencies.len() as u64 >= count,
         };
         if is_done {
             return Ok(latencies);

@@ -1,4 +1,4 @@
-//! For how long nobody can write when the leader is gone.
+//! Measures how long writes are unavailable after the leader is lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::creates::{Creation, our_creation};
+use super::creates::{CreateRequestBuilder, kes_create_requests};
 use super::nodes::{COUNT, Nodes};
 use crate::Failure;
 use crate::KEY_NAME;
@@ -16,46 +16,50 @@ use crate::client::Target;
 use crate::operation::http1_request;
 use crate::report::median;
 
-/// How the leader ends.
+/// How the leader is terminated.
 #[derive(Clone, Copy)]
-pub(super) enum Ending {
+pub(super) enum LeaderTermination {
     /// `kill -9`.
     Killed,
-    /// SIGTERM: it hands over.
+    /// SIGTERM, which makes the leader transfer leadership.
     Stopped,
 }
 
-/// A client's patience with a node: it asks another one then.
+/// Request timeout, after which a client tries another node.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Before the leader goes, and after writes go on again.
-pub(super) const CALM: Duration = Duration::from_millis(300);
+/// How long the load runs before the leader is terminated, and after writes resume.
+pub(super) const STEADY_LOAD_DURATION: Duration = Duration::from_millis(300);
 
-/// Time for the others to elect somebody.
+/// Timeout for the remaining nodes to elect a leader.
 const GAP_MAX: Duration = Duration::from_secs(20);
 
-/// What the clients saw.
+/// What the clients observed.
 #[derive(Default)]
-struct Seen {
-    /// When writes were acknowledged.
+struct Observations {
+    /// Times at which writes were acknowledged.
     writes: Vec<Instant>,
     reads: u64,
     failed_reads: u64,
 }
 
-pub(super) async fn measure(nodes: &mut Nodes, ending: Ending, runs: u32) -> Result<(), Failure> {
+pub(super) async fn measure(
+    nodes: &mut Nodes,
+    ending: LeaderTermination,
+    runs: u32,
+) -> Result<(), Failure> {
     let (mut gaps, mut reads, mut failed_reads) = (Vec::new(), 0, 0);
     for _ in 0..runs {
         let leader = nodes.until_healthy().await?;
-        let seen = without(nodes, leader, ending).await?;
+        let seen = measure_leader_loss(nodes, leader, ending).await?;
         gaps.push(longest_gap(&seen.writes));
         reads += seen.reads;
         failed_reads += seen.failed_reads;
         nodes.restart(leader).await?;
     }
     let what = match ending {
-        Ending::Killed => "leader killed (-9)",
-        Ending::Stopped => "leader stopped (SIGTERM)",
+        LeaderTermination::Killed => "leader killed (-9)",
+        LeaderTermination::Stopped => "leader stopped (SIGTERM)",
     };
     let worst = gaps.iter().copied().fold(0.0, f64::max);
     let median = median(gaps);
@@ -63,8 +67,12 @@ pub(super) async fn measure(nodes: &mut Nodes, ending: Ending, runs: u32) -> Res
     Ok(())
 }
 
-/// Ends the leader while clients write to the others and read from them.
-async fn without(nodes: &mut Nodes, leader: usize, ending: Ending) -> Result<Seen, Failure> {
+/// Terminates the leader while clients write to and read from the other nodes.
+async fn measure_leader_loss(
+    nodes: &mut Nodes,
+    leader: usize,
+    ending: LeaderTermination,
+) -> Result<Observations, Failure> {
     let others = (0..COUNT).filter(|index| *index != leader);
     let others: Vec<Target> = others.map(|index| nodes.targets[index].clone()).collect();
     let stop = Arc::new(AtomicBool::new(false));
@@ -73,28 +81,33 @@ async fn without(nodes: &mut Nodes, leader: usize, ending: Ending) -> Result<See
     for target in &others {
         clients.spawn(reader(target.clone(), Arc::clone(&stop)));
     }
-    let writer = tokio::spawn(writer(others, told, Arc::clone(&stop), our_creation()));
-    tokio::time::sleep(CALM).await;
+    let writer = tokio::spawn(writer(
+        others,
+        told,
+        Arc::clone(&stop),
+        kes_create_requests(),
+    ));
+    tokio::time::sleep(STEADY_LOAD_DURATION).await;
     let server = nodes.take(leader)?;
     let ended = Instant::now();
     let stopping = match ending {
-        Ending::Killed => {
+        LeaderTermination::Killed => {
             server.kill();
             None
         }
-        Ending::Stopped => {
+        LeaderTermination::Stopped => {
             server.terminate()?;
             Some(tokio::task::spawn_blocking(move || server.wait()))
         }
     };
-    let mut seen = Seen {
+    let mut seen = Observations {
         writes: until_resumed(&mut writes, ended).await?,
-        ..Seen::default()
+        ..Observations::default()
     };
     if let Some(stopping) = stopping {
         stopping.await??;
     }
-    tokio::time::sleep(CALM).await;
+    tokio::time::sleep(STEADY_LOAD_DURATION).await;
     stop.store(true, Ordering::Relaxed);
     while let Ok(at) = writes.try_recv() {
         seen.writes.push(at);
@@ -108,7 +121,8 @@ async fn without(nodes: &mut Nodes, leader: usize, ending: Ending) -> Result<See
     Ok(seen)
 }
 
-/// Waits until writes go on after the leader has `ended`, and for a while more; gives when there were some.
+/// Waits until writes have resumed steadily after the leader was terminated at `ended`. Returns the times of all
+/// writes.
 pub(super) async fn until_resumed(
     writes: &mut UnboundedReceiver<Instant>,
     ended: Instant,
@@ -118,7 +132,11 @@ pub(super) async fn until_resumed(
         while let Some(at) = writes.recv().await {
             seen.push(at);
             let last = seen.iter().rev().take(20);
-            if at > ended + CALM && last.into_iter().all(|at| *at > ended + CALM) {
+            if at > ended + STEADY_LOAD_DURATION
+                && last
+                    .into_iter()
+                    .all(|at| *at > ended + STEADY_LOAD_DURATION)
+            {
                 break;
             }
         }
@@ -128,18 +146,18 @@ pub(super) async fn until_resumed(
     Ok(seen)
 }
 
-/// The longest time between two writes, in ms.
+/// Returns the longest time between two writes, in milliseconds.
 pub(super) fn longest_gap(writes: &[Instant]) -> f64 {
     let longest = writes.windows(2).map(|pair| pair[1] - pair[0]).max();
     longest.unwrap_or(GAP_MAX).as_secs_f64() * 1e3
 }
 
-/// Creates one key after the other, at whoever answers; tells when each was acknowledged.
+/// Creates keys one at a time, switching nodes on failure. Sends the time of each acknowledgement to `told`.
 pub(super) async fn writer(
     targets: Vec<Target>,
     told: UnboundedSender<Instant>,
     stop: Arc<AtomicBool>,
-    creation: Creation,
+    creation: CreateRequestBuilder,
 ) {
     let mut turn = 0;
     let mut connection = None;
@@ -160,7 +178,7 @@ pub(super) async fn writer(
     }
 }
 
-/// Reads all the time; gives how often, and how often in vain.
+/// Reads continuously until `stop` is set. Returns the number of reads and the number that failed.
 async fn reader(target: Target, stop: Arc<AtomicBool>) -> (u64, u64) {
     let request = http1_request("PUT", &format!("/v1/key/hmac/{KEY_NAME}"), b"{}");
     let (mut reads, mut failed) = (0, 0);
@@ -181,7 +199,7 @@ async fn reader(target: Target, stop: Arc<AtomicBool>) -> (u64, u64) {
                 connection = None;
             }
         }
-        // The readers must leave the processors to the cluster.
+        // Pause, so that the readers leave processor time for the cluster.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     (reads, failed)

@@ -1,30 +1,36 @@
-//! What many keys cost: memory, and time to start.
+//! Measures memory use and startup time with many keys.
 
 use std::time::Instant;
 
-use super::creates::{Until, create, our_creation};
+use super::creates::{StopCondition, create, kes_create_requests};
 use super::nodes::{COUNT, Nodes};
 use crate::Failure;
 
-/// Clients that create the keys.
+/// Number of clients that create the keys.
 const CLIENTS: usize = 64;
 
-/// Creates so many keys, and looks at each node before, after, and after it was started again.
+/// Creates `keys` keys, and measures each node before, afterwards, and after a restart.
 pub(super) async fn measure(nodes: &mut Nodes, keys: u64) -> Result<(), Failure> {
-    // Fresh processes: what the measurements before have left behind does not count.
+    // Restart, so that memory left over from earlier measurements doesn't count.
     nodes.restart_all().await?;
     let leader = nodes.until_healthy().await?;
-    let before = resident(nodes)?;
+    let before = resident_memory(nodes)?;
     let started = Instant::now();
-    let each = Until::Count(keys.div_ceil(CLIENTS as u64));
-    let created = create(&nodes.targets[leader], CLIENTS, each, &our_creation()).await?;
+    let each = StopCondition::Count(keys.div_ceil(CLIENTS as u64));
+    let created = create(
+        &nodes.targets[leader],
+        CLIENTS,
+        each,
+        &kes_create_requests(),
+    )
+    .await?;
     println!(
         "{keys} keys created in {:.1} s, {:.0} per second.",
         started.elapsed().as_secs_f64(),
         created.rate
     );
     nodes.until_healthy().await?;
-    let after = resident(nodes)?;
+    let after = resident_memory(nodes)?;
     let mut lines = Vec::new();
     for index in 0..COUNT {
         drop(nodes.take(index)?);
@@ -49,7 +55,7 @@ pub(super) async fn measure(nodes: &mut Nodes, keys: u64) -> Result<(), Failure>
     Ok(())
 }
 
-fn resident(nodes: &Nodes) -> Result<Vec<u64>, Failure> {
+fn resident_memory(nodes: &Nodes) -> Result<Vec<u64>, Failure> {
     (0..COUNT)
         .map(|index| nodes.server(index)?.pid().rss_kib())
         .collect()

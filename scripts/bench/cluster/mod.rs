@@ -1,4 +1,4 @@
-//! The benchmark of a cluster: three nodes on this machine, every fsync made.
+//! Benchmarks a three-node cluster on this machine, with fsync enabled.
 
 mod creates;
 mod gaps;
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use clap::Parser;
 
-use crate::{Failure, Programs};
-use gaps::Ending;
+use crate::{Failure, ProgramPaths};
+use gaps::LeaderTermination;
 use nodes::Nodes;
 
 /// Measures a cluster of three nodes: creates, reads by leader and follower, the gap when the leader
@@ -37,11 +37,11 @@ pub(crate) struct Args {
     keys: u64,
 }
 
-pub(crate) async fn measure(args: &Args, programs: &Programs) -> Result<(), Failure> {
+pub(crate) async fn measure(args: &Args, programs: &ProgramPaths) -> Result<(), Failure> {
     let directory = tempfile::tempdir()?;
     let mut nodes = Nodes::start(directory.path(), &programs.kes, |_| String::new()).await?;
     let measured = run(args, &mut nodes).await;
-    measured.map_err(|error| nodes.explain(&error))
+    measured.map_err(|error| nodes.with_node_output(&error))
 }
 
 async fn run(args: &Args, nodes: &mut Nodes) -> Result<(), Failure> {
@@ -51,7 +51,7 @@ async fn run(args: &Args, nodes: &mut Nodes) -> Result<(), Failure> {
     reads::measure(nodes, args.rounds, args.seconds).await?;
     println!("\n| gap in writes, ms | runs | median | worst | reads | failed reads |");
     println!("|---|--:|--:|--:|--:|--:|");
-    for ending in [Ending::Killed, Ending::Stopped] {
+    for ending in [LeaderTermination::Killed, LeaderTermination::Stopped] {
         gaps::measure(nodes, ending, args.failovers).await?;
     }
     println!();

@@ -1,4 +1,4 @@
-//! Three nodes of a cluster, as processes.
+//! Runs a three-node cluster as processes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,16 +14,16 @@ use crate::operation::http1_request;
 use crate::process::Server;
 use crate::servers::free_address;
 
-/// How many nodes there are.
+/// Number of nodes.
 pub(super) const COUNT: usize = 3;
 
-/// Time for the cluster to do what it should.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for the cluster to reach an expected state.
+const STATE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Between two looks.
+/// Polling interval.
 const POLL: Duration = Duration::from_millis(2);
 
-/// The nodes; one of them may be down.
+/// The nodes of the cluster. One of them may be down.
 pub(super) struct Nodes {
     pub(super) targets: Vec<Target>,
     /// API key of the admin.
@@ -34,8 +34,8 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// Starts them, and waits until each is ready.
-    /// Each has the section of `sections` for its number.
+    /// Starts the nodes and waits until all are ready. `sections` returns additional configuration for the node with
+    /// the given index.
     pub(super) async fn start(
         directory: &Path,
         kes: &Path,
@@ -65,7 +65,7 @@ impl Nodes {
             let (address, admin) = (target.address, credentials.admin_identity());
             let path = directory.display();
             let more = sections(index);
-            // Removed keys would be data that grow, and hide whether anything else does.
+            // Set `keep_deleted: 0s`, because removed keys would accumulate and hide any other growth.
             let config = format!(
                 "version: v1\naddress: {address}\nadmin:\n  identity: {admin}\n\
                  tls:\n  key: {path}/server.key\n  cert: {path}/server.crt\n\
@@ -82,7 +82,7 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Ends whoever runs, starts all, and waits until each is ready.
+    /// Kills any running nodes, starts all nodes and waits until they are ready.
     pub(super) async fn restart_all(&mut self) -> Result<(), Failure> {
         self.servers
             .iter_mut()
@@ -104,7 +104,7 @@ impl Nodes {
         Server::start(&mut command, self.targets[index].clone(), &log).await
     }
 
-    /// Starts one that is down; gives the time until it was ready.
+    /// Starts a node that is down, and returns how long it took to become ready.
     pub(super) async fn restart(&mut self, index: usize) -> Result<Duration, Failure> {
         let started = Instant::now();
         self.servers[index] = Some(self.spawn(index).await?);
@@ -112,22 +112,22 @@ impl Nodes {
         Ok(started.elapsed())
     }
 
-    /// A process.
+    /// Returns the process of a node, or an error if the node is down.
     pub(super) fn server(&self, index: usize) -> Result<&Server, Failure> {
         let server = self.servers[index].as_ref();
         server.ok_or_else(|| format!("node{index} is down").into())
     }
 
-    /// Takes the process out, to end it.
+    /// Takes ownership of a node's process, so that the caller can terminate it.
     pub(super) fn take(&mut self, index: usize) -> Result<Server, Failure> {
         let server = self.servers[index].take();
         server.ok_or_else(|| format!("node{index} is down").into())
     }
 
-    /// Waits until it serves.
+    /// Waits until the node is ready.
     async fn until_ready(&self, index: usize) -> Result<(), Failure> {
         let request = http1_request("GET", "/v1/ready", b"");
-        self.until(
+        self.poll_until(
             index,
             &format!("node{index} is not ready"),
             &request,
@@ -137,7 +137,7 @@ impl Nodes {
         .map(drop)
     }
 
-    /// Waits until all members are there and follow closely; gives the index of the leader.
+    /// Waits until every node reports a healthy cluster, and returns the index of the leader.
     pub(super) async fn until_healthy(&self) -> Result<usize, Failure> {
         let request = http1_request("GET", "/v1/cluster/status", b"");
         let is_healthy = |body: &[u8]| {
@@ -147,7 +147,7 @@ impl Nodes {
         let mut leader = Value::Null;
         for index in 0..COUNT {
             let body = self
-                .until(index, "the cluster is not healthy", &request, is_healthy)
+                .poll_until(index, "the cluster is not healthy", &request, is_healthy)
                 .await?;
             leader = serde_json::from_slice::<Value>(&body)?["leader"].clone();
         }
@@ -155,17 +155,20 @@ impl Nodes {
         (0..COUNT).find(leads).ok_or_else(|| "nobody leads".into())
     }
 
-    /// The term of the last election, once there is a leader.
+    /// Waits for a leader and returns the current term.
     pub(super) async fn term(&self) -> Result<u64, Failure> {
         let request = http1_request("GET", "/v1/cluster/status", b"");
         let status = |body: &[u8]| serde_json::from_slice::<Value>(body).unwrap_or_default();
         let has_leader = |body: &[u8]| status(body)["leader"] != "";
-        let body = self.until(0, "nobody leads", &request, has_leader).await?;
+        let body = self
+            .poll_until(0, "nobody leads", &request, has_leader)
+            .await?;
         Ok(status(&body)["term"].as_u64().ok_or("no term")?)
     }
 
-    /// Asks one node until it answers 200 with what is wanted.
-    async fn until(
+    /// Repeats `request` on one node until it returns 200 with a body that satisfies `is_wanted`. Fails with
+    /// `complaint` on timeout.
+    async fn poll_until(
         &self,
         index: usize,
         complaint: &str,
@@ -174,7 +177,7 @@ impl Nodes {
     ) -> Result<Vec<u8>, Failure> {
         let started = Instant::now();
         let mut connection: Option<Http1> = None;
-        while started.elapsed() < PATIENCE {
+        while started.elapsed() < STATE_TIMEOUT {
             if connection.is_none() {
                 connection = self.targets[index].connect_http1().await.ok();
             }
@@ -192,24 +195,24 @@ impl Nodes {
         Err(complaint.into())
     }
 
-    /// Where a node keeps its snapshots.
+    /// Returns the directory of a node's Raft snapshots.
     pub(super) fn snapshots(&self, index: usize) -> PathBuf {
         self.directory.join(format!("data{index}/snapshots"))
     }
 
-    /// The first line of a node's log that tells of an error.
+    /// Returns the first error line in a node's log, if any.
     pub(super) fn first_error_line(&self, index: usize) -> Result<Option<String>, Failure> {
         let log = std::fs::read_to_string(self.directory.join(format!("node{index}.log")))?;
         let is_error = |line: &&str| line.contains("level=ERROR");
         Ok(log.lines().find(is_error).map(str::to_owned))
     }
 
-    /// An error, with the end of what the nodes printed.
-    pub(super) fn explain(&self, error: &Failure) -> Failure {
+    /// Returns `error` with the last lines of each node's output appended.
+    pub(super) fn with_node_output(&self, error: &Failure) -> Failure {
         let mut text = error.to_string();
         for (index, server) in self.servers.iter().enumerate() {
             if let Some(server) = server {
-                let log = server.explain(&format!("node{index}:"));
+                let log = server.error_with_output(&format!("node{index}:"));
                 text += &format!("\n{log}");
             }
         }

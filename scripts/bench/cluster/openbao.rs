@@ -1,4 +1,4 @@
-//! Our cluster beside one of OpenBao, in turns.
+//! Compares a Keswick cluster with an OpenBao cluster, measuring them alternately.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 
-use super::creates::{Creation, Until, create, our_creation};
-use super::gaps::{CALM, longest_gap, until_resumed, writer};
+use super::creates::{CreateRequestBuilder, StopCondition, create, kes_create_requests};
+use super::gaps::{STEADY_LOAD_DURATION, longest_gap, until_resumed, writer};
 use super::nodes::{COUNT, Nodes};
 use super::openbao_nodes::OpenBao;
 use super::transit;
 use crate::client::Target;
-use crate::operation::{Load, Operation, Requests};
+use crate::operation::{EncodedRequest, Operation, OperationPayloads};
 use crate::process::Server;
 use crate::report::median;
-use crate::round::Lanes;
+use crate::round::RequestSlots;
 use crate::shape::Shape;
-use crate::{Failure, Programs};
+use crate::{Failure, ProgramPaths};
 
 const SHAPE: Shape = Shape::Http1 { connections: 16 };
 const MANY: usize = 64;
@@ -47,16 +47,16 @@ enum Cluster {
     OpenBao(OpenBao),
 }
 
-/// Both decrypt a data key on 16 connections.
-struct Decryptions {
-    /// OpenBao has one API: the same as the other.
-    kes: Arc<Load>,
-    transit: Arc<Load>,
+/// Requests that decrypt a data key, one per API. Each is sent on 16 connections.
+struct DecryptRequests {
+    /// Request for the KES API. For OpenBao, which lacks that API, this is the transit request.
+    kes: Arc<EncodedRequest>,
+    transit: Arc<EncodedRequest>,
 }
 
-/// What was measured of one cluster.
+/// Measurements of one cluster.
 #[derive(Default)]
-struct Figures {
+struct ClusterMeasurements {
     one_client: Vec<f64>,
     many_clients: Vec<f64>,
     creation_cpu: Vec<f64>,
@@ -65,7 +65,7 @@ struct Figures {
     gaps: Vec<f64>,
 }
 
-pub(crate) async fn measure(args: &Args, programs: &Programs) -> Result<(), Failure> {
+pub(crate) async fn measure(args: &Args, programs: &ProgramPaths) -> Result<(), Failure> {
     let directory = tempfile::tempdir()?;
     let ours = Nodes::start(directory.path(), &programs.kes, |_| {
         "transit:\n  enabled: true\n".to_owned()
@@ -77,7 +77,10 @@ pub(crate) async fn measure(args: &Args, programs: &Programs) -> Result<(), Fail
         clusters[0].decryptions().await?,
         clusters[1].decryptions().await?,
     ];
-    let mut figures = [Figures::default(), Figures::default()];
+    let mut figures = [
+        ClusterMeasurements::default(),
+        ClusterMeasurements::default(),
+    ];
     for number in 0..args.rounds.max(args.failovers) {
         for turn in 0..2 {
             let which = (number as usize + turn) % 2;
@@ -88,7 +91,7 @@ pub(crate) async fn measure(args: &Args, programs: &Programs) -> Result<(), Fail
                     .await?;
             }
             if number < args.failovers {
-                figures.gaps.push(cluster.gap().await?);
+                figures.gaps.push(cluster.measure_failover_gap().await?);
             }
         }
     }
@@ -96,12 +99,12 @@ pub(crate) async fn measure(args: &Args, programs: &Programs) -> Result<(), Fail
     Ok(())
 }
 
-/// Which of the figures.
-type Figure = fn(&Figures) -> &Vec<f64>;
+/// Selects one series of measurements.
+type MeasurementSelector = fn(&ClusterMeasurements) -> &Vec<f64>;
 
-fn print(figures: &[Figures; 2]) {
+fn print(figures: &[ClusterMeasurements; 2]) {
     println!("\n| | Keswick | OpenBao | ratio |\n|---|--:|--:|--:|");
-    let rows: [(&str, Figure); 6] = [
+    let rows: [(&str, MeasurementSelector); 6] = [
         ("keys created per second, 1 client", |figures| {
             &figures.one_client
         }),
@@ -130,22 +133,27 @@ fn print(figures: &[Figures; 2]) {
     }
 }
 
-impl Figures {
+impl ClusterMeasurements {
     async fn measure(
         &mut self,
         cluster: &Cluster,
-        decryptions: &Decryptions,
+        decryptions: &DecryptRequests,
         length: Duration,
     ) -> Result<(), Failure> {
         let leader = cluster.leader().await?;
-        let (target, creation) = (&cluster.targets()[leader], cluster.creation());
-        let one = create(target, 1, Until::Time(Instant::now() + length), &creation);
+        let (target, creation) = (&cluster.targets()[leader], cluster.create_requests());
+        let one = create(
+            target,
+            1,
+            StopCondition::Time(Instant::now() + length),
+            &creation,
+        );
         self.one_client.push(one.await?.rate);
         let before = cluster.cpu()?;
         let many = create(
             target,
             MANY,
-            Until::Time(Instant::now() + length),
+            StopCondition::Time(Instant::now() + length),
             &creation,
         );
         let many = many.await?;
@@ -153,7 +161,7 @@ impl Figures {
         self.creation_cpu.push(spent as f64 / many.count as f64);
         self.many_clients.push(many.rate);
         let server = cluster.server(leader)?;
-        let mut lanes = Lanes::open(SHAPE, server).await?;
+        let mut lanes = RequestSlots::open(SHAPE, server).await?;
         for (load, figures) in [
             (&decryptions.kes, &mut self.decryption_cpu),
             (&decryptions.transit, &mut self.transit_cpu),
@@ -173,28 +181,29 @@ impl Cluster {
         }
     }
 
-    fn creation(&self) -> Creation {
+    fn create_requests(&self) -> CreateRequestBuilder {
         match self {
-            Self::Ours(_) => our_creation(),
-            Self::OpenBao(nodes) => nodes.creation(),
+            Self::Ours(_) => kes_create_requests(),
+            Self::OpenBao(nodes) => nodes.create_requests(),
         }
     }
 
-    async fn decryptions(&self) -> Result<Decryptions, Failure> {
+    async fn decryptions(&self) -> Result<DecryptRequests, Failure> {
         match self {
             Self::Ours(nodes) => {
                 let leader = nodes.until_healthy().await?;
                 let mut connection = nodes.targets[leader].connect_http1().await?;
-                let requests = Requests::prepare(&mut connection).await?;
-                Ok(Decryptions {
-                    kes: requests.load(Operation::Decrypt)?,
-                    transit: transit::decryption(&mut connection, nodes.admin_key.expose()).await?,
+                let requests = OperationPayloads::prepare(&mut connection).await?;
+                Ok(DecryptRequests {
+                    kes: requests.encoded_request(Operation::Decrypt)?,
+                    transit: transit::decrypt_request(&mut connection, nodes.admin_key.expose())
+                        .await?,
                 })
             }
             Self::OpenBao(nodes) => {
-                let transit = nodes.decryption().await?;
+                let transit = nodes.decrypt_request().await?;
                 let kes = Arc::clone(&transit);
-                Ok(Decryptions { kes, transit })
+                Ok(DecryptRequests { kes, transit })
             }
         }
     }
@@ -213,21 +222,26 @@ impl Cluster {
         }
     }
 
-    /// CPU time of all nodes, in µs.
+    /// Returns the total CPU time of all nodes, in µs.
     fn cpu(&self) -> Result<u64, Failure> {
         let times = (0..COUNT).map(|index| self.server(index)?.pid().cpu_microseconds());
         times.sum()
     }
 
-    /// For how long nobody can create a key after the leader was killed, in ms.
-    async fn gap(&mut self) -> Result<f64, Failure> {
+    /// Kills the leader and returns how long no key could be created, in milliseconds.
+    async fn measure_failover_gap(&mut self) -> Result<f64, Failure> {
         let leader = self.leader().await?;
         let others = (0..COUNT).filter(|index| *index != leader);
         let others = others.map(|index| self.targets()[index].clone()).collect();
         let stop = Arc::new(AtomicBool::new(false));
         let (told, mut writes) = tokio::sync::mpsc::unbounded_channel();
-        let writer = tokio::spawn(writer(others, told, Arc::clone(&stop), self.creation()));
-        tokio::time::sleep(CALM).await;
+        let writer = tokio::spawn(writer(
+            others,
+            told,
+            Arc::clone(&stop),
+            self.create_requests(),
+        ));
+        tokio::time::sleep(STEADY_LOAD_DURATION).await;
         match self {
             Self::Ours(nodes) => nodes.take(leader)?.kill(),
             Self::OpenBao(nodes) => nodes.kill(leader),

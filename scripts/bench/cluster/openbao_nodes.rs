@@ -1,4 +1,4 @@
-//! Three nodes of OpenBao with Raft storage and its engine for keys, `transit`.
+//! Runs three OpenBao nodes with Raft storage and the `transit` engine.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,20 +7,20 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::creates::{Creation, new_name};
+use super::creates::{CreateRequestBuilder, new_name};
 use super::nodes::COUNT;
 use super::transit::{self, request};
 use crate::client::{Credentials, Target};
-use crate::operation::Load;
+use crate::operation::EncodedRequest;
 use crate::process::Server;
 use crate::servers::free_address;
 use crate::{Failure, KEY_NAME};
 
-/// Time for a node to do what it should.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for a node to reach an expected state.
+const STATE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 
-/// The nodes; one of them may be down.
+/// The nodes of the OpenBao cluster. One of them may be down.
 pub(super) struct OpenBao {
     program: PathBuf,
     directory: PathBuf,
@@ -31,7 +31,7 @@ pub(super) struct OpenBao {
 }
 
 impl OpenBao {
-    /// Starts them; the first leads.
+    /// Starts the nodes. The first one becomes the leader.
     pub(super) async fn start(directory: &Path, program: &Path) -> Result<Self, Failure> {
         let credentials = Credentials::generate()?;
         let certificate = credentials.server_certificate_pem();
@@ -58,7 +58,7 @@ impl OpenBao {
             bao.servers.push(Some(server));
             if index == 0 {
                 let shares = json!({ "secret_shares": 1, "secret_threshold": 1 });
-                let keys = bao.ask(0, "PUT", "sys/init", &shares).await?;
+                let keys = bao.send_request(0, "PUT", "sys/init", &shares).await?;
                 let text = |value: &Value| value.as_str().map(str::to_owned);
                 bao.unseal_key = text(&keys["keys_base64"][0]).ok_or("no unseal key")?;
                 bao.token = text(&keys["root_token"]).ok_or("no root token")?;
@@ -68,23 +68,24 @@ impl OpenBao {
                     "leader_api_addr": format!("https://localhost:{port}"),
                     "leader_ca_cert": certificate,
                 });
-                bao.ask(index, "PUT", "sys/storage/raft/join", &leader)
+                bao.send_request(index, "PUT", "sys/storage/raft/join", &leader)
                     .await?;
             }
             bao.unseal(index).await?;
         }
         let engine = json!({ "type": "transit" });
-        bao.ask(0, "PUT", "sys/mounts/transit", &engine).await?;
-        bao.until_all_vote().await?;
+        bao.send_request(0, "PUT", "sys/mounts/transit", &engine)
+            .await?;
+        bao.until_all_are_voters().await?;
         Ok(bao)
     }
 
-    /// A node has no vote for the first ten seconds.
-    async fn until_all_vote(&self) -> Result<(), Failure> {
+    /// Waits until all nodes are voters. A new node is not a voter for its first ten seconds.
+    async fn until_all_are_voters(&self) -> Result<(), Failure> {
         let started = Instant::now();
-        while started.elapsed() < PATIENCE {
+        while started.elapsed() < STATE_TIMEOUT {
             let path = "sys/storage/raft/configuration";
-            let answer = self.ask(0, "GET", path, &Value::Null).await?;
+            let answer = self.send_request(0, "GET", path, &Value::Null).await?;
             let servers = answer["data"]["config"]["servers"].as_array();
             let votes = |server: &&Value| server["voter"] == true;
             if servers.is_some_and(|servers| servers.iter().filter(votes).count() == COUNT) {
@@ -110,24 +111,24 @@ impl OpenBao {
         let key = json!({ "key": self.unseal_key });
         let started = Instant::now();
         loop {
-            // One that has just joined has no seal yet.
-            let unsealed = self.ask(index, "PUT", "sys/unseal", &key).await;
+            // Retry on errors: a node that has just joined has no seal yet.
+            let unsealed = self.send_request(index, "PUT", "sys/unseal", &key).await;
             let serves = match unsealed {
                 Ok(_) => {
-                    self.ask(index, "GET", "auth/token/lookup-self", &Value::Null)
+                    self.send_request(index, "GET", "auth/token/lookup-self", &Value::Null)
                         .await
                 }
                 Err(error) => Err(error),
             };
             match serves {
                 Ok(_) => return Ok(()),
-                Err(error) if started.elapsed() > PATIENCE => return Err(error),
+                Err(error) if started.elapsed() > STATE_TIMEOUT => return Err(error),
                 Err(_) => tokio::time::sleep(POLL).await,
             }
         }
     }
 
-    async fn ask(
+    async fn send_request(
         &self,
         index: usize,
         method: &str,
@@ -142,8 +143,8 @@ impl OpenBao {
         Ok(serde_json::from_slice(reply.body).unwrap_or_default())
     }
 
-    /// Creates keys.
-    pub(super) fn creation(&self) -> Creation {
+    /// Returns a builder for requests that create transit keys.
+    pub(super) fn create_requests(&self) -> CreateRequestBuilder {
         let token = self.token.clone();
         Arc::new(move || {
             let path = format!("transit/keys/{}", new_name());
@@ -151,24 +152,26 @@ impl OpenBao {
         })
     }
 
-    /// Decrypts a data key.
-    pub(super) async fn decryption(&self) -> Result<Arc<Load>, Failure> {
+    /// Creates a key, and returns a request that decrypts a data key with it.
+    pub(super) async fn decrypt_request(&self) -> Result<Arc<EncodedRequest>, Failure> {
         let leader = self.leader().await?;
         let path = format!("transit/keys/{KEY_NAME}");
-        self.ask(leader, "PUT", &path, &json!({})).await?;
+        self.send_request(leader, "PUT", &path, &json!({})).await?;
         let mut connection = self.targets[leader].connect_http1().await?;
-        transit::decryption(&mut connection, &self.token).await
+        transit::decrypt_request(&mut connection, &self.token).await
     }
 
-    /// The node that leads, once there is one.
+    /// Waits for a leader and returns its index.
     pub(super) async fn leader(&self) -> Result<usize, Failure> {
         let started = Instant::now();
-        while started.elapsed() < PATIENCE {
+        while started.elapsed() < STATE_TIMEOUT {
             for index in 0..COUNT {
                 if self.servers[index].is_none() {
                     continue;
                 }
-                let asked = self.ask(index, "GET", "sys/leader", &Value::Null).await;
+                let asked = self
+                    .send_request(index, "GET", "sys/leader", &Value::Null)
+                    .await;
                 if asked.is_ok_and(|answer| answer["is_self"] == true) {
                     return Ok(index);
                 }
@@ -178,7 +181,7 @@ impl OpenBao {
         Err("OpenBao has no leader".into())
     }
 
-    /// A process.
+    /// Returns the process of a node, or an error if the node is down.
     pub(super) fn server(&self, index: usize) -> Result<&Server, Failure> {
         let server = self.servers[index].as_ref();
         server.ok_or_else(|| format!("OpenBao's node {index} is down").into())
@@ -189,7 +192,7 @@ impl OpenBao {
         drop(self.servers[index].take());
     }
 
-    /// Starts one that was killed.
+    /// Restarts and unseals a node that was killed.
     pub(super) async fn restart(&mut self, index: usize) -> Result<(), Failure> {
         self.servers[index] = Some(self.spawn(index).await?);
         self.unseal(index).await

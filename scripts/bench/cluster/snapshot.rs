@@ -1,4 +1,4 @@
-//! Whether clients notice that a snapshot is made.
+//! Measures whether taking a Raft snapshot increases client latency.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,22 +14,22 @@ use crate::client::Target;
 use crate::operation::http1_request;
 use crate::{Failure, KEY_NAME};
 
-/// Clients that create keys, so that the log grows until there is a snapshot.
+/// Number of clients that create keys, so that the log grows until a snapshot is taken.
 const WRITERS: usize = 4;
 
-/// Time until then.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Timeout for a snapshot to be taken.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How long before its file has its name a snapshot can have begun.
+/// Upper bound for the time between the start of a snapshot and the appearance of its file.
 const WINDOW: Duration = Duration::from_secs(2);
 
-/// Between two looks at the directory, and two reads.
+/// Interval between two scans of the snapshot directory, and between two reads.
 const POLL: Duration = Duration::from_millis(1);
 
-/// When requests were answered, and how long they took.
+/// Completion time and latency of each request.
 type Latencies = Vec<(Instant, Duration)>;
 
-/// Loads the leader until it has made a snapshot.
+/// Puts load on the leader until it has taken a snapshot, and prints the highest latencies.
 pub(super) async fn measure(nodes: &Nodes) -> Result<(), Failure> {
     let leader = nodes.until_healthy().await?;
     let target = &nodes.targets[leader];
@@ -42,8 +42,8 @@ pub(super) async fn measure(nodes: &Nodes) -> Result<(), Failure> {
     let reader = tokio::spawn(client(target.clone(), Some(read), Arc::clone(&stop)));
     let began = Instant::now();
     let made = loop {
-        let made = until_made(&nodes.snapshots(leader)).await?;
-        // One that comes sooner leaves no time to compare with.
+        let made = until_new_snapshot(&nodes.snapshots(leader)).await?;
+        // Measure only a snapshot that is preceded by a long enough baseline period.
         if made - began > 2 * WINDOW {
             break made;
         }
@@ -69,11 +69,11 @@ pub(super) async fn measure(nodes: &Nodes) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits for a snapshot that is not there yet.
-async fn until_made(directory: &Path) -> Result<Instant, Failure> {
+/// Waits until a new Raft snapshot appears in `directory`, and returns the time.
+async fn until_new_snapshot(directory: &Path) -> Result<Instant, Failure> {
     let before = files(directory)?;
     let started = Instant::now();
-    while started.elapsed() < PATIENCE {
+    while started.elapsed() < SNAPSHOT_TIMEOUT {
         if files(directory)?.iter().any(|file| !before.contains(file)) {
             return Ok(Instant::now());
         }
@@ -93,7 +93,7 @@ fn files(directory: &Path) -> Result<BTreeSet<String>, Failure> {
     Ok(names)
 }
 
-/// Sends `request`, or creates keys, one after the other.
+/// Sends `request` repeatedly, or creates keys if it is `None`, until `stop` is set.
 async fn client(
     target: Target,
     request: Option<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! The soak: a cluster at full load for long, and whether it grows or complains.
+//! Soak test: runs a cluster at full load for a long time, and checks for resource growth and logged errors.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,25 +10,27 @@ use tokio::task::JoinSet;
 use super::creates::create_request;
 use super::nodes::{COUNT, Nodes};
 use crate::client::Target;
-use crate::operation::{Load, Operation, Requests, http1_request};
+use crate::operation::{EncodedRequest, Operation, OperationPayloads, http1_request};
 use crate::servers::{durable_audit, free_address, sampled_traces};
 use crate::sink::Sink;
-use crate::{Failure, Programs};
+use crate::{Failure, ProgramPaths};
 
-/// Between two looks at the processes.
-const LOOK: Duration = Duration::from_secs(5);
+/// Interval between two samples of the processes.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Looks for one line of progress.
-const LOOKS_A_LINE: usize = 6;
+/// Number of samples per progress line.
+const SAMPLES_PER_LINE: usize = 6;
 
-/// Parts that the time is divided into. Two are for warming up: each thread that allocates comes to an
-/// area of memory of its own, and the allocator keeps what it got. The third and the last are compared.
+/// Number of periods that the run is divided into. The third and the last are compared.
+///
+/// The first two are warm-up: each thread that allocates gets its own arena, and the allocator doesn't return that
+/// memory.
 const PARTS: u32 = 5;
 
-/// The first part that counts.
+/// Index of the first period after the warm-up.
 const FIRST_PART: u32 = 2;
 
-/// Growth of a node's mean memory that counts as flat.
+/// Maximum relative growth of a node's mean memory use that passes the test.
 const GROWTH_MAX: f64 = 0.05;
 
 /// Full load on three nodes for long, with traces and the durable audit log: memory must stay flat within 5 %, descriptors must not grow, no
@@ -46,7 +48,7 @@ pub(crate) struct Args {
     changers: usize,
 }
 
-pub(crate) async fn measure(args: &Args, programs: &Programs) -> Result<(), Failure> {
+pub(crate) async fn measure(args: &Args, programs: &ProgramPaths) -> Result<(), Failure> {
     let directory = tempfile::tempdir()?;
     let sink = Sink::start(free_address()).await?;
     let sections = |index| {
@@ -56,29 +58,37 @@ pub(crate) async fn measure(args: &Args, programs: &Programs) -> Result<(), Fail
     let nodes = Nodes::start(directory.path(), &programs.kes, sections).await?;
     let soaked = soak(&nodes, args).await;
     println!("Traces: {} KiB received.", sink.received() / 1024);
-    soaked.map_err(|error| nodes.explain(&error))
+    soaked.map_err(|error| nodes.with_node_output(&error))
 }
 
 async fn soak(nodes: &Nodes, args: &Args) -> Result<(), Failure> {
     let length = Duration::from_secs(args.minutes * 60);
     let leader = nodes.until_healthy().await?;
-    let requests = Requests::prepare(&mut nodes.targets[leader].connect_http1().await?).await?;
+    let requests =
+        OperationPayloads::prepare(&mut nodes.targets[leader].connect_http1().await?).await?;
     let uses = [
-        requests.load(Operation::Generate)?,
-        requests.load(Operation::Decrypt)?,
+        requests.encoded_request(Operation::Generate)?,
+        requests.encoded_request(Operation::Decrypt)?,
     ];
     let progress = Arc::new(Progress::default());
     let mut clients = JoinSet::new();
     for target in &nodes.targets {
         for _ in 0..args.users {
-            clients.spawn(user(target.clone(), uses.clone(), Arc::clone(&progress)));
+            clients.spawn(use_key_repeatedly(
+                target.clone(),
+                uses.clone(),
+                Arc::clone(&progress),
+            ));
         }
         for _ in 0..args.changers {
-            clients.spawn(changer(target.clone(), Arc::clone(&progress)));
+            clients.spawn(create_and_delete_repeatedly(
+                target.clone(),
+                Arc::clone(&progress),
+            ));
         }
     }
     let term = nodes.term().await?;
-    let watched = watch(nodes, length, &mut clients).await;
+    let watched = sample_resources(nodes, length, &mut clients).await;
     progress.stop.store(true, Ordering::Relaxed);
     let looks = watched?;
     while let Some(ended) = clients.join_next().await {
@@ -92,14 +102,14 @@ async fn soak(nodes: &Nodes, args: &Args) -> Result<(), Failure> {
     );
     let elections = nodes.term().await? - term;
     println!("{elections} elections.");
-    judge(nodes, &looks, length)?;
+    check_growth_and_errors(nodes, &looks, length)?;
     match elections {
         0 => Ok(()),
         _ => Err("a leader was replaced without a reason".into()),
     }
 }
 
-/// What the clients have done, and whether they should go on.
+/// Operation counts of the clients, and the flag that stops them.
 #[derive(Default)]
 struct Progress {
     stop: AtomicBool,
@@ -108,18 +118,18 @@ struct Progress {
 }
 
 impl Progress {
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
     }
 }
 
-async fn user(
+async fn use_key_repeatedly(
     target: Target,
-    uses: [Arc<Load>; 2],
+    uses: [Arc<EncodedRequest>; 2],
     progress: Arc<Progress>,
 ) -> Result<(), Failure> {
     let mut connection = target.connect_http1().await?;
-    while progress.goes_on() {
+    while progress.is_running() {
         for load in &uses {
             connection.send(load).await?;
         }
@@ -128,9 +138,12 @@ async fn user(
     Ok(())
 }
 
-async fn changer(target: Target, progress: Arc<Progress>) -> Result<(), Failure> {
+async fn create_and_delete_repeatedly(
+    target: Target,
+    progress: Arc<Progress>,
+) -> Result<(), Failure> {
     let mut connection = target.connect_http1().await?;
-    while progress.goes_on() {
+    while progress.is_running() {
         let (name, create) = create_request();
         connection.exchange(&create).await?.expect_ok()?;
         let delete = http1_request("DELETE", &format!("/v1/key/delete/{name}"), b"");
@@ -140,19 +153,19 @@ async fn changer(target: Target, progress: Arc<Progress>) -> Result<(), Failure>
     Ok(())
 }
 
-/// What the system tells about each node.
-struct Look {
+/// A sample of the memory and open descriptors of each node.
+struct ResourceSample {
     after: Duration,
     rss_kib: [u64; COUNT],
     descriptors: [usize; COUNT],
 }
 
-/// Looks at the nodes again and again, as long as all clients are at work.
-async fn watch(
+/// Samples the nodes periodically for `length`. Fails if a client exits early.
+async fn sample_resources(
     nodes: &Nodes,
     length: Duration,
     clients: &mut JoinSet<Result<(), Failure>>,
-) -> Result<Vec<Look>, Failure> {
+) -> Result<Vec<ResourceSample>, Failure> {
     let began = Instant::now();
     let mut looks = Vec::new();
     while began.elapsed() < length {
@@ -161,9 +174,9 @@ async fn watch(
                 ended??;
                 return Err("a client ended early".into());
             }
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
         }
-        let mut look = Look {
+        let mut look = ResourceSample {
             after: began.elapsed(),
             rss_kib: [0; COUNT],
             descriptors: [0; COUNT],
@@ -173,7 +186,7 @@ async fn watch(
             look.rss_kib[index] = process.rss_kib()?;
             look.descriptors[index] = process.descriptors()?;
         }
-        if looks.len() % LOOKS_A_LINE == 0 {
+        if looks.len() % SAMPLES_PER_LINE == 0 {
             let (seconds, memory) = (look.after.as_secs(), &look.rss_kib);
             eprintln!("after {seconds} s: RSS {memory:?} KiB");
         }
@@ -182,10 +195,14 @@ async fn watch(
     Ok(looks)
 }
 
-fn judge(nodes: &Nodes, looks: &[Look], length: Duration) -> Result<(), Failure> {
+fn check_growth_and_errors(
+    nodes: &Nodes,
+    looks: &[ResourceSample],
+    length: Duration,
+) -> Result<(), Failure> {
     let part = length / PARTS;
     let within = |number: u32| {
-        let span = part * number..part * (number + 1) + LOOK;
+        let span = part * number..part * (number + 1) + SAMPLE_INTERVAL;
         looks.iter().filter(move |look| span.contains(&look.after))
     };
     let mut complaints = Vec::new();
@@ -206,7 +223,7 @@ fn judge(nodes: &Nodes, looks: &[Look], length: Duration) -> Result<(), Failure>
             open_before.unwrap_or_default(),
             open_after.unwrap_or_default(),
         );
-        // Not `>`: a mean of nothing is a complaint, too.
+        // Use `<=` instead of `>`, so that NaN, the mean of no samples, also fails.
         let is_flat = growth <= GROWTH_MAX;
         if !is_flat {
             complaints.push(format!("the memory of node{index} grows"));

@@ -1,4 +1,4 @@
-//! Requests of the transit engine of Vault, which OpenBao and our nodes serve.
+//! Requests for the Vault transit API, which both OpenBao and Keswick serve.
 
 use std::sync::Arc;
 
@@ -6,15 +6,18 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use crate::client::Http1;
-use crate::operation::Load;
+use crate::operation::EncodedRequest;
 use crate::{Failure, KEY_NAME};
 
-/// Base64 of what an object store binds to a data key.
+/// A typical context that an object store binds to a data key, in base64.
 const CONTEXT: &str = "eyJiZW5jaC1idWNrZXQiOiJiZW5jaC1idWNrZXQvcGF0aC90by9vYmplY3QtMDAwMSJ9";
 
-/// Decrypts a data key with the key [`KEY_NAME`], which must exist.
-pub(super) async fn decryption(server: &mut Http1, token: &str) -> Result<Arc<Load>, Failure> {
-    // 32 bytes.
+/// Returns a request that decrypts a data key with the key [`KEY_NAME`], which must exist.
+pub(super) async fn decrypt_request(
+    server: &mut Http1,
+    token: &str,
+) -> Result<Arc<EncodedRequest>, Failure> {
+    // 32 zero bytes in base64.
     let plaintext = format!("{}=", "A".repeat(43));
     let plaintext = json!({ "plaintext": plaintext, "context": CONTEXT });
     let encrypt = request(
@@ -35,7 +38,7 @@ pub(super) async fn decryption(server: &mut Http1, token: &str) -> Result<Arc<Lo
         &ciphertext,
     );
     server.exchange(&decrypt).await?.expect_ok()?;
-    Ok(Arc::new(Load {
+    Ok(Arc::new(EncodedRequest {
         http1: decrypt,
         http2: http::Request::new(()),
         body: Bytes::new(),

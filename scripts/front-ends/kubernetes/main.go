@@ -1,9 +1,9 @@
-// Command kubernetes stores Secrets as an API server of Kubernetes does, with the code of Kubernetes itself:
+// Command kubernetes stores Secrets like a Kubernetes API server, using Kubernetes' own encryption code:
 //
 //	kubernetes CONFIG ROTATE KILL
 //
-// CONFIG is the file of --encryption-provider-config. The other two are shell commands: one rotates the key, the other one
-// kills a node. The storage (etcd) is a map.
+// CONFIG is the file for --encryption-provider-config. ROTATE is a shell command that rotates the key, and KILL is one
+// that kills a node. An in-memory map replaces etcd.
 package main
 
 import (
@@ -24,7 +24,7 @@ import (
 const (
 	count  = 100
 	prefix = "k8s:enc:kms:v2:keswick:"
-	// An API server looks every minute whether the key was rotated.
+	// Timeout for each wait. An API server checks for a key rotation only once a minute.
 	limit = 2 * time.Minute
 )
 
@@ -78,7 +78,7 @@ func (server apiServer) write(storage map[string][]byte, number int) {
 	storage[path] = stored
 }
 
-// read tells whether the Secret is to be written again, with the new key.
+// read checks that a Secret decrypts correctly, and reports whether it should be rewritten with the new key.
 func (server apiServer) read(storage map[string][]byte, number int) (isStale bool) {
 	path := name(number)
 	found, isStale, err := server.TransformFromStorage(context.Background(), storage[path], value.DefaultContext(path))

@@ -1,5 +1,5 @@
-// Package elasticsearch stands in for the client of Elasticsearch in a Jaeger that keeps traces in memory: the real
-// one has 840 packages, which take longer to build than all the rest.
+// Package elasticsearch is a stub for the Elasticsearch client, for a Jaeger that keeps traces in memory. The real
+// client has 840 packages, which take longer to build than the rest of Jaeger.
 package elasticsearch
 
 import (

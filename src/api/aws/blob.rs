@@ -1,23 +1,23 @@
-//! Ciphertexts that name their key: clients of AWS need not remember which one it was.
+//! Ciphertext blobs that contain the name of their key, because AWS clients may decrypt without naming the key.
 //!
 //! ```text
 //! "kes:aws:" ‖ length of the name (1) ‖ name ‖ ciphertext of the KES API
 //! ```
 //!
-//! A changed name leads to another key, which does not open the ciphertext.
+//! A tampered name selects a different key, which can't decrypt the ciphertext.
 
-const MARK: &[u8] = b"kes:aws:";
+const BLOB_PREFIX: &[u8] = b"kes:aws:";
 
-/// A ciphertext of the key `name`.
+/// Builds a blob from the key name and a ciphertext of that key.
 pub(super) fn new(name: &str, ciphertext: &[u8]) -> Vec<u8> {
     // Names have at most 80 bytes.
     let length = u8::try_from(name.len()).unwrap_or(u8::MAX);
-    [MARK, &[length], name.as_bytes(), ciphertext].concat()
+    [BLOB_PREFIX, &[length], name.as_bytes(), ciphertext].concat()
 }
 
-/// The name of the key and the ciphertext; `None` if it is no blob of this server.
+/// Splits a blob into key name and ciphertext. Returns `None` if the blob doesn't have this format.
 pub(super) fn parse(blob: &[u8]) -> Option<(&str, &[u8])> {
-    let (length, rest) = blob.strip_prefix(MARK)?.split_first()?;
+    let (length, rest) = blob.strip_prefix(BLOB_PREFIX)?.split_first()?;
     let (name, ciphertext) = rest.split_at_checked(usize::from(*length))?;
     Some((std::str::from_utf8(name).ok()?, ciphertext))
 }

@@ -1,4 +1,4 @@
-//! What a request asks for, and what that is in the KES API.
+//! AWS KMS operations, and their mapping to operations and paths of the KES API.
 
 use crate::keys::Operation;
 use crate::wire::aws_kms::AwsRequest;
@@ -7,7 +7,7 @@ use super::blob;
 
 /// An operation of AWS KMS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::api) enum Call {
+pub(super) enum AwsOperation {
     Encrypt,
     Decrypt,
     GenerateDataKey,
@@ -26,12 +26,13 @@ pub(in crate::api) enum Call {
     GetKeyRotationStatus,
 }
 
-/// The name of a key that is created without one, until it is drawn.
+/// Prefix for the placeholder that `new_name` returns if the random number generator fails. The placeholder is
+/// deliberately not a valid key name.
 pub(super) const NEW_KEY: &str = "aws-kms-new";
 
-impl Call {
-    /// The operation that the header names.
-    pub(super) fn of_target(target: &str) -> Option<Self> {
+impl AwsOperation {
+    /// Returns the operation that an `X-Amz-Target` header names, or `None` if it is not supported.
+    pub(super) fn from_target(target: &str) -> Option<Self> {
         Some(match target.strip_prefix("TrentService.")? {
             "Encrypt" => Self::Encrypt,
             "Decrypt" => Self::Decrypt,
@@ -53,7 +54,7 @@ impl Call {
         })
     }
 
-    /// What it is in the KES API.
+    /// Returns the equivalent operation of the KES API.
     pub(super) fn operation(self) -> Operation {
         match self {
             Self::Encrypt => Operation::Encrypt,
@@ -71,7 +72,7 @@ impl Call {
         }
     }
 
-    /// The path in the KES API. A ciphertext names its key.
+    /// Returns the equivalent path in the KES API. For decryption, the key name in the ciphertext takes precedence.
     pub(super) fn path(self, request: &AwsRequest) -> String {
         let name = match self {
             Self::ListKeys => match &request.marker {
@@ -92,16 +93,16 @@ impl Call {
     }
 }
 
-/// The name of a key that AWS would have named.
+/// Generates a random key name. In AWS KMS, the server chooses the name of a new key.
 fn new_name() -> String {
     match crate::crypto::random::array::<16>() {
         Ok(random) => format!("{:032x}", u128::from_be_bytes(random)),
-        // It is refused: no key can have this name.
+        // This name is invalid, so the request fails.
         Err(_) => format!("{NEW_KEY}-"),
     }
 }
 
-/// The name in an id of a key: the name itself, an alias, or an ARN of either.
+/// Extracts the key name from an AWS key ID, which is the name itself, an alias, or the ARN of either.
 pub(super) fn key_name(id: &str) -> &str {
     let resource = match id.starts_with("arn:") {
         true => id.splitn(6, ':').last().unwrap_or_default(),
@@ -111,7 +112,8 @@ pub(super) fn key_name(id: &str) -> &str {
     alias.or(resource.strip_prefix("key/")).unwrap_or(resource)
 }
 
-/// The ARN of a key. Clients compare it with what they have stored, so it is the same for all of them.
+/// Returns the ARN of a key. Region and account are fixed, because clients compare the ARN with one that they have
+/// stored.
 pub(super) fn arn(name: &str) -> String {
     format!("arn:aws:kms:us-east-1:000000000000:key/{name}")
 }
@@ -121,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_has_many_ids() {
+    fn key_names_are_extracted_from_aliases_and_arns() {
         for id in [
             "k",
             "alias/k",
@@ -140,13 +142,16 @@ mod tests {
             ciphertext_blob: blob::new("k", b"x"),
             ..AwsRequest::default()
         };
-        assert_eq!(Call::Decrypt.path(&request), "/v1/key/decrypt/k");
-        assert_eq!(Call::Encrypt.path(&request), "/v1/key/encrypt/other");
+        assert_eq!(AwsOperation::Decrypt.path(&request), "/v1/key/decrypt/k");
+        assert_eq!(
+            AwsOperation::Encrypt.path(&request),
+            "/v1/key/encrypt/other"
+        );
     }
 
     #[test]
-    fn new_keys_have_names_of_their_own() {
-        let path = || Call::CreateKey.path(&AwsRequest::default());
+    fn new_keys_get_unique_names() {
+        let path = || AwsOperation::CreateKey.path(&AwsRequest::default());
         assert_ne!(path(), path());
     }
 }

@@ -1,8 +1,8 @@
-//! The one place that maps errors to the answers of AWS. Clients look at the kind.
+//! Maps errors to AWS KMS error responses. Clients act on the exception type.
 
 use std::borrow::Cow;
 
-use super::with_type;
+use super::aws_json_reply;
 use crate::access::{AuthenticationError, Refusal};
 use crate::api::error::ApiError;
 use crate::api::error_reply::status_and_message;
@@ -11,8 +11,8 @@ use crate::keys::KeyError;
 use crate::keystore::StoreError;
 use crate::wire::aws_kms::AwsError;
 
-/// The answer that tells `error`.
-pub(in crate::api) fn error_reply(error: &ApiError) -> Reply {
+/// Returns the AWS KMS response for `error`.
+pub(super) fn error_reply(error: &ApiError) -> Reply {
     let (kind, status) = kind_and_status(error);
     let text: Cow<'_, str> = match error {
         ApiError::Refused(Refusal::NotAuthenticated(AuthenticationError::UntrustedSecret)) => {
@@ -28,7 +28,7 @@ pub(in crate::api) fn error_reply(error: &ApiError) -> Reply {
     reply(status, kind, &text)
 }
 
-/// For an operation that does not exist here.
+/// Returns the error response for an unsupported operation.
 pub(super) fn unknown_operation() -> Reply {
     reply(
         400,
@@ -41,24 +41,24 @@ fn reply(status: u16, kind: &str, message: &str) -> Reply {
     let body = serde_json::to_vec(&AwsError { kind, message });
     Reply {
         status,
-        ..with_type(body.unwrap_or_default().into())
+        ..aws_json_reply(body.unwrap_or_default().into())
     }
 }
 
 fn kind_and_status(error: &ApiError) -> (&'static str, u16) {
-    if let Some(kind) = kind_of_refusal(error) {
+    if let Some(kind) = final_exception_type(error) {
         return (kind, 400);
     }
     match status_and_message(error).0 {
-        // Clients try again.
+        // Clients retry after this exception.
         503 | 408 => ("DependencyTimeoutException", 503),
         500.. => ("KMSInternalException", 500),
         _ => ("ValidationException", 400),
     }
 }
 
-/// What clients take for final has a kind of its own.
-fn kind_of_refusal(error: &ApiError) -> Option<&'static str> {
+/// Returns the AWS exception type for a non-retryable error, or `None` if no specific type applies.
+fn final_exception_type(error: &ApiError) -> Option<&'static str> {
     Some(match error {
         ApiError::Refused(Refusal::NotAuthenticated(_)) => "InvalidSignatureException",
         ApiError::Refused(Refusal::NotAllowed)
@@ -83,11 +83,11 @@ fn kind_of_refusal(error: &ApiError) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keys::Verb;
+    use crate::gateway::StoreCall;
 
     #[test]
-    fn only_what_is_certain_is_final() {
-        let store = |error| ApiError::from(KeyError::store(Verb::Read, error));
+    fn only_definite_errors_map_to_final_exceptions() {
+        let store = |error| ApiError::from(KeyError::store(StoreCall::Get, error));
         for (error, expected) in [
             (store(StoreError::NotFound), ("NotFoundException", 400)),
             (ApiError::Overloaded, ("DependencyTimeoutException", 503)),

@@ -1,5 +1,5 @@
-//! Signature Version 4 of AWS: who has sent a request, and that nobody has changed it.
-//! <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html>
+//! Verifies AWS Signature Version 4, which proves the sender and the integrity of a request. See
+//! <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html>.
 
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
@@ -10,33 +10,33 @@ use crate::crypto::hmac::sum_with;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
-/// How far the clock of a client may be off.
-const CLOCK_DIFFERENCE_MAX: i64 = 5 * 60;
+/// Maximum clock skew between client and server, in seconds.
+const CLOCK_SKEW_MAX: i64 = 5 * 60;
 
 /// A signed request, as it arrived.
-pub(super) struct Signed<'a> {
+pub(super) struct SignedRequest<'a> {
     pub(super) method: &'a str,
-    /// The encoded path.
+    /// The path, still percent-encoded.
     pub(super) path: &'a str,
     pub(super) query: &'a str,
     pub(super) body: &'a [u8],
-    /// The value of a header.
+    /// Looks up the value of a header by name.
     pub(super) header: &'a dyn Fn(&str) -> Option<&'a str>,
 }
 
-/// What the header `Authorization` says.
+/// A parsed `Authorization` header.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Authorization<'a> {
-    /// The access key id: an identity.
+    /// The access key ID, which is the client's identity.
     pub(super) client: &'a str,
-    /// Date, region, service and a constant.
+    /// Credential scope: date, region, service and `aws4_request`.
     scope: &'a str,
     headers: &'a str,
     signature: &'a str,
 }
 
 impl<'a> Authorization<'a> {
-    /// Parses the header; `None` if it is something else.
+    /// Parses the header. Returns `None` if it is not a Signature Version 4 header.
     pub(super) fn parse(text: &'a str) -> Option<Self> {
         let mut parts = text.strip_prefix(ALGORITHM)?.split(',').map(str::trim);
         let mut part = |name: &str| parts.next()?.strip_prefix(name);
@@ -50,9 +50,9 @@ impl<'a> Authorization<'a> {
     }
 }
 
-/// Whether `request` was signed by who has `secret`, and not long ago.
+/// Returns whether `request` was signed with `secret`, at a time within the allowed clock skew.
 pub(super) fn is_authentic(
-    request: &Signed<'_>,
+    request: &SignedRequest<'_>,
     authorization: &Authorization<'_>,
     secret: &SecretString,
     now: Timestamp,
@@ -60,14 +60,15 @@ pub(super) fn is_authentic(
     let Some(date) = (request.header)("x-amz-date") else {
         return false;
     };
-    let is_recent = seconds_of(date)
-        .is_some_and(|then| now.seconds.abs_diff(then) <= CLOCK_DIFFERENCE_MAX.unsigned_abs());
+    let is_recent = parse_amz_date(date)
+        .is_some_and(|then| now.seconds.abs_diff(then) <= CLOCK_SKEW_MAX.unsigned_abs());
     let names = || authorization.headers.split(';');
-    // What decides what is done must be signed.
+    // The signature must cover the host, the time and the operation.
     let is_complete = ["host", "x-amz-date", "x-amz-target"]
         .iter()
         .all(|needed| names().any(|name| name == *needed));
-    // As AWS wants it. A name that comes again and again would cost more than the request did.
+    // AWS requires sorted header names. The check also rejects duplicates, which could make a small request expensive
+    // to verify.
     let is_sorted = names().is_sorted_by(|name, next| name < next);
     if !is_recent || !is_complete || !is_sorted || !date.starts_with(day(authorization.scope)) {
         return false;
@@ -80,10 +81,10 @@ pub(super) fn is_authentic(
     })
 }
 
-/// Computes the signature that `request` has if it was signed with `secret`. Returns `None` if the request lacks one of
-/// the signed headers.
+/// Computes the expected signature of `request` for `secret`. Returns `None` if the request lacks one of the signed
+/// headers.
 fn signature_of(
-    request: &Signed<'_>,
+    request: &SignedRequest<'_>,
     authorization: &Authorization<'_>,
     date: &str,
     secret: &SecretString,
@@ -114,9 +115,9 @@ fn signature_of(
     Some(hex(sum_with(key.as_slice(), text.as_bytes()).as_slice()))
 }
 
-/// Returns the headers of a request that `client` signs now.
+/// Returns the headers of a request signed by `client` at the current time.
 #[cfg(test)]
-pub(in crate::api) fn signed(
+pub(in crate::api) fn sign_request(
     client: &str,
     secret: &str,
     operation: &str,
@@ -143,7 +144,7 @@ pub(in crate::api) fn signed(
         let found = headers.iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| value.as_str())
     };
-    let request = Signed {
+    let request = SignedRequest {
         method: "POST",
         path: "/",
         query: "",
@@ -164,8 +165,8 @@ fn day(scope: &str) -> &str {
     scope.split('/').next().unwrap_or_default()
 }
 
-/// The seconds since 1970 of `20150830T123600Z`.
-fn seconds_of(date: &str) -> Option<i64> {
+/// Converts a date such as `20150830T123600Z` to Unix seconds. Returns `None` if it is malformed.
+fn parse_amz_date(date: &str) -> Option<i64> {
     let part = |from: usize, to: usize| date.get(from..to);
     let text = format!(
         "{}-{}-{}T{}:{}:{}Z",
@@ -203,7 +204,7 @@ mod tests {
     const NOW: i64 = 1_797_898_870;
     const BODY: &[u8] = br#"{"KeyId":"k"}"#;
 
-    /// The headers that the library of AWS makes for a request, with its own.
+    /// Returns the headers of a request signed by the AWS library, including those that the library adds.
     fn signed_headers(secret: &str) -> Vec<(String, String)> {
         let mut headers = vec![
             ("host".to_owned(), "kms.example.org:7373".to_owned()),
@@ -246,7 +247,7 @@ mod tests {
         let authorization = header("authorization").expect("a header");
         let authorization = Authorization::parse(authorization).expect("a signature");
         assert_eq!(authorization.client, "client");
-        let request = Signed {
+        let request = SignedRequest {
             method: "POST",
             path: "/",
             query: "",
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_library_of_aws_signs_is_authentic() {
+    fn signatures_of_the_aws_library_are_accepted() {
         let headers = signed_headers("secret");
         assert!(accepts(&headers, BODY, "secret", NOW + 299));
         assert!(!accepts(&headers, BODY, "other", NOW));
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_signature_is_none() {
+    fn malformed_signatures_are_rejected() {
         for text in [
             "",
             "Bearer x",

@@ -1,4 +1,4 @@
-//! Who can sign requests of the AWS KMS API.
+//! Tests of which clients can sign AWS KMS requests.
 
 use super::*;
 use crate::keystore::memory::MemoryStore;
@@ -9,15 +9,16 @@ const ENABLED: fn() -> AwsSettings = || AwsSettings {
 };
 
 #[tokio::test]
-async fn only_the_identity_of_a_key_is_an_access_key_id() {
-    // The identity in a configuration without an admin, and a name that a policy has in place of an identity.
+async fn only_a_key_hash_is_accepted_as_an_access_key_id() {
+    // `disabled` is the admin value of a configuration without an admin. `my-app` is a plain name that a policy lists
+    // instead of an identity.
     let (nobody, name) = (Identity::from("disabled"), Identity::from("my-app"));
     let policy = (&name, &["/v1/key/list/*"][..], &[][..]);
     let former = identity(1);
     let store = Arc::new(MemoryStore::new());
-    let before = Bench::new(store.clone(), ENABLED(), &former, policy);
+    let before = TestApi::new(store.clone(), ENABLED(), &former, policy);
     before.create(&former, "aws-kms-clients").await;
-    let after = Bench::new(store, ENABLED(), &nobody, policy);
+    let after = TestApi::new(store, ENABLED(), &nobody, policy);
     for client in [&nobody, &name] {
         let secret = before.aws_secret(&former, "aws-kms-clients", client.as_str());
         let secret = secret.await.expect("a secret");

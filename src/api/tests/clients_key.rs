@@ -1,8 +1,9 @@
-//! The key that gives the secrets of AWS KMS clients.
+//! Tests of the key from which the secrets of AWS KMS clients are derived.
 
 use super::*;
 use crate::base::name::KeyName;
-use crate::gateway::{KeyCreator, ensure_keys};
+use crate::cluster::{InMemoryKeyStore, KeyLifecycleSettings};
+use crate::gateway::{KeyCreationSettings, ensure_keys};
 use crate::keystore::memory::MemoryStore;
 
 const ANY: &[&str] = &[
@@ -21,14 +22,14 @@ fn with_key(name: &str) -> AwsSettings {
 }
 
 #[tokio::test]
-async fn nobody_signs_as_the_admin_with_the_key_of_a_client() {
+async fn a_clients_key_created_by_a_client_cannot_authenticate_the_admin() {
     let (admin, client) = (identity(1), identity(2));
     let store = Arc::new(MemoryStore::new());
     let policy = (&client, ANY, &[][..]);
-    let before = Bench::new(store.clone(), AwsSettings::default(), &admin, policy);
+    let before = TestApi::new(store.clone(), AwsSettings::default(), &admin, policy);
     for (creator, key) in [(&client, "planted"), (&admin, "proper")] {
         before.create(creator, key).await;
-        let after = Bench::new(store.clone(), with_key(key), &admin, policy);
+        let after = TestApi::new(store.clone(), with_key(key), &admin, policy);
         let list = async |who: &Identity| {
             let secret = before.aws_secret(&client, key, who.as_str()).await;
             let secret = secret.expect("a secret");
@@ -46,10 +47,10 @@ async fn nobody_signs_as_the_admin_with_the_key_of_a_client() {
 }
 
 #[tokio::test]
-async fn every_server_protects_the_key_that_another_has_created_for_its_clients() {
+async fn every_server_protects_a_clients_key_created_by_another_server() {
     let (admin, client) = (identity(1), identity(2));
     let store = Arc::new(MemoryStore::new());
-    let creator = KeyCreator {
+    let creator = KeyCreationSettings {
         admin: admin.to_string(),
         clients_key: "s3-clients".to_owned(),
         has_aws_clients: true,
@@ -58,8 +59,8 @@ async fn every_server_protects_the_key_that_another_has_created_for_its_clients(
     ensure_keys(&*store, &[name], &creator)
         .await
         .expect("created");
-    // This server has no section `aws_kms`.
-    let other = Bench::new(store, AwsSettings::default(), &admin, (&client, ANY, &[]));
+    // This server's configuration has no `aws_kms` section.
+    let other = TestApi::new(store, AwsSettings::default(), &admin, (&client, ANY, &[]));
     other.create(&client, "usual").await;
     for (operation, body) in [
         ("hmac", r#"{"message":"aGk="}"#),
@@ -74,9 +75,9 @@ async fn every_server_protects_the_key_that_another_has_created_for_its_clients(
     ] {
         let ask = async |who, key| {
             let path = format!("/v1/key/{operation}/{key}");
-            other.ask(who, &path, body).await
+            other.kes_request(who, &path, body).await
         };
-        // Before and after the key is cached.
+        // Run twice: before and after the key is cached.
         for _ in 0..2 {
             let (status, text) = ask(&client, "s3-clients").await;
             assert_eq!(status, 403, "{operation} {text}");
@@ -89,17 +90,55 @@ async fn every_server_protects_the_key_that_another_has_created_for_its_clients(
 }
 
 #[tokio::test]
-async fn a_key_that_replaces_that_of_the_clients_is_protected_like_it() {
+async fn a_recreated_clients_key_is_protected() {
     let (admin, client) = (identity(1), identity(2));
     let store = Arc::new(MemoryStore::new());
     let policy = (&client, ANY, &[][..]);
-    let server = Bench::new(store.clone(), with_key("s3-clients"), &admin, policy);
-    let other = Bench::new(store, AwsSettings::default(), &admin, policy);
+    let server = TestApi::new(store.clone(), with_key("s3-clients"), &admin, policy);
+    let other = TestApi::new(store, AwsSettings::default(), &admin, policy);
     other.create(&client, "s3-clients").await;
     assert_eq!(other.hmac(&client, "s3-clients").await, 200);
-    let deleted = server.ask(&admin, "/v1/key/delete/s3-clients", "");
+    let deleted = server.kes_request(&admin, "/v1/key/delete/s3-clients", "");
     assert_eq!(deleted.await.0, 200);
     server.create(&admin, "s3-clients").await;
     other.api.cache.clear();
     assert_eq!(other.hmac(&client, "s3-clients").await, 403);
+}
+
+#[tokio::test]
+async fn the_key_is_protected_also_if_it_is_created_through_vault_transit() {
+    let (admin, client) = (identity(1), identity(2));
+    let store = Arc::new(MemoryStore::new());
+    let policy = (&client, ANY, &[][..]);
+    let server = TestApi::new(store.clone(), with_key("s3-clients"), &admin, policy);
+    let path = "/v1/transit/keys/s3-clients";
+    assert_eq!(server.kes_request(&client, path, "").await.0, 403);
+    assert_eq!(server.kes_request(&admin, path, "").await.0, 200);
+    let other = TestApi::new(store, AwsSettings::default(), &admin, policy);
+    assert_eq!(other.hmac(&client, "s3-clients").await, 403);
+}
+
+#[tokio::test]
+async fn an_aws_client_cannot_delete_the_key_of_another_server() {
+    let (admin, client) = (identity(1), identity(2));
+    let store = InMemoryKeyStore::new(KeyLifecycleSettings::default()).expect("random bytes");
+    let (store, policy) = (Arc::new(store), (&client, ANY, &[][..]));
+    let first = TestApi::new(store.clone(), with_key("first"), &admin, policy);
+    let second = TestApi::new(store, with_key("second"), &admin, policy);
+    first.create(&admin, "first").await;
+    second.create(&admin, "second").await;
+    second.create(&client, "usual").await;
+    let secret = second.aws_secret(&admin, "second", client.as_str()).await;
+    let secret = secret.expect("a secret");
+    let delete = async |key: &str| {
+        let body = format!(r#"{{"KeyId":"{key}"}}"#);
+        second
+            .aws(client.as_str(), &secret, "ScheduleKeyDeletion", &body)
+            .await
+            .1
+    };
+    let refused = delete("first").await;
+    assert!(refused.contains("AccessDeniedException"), "{refused}");
+    let deleted = delete("usual").await;
+    assert!(deleted.contains("PendingDeletion"), "{deleted}");
 }

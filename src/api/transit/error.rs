@@ -1,39 +1,39 @@
-//! The one place that maps errors to the answers of Vault. Clients compare status and text.
+//! Maps errors to Vault's error responses. Clients compare both status and text.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::Call;
+use super::route::TransitOperation;
 use crate::access::Refusal;
 use crate::api::error::ApiError;
 use crate::api::error_reply::status_and_message;
 use crate::api::reply::Reply;
 use crate::keys::KeyError;
 use crate::keystore::StoreError;
-use crate::wire::transit::errors;
+use crate::wire::transit::error_response;
 
-/// The answer that tells `error`.
-pub(in crate::api) fn error_reply(call: Call, error: &ApiError) -> Reply {
+/// Returns the Vault response for `error`.
+pub(super) fn error_reply(call: TransitOperation, error: &ApiError) -> Reply {
     let (status, text) = status_and_text(call, error);
     Reply {
         status,
         close: matches!(error, ApiError::BodyTimedOut | ApiError::TimedOut),
-        ..Reply::of_type("application/json", Bytes::from(errors(&text)))
+        ..Reply::with_content_type("application/json", Bytes::from(error_response(&text)))
     }
 }
 
-/// 404 for a path that does not exist.
-pub(in crate::api) fn no_route(path: &str) -> Reply {
+/// Returns the 404 response for an unknown path.
+pub(super) fn no_route(path: &str) -> Reply {
     let path = path.strip_prefix("/v1/").unwrap_or(path);
     let text = format!("no handler for route \"{path}\". route entry not found.");
     Reply {
         status: 404,
-        ..Reply::of_type("application/json", Bytes::from(errors(&text)))
+        ..Reply::with_content_type("application/json", Bytes::from(error_response(&text)))
     }
 }
 
-fn status_and_text(call: Call, error: &ApiError) -> (u16, Cow<'static, str>) {
+fn status_and_text(call: TransitOperation, error: &ApiError) -> (u16, Cow<'static, str>) {
     let fixed = |status: u16, text: &'static str| (status, Cow::Borrowed(text));
     match error {
         ApiError::Refused(Refusal::NotAuthenticated(_) | Refusal::NotAllowed) => {
@@ -49,7 +49,7 @@ fn status_and_text(call: Call, error: &ApiError) -> (u16, Cow<'static, str>) {
             400,
             "ciphertext or signature version is disallowed by policy (too old)",
         ),
-        ApiError::Key(KeyError::Store(_, error)) if is_absent(error) => absent(call),
+        ApiError::Key(KeyError::Store(_, error)) if is_absent(error) => missing_key_error(call),
         ApiError::MethodNotAllowed { .. } => fixed(405, "unsupported operation"),
         ApiError::InvalidBody => fixed(400, "failed to decode JSON input"),
         error => status_and_message(error),
@@ -60,11 +60,13 @@ fn is_absent(error: &StoreError) -> bool {
     matches!(error, StoreError::NotFound | StoreError::Deleted { .. })
 }
 
-/// Only who reads a key is told by the status that there is none.
-fn absent(call: Call) -> (u16, Cow<'static, str>) {
+/// Returns Vault's status and text for a missing key. Only reading and listing keys respond with 404.
+fn missing_key_error(call: TransitOperation) -> (u16, Cow<'static, str>) {
     match call {
-        Call::ReadKey | Call::ListKeys => (404, "".into()),
-        Call::RotateKey | Call::ConfigureKey | Call::DeleteKey => (400, "key not found".into()),
+        TransitOperation::ReadKey | TransitOperation::ListKeys => (404, "".into()),
+        TransitOperation::RotateKey
+        | TransitOperation::ConfigureKey
+        | TransitOperation::DeleteKey => (400, "key not found".into()),
         _ => (400, "encryption key not found".into()),
     }
 }
@@ -72,27 +74,30 @@ fn absent(call: Call) -> (u16, Cow<'static, str>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keys::Verb;
+    use crate::gateway::StoreCall;
 
     #[test]
-    fn an_absent_key_is_told_as_vault_does() {
-        let absent = ApiError::from(KeyError::store(Verb::Read, StoreError::NotFound));
+    fn a_missing_key_is_reported_as_in_vault() {
+        let absent = ApiError::from(KeyError::store(StoreCall::Get, StoreError::NotFound));
         assert_eq!(
-            status_and_text(Call::Decrypt, &absent),
+            status_and_text(TransitOperation::Decrypt, &absent),
             (400, "encryption key not found".into())
         );
-        assert_eq!(status_and_text(Call::ReadKey, &absent), (404, "".into()));
+        assert_eq!(
+            status_and_text(TransitOperation::ReadKey, &absent),
+            (404, "".into())
+        );
     }
 
-    /// Clients take other answers for final.
+    /// Temporary errors must be 503, because clients treat other statuses as final.
     #[test]
-    fn what_may_pass_is_503() {
+    fn transient_errors_map_to_503() {
         for error in [
             ApiError::Overloaded,
             ApiError::Refused(Refusal::Undecided),
             ApiError::TimedOut,
         ] {
-            let (status, _) = status_and_text(Call::Decrypt, &error);
+            let (status, _) = status_and_text(TransitOperation::Decrypt, &error);
             assert_eq!(status, 503, "{error:?}");
         }
     }

@@ -1,92 +1,100 @@
-//! Handlers of keys: they parse, have [`Keys`](crate::keys::Keys) do it, and write the answer.
-//! Hot path: with a cached key, encrypt, decrypt, rewrap and data keys wait for nothing.
+//! Key handlers of the Vault transit API. Each parses the request, calls [`Keys`](crate::keys::Keys), and writes the
+//! response.
+//!
+//! Hot path: encrypt, decrypt, rewrap and data key generation never wait if the key is cached.
 
 use serde_json::{Value, json};
 
 use super::route::parameter;
-use super::{no_content, with_data};
-use crate::api::admitted::{Admitted, Body};
+use super::{data_reply, no_content};
 use crate::api::context::Api;
 use crate::api::error::ApiError;
-use crate::api::key::parsed;
+use crate::api::incoming::Body;
+use crate::api::key::parse_body;
 use crate::api::reply::Reply;
+use crate::api::routed_request::RoutedRequest;
 use crate::base::clock::Timestamp;
 use crate::base::secret::SecretBytes;
 use crate::crypto::cipher::Cipher;
 use crate::crypto::random;
 use crate::crypto::version_mark::version_of;
 use crate::keys::{
-    Create, Decrypt, Delete, Describe, Description, Encrypt, Generate, KeyError, List, Permission,
-    Rewrap, Rotate, Schedule, by_size,
+    Create, Decrypt, Delete, Describe, Encrypt, Generate, KeyError, List, Permission, Rewrap,
+    Rotate, Schedule, offload_if_large,
 };
 use crate::keystore::StoreError;
-use crate::wire::transit::{TransitKeySettings, TransitRequest, decrypted, encrypted, parse_use};
+use crate::wire::key::KeyDescription;
+use crate::wire::transit::{
+    TransitKeySettings, TransitRequest, ciphertext_response, parse_crypto_request,
+    plaintext_response,
+};
 
-/// Begins a context that was made of two. No client sends one that begins so by chance.
-const TWO_CONTEXTS: &[u8] = b"kes:transit:context+associated_data:";
+/// Prefix for a KES context that combines Vault's `context` and `associated_data`. Chosen so that no client sends it by
+/// accident.
+const COMBINED_CONTEXT_PREFIX: &[u8] = b"kes:transit:context+associated_data:";
 
-const SECONDS_OF_HOUR: u64 = 3600;
+const SECONDS_PER_HOUR: u64 = 3600;
 
 pub(super) async fn encrypt(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
-    let mut body = checked(parsed(body, parse_use).await?)?;
+    let mut body = validate_request(parse_body(body, parse_crypto_request).await?)?;
     let plaintext = body.plaintext.take();
-    let plaintext = plaintext.ok_or_else(|| unusable("missing plaintext to encrypt"))?;
+    let plaintext = plaintext.ok_or_else(|| invalid_request("missing plaintext to encrypt"))?;
     let context = context_of(body);
     let encrypt = Encrypt { plaintext, context };
-    let ciphertext = api.keys().encrypt(permission, encrypt).await?.ciphertext;
-    with_ciphertext(request, ciphertext).await
+    let ciphertext = api.keys().use_key(permission, encrypt).await?.ciphertext;
+    ciphertext_reply(request, ciphertext).await
 }
 
 pub(super) async fn decrypt(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
-    let mut body = checked(parsed(body, parse_use).await?)?;
+    let mut body = validate_request(parse_body(body, parse_crypto_request).await?)?;
     let ciphertext = ciphertext_of(&mut body)?;
     let context = context_of(body);
     let decrypt = Decrypt {
         ciphertext,
         context,
     };
-    let plaintext = api.keys().decrypt(permission, decrypt).await?.plaintext;
+    let plaintext = api.keys().use_key(permission, decrypt).await?.plaintext;
     let id = request.common.trace.request;
     let bytes = plaintext.expose().len();
-    let write = move || secret(decrypted(&id, plaintext.expose()));
-    Ok(by_size(bytes, write).await?)
+    let write = move || secret_reply(plaintext_response(&id, plaintext.expose()));
+    Ok(offload_if_large(bytes, write).await?)
 }
 
 pub(super) async fn rewrap(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
-    let mut body = checked(parsed(body, parse_use).await?)?;
+    let mut body = validate_request(parse_body(body, parse_crypto_request).await?)?;
     let ciphertext = ciphertext_of(&mut body)?;
     let context = context_of(body);
     let rewrap = Rewrap {
         ciphertext,
         context,
     };
-    let ciphertext = api.keys().rewrap(permission, rewrap).await?.ciphertext;
-    with_ciphertext(request, ciphertext).await
+    let ciphertext = api.keys().use_key(permission, rewrap).await?.ciphertext;
+    ciphertext_reply(request, ciphertext).await
 }
 
 pub(super) async fn data_key(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     with_plaintext: bool,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Generate>::of(&request.common)?;
-    let body = checked(parsed(body, parse_use).await?)?;
+    let body = validate_request(parse_body(body, parse_crypto_request).await?)?;
     let bits = body.bits.as_ref().map(|bits| match bits {
         Value::String(text) => text.parse().ok(),
         bits => bits.as_u64(),
@@ -94,7 +102,7 @@ pub(super) async fn data_key(
     let context = context_of(body);
     let (plaintext, ciphertext) = match bits {
         None | Some(Some(256)) => {
-            let key = api.keys().generate(permission, Generate { context });
+            let key = api.keys().use_key(permission, Generate { context });
             let key = key.await?;
             (SecretBytes::new(key.plaintext.to_vec()), key.ciphertext)
         }
@@ -109,28 +117,33 @@ pub(super) async fn data_key(
                 plaintext: plaintext.clone(),
                 context,
             };
-            let permission = permission.for_drawn_key();
-            let sealed = api.keys().encrypt(permission, encrypt).await?;
+            let permission = permission.for_generated_key();
+            let sealed = api.keys().use_key(permission, encrypt).await?;
             (plaintext, sealed.ciphertext)
         }
-        Some(_) => return Err(unusable("invalid bit length")),
+        Some(_) => return Err(invalid_request("invalid bit length")),
     };
     let id = request.common.trace.request;
     let version = version_of(&ciphertext);
     let plaintext = with_plaintext.then(|| plaintext.expose());
-    Ok(secret(encrypted(&id, version, &ciphertext, plaintext)))
+    Ok(secret_reply(ciphertext_response(
+        &id,
+        version,
+        &ciphertext,
+        plaintext,
+    )))
 }
 
-pub(super) async fn read(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Describe>::of(&request.common)?;
     let known = api.keys().describe(permission, true).await?;
-    Ok(with_data(request, &key_data(&known)))
+    Ok(data_reply(request, &key_data(&known)))
 }
 
-/// Creates a key. As with Vault it is no error if there is one.
+/// Creates a key. As in Vault, the request also succeeds if the key exists.
 pub(super) async fn create(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Create>::of(&request.common)?;
@@ -143,133 +156,147 @@ pub(super) async fn create(
         }
     }
     if settings.convergent_encryption == Some(true) {
-        return Err(unusable("convergent encryption is not supported"));
+        return Err(invalid_request("convergent encryption is not supported"));
     }
     let every = check_settings(&settings)?;
     if every.is_some_and(|every| every > 0) {
-        return Err(unusable(
+        return Err(invalid_request(
             "set auto_rotate_period with a request to the path 'config' of the key",
         ));
     }
-    let describe = permission.also_if_allowed::<Describe>(api.guard());
-    match api.keys().create(permission).await {
+    let describe = permission.additional_if_allowed::<Describe>(api.guard());
+    match api.keys().change(permission, Create).await {
         Err(KeyError::Store(_, error)) if matches!(*error, StoreError::Exists) => {}
-        created => created?,
+        created => drop(created?),
     }
-    let data = described(api, describe).await;
-    Ok(with_data(request, &data.unwrap_or_default()))
+    let data = describe_after_change(api, describe).await;
+    Ok(data_reply(request, &data.unwrap_or_default()))
 }
 
-pub(super) async fn delete(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Delete>::of(&request.common)?;
-    api.keys().delete(permission).await?;
+    api.keys()
+        .change(
+            permission,
+            Delete {
+                only_if_restorable: false,
+            },
+        )
+        .await?;
     Ok(no_content())
 }
 
-pub(super) async fn rotate(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn rotate(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Rotate>::of(&request.common)?;
-    let describe = permission.also_if_allowed::<Describe>(api.guard());
-    let version = api.keys().rotate(permission).await?;
-    let data = described(api, describe).await;
+    let describe = permission.additional_if_allowed::<Describe>(api.guard());
+    let version = api.keys().change(permission, Rotate).await?.version;
+    let data = describe_after_change(api, describe).await;
     let data = data.unwrap_or_else(|| json!({ "latest_version": version }));
-    Ok(with_data(request, &data))
+    Ok(data_reply(request, &data))
 }
 
-/// Changes what can be changed of a key: when it is rotated.
+/// Changes the rotation period of a key, which is the only setting that can be changed.
 pub(super) async fn configure(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Schedule>::of(&request.common)?;
     let every = check_settings(&settings(body)?)?;
-    let describe = permission.also_if_allowed::<Describe>(api.guard());
+    let describe = permission.additional_if_allowed::<Describe>(api.guard());
     if let Some(every) = every {
-        api.keys().schedule(permission, Schedule { every }).await?;
+        api.keys().change(permission, Schedule { every }).await?;
     }
-    let data = described(api, describe).await;
-    Ok(with_data(request, &data.unwrap_or_default()))
+    let data = describe_after_change(api, describe).await;
+    Ok(data_reply(request, &data.unwrap_or_default()))
 }
 
-pub(super) async fn list(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
+pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<List>::of(&request.common)?;
     let listing = api.keys().list(permission).await?;
     let mut names = listing.names;
-    // The KES API begins with the name that it is given, Vault after it.
-    let after = parameter(request.query, "after");
+    // A KES listing includes the start name, but a Vault listing begins after it.
+    let after = parameter(request.head.query, "after");
     if after.is_some() && names.first().map(String::as_str) == after {
         names.remove(0);
     }
-    let limit = parameter(request.query, "limit").and_then(|limit| limit.parse().ok());
+    let limit = parameter(request.head.query, "limit").and_then(|limit| limit.parse().ok());
     match limit {
         Some(limit) if limit <= names.len() => names.truncate(limit),
         _ if listing.continue_at.is_empty() => {}
         _ => {
-            return Err(unusable(
+            return Err(invalid_request(
                 "there are too many keys for one response; use the parameters 'limit' and 'after'",
             ));
         }
     }
     if names.is_empty() {
-        return Err(KeyError::store(crate::keys::Verb::List, StoreError::NotFound).into());
+        return Err(KeyError::store(crate::gateway::StoreCall::List, StoreError::NotFound).into());
     }
-    Ok(with_data(request, &json!({ "keys": names })))
+    Ok(data_reply(request, &json!({ "keys": names })))
 }
 
-/// What is told of a key that was changed, if the client may know it. The change is done, whatever becomes of this: who was
-/// told of a failure would make it again.
-async fn described(api: &Api, permission: Option<Permission<'_, Describe>>) -> Option<Value> {
+/// Describes a key after a successful change. Returns `None` if the client lacks permission or the lookup fails.
+/// Returning an error instead would make the client repeat the change.
+async fn describe_after_change(
+    api: &Api,
+    permission: Option<Permission<'_, Describe>>,
+) -> Option<Value> {
     let known = api.keys().describe(permission?, true).await;
     known.ok().map(|known| key_data(&known))
 }
 
-fn unusable(text: &'static str) -> ApiError {
+fn invalid_request(text: &'static str) -> ApiError {
     ApiError::Unusable(text.into())
 }
 
-fn secret(body: Vec<u8>) -> Reply {
+fn secret_reply(body: Vec<u8>) -> Reply {
     Reply::secret_json(SecretBytes::new(body))
 }
 
-async fn with_ciphertext(request: &Admitted<'_>, ciphertext: Vec<u8>) -> Result<Reply, ApiError> {
+async fn ciphertext_reply(
+    request: &RoutedRequest<'_>,
+    ciphertext: Vec<u8>,
+) -> Result<Reply, ApiError> {
     let id = request.common.trace.request;
     let bytes = ciphertext.len();
     let version = version_of(&ciphertext);
-    let write = move || Reply::json(encrypted(&id, version, &ciphertext, None));
-    Ok(by_size(bytes, write).await?)
+    let write = move || Reply::json(ciphertext_response(&id, version, &ciphertext, None));
+    Ok(offload_if_large(bytes, write).await?)
 }
 
-/// What was sent, if it can be used.
-fn checked(request: TransitRequest) -> Result<TransitRequest, ApiError> {
+/// Returns `request`, or an error if it is malformed or uses an unsupported feature.
+fn validate_request(request: TransitRequest) -> Result<TransitRequest, ApiError> {
     if let Some(fault) = request.fault {
-        return Err(unusable(fault));
+        return Err(invalid_request(fault));
     }
     if request.is_batch {
-        return Err(unusable(
+        return Err(invalid_request(
             "batch_input is not supported; send one request for each item",
         ));
     }
     match &request.key_version {
         None | Some(Value::Null) => Ok(request),
         Some(version) if version.as_u64() == Some(0) => Ok(request),
-        Some(_) => Err(unusable(
+        Some(_) => Err(invalid_request(
             "key_version is not supported; the latest version is always used",
         )),
     }
 }
 
-/// The ciphertext, whose version must be the one that the client names.
+/// Takes the ciphertext out of `request`, and checks that its key version matches its `vault:vN:` prefix.
 fn ciphertext_of(request: &mut TransitRequest) -> Result<Vec<u8>, ApiError> {
     let ciphertext = request.ciphertext.take();
     let (version, ciphertext) =
-        ciphertext.ok_or_else(|| unusable("missing ciphertext to decrypt"))?;
+        ciphertext.ok_or_else(|| invalid_request("missing ciphertext to decrypt"))?;
     match version == version_of(&ciphertext) {
         true => Ok(ciphertext),
         false => Err(KeyError::NotAuthentic.into()),
     }
 }
 
-/// What the KES API has one context for. A single one is that context, so that the same ciphertext opens there.
+/// Combines Vault's `context` and `associated_data` into one KES context. If only one is set, it is used unchanged, so
+/// that the KES API can decrypt the same ciphertext.
 fn context_of(request: TransitRequest) -> Vec<u8> {
     let (context, associated) = (request.context, request.associated_data);
     match (context.is_empty(), associated.is_empty()) {
@@ -277,7 +304,13 @@ fn context_of(request: TransitRequest) -> Vec<u8> {
         (true, false) => associated,
         (false, false) => {
             let length = u64::try_from(context.len()).unwrap_or(u64::MAX);
-            [TWO_CONTEXTS, &length.to_be_bytes(), &context, &associated].concat()
+            [
+                COMBINED_CONTEXT_PREFIX,
+                &length.to_be_bytes(),
+                &context,
+                &associated,
+            ]
+            .concat()
         }
     }
 }
@@ -290,20 +323,20 @@ fn settings(body: Body) -> Result<TransitKeySettings, ApiError> {
     serde_json::from_slice(&body).map_err(|_| ApiError::InvalidBody)
 }
 
-/// The hours between rotations, if the settings say something of them. Refuses what keys here cannot do: who asks for it
-/// must not believe that it has it.
+/// Validates key settings and returns the rotation period in hours, if one is set. Rejects unsupported features instead
+/// of silently ignoring them.
 fn check_settings(settings: &TransitKeySettings) -> Result<Option<u32>, ApiError> {
     if settings.exportable == Some(true) || settings.allow_plaintext_backup == Some(true) {
-        return Err(unusable("keys cannot be exported"));
+        return Err(invalid_request("keys cannot be exported"));
     }
     if settings.deletion_allowed == Some(false) {
-        return Err(unusable(
+        return Err(invalid_request(
             "deletion_allowed is not supported; policies decide who may delete keys",
         ));
     }
-    // 0 and 1 are what every key has.
+    // Accept a minimum version of 0 or 1, which restricts nothing.
     if settings.min_decryption_version > Some(1) || settings.min_encryption_version > Some(1) {
-        return Err(unusable(
+        return Err(invalid_request(
             "versions are disabled one by one; use 'kes key version disable'",
         ));
     }
@@ -311,25 +344,25 @@ fn check_settings(settings: &TransitKeySettings) -> Result<Option<u32>, ApiError
         return Ok(None);
     };
     let seconds = match period {
-        Value::String(text) => seconds_of(text),
+        Value::String(text) => parse_duration_seconds(text),
         period => period.as_u64(),
     };
     match seconds {
         Some(0) => Ok(Some(0)),
-        Some(seconds) if seconds >= SECONDS_OF_HOUR => {
-            Ok(u32::try_from(seconds / SECONDS_OF_HOUR).ok())
+        Some(seconds) if seconds >= SECONDS_PER_HOUR => {
+            Ok(u32::try_from(seconds / SECONDS_PER_HOUR).ok())
         }
-        _ => Err(unusable(
+        _ => Err(invalid_request(
             "auto rotate period must be 0 to disable or at least an hour",
         )),
     }
 }
 
-/// Seconds, or a number of hours, minutes, seconds or days with its unit.
-fn seconds_of(text: &str) -> Option<u64> {
+/// Parses a duration into seconds: a number with the unit `d`, `h`, `m` or `s`. Without a unit, the number is seconds.
+fn parse_duration_seconds(text: &str) -> Option<u64> {
     let (number, unit) = match text.char_indices().last()? {
-        (at, 'd') => (&text[..at], 24 * SECONDS_OF_HOUR),
-        (at, 'h') => (&text[..at], SECONDS_OF_HOUR),
+        (at, 'd') => (&text[..at], 24 * SECONDS_PER_HOUR),
+        (at, 'h') => (&text[..at], SECONDS_PER_HOUR),
         (at, 'm') => (&text[..at], 60),
         (at, 's') => (&text[..at], 1),
         _ => (text, 1),
@@ -337,13 +370,13 @@ fn seconds_of(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(unit)
 }
 
-/// What Vault tells of a key. Versions that do not decrypt are not there.
-fn key_data(known: &Description) -> Value {
+/// Builds Vault's description of a key. Omits versions that can't decrypt.
+fn key_data(known: &KeyDescription) -> Value {
     let seconds = |text: &str| Timestamp::parse_rfc3339(text).map_or(0, |time| time.seconds);
     let usable = known
         .versions
         .iter()
-        .filter(|version| version.state == "enabled");
+        .filter(|version| version.state.is_empty());
     let mut versions: Vec<(u32, i64)> = usable
         .map(|version| (version.version, seconds(&version.created_at)))
         .collect();
@@ -359,12 +392,10 @@ fn key_data(known: &Description) -> Value {
         Some(Cipher::ChaCha20) => "chacha20-poly1305",
         _ => "aes256-gcm96",
     };
-    let every = known
-        .schedule
-        .map_or(0, |schedule| u64::from(schedule.every));
+    let every = known.rotate_every_hours.map_or(0, u64::from);
     json!({
         "allow_plaintext_backup": false,
-        "auto_rotate_period": every * SECONDS_OF_HOUR,
+        "auto_rotate_period": every * SECONDS_PER_HOUR,
         "deletion_allowed": true,
         "derived": false,
         "exportable": false,
@@ -397,11 +428,23 @@ mod tests {
     }
 
     #[test]
-    fn two_contexts_are_never_another_two() {
+    fn combined_contexts_do_not_collide() {
         assert_eq!(context("ab", ""), b"ab");
         assert_eq!(context("", "ab"), b"ab");
         assert_ne!(context("ab", "c"), context("a", "bc"));
         assert_ne!(context("ab", "c"), context("abc", ""));
+    }
+
+    /// A central KES server omits the `state` field for some key versions.
+    #[test]
+    fn versions_without_a_state_are_usable() {
+        let versions =
+            json!([{ "version": 1, "state": "disabled" }, { "version": 2 }, { "version": 3 }]);
+        let description = json!({ "name": "k", "versions": versions }).to_string();
+        let description = crate::wire::key::parse_key_description(description.as_bytes());
+        let data = key_data(&description.expect("a description"));
+        assert_eq!(data["min_decryption_version"], 2);
+        assert_eq!(data["latest_version"], 3);
     }
 
     #[test]
@@ -429,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn what_keys_cannot_do_is_refused() {
+    fn unsupported_key_settings_are_rejected() {
         for settings in [
             r#"{"exportable":true}"#,
             r#"{"deletion_allowed":false}"#,

@@ -1,42 +1,41 @@
-//! Logging in. A token is an API key, or stands for the certificate of the connection, so that nothing has to be stored and
-//! nothing expires.
+//! Vault login and token endpoints. A token is either an API key or a placeholder for the connection's client
+//! certificate, so the server stores no tokens and none expire.
 
-use super::with_data;
-use crate::access::{AuthenticationError, Refusal};
-use crate::api::admitted::{Admitted, Body};
+use super::data_reply;
+use crate::access::Refusal;
 use crate::api::context::Api;
 use crate::api::error::ApiError;
+use crate::api::incoming::{Body, Headers};
 use crate::api::reply::Reply;
+use crate::api::routed_request::RoutedRequest;
 use crate::base::identity::Identity;
 use crate::base::secret::SecretBytes;
 use crate::crypto::api_key::ApiKey;
-use crate::wire::transit::{AppRoleLogin, logged_in};
+use crate::wire::transit::{AppRoleLogin, login_response};
 
-/// For how long a token is good, as clients are told. They log in again then, although nothing has expired.
-const LEASE: u64 = 32 * 24 * 3600;
+/// Token lifetime reported to clients, in seconds. Clients log in again after this time, although tokens never expire.
+const TOKEN_LEASE_SECONDS: u64 = 32 * 24 * 3600;
 
-/// The token of a client that proves who it is with its certificate.
-const BY_CERTIFICATE: &str = "kes-certificate";
+/// Placeholder token for a client that authenticates with its certificate.
+const CERTIFICATE_TOKEN: &str = "kes-certificate";
 
 const INVALID_ROLE: &str = "invalid role or secret ID";
 
-/// Who has sent `token`; `None` if that stands for the certificate of the connection.
-///
-/// # Errors
-///
-/// [`AuthenticationError::InvalidToken`] if it is no token.
-pub fn identity_of_token(token: &str) -> Option<Result<Identity, AuthenticationError>> {
-    if token == BY_CERTIFICATE {
-        return None;
-    }
-    let key = ApiKey::parse(token).map_err(|_| AuthenticationError::InvalidToken);
-    Some(key.map(|key| key.identity()))
+/// Returns the request's Vault token. Returns `None` if the token is missing or is the placeholder for certificate
+/// authentication.
+pub(super) fn api_key_token(headers: &dyn Headers) -> Option<&str> {
+    // Some clients send an empty token header in addition to the real one, or use `Authorization: Bearer` instead.
+    let tokens = headers.values("x-vault-token").into_iter().flatten();
+    let mut tokens = tokens.filter_map(|token| std::str::from_utf8(token).ok());
+    let token = tokens.find(|token| !token.is_empty());
+    let token = token.or_else(|| headers.text("authorization")?.strip_prefix("Bearer "));
+    token.filter(|token| *token != CERTIFICATE_TOKEN)
 }
 
-/// Logs in with an identity as the role and an API key as the secret.
-pub(super) async fn by_role(
+/// Handles an AppRole login. The role ID is the client's identity, and the secret ID is its API key.
+pub(super) async fn approle_login(
     api: &Api,
-    request: &Admitted<'_>,
+    request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let body = body.complete()?;
@@ -45,22 +44,23 @@ pub(super) async fn by_role(
     let key = ApiKey::parse(login.take_secret().expose());
     let key = key.map_err(|_| ApiError::Unusable(INVALID_ROLE.into()))?;
     let identity = key.identity();
-    if Identity::typed(&login.role_id) != identity || !is_known(api, &identity).await? {
+    if Identity::from_user_input(&login.role_id) != identity || !is_known(api, &identity).await? {
         return Err(ApiError::Unusable(INVALID_ROLE.into()));
     }
-    Ok(with_token(request, key.to_text().expose(), &identity))
+    Ok(token_reply(request, key.to_text().expose(), &identity))
 }
 
-/// Gives a token to who has one, or a certificate.
-pub(super) async fn renew(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
-    let identity = identified(api, request).await?;
-    let token = request.vault.token.unwrap_or(BY_CERTIFICATE);
-    Ok(with_token(request, token, identity))
+/// Handles token renewal and certificate login. Returns the client's current token, or the placeholder for its
+/// certificate.
+pub(super) async fn renew(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let identity = require_known_identity(api, request).await?;
+    let token = api_key_token(request.head.headers).unwrap_or(CERTIFICATE_TOKEN);
+    Ok(token_reply(request, token, identity))
 }
 
-/// Tells who somebody is.
-pub(super) async fn look_up(api: &Api, request: &Admitted<'_>) -> Result<Reply, ApiError> {
-    let identity = identified(api, request).await?;
+/// Handles `auth/token/lookup-self`, which reports the client's identity.
+pub(super) async fn lookup_self(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let identity = require_known_identity(api, request).await?;
     let data = serde_json::json!({
         "accessor": "",
         "creation_time": 0,
@@ -79,11 +79,14 @@ pub(super) async fn look_up(api: &Api, request: &Admitted<'_>) -> Result<Reply, 
         "ttl": 0,
         "type": "batch",
     });
-    Ok(with_data(request, &data))
+    Ok(data_reply(request, &data))
 }
 
-/// Whose request it is, if a policy or the configuration names that identity.
-async fn identified<'a>(api: &Api, request: &'a Admitted<'_>) -> Result<&'a Identity, ApiError> {
+/// Returns the client's identity if it is the admin or has a policy. Fails for all other clients.
+async fn require_known_identity<'a>(
+    api: &Api,
+    request: &'a RoutedRequest<'_>,
+) -> Result<&'a Identity, ApiError> {
     let identity = request.common.identity();
     match is_known(api, identity).await? {
         true => Ok(identity),
@@ -92,22 +95,22 @@ async fn identified<'a>(api: &Api, request: &'a Admitted<'_>) -> Result<&'a Iden
 }
 
 async fn is_known(api: &Api, identity: &Identity) -> Result<bool, ApiError> {
-    if api.authorizer.knows(identity) {
+    if api.authorizer.is_known_identity(identity) {
         return Ok(true);
     }
     // Another node may have assigned a policy in the meantime.
     match api.authorizer.catch_up().await {
-        true => Ok(api.authorizer.knows(identity)),
+        true => Ok(api.authorizer.is_known_identity(identity)),
         false => Err(Refusal::Undecided.into()),
     }
 }
 
-fn with_token(request: &Admitted<'_>, token: &str, identity: &Identity) -> Reply {
-    let answer = logged_in(
+fn token_reply(request: &RoutedRequest<'_>, token: &str, identity: &Identity) -> Reply {
+    let answer = login_response(
         &request.common.trace.request,
         token,
         identity.as_str(),
-        LEASE,
+        TOKEN_LEASE_SECONDS,
     );
     Reply::secret_json(SecretBytes::new(answer))
 }

@@ -1,62 +1,116 @@
-//! The Vault transit API on top of the same operations: object stores and databases that do not speak the KES API use it.
+//! The Vault transit API, implemented with the operations of the KES API, for object stores and databases that don't
+//! support KES.
 //!
-//! A request becomes one for the KES path of its operation. Policies, audit records, metrics and traces see that path, so a
-//! rule means the same whatever API a client speaks. Only the bodies and the texts of errors are those of Vault.
+//! Each request is translated to the KES path of its operation. Policies, audit records, metrics and traces see that
+//! path, so a policy rule has the same effect in every API. Only the bodies and error messages are Vault's.
 
 mod error;
 mod keys;
 mod login;
 mod route;
 
-pub(super) use error::{error_reply, no_route};
-pub use login::identity_of_token;
-pub(super) use route::Call;
+use std::borrow::Cow;
 
-use super::admitted::{Admitted, Body};
+use self::route::{TransitOperation, TransitRoute};
 use super::context::Api;
+use super::dispatch::{FrontEndOperation, dispatch};
 use super::error::ApiError;
+use super::incoming::{Body, BodyReceiver, Client, RequestHead};
 use super::phase;
 use super::reply::Reply;
+use super::route::{Route, index_of};
+use super::routed_request::RoutedRequest;
+use crate::access::Peer;
+use crate::base::limits::BODY_BYTES_MAX;
 use crate::base::phase::Phase;
-use crate::wire::transit::described;
+use crate::telemetry::metrics::Rejection;
+use crate::wire::transit::data_response;
 
-/// How this server speaks the Vault transit API.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TransitSettings {
-    /// Where the API begins, below `/v1/`. Without slashes at its ends.
-    pub mount: String,
+/// Maximum body size of key settings and logins.
+const SETTINGS_BYTES_MAX: usize = 4096;
+
+/// Finds the Vault route for a request. Returns `None` if the path belongs to another API, and `Some(None)` for an
+/// unsupported Vault path.
+pub(super) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<TransitRoute<'a>>> {
+    let routes = api.routes.load();
+    let settings = routes
+        .transit()
+        .filter(|settings| settings.has(head.path))?;
+    let namespace = head.headers.text("x-vault-namespace").unwrap_or_default();
+    let is_root = matches!(namespace.trim_matches('/'), "" | "root");
+    Some(settings.find(head).filter(|_| is_root))
 }
 
-/// Answers a request of this API.
-pub(super) async fn answer(
+/// Responds to a Vault API request. `found` is the route that [`find`] returned.
+pub(super) async fn respond(
     api: &Api,
-    request: &Admitted<'_>,
-    call: Call,
-    body: Body,
-) -> Result<Reply, ApiError> {
-    match call {
-        Call::Decrypt => keys::decrypt(api, request, body).await,
-        Call::DataKey { with_plaintext } => {
-            keys::data_key(api, request, with_plaintext, body).await
+    found: Option<TransitRoute<'_>>,
+    head: &RequestHead<'_>,
+    client: &Client<'_>,
+    body: &mut impl BodyReceiver,
+) -> Reply {
+    let mut peer = client.peer_or_anonymous();
+    if let Some(token) = login::api_key_token(head.headers) {
+        let (ip, identity) = (peer.ip, client.last_token.identify(token));
+        peer = Cow::Owned(Peer { ip, identity });
+    }
+    let Some((index, found)) = found.and_then(|found| Some((index_of(found.operation)?, found)))
+    else {
+        api.metrics.count_rejection(Rejection::Route);
+        return error::no_route(head.path);
+    };
+    let mut request = RoutedRequest::new(api, head, &peer, index, found.path);
+    request.settings.access = found.call.access().unwrap_or(request.settings.access);
+    dispatch(api, found.call, &mut request, body).await
+}
+
+impl FrontEndOperation for TransitOperation {
+    fn body_bytes_max(self, _route: &Route) -> usize {
+        match self {
+            Self::Encrypt | Self::Decrypt | Self::Rewrap | Self::DataKey { .. } => BODY_BYTES_MAX,
+            Self::CreateKey | Self::ConfigureKey | Self::LogInByRole => SETTINGS_BYTES_MAX,
+            _ => 0,
         }
-        Call::Encrypt => keys::encrypt(api, request, body).await,
-        Call::Rewrap => keys::rewrap(api, request, body).await,
-        Call::ReadKey => keys::read(api, request).await,
-        Call::CreateKey => keys::create(api, request, body).await,
-        Call::DeleteKey => keys::delete(api, request).await,
-        Call::RotateKey => keys::rotate(api, request).await,
-        Call::ConfigureKey => keys::configure(api, request, body).await,
-        Call::ListKeys => keys::list(api, request).await,
-        Call::Health => Ok(health(api)),
-        Call::SealStatus => Ok(Reply::json(seal_status(api))),
-        Call::LogInByRole => login::by_role(api, request, body).await,
-        Call::LogInByCertificate | Call::RenewSelf => login::renew(api, request).await,
-        Call::LookUpSelf => login::look_up(api, request).await,
-        Call::RevokeSelf => Ok(no_content()),
-        Call::Unsupported => Err(ApiError::MethodNotAllowed {
-            received: request.common.method.to_owned(),
-            expected: "",
-        }),
+    }
+
+    fn is_served_while_sealed(self) -> bool {
+        matches!(self, Self::Health | Self::SealStatus | Self::Unsupported)
+    }
+
+    fn error_reply(self, error: &ApiError) -> Reply {
+        error::error_reply(self, error)
+    }
+
+    async fn serve(
+        self,
+        api: &Api,
+        request: &RoutedRequest<'_>,
+        body: Body,
+    ) -> Result<Reply, ApiError> {
+        match self {
+            Self::Decrypt => keys::decrypt(api, request, body).await,
+            Self::DataKey { with_plaintext } => {
+                keys::data_key(api, request, with_plaintext, body).await
+            }
+            Self::Encrypt => keys::encrypt(api, request, body).await,
+            Self::Rewrap => keys::rewrap(api, request, body).await,
+            Self::ReadKey => keys::read(api, request).await,
+            Self::CreateKey => keys::create(api, request, body).await,
+            Self::DeleteKey => keys::delete(api, request).await,
+            Self::RotateKey => keys::rotate(api, request).await,
+            Self::ConfigureKey => keys::configure(api, request, body).await,
+            Self::ListKeys => keys::list(api, request).await,
+            Self::Health => Ok(health(api)),
+            Self::SealStatus => Ok(Reply::json(seal_status(api))),
+            Self::LogInByRole => login::approle_login(api, request, body).await,
+            Self::LogInByCertificate | Self::RenewSelf => login::renew(api, request).await,
+            Self::LookUpSelf => login::lookup_self(api, request).await,
+            Self::RevokeSelf => Ok(no_content()),
+            Self::Unsupported => Err(ApiError::MethodNotAllowed {
+                received: request.common.method.to_owned(),
+                expected: "",
+            }),
+        }
     }
 }
 
@@ -67,11 +121,11 @@ fn no_content() -> Reply {
     }
 }
 
-/// For load balancers: whether clients may be sent here.
+/// Handles `sys/health`, which tells load balancers whether this node can serve clients.
 fn health(api: &Api) -> Reply {
-    // Everybody may ask, so nobody else is asked for it.
-    let is_ready = phase::known(api) == Phase::Ready;
-    let is_sealed = api.sealed().is_some();
+    // Use the last known phase: this route is public, so it must not trigger requests to the keystore or other nodes.
+    let is_ready = phase::last_known(api) == Phase::Ready;
+    let is_sealed = api.seal_status().is_some();
     let health = serde_json::json!({
         "initialized": true,
         "sealed": is_sealed,
@@ -91,7 +145,7 @@ fn seal_status(api: &Api) -> Vec<u8> {
     let status = serde_json::json!({
         "type": "kes",
         "initialized": true,
-        "sealed": api.sealed().is_some(),
+        "sealed": api.seal_status().is_some(),
         "t": 0,
         "n": 0,
         "progress": 0,
@@ -103,7 +157,7 @@ fn seal_status(api: &Api) -> Vec<u8> {
     status.to_string().into_bytes()
 }
 
-/// An answer with `data` that are not secret.
-fn with_data(request: &Admitted<'_>, data: &serde_json::Value) -> Reply {
-    Reply::json(described(&request.common.trace.request, data))
+/// Wraps `data` in a Vault response. `data` must not be secret, because the buffer is not wiped.
+fn data_reply(request: &RoutedRequest<'_>, data: &serde_json::Value) -> Reply {
+    Reply::json(data_response(&request.common.trace.request, data))
 }

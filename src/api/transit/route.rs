@@ -1,21 +1,17 @@
-//! From the path of a request to what it asks for.
+//! Maps the paths of the Vault API to operations.
 
 use std::borrow::Cow;
 
-use super::TransitSettings;
 use crate::access::Access;
-use crate::api::context::RequestHead;
+use crate::api::incoming::RequestHead;
 use crate::api::path;
 use crate::api::route::Operation;
-use crate::base::limits::BODY_BYTES_MAX;
+use crate::api::settings::TransitSettings;
 use crate::keys;
 
-/// Largest body with settings or with a login.
-const SETTINGS_BYTES_MAX: usize = 4096;
-
-/// What a request asks for.
+/// An operation of the Vault API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::api) enum Call {
+pub(super) enum TransitOperation {
     Encrypt,
     Decrypt,
     Rewrap,
@@ -35,21 +31,21 @@ pub(in crate::api) enum Call {
     LookUpSelf,
     RenewSelf,
     RevokeSelf,
-    /// The path exists, and not with this method.
+    /// The path exists, but doesn't accept the request's method.
     Unsupported,
 }
 
-/// A request of this API as one of the KES API.
-pub(in crate::api) struct Found<'a> {
-    pub(in crate::api) call: Call,
-    /// What it is there.
-    pub(in crate::api) operation: Operation,
-    /// The path there, decoded.
-    pub(in crate::api) path: Cow<'a, str>,
+/// A Vault request, translated to the KES API.
+pub(in crate::api) struct TransitRoute<'a> {
+    pub(super) call: TransitOperation,
+    /// The equivalent operation of the KES API.
+    pub(super) operation: Operation,
+    /// The equivalent path in the KES API, percent-decoded.
+    pub(super) path: Cow<'a, str>,
 }
 
-impl Call {
-    /// What it is in the KES API: policies, limits and metrics are those of that.
+impl TransitOperation {
+    /// Returns the equivalent KES operation. The Vault request shares its policies, limits and metrics.
     fn operation(self) -> Operation {
         Operation::Key(match self {
             Self::Encrypt => keys::Operation::Encrypt,
@@ -72,8 +68,8 @@ impl Call {
         })
     }
 
-    /// Who may ask, if that is not decided by the KES path.
-    pub(in crate::api) fn access(self) -> Option<Access> {
+    /// Returns which clients may call this operation, or `None` to use the access level of the equivalent KES route.
+    pub(super) fn access(self) -> Option<Access> {
         match self {
             Self::Health | Self::SealStatus | Self::Unsupported => Some(Access::Public),
             Self::LogInByRole
@@ -84,56 +80,45 @@ impl Call {
             _ => None,
         }
     }
-
-    /// How much of the body is kept.
-    pub(in crate::api) fn body_bytes_max(self) -> usize {
-        match self {
-            Self::Encrypt | Self::Decrypt | Self::Rewrap | Self::DataKey { .. } => BODY_BYTES_MAX,
-            Self::CreateKey | Self::ConfigureKey | Self::LogInByRole => SETTINGS_BYTES_MAX,
-            _ => 0,
-        }
-    }
-
-    /// Whether a node that waits for key shares answers it.
-    pub(in crate::api) fn works_sealed(self) -> bool {
-        matches!(self, Self::Health | Self::SealStatus | Self::Unsupported)
-    }
 }
 
 impl TransitSettings {
-    /// Whether the encoded `path` is one of this API, there or not.
-    pub(in crate::api) fn has(&self, path: &str) -> bool {
+    /// Returns whether the percent-encoded `path` belongs to the Vault API, even if no handler serves it.
+    pub(super) fn has(&self, path: &str) -> bool {
         path.strip_prefix("/v1/").is_some_and(|rest| {
-            rest.starts_with("sys/") || rest.starts_with("auth/") || self.below(rest).is_some()
+            rest.starts_with("sys/")
+                || rest.starts_with("auth/")
+                || self.strip_mount(rest).is_some()
         })
     }
 
-    /// What follows the mount in a path without `/v1/`.
-    fn below<'a>(&self, path: &'a str) -> Option<&'a str> {
+    /// Strips the mount prefix from `path`, which must not include `/v1/`. Returns `None` if the path is outside the
+    /// mount.
+    fn strip_mount<'a>(&self, path: &'a str) -> Option<&'a str> {
         path.strip_prefix(&*self.mount)?.strip_prefix('/')
     }
 
-    /// What `head`, which has a path of this API, asks for; `None` if there is no such path.
-    pub(in crate::api) fn find<'a>(&self, head: &RequestHead<'a>) -> Option<Found<'a>> {
+    /// Translates a Vault request to the KES API. Returns `None` if no handler serves the request path.
+    pub(super) fn find<'a>(&self, head: &RequestHead<'a>) -> Option<TransitRoute<'a>> {
         let path = head.path.strip_prefix("/v1/")?;
         let writes = matches!(head.method, "PUT" | "POST");
-        let only_if = |is_allowed: bool, call: Call| match is_allowed {
+        let only_if = |is_allowed: bool, call: TransitOperation| match is_allowed {
             true => call,
-            false => Call::Unsupported,
+            false => TransitOperation::Unsupported,
         };
-        let Some(below) = self.below(path) else {
+        let Some(below) = self.strip_mount(path) else {
             let reads = matches!(head.method, "GET" | "HEAD");
             let call = match path {
-                "sys/health" => only_if(reads, Call::Health),
-                "sys/seal-status" => only_if(reads, Call::SealStatus),
-                "auth/approle/login" => only_if(writes, Call::LogInByRole),
-                "auth/cert/login" => only_if(writes, Call::LogInByCertificate),
-                "auth/token/lookup-self" => only_if(reads, Call::LookUpSelf),
-                "auth/token/renew-self" => only_if(writes, Call::RenewSelf),
-                "auth/token/revoke-self" => only_if(writes, Call::RevokeSelf),
+                "sys/health" => only_if(reads, TransitOperation::Health),
+                "sys/seal-status" => only_if(reads, TransitOperation::SealStatus),
+                "auth/approle/login" => only_if(writes, TransitOperation::LogInByRole),
+                "auth/cert/login" => only_if(writes, TransitOperation::LogInByCertificate),
+                "auth/token/lookup-self" => only_if(reads, TransitOperation::LookUpSelf),
+                "auth/token/renew-self" => only_if(writes, TransitOperation::RenewSelf),
+                "auth/token/revoke-self" => only_if(writes, TransitOperation::RevokeSelf),
                 _ => return None,
             };
-            return Some(found(call, ""));
+            return Some(transit_route(call, ""));
         };
         let mut segments = below.split('/');
         let parts = [segments.next(), segments.next(), segments.next()];
@@ -141,55 +126,64 @@ impl TransitSettings {
             return None;
         }
         let (call, name) = match parts {
-            [Some("decrypt"), Some(name), None] => (only_if(writes, Call::Decrypt), name),
-            [Some("encrypt"), Some(name), None] => (only_if(writes, Call::Encrypt), name),
-            [Some("rewrap"), Some(name), None] => (only_if(writes, Call::Rewrap), name),
+            [Some("decrypt"), Some(name), None] => {
+                (only_if(writes, TransitOperation::Decrypt), name)
+            }
+            [Some("encrypt"), Some(name), None] => {
+                (only_if(writes, TransitOperation::Encrypt), name)
+            }
+            [Some("rewrap"), Some(name), None] => (only_if(writes, TransitOperation::Rewrap), name),
             [
                 Some("datakey"),
                 Some(kind @ ("plaintext" | "wrapped")),
                 Some(name),
             ] => {
                 let with_plaintext = kind == "plaintext";
-                (only_if(writes, Call::DataKey { with_plaintext }), name)
+                (
+                    only_if(writes, TransitOperation::DataKey { with_plaintext }),
+                    name,
+                )
             }
             [Some("keys"), None | Some(""), None] => {
                 let lists = head.method == "LIST" || (head.method == "GET" && wants_list(head));
-                (only_if(lists, Call::ListKeys), "")
+                (only_if(lists, TransitOperation::ListKeys), "")
             }
             [Some("keys"), Some(name), None] => match head.method {
-                "GET" => (Call::ReadKey, name),
-                "DELETE" => (Call::DeleteKey, name),
-                _ => (only_if(writes, Call::CreateKey), name),
+                "GET" => (TransitOperation::ReadKey, name),
+                "DELETE" => (TransitOperation::DeleteKey, name),
+                _ => (only_if(writes, TransitOperation::CreateKey), name),
             },
-            [Some("keys"), Some(name), Some("rotate")] => (only_if(writes, Call::RotateKey), name),
+            [Some("keys"), Some(name), Some("rotate")] => {
+                (only_if(writes, TransitOperation::RotateKey), name)
+            }
             [Some("keys"), Some(name), Some("config")] => {
-                (only_if(writes, Call::ConfigureKey), name)
+                (only_if(writes, TransitOperation::ConfigureKey), name)
             }
             _ => return None,
         };
-        if call == Call::ListKeys {
-            return Some(found(call, &pattern(head)));
+        if call == TransitOperation::ListKeys {
+            return Some(transit_route(call, &pattern(head)));
         }
         let name = path::decode(name)?;
-        Some(found(call, &name))
+        Some(transit_route(call, &name))
     }
 }
 
-fn found<'a>(call: Call, name: &str) -> Found<'a> {
+fn transit_route<'a>(call: TransitOperation, name: &str) -> TransitRoute<'a> {
     let operation = call.operation();
     let path = match operation {
         Operation::Key(operation) => Cow::Owned(operation.path_of(name)),
         Operation::Ready => Cow::Borrowed("/v1/ready"),
         _ => Cow::Borrowed("/v1/identity/self/describe"),
     };
-    Found {
+    TransitRoute {
         call,
         operation,
         path,
     }
 }
 
-/// The value of a parameter in the query, if it is there.
+/// Returns the value of a query parameter, or `None` if it is missing or empty.
 pub(super) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<&'a str> {
     let mut pairs = query?.split('&').filter_map(|pair| pair.split_once('='));
     pairs
@@ -202,7 +196,7 @@ fn wants_list(head: &RequestHead<'_>) -> bool {
     matches!(parameter(head.query, "list"), Some("true" | "1"))
 }
 
-/// The pattern of the KES API for all names, or for those from the one on after which a client goes on.
+/// Builds a KES list pattern that matches all keys. The listing resumes at the `after` query parameter, if present.
 fn pattern(head: &RequestHead<'_>) -> String {
     match parameter(head.query, "after") {
         Some(name) => format!("*~{name}"),
@@ -215,9 +209,8 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::api::context::VaultHeaders;
 
-    fn find(method: &str, target: &str) -> Option<(Call, String)> {
+    fn find(method: &str, target: &str) -> Option<(TransitOperation, String)> {
         let (path, query) = match target.split_once('?') {
             Some((path, query)) => (path, Some(query)),
             None => (target, None),
@@ -232,9 +225,8 @@ mod tests {
             version: "1.1",
             body_bytes: None,
             traceparent: None,
-            accept: None,
             received: Instant::now(),
-            vault: VaultHeaders::default(),
+            headers: &Vec::new(),
             authority: None,
         };
         assert!(settings.has(path), "{path}");
@@ -243,18 +235,18 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_those_of_the_kes_api() {
+    fn vault_paths_map_to_kes_paths() {
         for (method, target, call, path) in [
             (
                 "PUT",
                 "kms/transit/encrypt/k",
-                Call::Encrypt,
+                TransitOperation::Encrypt,
                 "/v1/key/encrypt/k",
             ),
             (
                 "POST",
                 "kms/transit/datakey/wrapped/k",
-                Call::DataKey {
+                TransitOperation::DataKey {
                     with_plaintext: false,
                 },
                 "/v1/key/generate/k",
@@ -262,34 +254,39 @@ mod tests {
             (
                 "GET",
                 "kms/transit/keys/k%2Dx",
-                Call::ReadKey,
+                TransitOperation::ReadKey,
                 "/v1/key/describe/k-x",
             ),
-            // What is no name is refused where all names are read.
+            // An invalid name is rejected later, by the check that all APIs share.
             (
                 "GET",
                 "kms/transit/keys/a%2Fb",
-                Call::ReadKey,
+                TransitOperation::ReadKey,
                 "/v1/key/describe/a/b",
             ),
-            ("LIST", "kms/transit/keys", Call::ListKeys, "/v1/key/list/*"),
+            (
+                "LIST",
+                "kms/transit/keys",
+                TransitOperation::ListKeys,
+                "/v1/key/list/*",
+            ),
             (
                 "GET",
                 "kms/transit/keys/?list=true&after=k",
-                Call::ListKeys,
+                TransitOperation::ListKeys,
                 "/v1/key/list/*~k",
             ),
             (
                 "POST",
                 "kms/transit/keys/k/config",
-                Call::ConfigureKey,
+                TransitOperation::ConfigureKey,
                 "/v1/key/schedule/k",
             ),
-            ("HEAD", "sys/health", Call::Health, "/v1/ready"),
+            ("HEAD", "sys/health", TransitOperation::Health, "/v1/ready"),
             (
                 "GET",
                 "kms/transit/encrypt/k",
-                Call::Unsupported,
+                TransitOperation::Unsupported,
                 "/v1/identity/self/describe",
             ),
         ] {
@@ -309,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn other_paths_are_left_alone() {
+    fn other_paths_are_not_matched() {
         let settings = TransitSettings {
             mount: "transit".to_owned(),
         };

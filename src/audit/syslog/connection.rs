@@ -1,4 +1,4 @@
-//! The ways to a syslog server. Calls block, each step of them for no longer than the time-out.
+//! Connections to a syslog server. All calls block, and the timeout applies to each step.
 
 use std::collections::VecDeque;
 use std::io::{self, Read as _, Write as _};
@@ -14,24 +14,23 @@ use socket2::{SockRef, TcpKeepalive};
 
 use crate::audit::settings::SyslogTarget;
 use crate::base::secret::SecretBytes;
-use crate::crypto::known_server::KnownServer;
 use crate::crypto::pem;
+use crate::crypto::server_verifier::TrustedServerVerifier;
 use crate::crypto::system_roots::system_roots;
 
-/// Time for a host to say that nobody listens there.
+/// How long to wait for a "connection refused" error after sending a UDP datagram.
 const REFUSAL_TIME: Duration = Duration::from_millis(250);
 
-/// What is written at once: a record of TLS. If it is not written as a whole, the server can read
-/// nothing of it.
+/// Maximum bytes per write, equal to one TLS record. The server can't read a TLS record until it is complete.
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// Silence after which it is looked whether the server's host is still there.
+/// Idle time after which TCP keepalive probes the server's host.
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
 
-/// Reads of what a server says, which nobody wants to know, in a row.
+/// Maximum number of consecutive reads when discarding data from the server.
 const READS_MAX: usize = 64;
 
-/// The first line without its end, and what follows it.
+/// Splits off the first line without its newline, and returns it with the remaining lines.
 pub(super) fn split_line(lines: &[u8]) -> (&[u8], &[u8]) {
     let end = lines.iter().position(|byte| *byte == b'\n');
     match end {
@@ -66,9 +65,10 @@ impl Connection {
         })
     }
 
-    /// Sends the first of `lines`, or some, each with `head` before it, and takes away from `lines` what
-    /// was sent. After an error of the kind `WouldBlock` or `Interrupted` it goes on where it was if it
-    /// is called with the same again.
+    /// Sends at least one line and advances `lines` past what was sent. Each line is prefixed with the syslog header
+    /// `head`.
+    ///
+    /// After a `WouldBlock` or `Interrupted` error, call this again with the same arguments to resume the write.
     pub(super) fn send(&mut self, head: &[u8], lines: &mut &[u8]) -> io::Result<()> {
         let (line, rest) = split_line(lines);
         match self {
@@ -80,25 +80,25 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether the server has ended the connection. What is written then is lost without an error.
-    pub(super) fn is_ended(&mut self) -> io::Result<bool> {
+    /// Returns whether the server has closed the connection. Data written after that is lost without an error.
+    pub(super) fn is_closed_by_server(&mut self) -> io::Result<bool> {
         match self {
             Self::Unix(_) | Self::Udp(_) => Ok(false),
-            Self::Stream(stream) => stream.is_ended(),
+            Self::Stream(stream) => stream.is_closed_by_server(),
         }
     }
 
-    /// How many lines that were sent are lost as `error` tells.
+    /// Returns the number of previously sent lines that `error` shows to be lost.
     pub(super) fn lost_before(&self, error: &io::Error) -> u64 {
         let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
         match self {
-            // What is refused is not this datagram but an earlier one.
+            // UDP reports "connection refused" for an earlier datagram, not for the current one.
             Self::Udp(udp) if is_refused && udp.is_proven => 1,
             _ => 0,
         }
     }
 
-    /// Ends it such that the server gets all that was sent.
+    /// Closes the connection gracefully, so that the server receives all sent lines.
     pub(super) fn close(self) {
         if let Self::Stream(stream) = self {
             stream.close();
@@ -106,16 +106,16 @@ impl Connection {
     }
 }
 
-/// Datagrams, of which nobody tells whether they arrive (RFC 5426).
+/// Syslog over UDP, which doesn't confirm delivery (RFC 5426).
 pub(super) struct Udp {
     socket: UdpSocket,
-    /// The first one was not refused.
+    /// Whether the first datagram was sent without being refused.
     is_proven: bool,
 }
 
 impl Udp {
     fn open(address: &str) -> io::Result<Self> {
-        let socket = with_any(address, |to| {
+        let socket = connect_to_any(address, |to| {
             let any = match to.is_ipv4() {
                 true => "0.0.0.0:0",
                 false => "[::]:0",
@@ -136,8 +136,8 @@ impl Udp {
         if self.is_proven {
             return Ok(());
         }
-        // While nobody listens, one datagram after the other would be lost, and every second one look
-        // as if it was not.
+        // Wait for a "connection refused" error after the first datagram. Otherwise, with no listener on the port,
+        // every other send would appear to succeed.
         match self.socket.recv(&mut [0]) {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Err(error),
             _ => {
@@ -148,15 +148,15 @@ impl Udp {
     }
 }
 
-/// TCP, with TLS or without: each message has its length before it (RFC 6587, RFC 5425).
+/// Syslog over TCP or TLS. Each message has a length prefix (RFC 6587, RFC 5425).
 pub(super) struct Stream {
     socket: TcpStream,
     tls: Option<ClientConnection>,
-    /// Messages that are under way.
+    /// The messages that are being written.
     chunk: Vec<u8>,
-    /// What the system has taken of them.
+    /// Number of bytes of `chunk` that the kernel has accepted.
     written: usize,
-    /// Where each of them ends.
+    /// End offsets in `chunk` of the messages that are not yet fully written.
     ends: VecDeque<usize>,
 }
 
@@ -166,10 +166,10 @@ impl Stream {
         mut tls: Option<ClientConnection>,
         timeout: Duration,
     ) -> io::Result<Self> {
-        let mut socket = with_any(address, |to| TcpStream::connect_timeout(&to, timeout))?;
+        let mut socket = connect_to_any(address, |to| TcpStream::connect_timeout(&to, timeout))?;
         socket.set_write_timeout(Some(timeout))?;
         socket.set_read_timeout(Some(timeout))?;
-        // What waits here is lost if this host goes down.
+        // Send immediately, because data that waits in the socket is lost if this host goes down.
         socket.set_nodelay(true)?;
         SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE))?;
         if let Some(session) = &mut tls {
@@ -215,7 +215,7 @@ impl Stream {
         while !lines.is_empty() {
             let (line, rest) = split_line(lines);
             let length = head.len() + line.len();
-            // The length has no more than 20 digits.
+            // The length prefix takes at most 20 digits and a space.
             if !self.ends.is_empty() && self.chunk.len() + 21 + length > CHUNK_BYTES {
                 break;
             }
@@ -231,7 +231,7 @@ impl Stream {
         }
     }
 
-    fn is_ended(&mut self) -> io::Result<bool> {
+    fn is_closed_by_server(&mut self) -> io::Result<bool> {
         if let Some(error) = self.socket.take_error()? {
             return Err(error);
         }
@@ -241,7 +241,7 @@ impl Stream {
         is_ended
     }
 
-    /// Reads what the server says. Whether that was its last word.
+    /// Reads and discards data from the server. Returns whether the server has closed the connection.
     fn read(&mut self) -> io::Result<bool> {
         let mut ignored = [0; 1024];
         for _ in 0..READS_MAX {
@@ -273,15 +273,18 @@ impl Stream {
             session.send_close_notify();
             let _ = session.write_tls(&mut self.socket);
         }
-        // A socket that is closed with something unread takes back what it has sent.
+        // Read first: closing a socket with unread data resets the connection, which can discard sent data.
         if self.socket.shutdown(std::net::Shutdown::Write).is_ok() {
             let _ = self.read();
         }
     }
 }
 
-/// The first of the host's addresses that `connect` works with.
-fn with_any<T>(address: &str, connect: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
+/// Tries `connect` with each resolved address, and returns the first success or the last error.
+fn connect_to_any<T>(
+    address: &str,
+    connect: impl Fn(SocketAddr) -> io::Result<T>,
+) -> io::Result<T> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the server has no address");
     for to in address.to_socket_addrs()? {
         match connect(to) {
@@ -298,15 +301,15 @@ fn tls_session(address: &str, ca: Option<&Path>) -> io::Result<ClientConnection>
     let name = name.map_err(io::Error::other)?;
     let mut session =
         ClientConnection::new(Arc::new(tls_config(ca)?), name).map_err(io::Error::other)?;
-    // One chunk is written at a time, and a line may be longer than the usual limit.
+    // Remove rustls's buffer limit, which a long line can exceed. Only one chunk is buffered at a time anyway.
     session.set_buffer_limit(None);
     Ok(session)
 }
 
-/// Trusts the certificates in the file `ca`, or those of the system.
+/// Returns a TLS configuration that trusts the certificates in the file `ca`, or the system's root certificates.
 fn tls_config(ca: Option<&Path>) -> io::Result<ClientConfig> {
     let roots = match ca {
-        // Such a file may have a private key, too.
+        // Treat the file as secret, because it may also contain a private key.
         Some(path) => {
             let text = SecretBytes::new(std::fs::read(path)?);
             pem::certificates(text.expose()).map_err(io::Error::other)?
@@ -314,7 +317,8 @@ fn tls_config(ca: Option<&Path>) -> io::Result<ClientConfig> {
         None => system_roots(),
     };
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let known = KnownServer::new(roots, Vec::new(), &provider).map_err(io::Error::other)?;
+    let known =
+        TrustedServerVerifier::new(roots, Vec::new(), &provider).map_err(io::Error::other)?;
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?;

@@ -1,4 +1,4 @@
-//! Tests with real servers: what arrives is what the file has, and what does not arrive is counted.
+//! Tests against real sockets: the server receives exactly the lines of the file, and lost lines are counted.
 
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -13,18 +13,18 @@ use tempfile::NamedTempFile;
 
 use super::*;
 use crate::audit::settings::Mode;
-use crate::audit::tests::{Log, figures, write_one};
+use crate::audit::tests::{TestLog, audit_metrics, write_one};
 use crate::audit::writer;
-use crate::base::exit::DeathWatch;
+use crate::base::exit::ActorExitGuard;
 use crate::base::polling;
-use crate::telemetry::error_log::tests::subscribed;
-use crate::telemetry::metrics::{Figures, Format, Metrics};
+use crate::telemetry::error_log::tests::run_with_subscriber;
+use crate::telemetry::metrics::{Format, Metrics, NodeStats};
 
 const LIMIT: Duration = Duration::from_secs(30);
-const COMPLAINT: &str = "failed to send audit records to the syslog server";
-const BACK: &str = "syslog server reachable again; resuming audit records";
+const FAILURE_MESSAGE: &str = "failed to send audit records to the syslog server";
+const RECOVERY_MESSAGE: &str = "syslog server reachable again; resuming audit records";
 
-/// An address of this process alone, which nobody gets by chance while no server is there.
+/// Returns a loopback address that is unique to this process, so that no other test takes it while the server is down.
 fn address(number: u8) -> String {
     let [_, _, high, low] = std::process::id().to_be_bytes();
     format!("127.{high}.{low}.{number}:1514")
@@ -62,7 +62,7 @@ fn accept(server: &TcpListener) -> TcpStream {
     stream
 }
 
-/// Settings of a server for 127.0.0.1, and its certificate in a file.
+/// Returns a TLS server configuration for `host`, and a file with its certificate.
 fn tls_server(host: &str) -> (Arc<ServerConfig>, NamedTempFile) {
     let made = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
     let file = NamedTempFile::new().expect("a file");
@@ -90,7 +90,7 @@ fn datagram(receive: impl Fn(&mut [u8]) -> io::Result<usize>) -> Vec<u8> {
     message
 }
 
-/// The next message with its length before it; nothing if the connection ends.
+/// Reads the next length-prefixed message. Returns `None` if the connection is closed.
 fn frame(stream: &mut impl BufRead) -> Option<Vec<u8>> {
     let mut length = Vec::new();
     stream.read_until(b' ', &mut length).ok()?;
@@ -101,7 +101,7 @@ fn frame(stream: &mut impl BufRead) -> Option<Vec<u8>> {
     Some(message)
 }
 
-/// What a message has after its header, which must be right.
+/// Checks the syslog header of `message` and returns the line that follows it.
 fn line_of(message: &[u8]) -> &str {
     let text = std::str::from_utf8(message).expect("UTF-8");
     let parts: Vec<&str> = text.splitn(8, ' ').collect();
@@ -117,13 +117,13 @@ fn line_of(message: &[u8]) -> &str {
     line
 }
 
-/// Writes a log, and compares it with what `receive` takes off the server.
+/// Writes an audit log and asserts that `receive` yields the same lines.
 async fn assert_copied(target: SyslogTarget, mut receive: impl FnMut() -> Vec<u8>) {
-    let log = Log::new();
-    let (metrics, figures) = figures();
-    let mut trail_settings = log.trail_settings(Mode::Required);
+    let log = TestLog::new();
+    let (metrics, figures) = audit_metrics();
+    let mut trail_settings = log.audit_log_settings(Mode::Required);
     trail_settings.syslog = Some(settings(target));
-    let watch = DeathWatch::new("audit log", |_| {});
+    let watch = ActorExitGuard::new("audit log", |_| {});
     let started = writer::start(trail_settings, figures, watch).expect("started");
     for number in 0..50 {
         write_one(&started.trail, number).await.expect("written");
@@ -160,7 +160,7 @@ async fn every_line_arrives_as_it_is_in_the_file_over_each_transport() {
     let mut stream = None;
     let mut next = || frame(stream.get_or_insert_with(|| accept_tls(&server, &config)));
     let target = SyslogTarget::Tls {
-        // Has an address where nobody listens, on most hosts.
+        // On most hosts, `localhost` also resolves to an address on which nothing listens.
         address: format!("localhost:{}", server.local_addr().expect("bound").port()),
         ca: Some(ca.path().to_owned()),
     };
@@ -169,24 +169,24 @@ async fn every_line_arrives_as_it_is_in_the_file_over_each_transport() {
 }
 
 fn lost(metrics: &Metrics) -> u64 {
-    let text = metrics.snapshot(&Figures::default()).render(Format::Text);
+    let text = metrics.snapshot(&NodeStats::default()).render(Format::Text);
     let text = text.expect("metrics");
     let mut lines = text.lines();
     let value = lines.find_map(|line| line.strip_prefix("kes_audit_syslog_lost "));
     value.expect("the figure").parse().expect("a number")
 }
 
-/// Copies of numbered lines, and what their thread logs.
-struct Copies {
+/// Test fixture that sends numbered lines and captures the sender thread's log.
+struct SyslogFixture {
     syslog: Syslog,
     metrics: Metrics,
     log: NamedTempFile,
 }
 
-impl Copies {
+impl SyslogFixture {
     fn start(target: SyslogTarget, timeout: Duration) -> Self {
-        let (metrics, figures) = figures();
-        let pace = Pace {
+        let (metrics, figures) = audit_metrics();
+        let pace = SenderTiming {
             timeout,
             reconnect: Duration::from_millis(20),
         };
@@ -196,7 +196,7 @@ impl Copies {
             .with_writer(Mutex::new(log.reopen().expect("a file")))
             .with_ansi(false)
             .finish();
-        std::thread::spawn(|| subscribed(subscriber, || courier.run()));
+        std::thread::spawn(|| run_with_subscriber(subscriber, || courier.run()));
         Self {
             syslog,
             metrics,
@@ -204,21 +204,21 @@ impl Copies {
         }
     }
 
-    /// Sends a group of lines of `length`, each of which is its number.
+    /// Sends a batch with one line per number, zero-padded to `length`.
     fn send(&self, numbers: std::ops::Range<usize>, length: usize) {
         let lines: String = numbers.map(|n| format!("{n:0length$}\n")).collect();
         self.syslog.send(lines.as_bytes());
     }
 
-    fn told(&self, what: &str) -> usize {
+    fn count_logged(&self, what: &str) -> usize {
         let text = std::fs::read_to_string(self.log.path()).expect("the log");
         text.matches(what).count()
     }
 
     #[track_caller]
-    fn until_told(&self, what: &str) {
+    fn wait_until_logged(&self, what: &str) {
         let deadline = Instant::now() + LIMIT;
-        while self.told(what) == 0 {
+        while self.count_logged(what) == 0 {
             assert!(Instant::now() < deadline, "not told: {what}");
             polling::pause_thread();
         }
@@ -230,7 +230,7 @@ fn number_of(message: &[u8]) -> usize {
 }
 
 #[test]
-fn a_line_that_is_too_long_for_a_datagram_costs_its_own_copy() {
+fn a_line_too_long_for_a_datagram_is_the_only_one_lost() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("log");
     let unix = unix_server(&path);
@@ -242,7 +242,7 @@ fn a_line_that_is_too_long_for_a_datagram_costs_its_own_copy() {
         (SyslogTarget::Udp(address(2)), &from_udp),
     ];
     for (target, receive) in cases {
-        let copies = Copies::start(target, LIMIT);
+        let copies = SyslogFixture::start(target, LIMIT);
         for group in [0, 2] {
             let long = "x".repeat(1 << 20);
             let lines = format!("{group}\n{long}\n{}\n", group + 1);
@@ -252,22 +252,25 @@ fn a_line_that_is_too_long_for_a_datagram_costs_its_own_copy() {
             assert_eq!(number_of(&receive()), number);
         }
         assert_eq!(lost(&copies.metrics), 2);
-        assert_eq!(copies.told("too long"), 1);
-        assert_eq!(copies.told(COMPLAINT), 0);
+        assert_eq!(copies.count_logged("too long"), 1);
+        assert_eq!(copies.count_logged(FAILURE_MESSAGE), 0);
     }
 }
 
-/// As servers and what is before them do with connections on which nothing comes.
+/// Servers and load balancers close idle connections.
 #[test]
-fn a_connection_that_was_ended_takes_no_line_with_it() {
+fn no_line_is_lost_when_the_server_closes_an_idle_connection() {
     let server = tcp_server(&address(3));
-    let copies = Copies::start(SyslogTarget::Tcp(address(3)), LIMIT);
+    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(3)), LIMIT);
     for number in 0..5 {
         copies.send(number..number + 1, 1);
         let mut stream = BufReader::new(accept(&server));
         assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
     }
-    assert_eq!((lost(&copies.metrics), copies.told("audit")), (0, 0));
+    assert_eq!(
+        (lost(&copies.metrics), copies.count_logged("audit")),
+        (0, 0)
+    );
 
     let server = tcp_server(&address(4));
     let (config, ca) = tls_server(address(4).trim_end_matches(":1514"));
@@ -275,30 +278,34 @@ fn a_connection_that_was_ended_takes_no_line_with_it() {
         address: address(4),
         ca: Some(ca.path().to_owned()),
     };
-    let copies = Copies::start(target, LIMIT);
+    let copies = SyslogFixture::start(target, LIMIT);
     for number in 0..5 {
         copies.send(number..number + 1, 1);
         let mut stream = accept_tls(&server, &config);
         assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
     }
-    assert_eq!((lost(&copies.metrics), copies.told("audit")), (0, 0));
+    assert_eq!(
+        (lost(&copies.metrics), copies.count_logged("audit")),
+        (0, 0)
+    );
 }
 
-/// It is away at the start, comes, goes away and comes again. The lines that it lacks.
-fn assert_waits<S>(
+/// Tests a server that is down at first, starts, stops, and starts again. Returns the numbers of the lines that it
+/// missed.
+fn assert_queued_during_outage<S>(
     target: SyslogTarget,
     serve: impl Fn() -> S,
     receive: impl Fn(&mut S) -> Vec<u8>,
 ) -> std::ops::Range<usize> {
-    let copies = Copies::start(target, LIMIT);
+    let copies = SyslogFixture::start(target, LIMIT);
     copies.send(0..3, 1);
-    copies.until_told(COMPLAINT);
+    copies.wait_until_logged(FAILURE_MESSAGE);
     copies.send(3..6, 1);
     let mut server = serve();
     for number in 0..6 {
         assert_eq!(number_of(&receive(&mut server)), number);
     }
-    copies.until_told(BACK);
+    copies.wait_until_logged(RECOVERY_MESSAGE);
     drop(server);
     copies.send(6..20, 1);
     let mut server = serve();
@@ -308,23 +315,29 @@ fn assert_waits<S>(
     }
     copies.send(20..21, 1);
     assert_eq!(number_of(&receive(&mut server)), 20);
-    assert_eq!((copies.told(COMPLAINT), copies.told(BACK)), (1, 1));
+    assert_eq!(
+        (
+            copies.count_logged(FAILURE_MESSAGE),
+            copies.count_logged(RECOVERY_MESSAGE)
+        ),
+        (1, 1)
+    );
     assert_eq!(lost(&copies.metrics), u64::from(next > 6));
     6..next
 }
 
 #[test]
-fn copies_wait_for_a_server_that_is_away() {
+fn lines_are_queued_while_the_server_is_unreachable() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("log");
     let serve = || {
-        // One that is gone leaves its name behind.
+        // Remove the socket file of the previous server.
         let _ = std::fs::remove_file(&path);
         unix_server(&path)
     };
     let receive = |server: &mut UnixDatagram| datagram(|to| server.recv(to));
     let target = SyslogTarget::Unix(path.clone());
-    assert_eq!(assert_waits(target, serve, receive), 6..6);
+    assert_eq!(assert_queued_during_outage(target, serve, receive), 6..6);
 
     let serve = || (tcp_server(&address(5)), None);
     let receive = |(server, stream): &mut (TcpListener, Option<BufReader<TcpStream>>)| {
@@ -332,21 +345,21 @@ fn copies_wait_for_a_server_that_is_away() {
         frame(stream).expect("a message")
     };
     let target = SyslogTarget::Tcp(address(5));
-    assert_eq!(assert_waits(target, serve, receive), 6..6);
+    assert_eq!(assert_queued_during_outage(target, serve, receive), 6..6);
 
     let serve = || udp_server(&address(5));
     let receive = |server: &mut UdpSocket| datagram(|to| server.recv(to));
     let target = SyslogTarget::Udp(address(5));
-    // That nobody listens any more is known once a datagram was refused.
-    assert!(assert_waits(target, serve, receive).len() < 14);
+    // The sender notices that nothing listens only after a datagram was refused.
+    assert!(assert_queued_during_outage(target, serve, receive).len() < 14);
 }
 
 #[test]
-fn a_server_that_takes_nothing_costs_copies_and_holds_nobody_up() {
+fn a_stalled_server_loses_lines_but_does_not_block_the_writer() {
     const LINE: usize = 8 << 10;
     const GROUP: usize = 8;
     let server = tcp_server(&address(6));
-    let copies = Copies::start(SyslogTarget::Tcp(address(6)), Duration::from_millis(50));
+    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(6)), Duration::from_millis(50));
     let mut stream = BufReader::new({
         copies.send(0..1, LINE);
         accept(&server)
@@ -358,11 +371,11 @@ fn a_server_that_takes_nothing_costs_copies_and_holds_nobody_up() {
         let waiting = copies.syslog.waiting.load(Ordering::Relaxed);
         assert!(waiting < AUDIT_SYSLOG_BYTES + GROUP * (LINE + 1));
     }
-    copies.until_told(COMPLAINT);
+    copies.wait_until_logged(FAILURE_MESSAGE);
     let lost_lines = usize::try_from(lost(&copies.metrics)).expect("a number");
     assert!(lost_lines > 0);
 
-    // It comes to itself, and gets all that was not counted as lost, in order.
+    // The server resumes reading and receives, in order, all lines that were not counted as lost.
     let mut last = None;
     for _ in lost_lines..groups * GROUP {
         let number = number_of(&frame(&mut stream).expect("a message"));
@@ -376,15 +389,21 @@ fn a_server_that_takes_nothing_costs_copies_and_holds_nobody_up() {
         next,
         "nothing twice"
     );
-    copies.until_told(BACK);
-    assert_eq!((copies.told(COMPLAINT), copies.told(BACK)), (1, 1));
+    copies.wait_until_logged(RECOVERY_MESSAGE);
+    assert_eq!(
+        (
+            copies.count_logged(FAILURE_MESSAGE),
+            copies.count_logged(RECOVERY_MESSAGE)
+        ),
+        (1, 1)
+    );
 }
 
 #[test]
-fn a_connection_that_breaks_in_a_group_costs_what_was_under_way() {
+fn a_connection_that_breaks_in_a_batch_loses_only_lines_in_flight() {
     const LINES: usize = 3000;
     let server = tcp_server(&address(7));
-    let copies = Copies::start(SyslogTarget::Tcp(address(7)), LIMIT);
+    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(7)), LIMIT);
     copies.send(0..LINES, 8 << 10);
     let mut stream = BufReader::new(accept(&server));
     for number in 0..10 {
@@ -398,11 +417,11 @@ fn a_connection_that_breaks_in_a_group_costs_what_was_under_way() {
         assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
     }
     assert_eq!(lost(&copies.metrics), 0);
-    assert_eq!(copies.told(COMPLAINT), 1);
+    assert_eq!(copies.count_logged(FAILURE_MESSAGE), 1);
 }
 
 #[test]
-fn a_server_without_a_certificate_that_is_trusted_gets_nothing() {
+fn a_server_with_an_untrusted_certificate_gets_no_lines() {
     let server = tcp_server(&address(8));
     let (config, _) = tls_server(address(8).trim_end_matches(":1514"));
     let (_, other) = tls_server(address(8).trim_end_matches(":1514"));
@@ -410,16 +429,16 @@ fn a_server_without_a_certificate_that_is_trusted_gets_nothing() {
         address: address(8),
         ca: Some(other.path().to_owned()),
     };
-    let copies = Copies::start(target, LIMIT);
+    let copies = SyslogFixture::start(target, LIMIT);
     copies.send(0..1, 1);
     assert_eq!(frame(&mut accept_tls(&server, &config)), None);
-    copies.until_told("invalid peer certificate");
+    copies.wait_until_logged("invalid peer certificate");
 }
 
 #[test]
-fn the_end_of_the_log_waits_for_copies_but_not_for_a_server_that_is_away() {
+fn closing_flushes_queued_lines_unless_the_server_is_unreachable() {
     let server = tcp_server(&address(9));
-    let copies = Copies::start(SyslogTarget::Tcp(address(9)), LIMIT);
+    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(9)), LIMIT);
     copies.send(0..100, 100);
     let end = std::thread::spawn(|| drop(copies.syslog));
     let mut stream = BufReader::new(accept(&server));
@@ -430,7 +449,7 @@ fn the_end_of_the_log_waits_for_copies_but_not_for_a_server_that_is_away() {
     drop((server, stream));
     end.join().expect("no panic");
 
-    let copies = Copies::start(SyslogTarget::Tcp(address(9)), LIMIT);
+    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(9)), LIMIT);
     copies.send(0..2, 1);
     copies.send(2..3, 1);
     drop(copies.syslog);

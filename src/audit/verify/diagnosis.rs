@@ -1,34 +1,32 @@
-//! What is wrong where a line does not follow the one before it. What comes after tells: the file is
-//! read on.
+//! Classifies a break in the hash chain by reading the lines that follow it.
 
 use std::io;
 
 use super::source::Source;
-use super::{Finding, Good, Position, Problem, finding};
-use crate::audit::envelope::Envelope;
+use super::{Position, Problem, ValidLine, VerificationFailure, finding};
+use crate::audit::envelope::ChainedLine;
 use crate::audit::line::Hash;
 
-/// What comes after a line that does not follow.
-struct Rest {
-    /// Whether the next line refers to it, if there is one.
+/// Evidence about a break in the hash chain, gathered from the lines after the break.
+struct BreakEvidence {
+    /// Whether the line after the break contains the hash of the offending line. `None` if there is no further line.
     is_confirmed: Option<bool>,
-    /// Whether the first signature of the chain that begins with it is valid, if there is one.
+    /// Whether the first signature at or after the break is valid. `None` if there is no such signature.
     is_signed: Option<bool>,
-    /// Where the record is that was expected instead, if it comes later.
+    /// Location of the audit record that was expected at the break, if it appears later in the file.
     expected_at: Option<Position>,
 }
 
-/// Names what is wrong with the line `text`, whose hash of the line before it is not that of `last`, or whose
-/// number is not the next.
+/// Builds the verification failure for a line whose sequence number or previous hash doesn't match the last valid line.
 pub(super) fn broken_link(
-    last: &Good,
+    last: &ValidLine,
     at: &Position,
     text: &[u8],
     key: &[u8; 32],
     source: &mut Source,
-) -> Box<Finding> {
+) -> Box<VerificationFailure> {
     let expected = last.seq + 1;
-    let Some(envelope) = Envelope::parse(text) else {
+    let Some(envelope) = ChainedLine::parse(text) else {
         let detail = "it is no record".to_owned();
         return finding(at, Some(expected), Problem::Changed, detail);
     };
@@ -37,7 +35,7 @@ pub(super) fn broken_link(
         let detail = format!("its number is {seq}, and should be {expected}");
         return finding(at, Some(expected), Problem::Changed, detail);
     }
-    let rest = match read_on(&envelope, expected, key, source) {
+    let rest = match collect_evidence(&envelope, expected, key, source) {
         Ok(rest) => rest,
         Err(error) => return finding(at, None, Problem::Unreadable, error.to_string()),
     };
@@ -74,20 +72,20 @@ pub(super) fn broken_link(
     finding(at, Some(expected), Problem::Dropped, detail)
 }
 
-fn read_on(
-    first: &Envelope<'_>,
+fn collect_evidence(
+    first: &ChainedLine<'_>,
     expected: u64,
     key: &[u8; 32],
     source: &mut Source,
-) -> io::Result<Rest> {
-    let mut rest = Rest {
+) -> io::Result<BreakEvidence> {
+    let mut rest = BreakEvidence {
         is_confirmed: None,
         is_signed: first.kind.is_signed().then(|| first.is_signed_by(key)),
         expected_at: None,
     };
     let mut last: Option<(u64, Hash)> = Some((first.seq, first.hash()));
     while let Some(line) = source.next()? {
-        let Some(next) = Envelope::parse(line.text).filter(|_| line.is_ended) else {
+        let Some(next) = ChainedLine::parse(line.text).filter(|_| line.is_ended) else {
             last = None;
             continue;
         };

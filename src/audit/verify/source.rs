@@ -1,4 +1,4 @@
-//! The lines of a file, compressed or not.
+//! Reads the lines of a plain or zstd-compressed file.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read as _, Seek as _, SeekFrom};
@@ -8,10 +8,10 @@ use zstd::stream::read::Decoder;
 
 use super::Position;
 
-/// Longest line: far more than any record has.
+/// Maximum line length, far above the size of any record.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
-/// What a compressed file begins with (RFC 8878).
+/// Magic number at the start of a zstd file (RFC 8878).
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
 pub(super) struct Source {
@@ -20,13 +20,13 @@ pub(super) struct Source {
     at: Position,
 }
 
-/// One line.
+/// An audit log line and its location in the file.
 #[derive(Clone, Copy)]
 pub(super) struct Line<'a> {
     pub(super) at: &'a Position,
-    /// Without its line break.
+    /// The line without its newline.
     pub(super) text: &'a [u8],
-    /// Whether there was a line break.
+    /// Whether the line ended with a newline.
     pub(super) is_ended: bool,
 }
 
@@ -51,12 +51,12 @@ impl Source {
         })
     }
 
-    /// Lines that were read.
+    /// Returns the number of lines read so far.
     pub(super) fn lines(&self) -> u64 {
         self.at.line
     }
 
-    /// The next line; `None` at the end.
+    /// Reads the next line. Returns `None` at the end of the file.
     pub(super) fn next(&mut self) -> io::Result<Option<Line<'_>>> {
         self.buffer.clear();
         let read = (&mut self.reader)

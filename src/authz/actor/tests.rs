@@ -1,4 +1,4 @@
-//! Tests of the one policy set made of two sources.
+//! Tests of merging the policies from the configuration and the cluster.
 
 use std::sync::Arc;
 
@@ -8,11 +8,11 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::authz::policy::Policy;
-use crate::authz::policy_set::{Defined, Origin};
+use crate::authz::policy_set::{Origin, PolicyDefinition};
 use crate::authz::replicated::Assignment;
 use crate::base::clock::Timestamp;
+use crate::base::cpu_time::thread_cpu_time;
 use crate::base::identity::Identity;
-use crate::base::processor_time::processor_time;
 
 fn configured(identity: &str) -> PolicySet {
     let policy = (
@@ -33,7 +33,7 @@ fn origin() -> Origin {
 }
 
 fn put(name: &str, allowed: &str) -> ReplicatedChange {
-    let defined = Defined {
+    let defined = PolicyDefinition {
         policy: Arc::new(Policy::new([allowed], [])),
         origin: origin(),
     };
@@ -48,8 +48,8 @@ fn assign(identity: &str, policy: &str) -> ReplicatedChange {
     ReplicatedChange::Assignment(identity.into(), Some(assignment))
 }
 
-/// Tells the actor, and waits until it has published.
-async fn tell<M>(actor: &Addr<AuthzActor>, message: impl FnOnce(oneshot::Sender<()>) -> M)
+/// Sends a message to the actor and waits until it has published the result.
+async fn send_and_wait<M>(actor: &Addr<AuthzActor>, message: impl FnOnce(oneshot::Sender<()>) -> M)
 where
     AuthzActor: Handler<M>,
     Context<AuthzActor>: ToEnvelope<AuthzActor, M>,
@@ -60,40 +60,47 @@ where
     replied.await.expect("an answer");
 }
 
-fn updated(update: ReplicatedUpdate) -> impl FnOnce(oneshot::Sender<()>) -> UpdateReplicated {
-    move |reply| UpdateReplicated { update, reply }
+fn update_message(
+    update: ReplicatedUpdate,
+) -> impl FnOnce(oneshot::Sender<()>) -> UpdateReplicatedPolicies {
+    move |reply| UpdateReplicatedPolicies { update, reply }
 }
 
 #[actix::test]
-async fn each_source_is_replaced_without_the_other() {
-    let watch = DeathWatch::new("authorization", |_| {});
+async fn configured_and_cluster_policies_are_replaced_independently() {
+    let watch = ActorExitGuard::new("authorization", |_| {});
     let (actor, authorizer) = AuthzActor::start_with(configured("bob"), watch);
     let allows = |identity: &str, path: &str| authorizer.authorize(&identity.into(), path).is_ok();
     assert!(allows("bob", "/v1/metrics") && !allows("amy", "/v1/key/create/x"));
 
     let replicated = |identity| {
         let all = [put("app", "/v1/key/*"), assign(identity, "app")];
-        updated(ReplicatedUpdate::All(all.into_iter().collect()))
+        update_message(ReplicatedUpdate::All(all.into_iter().collect()))
     };
-    tell(&actor, replicated("amy")).await;
+    send_and_wait(&actor, replicated("amy")).await;
     assert!(allows("bob", "/v1/metrics") && allows("amy", "/v1/key/create/x"));
 
     let policies = configured("eve");
-    tell(&actor, |reply| ReplacePolicies { policies, reply }).await;
+    send_and_wait(&actor, |reply| ReplaceConfiguredPolicies {
+        policies,
+        reply,
+    })
+    .await;
     assert!(!allows("bob", "/v1/metrics") && allows("eve", "/v1/metrics"));
     assert!(allows("amy", "/v1/key/create/x"), "a reload keeps it");
 
-    tell(&actor, replicated("zoe")).await;
+    send_and_wait(&actor, replicated("zoe")).await;
     assert!(!allows("amy", "/v1/key/create/x") && allows("zoe", "/v1/key/create/x"));
     assert!(allows("eve", "/v1/metrics"));
 }
 
 #[actix::test]
-async fn single_changes_go_on_from_what_is_in_force() {
-    let watch = DeathWatch::new("authorization", |_| {});
+async fn incremental_changes_apply_to_the_current_policies() {
+    let watch = ActorExitGuard::new("authorization", |_| {});
     let (actor, authorizer) = AuthzActor::start_with(configured("bob"), watch);
     let allows = |identity: &str, path: &str| authorizer.authorize(&identity.into(), path).is_ok();
-    let change = |changes| tell(&actor, updated(ReplicatedUpdate::Changes(changes)));
+    let change =
+        |changes| send_and_wait(&actor, update_message(ReplicatedUpdate::Changes(changes)));
     change(vec![put("app", "/v1/key/*"), assign("amy", "app")]).await;
     change(vec![assign("zoe", "app")]).await;
     assert!(allows("amy", "/v1/key/create/x") && allows("zoe", "/v1/key/create/x"));
@@ -101,10 +108,14 @@ async fn single_changes_go_on_from_what_is_in_force() {
     change(vec![put("app", "/v1/status")]).await;
     assert!(allows("amy", "/v1/status") && !allows("amy", "/v1/key/create/x"));
 
-    // The configuration takes one of them, and gives her back.
+    // The first configuration overrides the cluster's assignment of `amy`, and the second doesn't.
     for (configured_identity, path) in [("amy", "/v1/metrics"), ("bob", "/v1/status")] {
         let policies = configured(configured_identity);
-        tell(&actor, |reply| ReplacePolicies { policies, reply }).await;
+        send_and_wait(&actor, |reply| ReplaceConfiguredPolicies {
+            policies,
+            reply,
+        })
+        .await;
         assert!(allows("amy", path) && allows("zoe", "/v1/status"));
     }
 
@@ -114,39 +125,39 @@ async fn single_changes_go_on_from_what_is_in_force() {
     assert!(!allows("zoe", "/v1/status") && allows("bob", "/v1/metrics"));
 }
 
-fn not_started(set: PolicySet) -> AuthzActor {
+fn unstarted_actor(set: PolicySet) -> AuthzActor {
     AuthzActor {
         policies: Published::new(set.clone()),
         set,
-        shadowed: Shadowed::default(),
-        _watch: DeathWatch::new("authorization", |_| {}),
+        shadowed: ShadowedEntries::default(),
+        _watch: ActorExitGuard::new("authorization", |_| {}),
     }
 }
 
-/// If each change built all policies anew, a thousand would take a thousand times as long as that takes.
+/// A change must not rebuild all policies. Otherwise 1000 changes would take 1000 times as long as building the set.
 #[test]
-fn a_change_costs_what_it_changes() {
-    let began = processor_time();
+fn a_change_does_not_rebuild_all_policies() {
+    let began = thread_cpu_time();
     let policies = (0..10_000).flat_map(|number| {
         let name = format!("app-{number}");
         let identity = format!("amy-{number}");
         [put(&name, "/v1/key/*"), assign(&identity, &name)]
     });
-    let mut actor = not_started(configured("bob").with_replicated(policies.collect()));
-    let all = processor_time() - began;
-    let began = processor_time();
+    let mut actor = unstarted_actor(configured("bob").with_replicated(policies.collect()));
+    let all = thread_cpu_time() - began;
+    let began = thread_cpu_time();
     for number in 0..1000 {
         actor.change(vec![put(&format!("app-{number}"), "/v1/status")]);
     }
-    let changes = processor_time() - began;
+    let changes = thread_cpu_time() - began;
     assert!(changes < all * 20, "{changes:?}, and {all:?} for all");
 }
 
 #[test]
-fn what_is_shadowed_is_known_after_each_change() {
+fn shadowed_entries_are_updated_after_each_change() {
     for seed in 0..100 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let mut actor = not_started(configured("bob"));
+        let mut actor = unstarted_actor(configured("bob"));
         for _ in 0..50 {
             let policy = ["app", "ops"][random.usize(..2)];
             let identity = ["amy", "bob", "root"][random.usize(..3)];
@@ -156,7 +167,11 @@ fn what_is_shadowed_is_known_after_each_change() {
                 2 => put(policy, "/v1/key/*"),
                 _ => assign(identity, policy),
             }]);
-            assert_eq!(actor.shadowed, Shadowed::of(&actor.set), "seed {seed}");
+            assert_eq!(
+                actor.shadowed,
+                ShadowedEntries::of(&actor.set),
+                "seed {seed}"
+            );
         }
     }
 }

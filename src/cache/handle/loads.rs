@@ -1,4 +1,4 @@
-//! Loads of keys into the cache.
+//! Loads keys from the keystore into the cache.
 
 use std::sync::Arc;
 
@@ -7,22 +7,23 @@ use tracing::Instrument;
 
 use super::{KeyCache, LoadError, SHORT_NAME};
 use crate::base::limits::KEY_LOADS_MAX;
-use crate::base::name::KeyName;
+use crate::base::name::{KeyName, OwnedKeyName};
+use crate::base::task;
 use crate::cache::entry::CachedKey;
-use crate::cache::flights::{Loaded, Pending};
+use crate::cache::in_flight::{LoadResult, LoadResultReceiver};
 use crate::crypto::version_mark::FIRST_VERSION;
-use crate::gateway::Current;
+use crate::gateway::CurrentStore;
 use crate::keystore::StoreError;
-use crate::telemetry::request::carried;
+use crate::telemetry::request::with_current_request;
 use crate::telemetry::traces::child_span;
 
-/// A load ended without an outcome.
+/// A key load ended without a result.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("loading the key was aborted")]
-struct Aborted;
+struct LoadAborted;
 
-impl From<Aborted> for LoadError {
-    fn from(error: Aborted) -> Self {
+impl From<LoadAborted> for LoadError {
+    fn from(error: LoadAborted) -> Self {
         Self::from(StoreError::Failed {
             store: SHORT_NAME,
             source: error.into(),
@@ -31,98 +32,105 @@ impl From<Aborted> for LoadError {
 }
 
 impl KeyCache {
-    /// Returns the key `name`, from the keystore if it is not cached. Concurrent requests for one key share a load. A
-    /// request that joined an older load does not take its word that the key is absent: all such requests share one
-    /// more load.
+    /// Returns the key named `name`, loading it from the keystore if it is not cached.
     ///
-    /// The load goes on if the caller goes away.
+    /// Concurrent requests for the same key share one load. If it finds no key, requests that joined after it began
+    /// retry once, because the key may have just been created. The load continues if the caller is cancelled.
     ///
     /// # Errors
     ///
-    /// [`LoadError`]; the next call tries again. [`StoreError::Overloaded`] if too many keys are
-    /// being loaded.
+    /// [`LoadError`] if the key is missing or corrupt, or the keystore fails. Errors are not cached.
+    /// [`StoreError::Overloaded`] if too many keys are being loaded.
     pub async fn load(&self, name: KeyName<'_>) -> Result<Arc<CachedKey>, LoadError> {
         self.load_with(name, FIRST_VERSION).await
     }
 
-    /// As [`Self::load`], for who needs the version `wanted`: if the key lacks it then, there is none.
+    /// Returns the key `name` like [`Self::load`], but reloads it if it lacks version `wanted`. If the result still
+    /// lacks that version, the version doesn't exist.
     ///
     /// # Errors
     ///
-    /// As [`Self::load`].
+    /// The same errors as [`Self::load`].
     pub async fn load_version(
         &self,
         name: KeyName<'_>,
         wanted: u32,
     ) -> Result<Arc<CachedKey>, LoadError> {
-        // First what is at hand, which is cached then for all others.
+        // Do a normal load first, so that the key is cached for other requests even if loading the wanted version
+        // fails.
         let key = self.load_with(name, FIRST_VERSION).await?;
-        match key.key().has(wanted) {
+        match key.key().has_version(wanted) {
             true => Ok(key),
             false => self.load_with(name, wanted).await,
         }
     }
 
-    async fn load_with(&self, name: KeyName<'_>, wanted: u32) -> Loaded {
+    async fn load_with(&self, name: KeyName<'_>, wanted: u32) -> LoadResult {
         let joined = self.join(name, wanted)?;
-        let is_older = matches!(joined, Joined::Older(_));
+        let is_older = matches!(joined, KeySource::Older(_));
         let loaded = joined.outcome().await;
-        // The keystore may have been asked before another server created or rotated the key, or long before another server
-        // deleted it. Every load that is joined after the end of the older one began after this request.
-        match is_older && (is_absence(&loaded, wanted) || self.shared.is_outdated()) {
+        // A load that began before this request may have missed a creation or rotation on another server. If the cache
+        // is outdated, it may also have missed a deletion. One retry is enough, because any current load began after
+        // this request.
+        match is_older && (is_not_found(&loaded, wanted) || self.shared.is_outdated()) {
             true => self.join(name, wanted)?.outcome().await,
             false => loaded,
         }
     }
 
-    /// Finds the key or the load of it, or starts one.
-    fn join(&self, name: KeyName<'_>, wanted: u32) -> Result<Joined, LoadError> {
-        let mut flights = self.flights();
+    /// Returns the cached key, joins a load in flight, or starts a new load.
+    fn join(&self, name: KeyName<'_>, wanted: u32) -> Result<KeySource, LoadError> {
+        let mut flights = self.lock_loads();
         let current = self.shared.gateway.current();
         let generation = current.generation();
-        // Other stores have no later versions, whatever a ciphertext says.
+        // If the keystore doesn't support versions, load the first version regardless of the version in the ciphertext.
         let wanted = match current.has_versions() {
             true => wanted,
             false => FIRST_VERSION,
         };
-        // Once more: the load that the caller missed may have ended.
+        // Check the cache again, because a load may have completed since the caller's miss.
         if let Some(key) = self.shared.with_usable(name.as_str(), Arc::clone)
             && key.generation() == generation
-            && key.key().has(wanted)
+            && key.key().has_version(wanted)
         {
-            return Ok(Joined::Cached(key));
+            return Ok(KeySource::Cached(key));
         }
         if let Some(pending) = flights.join(name.as_str(), generation, wanted) {
-            return Ok(Joined::Older(pending));
+            return Ok(KeySource::Older(pending));
         }
-        if flights.under_way() >= KEY_LOADS_MAX {
+        if flights.in_progress() >= KEY_LOADS_MAX {
             return Err(StoreError::Overloaded { store: SHORT_NAME }.into());
         }
         let (outcome, pending) = watch::channel(None);
-        let landing = Landing {
+        let landing = LoadGuard {
             cache: self.clone(),
-            name: name.as_str().into(),
+            name: name.into(),
             id: flights.start(name.as_str(), generation, wanted, pending.clone()),
             has_landed: false,
         };
         drop(flights);
         let span = child_span!("cache load", kes.key.name = name.as_str());
         let load = async move {
-            let loaded = landing.cache.fetch(current, &landing.name, wanted).await;
-            landing.land(&loaded);
+            let loaded = landing
+                .cache
+                .fetch(current, landing.name.borrowed(), wanted)
+                .await;
+            landing.complete(&loaded);
             outcome.send_replace(Some(loaded));
         };
-        drop(
-            self.shared
-                .gateway
-                .runtime()
-                .spawn(carried(load.instrument(span))),
-        );
-        Ok(Joined::New(pending))
+        drop(task::spawn_on(
+            self.shared.gateway.runtime(),
+            with_current_request(load.instrument(span)),
+        ));
+        Ok(KeySource::New(pending))
     }
 
-    async fn fetch(&self, current: Arc<Current>, name: &str, wanted: u32) -> Loaded {
-        let name = KeyName::parse(name).ok_or(StoreError::InvalidName { store: SHORT_NAME })?;
+    async fn fetch(
+        &self,
+        current: Arc<CurrentStore>,
+        name: KeyName<'_>,
+        wanted: u32,
+    ) -> LoadResult {
         let generation = current.generation();
         let stored = self.shared.gateway.get_from(current, name, wanted);
         match stored.await?.decode() {
@@ -132,10 +140,10 @@ impl KeyCache {
     }
 }
 
-/// Whether `loaded` says that the key, or its version `wanted`, does not exist.
-fn is_absence(loaded: &Loaded, wanted: u32) -> bool {
+/// Returns whether the load result shows that the key or the wanted version doesn't exist.
+fn is_not_found(loaded: &LoadResult, wanted: u32) -> bool {
     match loaded {
-        Ok(key) => !key.key().has(wanted),
+        Ok(key) => !key.key().has_version(wanted),
         Err(LoadError::NotFound) => true,
         Err(LoadError::Store(error)) => matches!(**error, StoreError::Deleted { .. }),
         Err(LoadError::Corrupt(_)) => false,
@@ -143,22 +151,22 @@ fn is_absence(loaded: &Loaded, wanted: u32) -> bool {
 }
 
 /// Where a request gets its key from.
-enum Joined {
-    /// The cache.
+enum KeySource {
+    /// The key was already cached.
     Cached(Arc<CachedKey>),
-    /// A load that began before the request.
-    Older(Pending),
-    /// A load that the request has started.
-    New(Pending),
+    /// A key load that was already in flight when the request arrived.
+    Older(LoadResultReceiver),
+    /// A key load that this request started.
+    New(LoadResultReceiver),
 }
 
-impl Joined {
-    async fn outcome(self) -> Loaded {
+impl KeySource {
+    async fn outcome(self) -> LoadResult {
         let mut pending = match self {
             Self::Cached(key) => return Ok(key),
             Self::Older(pending) | Self::New(pending) => pending,
         };
-        let aborted = || Err(Aborted.into());
+        let aborted = || Err(LoadAborted.into());
         match pending.wait_for(Option::is_some).await {
             Ok(outcome) => outcome.clone().unwrap_or_else(aborted),
             Err(_closed) => aborted(),
@@ -166,36 +174,39 @@ impl Joined {
     }
 }
 
-/// Ends a load, also one that panics or whose runtime goes away.
-struct Landing {
+/// Guard that unregisters a load, even if its task panics or its runtime shuts down.
+struct LoadGuard {
     cache: KeyCache,
-    name: Box<str>,
+    name: OwnedKeyName,
     id: u64,
     has_landed: bool,
 }
 
-impl Landing {
-    /// Keeps the key if nothing happened meanwhile that could make it outdated. Under one lock with
-    /// the end of the load, so that a delete comes either before or after both.
-    fn land(mut self, loaded: &Loaded) {
-        let mut flights = self.cache.flights();
-        let is_attached = flights.end(&self.name, self.id);
+impl LoadGuard {
+    /// Unregisters the load and caches the key if it is still current. Both steps run under one lock, so that they
+    /// can't race with a deletion.
+    fn complete(mut self, loaded: &LoadResult) {
+        let mut flights = self.cache.lock_loads();
+        let is_attached = flights.end(self.name.as_str(), self.id);
         if let Ok(key) = loaded
             && is_attached
             && key.generation() == self.cache.shared.gateway.generation()
         {
-            self.cache.shared.note_key();
-            self.cache.shared.map.insert(&self.name, Arc::clone(key));
+            self.cache.shared.record_first_insertion();
+            self.cache
+                .shared
+                .map
+                .insert(self.name.as_str(), Arc::clone(key));
         }
         drop(flights);
         self.has_landed = true;
     }
 }
 
-impl Drop for Landing {
+impl Drop for LoadGuard {
     fn drop(&mut self) {
         if !self.has_landed {
-            self.cache.flights().end(&self.name, self.id);
+            self.cache.lock_loads().end(self.name.as_str(), self.id);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of the cache: single flight, races with delete and create, bounds.
+//! Tests of the cache: shared loads, races with delete and create, and limits.
 
 use std::sync::atomic::AtomicBool;
 
@@ -8,48 +8,58 @@ use tokio::sync::watch;
 use super::*;
 use crate::base::clock::Timestamp;
 use crate::base::limits::KEY_LOADS_MAX;
-use crate::cache::flights::Loaded;
+use crate::base::secret::SecretBytes;
+use crate::base::task;
+use crate::cache::in_flight::LoadResult;
 use crate::crypto::cipher::Cipher;
 use crate::crypto::key_version::KeyVersion;
 use crate::keystore::KeyStore;
-use crate::keystore::fault::{FaultStore, Operation};
-use crate::keystore::memory::MemoryStore;
-use crate::keystore::versions::KeyVersions as _;
+use crate::keystore::command::KeyOrigin;
+use crate::keystore::fault_store::{FaultStore, Operation};
+use crate::keystore::memory::{MemoryStore, Rotate as _};
 
 fn cache(store: &Arc<FaultStore>) -> KeyCache {
-    KeyCache::new(Gateway::new(store.clone(), Handle::current()))
+    KeyCache::new(KeystoreHandle::new(store.clone(), Handle::current()))
 }
 
 fn name(name: &str) -> KeyName<'_> {
     KeyName::parse(name).expect("a name")
 }
 
-/// A stored key of `creator`.
-fn stored(creator: &str) -> SecretBytes {
+/// Returns an encoded key created by `creator`.
+fn encoded_key(creator: &str) -> SecretBytes {
     let key = KeyVersion::generate(Cipher::Aes256, Timestamp::now(), creator);
     key.expect("random bytes").encode().expect("a value")
 }
 
 async fn with_key() -> (Arc<FaultStore>, KeyCache) {
     let store = FaultStore::new();
-    let created = store.create(name("key"), stored("me")).await;
+    let created = store.create(name("key"), encoded_key("me")).await;
     created.expect("created");
     let cache = cache(&store);
     (store, cache)
+}
+
+/// Changes the key "key" in the keystore and notifies the cache.
+async fn change(cache: &KeyCache, change: Change) -> Result<ChangeOutcome, StoreError> {
+    let command = KeyCommand::new(name("key"), change);
+    let result = cache.gateway().change(&command).await;
+    cache.invalidate_after(&command, &result);
+    result
 }
 
 fn is_cached(cache: &KeyCache, key: &str) -> bool {
     cache.with_cached(name(key), |_| ()).is_some()
 }
 
-/// Starts to load `key`, and waits until the store is asked.
+/// Starts loading `key` and waits until the load has called the keystore.
 async fn start_load(
     store: &FaultStore,
     cache: &KeyCache,
     key: &'static str,
-) -> tokio::task::JoinHandle<Loaded> {
+) -> tokio::task::JoinHandle<LoadResult> {
     let called = store.total();
-    let load = tokio::spawn({
+    let load = task::spawn({
         let cache = cache.clone();
         async move { cache.load(name(key)).await }
     });
@@ -73,13 +83,13 @@ async fn a_loaded_key_is_a_hit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_thousand_callers_of_one_key_are_one_fetch() {
+async fn concurrent_requests_for_one_key_share_one_fetch() {
     let (store, cache) = with_key().await;
     store.hold(true);
     let mut loads = vec![start_load(&store, &cache, "key").await];
     for _ in 1..1000 {
         let cache = cache.clone();
-        loads.push(tokio::spawn(async move { cache.load(name("key")).await }));
+        loads.push(task::spawn(async move { cache.load(name("key")).await }));
     }
     store.hold(false);
     for load in loads {
@@ -88,14 +98,14 @@ async fn a_thousand_callers_of_one_key_are_one_fetch() {
     assert_eq!(store.calls(Operation::Get), 1);
 }
 
-/// Has 100 requests join the load of "key" that is in progress.
-async fn join_load(cache: &KeyCache) -> Vec<tokio::task::JoinHandle<Loaded>> {
+/// Starts 100 requests that join the load of "key" that is in flight.
+async fn join_load(cache: &KeyCache) -> Vec<tokio::task::JoinHandle<LoadResult>> {
     let loads = (0..100).map(|_| {
         let cache = cache.clone();
-        tokio::spawn(async move { cache.load(name("key")).await })
+        task::spawn(async move { cache.load(name("key")).await })
     });
     let loads = loads.collect();
-    // They have nothing to wait for before they join.
+    // Yielding is enough, because the tasks don't wait for anything before they join.
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }
@@ -106,13 +116,13 @@ async fn join_load(cache: &KeyCache) -> Vec<tokio::task::JoinHandle<Loaded>> {
 async fn a_key_that_another_server_created_is_found_by_all_later_requests() {
     let store = FaultStore::new();
     let cache = cache(&store);
-    store.hold_answers(Some(Operation::Get));
+    store.hold_responses(Some(Operation::Get));
     let early = start_load(&store, &cache, "key").await;
-    // Not through this cache.
-    let created = store.create(name("key"), stored("me")).await;
+    // Create the key directly in the keystore, bypassing this cache.
+    let created = store.create(name("key"), encoded_key("me")).await;
     created.expect("created");
     let late = join_load(&cache).await;
-    store.hold_answers(None);
+    store.hold_responses(None);
     let early = early.await.expect("no panic");
     assert!(matches!(early, Err(LoadError::NotFound)));
     for load in late {
@@ -121,14 +131,14 @@ async fn a_key_that_another_server_created_is_found_by_all_later_requests() {
     assert_eq!(store.calls(Operation::Get), 2);
 }
 
-/// A server that was suspended does not know what was deleted in the meantime.
+/// A server that was suspended may have missed deletions.
 #[tokio::test]
 async fn a_cached_key_is_loaded_again_while_the_cache_is_outdated() {
     let (store, _) = with_key().await;
     let outdated = Arc::new(AtomicBool::new(false));
     let known = Arc::clone(&outdated);
-    let gateway = Gateway::new(store.clone(), Handle::current());
-    let cache = KeyCache::outdated_if(gateway, move || known.load(Ordering::Relaxed));
+    let gateway = KeystoreHandle::new(store.clone(), Handle::current());
+    let cache = KeyCache::with_outdated_check(gateway, move || known.load(Ordering::Relaxed));
     cache.load(name("key")).await.expect("a key");
     assert!(is_cached(&cache, "key"));
 
@@ -136,12 +146,12 @@ async fn a_cached_key_is_loaded_again_while_the_cache_is_outdated() {
     assert!(!is_cached(&cache, "key"));
     cache.load(name("key")).await.expect("a key");
     assert_eq!(store.calls(Operation::Get), 2);
-    // A load that had read the key before does not count either.
-    store.hold_answers(Some(Operation::Get));
+    // Requests that arrive after a load has read the key must not use its result.
+    store.hold_responses(Some(Operation::Get));
     let early = start_load(&store, &cache, "key").await;
     store.delete(name("key")).await.expect("deleted");
     let late = join_load(&cache).await;
-    store.hold_answers(None);
+    store.hold_responses(None);
     early.await.expect("no panic").expect("the key of before");
     for load in late {
         let absent = load.await.expect("no panic");
@@ -154,10 +164,10 @@ async fn a_cached_key_is_loaded_again_while_the_cache_is_outdated() {
 async fn many_requests_for_an_absent_key_share_two_loads() {
     let store = FaultStore::new();
     let cache = cache(&store);
-    store.hold_answers(Some(Operation::Get));
+    store.hold_responses(Some(Operation::Get));
     let early = start_load(&store, &cache, "key").await;
     let late = join_load(&cache).await;
-    store.hold_answers(None);
+    store.hold_responses(None);
     for load in late.into_iter().chain([early]) {
         let absent = load.await.expect("no panic");
         assert!(matches!(absent, Err(LoadError::NotFound)));
@@ -166,7 +176,7 @@ async fn many_requests_for_an_absent_key_share_two_loads() {
 }
 
 #[tokio::test]
-async fn an_error_is_shared_and_not_remembered() {
+async fn an_error_is_shared_and_not_cached() {
     let (store, cache) = with_key().await;
     store.set_failing(true);
     store.hold(true);
@@ -187,7 +197,7 @@ async fn an_error_is_shared_and_not_remembered() {
 }
 
 #[tokio::test]
-async fn absence_and_garbage_are_told_apart_and_not_cached() {
+async fn missing_and_corrupt_keys_are_distinguished_and_not_cached() {
     let (store, cache) = with_key().await;
     let absent = cache.load(name("absent")).await;
     assert!(matches!(absent, Err(LoadError::NotFound)));
@@ -196,7 +206,7 @@ async fn absence_and_garbage_are_told_apart_and_not_cached() {
     let bad = cache.load(name("bad")).await;
     assert!(matches!(bad, Err(LoadError::Corrupt(_))));
     assert!(cache.is_empty());
-    let created = store.create(name("absent"), stored("me")).await;
+    let created = store.create(name("absent"), encoded_key("me")).await;
     created.expect("created");
     cache.load(name("absent")).await.expect("a key");
 }
@@ -214,7 +224,7 @@ async fn loads_of_other_keys_do_not_wait() {
 }
 
 #[tokio::test]
-async fn a_caller_that_goes_away_does_not_stop_the_load() {
+async fn a_cancelled_caller_does_not_stop_the_load() {
     let (store, cache) = with_key().await;
     store.hold(true);
     let gone = start_load(&store, &cache, "key").await;
@@ -228,10 +238,10 @@ async fn a_caller_that_goes_away_does_not_stop_the_load() {
 #[tokio::test]
 async fn a_load_that_began_before_a_delete_does_not_bring_the_key_back() {
     let (store, cache) = with_key().await;
-    store.hold_answers(Some(Operation::Get));
+    store.hold_responses(Some(Operation::Get));
     let load = start_load(&store, &cache, "key").await;
-    cache.delete(name("key")).await.expect("deleted");
-    store.hold_answers(None);
+    change(&cache, Change::Delete).await.expect("deleted");
+    store.hold_responses(None);
     load.await.expect("no panic").expect("the key of before");
     assert!(!is_cached(&cache, "key"));
     let absent = cache.load(name("key")).await;
@@ -239,21 +249,29 @@ async fn a_load_that_began_before_a_delete_does_not_bring_the_key_back() {
 }
 
 #[tokio::test]
-async fn nobody_joins_a_load_that_is_older_than_a_change() {
+async fn no_request_joins_a_load_that_began_before_a_change() {
     let store = FaultStore::new();
     let cache = cache(&store);
-    store.hold_answers(Some(Operation::Get));
+    store.hold_responses(Some(Operation::Get));
     let absent = start_load(&store, &cache, "key").await;
-    let created = cache.create(name("key"), stored("me")).await;
+    let created = change(
+        &cache,
+        Change::Create(encoded_key("me"), KeyOrigin::Generated),
+    )
+    .await;
     created.expect("created");
     let present = start_load(&store, &cache, "key").await;
-    cache.delete(name("key")).await.expect("deleted");
+    change(&cache, Change::Delete).await.expect("deleted");
     let gone = start_load(&store, &cache, "key").await;
-    let created = cache.create(name("key"), stored("you")).await;
+    let created = change(
+        &cache,
+        Change::Create(encoded_key("you"), KeyOrigin::Generated),
+    )
+    .await;
     created.expect("created");
     let again = start_load(&store, &cache, "key").await;
-    assert_eq!(cache.flights().under_way(), 4);
-    store.hold_answers(None);
+    assert_eq!(cache.lock_loads().in_progress(), 4);
+    store.hold_responses(None);
 
     let absent = absent.await.expect("no panic");
     assert!(matches!(absent, Err(LoadError::NotFound)));
@@ -265,69 +283,52 @@ async fn nobody_joins_a_load_that_is_older_than_a_change() {
     assert_eq!(again.key().first().created_by, "you");
     let cached = cache.with_cached(name("key"), |key| key.key().first().created_by.clone());
     assert_eq!(cached.as_deref(), Some("you"), "only the last one is kept");
-    assert_eq!(cache.flights().under_way(), 0);
+    assert_eq!(cache.lock_loads().in_progress(), 0);
 }
 
 #[tokio::test]
 async fn a_load_that_began_before_a_clear_is_not_kept() {
     let (store, cache) = with_key().await;
-    store.hold_answers(Some(Operation::Get));
+    store.hold_responses(Some(Operation::Get));
     let load = start_load(&store, &cache, "key").await;
     cache.clear();
-    store.hold_answers(None);
+    store.hold_responses(None);
     load.await.expect("no panic").expect("a key");
     assert!(cache.is_empty());
 }
 
 #[tokio::test]
-async fn a_delete_forgets_the_key_only_if_it_is_gone() {
+async fn a_delete_evicts_the_key_only_if_it_no_longer_exists() {
     let (store, cache) = with_key().await;
     cache.load(name("key")).await.expect("a key");
     store.set_failing(true);
-    let failed = cache.delete(name("key")).await;
+    let failed = change(&cache, Change::Delete).await;
     assert!(matches!(failed, Err(StoreError::Unreachable { .. })));
     assert!(is_cached(&cache, "key"));
     store.set_failing(false);
-    // Somebody else deleted it.
+    // Another server deletes the key.
     store.delete(name("key")).await.expect("deleted");
-    let absent = cache.delete(name("key")).await;
+    let absent = change(&cache, Change::Delete).await;
     assert!(matches!(absent, Err(StoreError::NotFound)));
     assert!(!is_cached(&cache, "key"));
 }
 
-/// Other nodes delete and create, too.
+/// Other nodes can delete and recreate a key, too.
 #[tokio::test]
-async fn a_create_forgets_an_older_key_of_that_name() {
+async fn a_create_evicts_an_older_key_of_that_name() {
     let (store, cache) = with_key().await;
     cache.load(name("key")).await.expect("a key");
     store.delete(name("key")).await.expect("deleted");
-    let created = store.create(name("key"), stored("him")).await;
+    let created = store.create(name("key"), encoded_key("him")).await;
     created.expect("created");
-    let exists = cache.create(name("key"), stored("you")).await;
+    let exists = change(
+        &cache,
+        Change::Create(encoded_key("you"), KeyOrigin::Generated),
+    )
+    .await;
     assert!(matches!(exists, Err(StoreError::Exists)));
     let key = cache.load(name("key")).await.expect("a key");
     assert_eq!(key.key().first().created_by, "him");
-}
-
-#[tokio::test]
-async fn a_caller_that_goes_away_does_not_stop_a_delete() {
-    let (store, cache) = with_key().await;
-    cache.load(name("key")).await.expect("a key");
-    store.hold(true);
-    let called = store.total();
-    let delete = tokio::spawn({
-        let cache = cache.clone();
-        async move { cache.delete(name("key")).await }
-    });
-    store.until_called(called + 1).await;
-    delete.abort();
-    assert!(delete.await.expect_err("aborted").is_cancelled());
-    store.hold(false);
-    while is_cached(&cache, "key") {
-        tokio::task::yield_now().await;
-    }
-    let absent = store.get(name("key")).await;
-    assert!(matches!(absent, Err(StoreError::NotFound)));
 }
 
 #[tokio::test]
@@ -335,7 +336,7 @@ async fn loads_are_bounded() {
     let (store, cache) = with_key().await;
     store.hold(true);
     {
-        let mut flights = cache.flights();
+        let mut flights = cache.lock_loads();
         let (_outcome, pending) = watch::channel(None);
         for _ in 0..KEY_LOADS_MAX {
             flights.start("other", 0, 1, pending.clone());
@@ -348,7 +349,7 @@ async fn loads_are_bounded() {
     };
     assert!(matches!(*error, StoreError::Overloaded { .. }));
     assert_eq!(store.calls(Operation::Get), 0);
-    cache.flights().end("other", 0);
+    cache.lock_loads().end("other", 0);
     let load = start_load(&store, &cache, "key").await;
     store.hold(false);
     load.await.expect("no panic").expect("a key");
@@ -357,7 +358,7 @@ async fn loads_are_bounded() {
 #[test]
 fn a_load_without_a_runtime_is_an_error_and_leaves_nothing_behind() {
     let gone = tokio::runtime::Runtime::new().expect("a runtime");
-    let gateway = Gateway::new(FaultStore::new(), gone.handle().clone());
+    let gateway = KeystoreHandle::new(FaultStore::new(), gone.handle().clone());
     gone.shutdown_background();
     let cache = KeyCache::new(gateway);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -366,15 +367,15 @@ fn a_load_without_a_runtime_is_an_error_and_leaves_nothing_behind() {
         let text = failed.err().expect("an error").to_string();
         assert_eq!(text, "kes: loading the key was aborted");
     }
-    assert_eq!(cache.flights().under_way(), 0);
+    assert_eq!(cache.lock_loads().in_progress(), 0);
 }
 
 #[tokio::test]
-async fn a_full_cache_serves_what_it_cannot_keep() {
+async fn a_full_cache_serves_keys_without_caching_them() {
     let (store, _) = with_key().await;
-    let created = store.create(name("more"), stored("you")).await;
+    let created = store.create(name("more"), encoded_key("you")).await;
     created.expect("created");
-    let gateway = Gateway::new(store.clone(), Handle::current());
+    let gateway = KeystoreHandle::new(store.clone(), Handle::current());
     let cache = KeyCache::with_capacity(gateway, 1, None);
     cache.load(name("key")).await.expect("a key");
     let more = cache.load(name("more")).await.expect("a key");
@@ -382,73 +383,63 @@ async fn a_full_cache_serves_what_it_cannot_keep() {
     assert_eq!(cache.len(), 1);
 }
 
-/// It was restored to an earlier state, or somebody else has deleted the key.
+/// Another node has rotated the key.
 #[tokio::test]
-async fn a_key_that_only_the_cache_has_is_not_replaced() {
-    let (store, cache) = with_key().await;
-    cache.load(name("key")).await.expect("a key");
-    store.delete(name("key")).await.expect("deleted");
-    let again = cache.create(name("key"), stored("another")).await;
-    assert!(matches!(again, Err(StoreError::Exists)));
-    let creator = cache.with_cached(name("key"), |key| key.key().first().created_by.clone());
-    assert_eq!(creator.as_deref(), Some("me"));
-    assert!(store.get(name("key")).await.is_err());
-    // Unless it is given up.
-    assert!(cache.delete(name("key")).await.is_err());
-    let created = cache.create(name("key"), stored("another")).await;
-    created.expect("created");
-}
-
-/// Another node has rotated it.
-#[tokio::test]
-async fn a_version_that_the_cached_key_lacks_is_looked_for() {
+async fn a_key_is_reloaded_if_it_lacks_the_requested_version() {
     let store = Arc::new(MemoryStore::new());
-    let created = store.create(name("key"), stored("me")).await;
+    let created = store.create(name("key"), encoded_key("me")).await;
     created.expect("created");
-    let cache = KeyCache::new(Gateway::new(Arc::clone(&store) as _, Handle::current()));
+    let cache = KeyCache::new(KeystoreHandle::new(
+        Arc::clone(&store) as _,
+        Handle::current(),
+    ));
     cache.load(name("key")).await.expect("a key");
-    let added = store.rotate(name("key"), stored("you")).await;
+    let added = store.rotate(name("key"), encoded_key("you")).await;
     assert_eq!(added.expect("rotated"), 2);
     let key = cache.load(name("key")).await.expect("a key");
-    assert!(!key.key().has(2), "it is cached");
+    assert!(!key.key().has_version(2), "it is cached");
     let key = cache.load_version(name("key"), 2).await.expect("a key");
-    assert!(key.key().has(2));
+    assert!(key.key().has_version(2));
     assert_eq!(
-        cache.with_cached(name("key"), |key| key.key().has(2)),
+        cache.with_cached(name("key"), |key| key.key().has_version(2)),
         Some(true)
     );
     let key = cache.load_version(name("key"), 3).await.expect("a key");
-    assert!(!key.key().has(3), "there is none");
+    assert!(!key.key().has_version(3), "there is none");
 }
 
 #[tokio::test]
-async fn who_has_rotated_a_key_encrypts_with_the_new_version() {
+async fn the_new_version_is_used_immediately_after_a_rotation() {
     let store = Arc::new(MemoryStore::new());
-    let cache = KeyCache::new(Gateway::new(store, Handle::current()));
-    let absent = cache.rotate(name("key"), stored("me")).await;
+    let cache = KeyCache::new(KeystoreHandle::new(store, Handle::current()));
+    let absent = change(&cache, Change::Rotate(encoded_key("me"))).await;
     assert!(matches!(absent, Err(StoreError::NotFound)));
-    let created = cache.create(name("key"), stored("me")).await;
+    let created = change(
+        &cache,
+        Change::Create(encoded_key("me"), KeyOrigin::Generated),
+    )
+    .await;
     created.expect("created");
     cache.load(name("key")).await.expect("a key");
     assert_eq!(
-        cache
-            .rotate(name("key"), stored("me"))
+        change(&cache, Change::Rotate(encoded_key("me")))
             .await
-            .expect("rotated"),
+            .expect("rotated")
+            .version,
         2
     );
     assert!(!is_cached(&cache, "key"));
     let key = cache.load(name("key")).await.expect("a key");
-    assert_eq!(key.key().used_version(), 2);
+    assert_eq!(key.key().active_version(), 2);
 }
 
-/// Whatever ciphertexts say: other stores are not asked again and again.
+/// A ciphertext that names a later version must not cause repeated keystore calls.
 #[tokio::test]
-async fn a_store_without_versions_is_asked_once() {
+async fn a_keystore_without_versions_is_queried_once() {
     let (store, cache) = with_key().await;
     for wanted in [2, 3, u32::MAX] {
         let key = cache.load_version(name("key"), wanted).await;
-        assert!(!key.expect("a key").key().has(wanted));
+        assert!(!key.expect("a key").key().has_version(wanted));
     }
     assert_eq!(store.calls(Operation::Get), 1);
 }

@@ -11,7 +11,7 @@ pub(in crate::cli) enum AuditCommand {
     Key(AuditKeyArgs),
 }
 
-/// Find the first record that was changed, dropped, reordered or cut off
+/// Verify an audit log and report the first modified, missing, reordered or truncated record
 #[derive(Args)]
 #[command(
     override_usage = "kes audit verify [options] FILE...",

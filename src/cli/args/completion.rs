@@ -2,7 +2,7 @@
 
 use clap::{Args, ValueEnum};
 
-/// Print a completion script for a shell
+/// Print a shell completion script
 #[derive(Args)]
 #[command(
     override_usage = "kes completion <bash|zsh|fish>",
@@ -13,7 +13,7 @@ pub(in crate::cli) struct CompletionArgs {
     pub(in crate::cli) rest: Vec<String>,
 }
 
-/// The shells that completion scripts are written for.
+/// Shells for which a completion script is available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(in crate::cli) enum Shell {
     Bash,

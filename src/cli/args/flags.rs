@@ -8,7 +8,7 @@ use clap::Args;
 use crate::cli::duration;
 use crate::config::duration::GoDuration;
 
-/// Skip the verification of the server's certificate.
+/// The `--insecure` flag, which disables server certificate verification.
 #[derive(Args, Clone, Copy)]
 pub(in crate::cli) struct InsecureFlag {
     /// Do not verify the certificate of the server
@@ -16,15 +16,15 @@ pub(in crate::cli) struct InsecureFlag {
     pub(in crate::cli) insecure: bool,
 }
 
-/// A flag of servers that still had enclaves: accepted, ignored.
+/// The obsolete `--enclave` flag, which is accepted for compatibility and ignored.
 #[derive(Args)]
 pub(in crate::cli) struct EnclaveFlag {
-    /// Ignored; servers have no enclaves anymore
+    /// Ignored; enclaves are no longer supported
     #[arg(short = 'e', long, value_name = "NAME", hide = true)]
     pub(in crate::cli) enclave: Option<String>,
 }
 
-/// When to use colors.
+/// The `--color` flag, which controls colored output.
 #[derive(Args, Clone, Copy)]
 pub(in crate::cli) struct ColorFlag {
     /// When to use colors: auto, always or never
@@ -58,7 +58,7 @@ impl FromStr for When {
     }
 }
 
-/// Arguments of the commands that use or change what is named: keys, policies, identities.
+/// Arguments shared by commands that take key names, policy names or identities.
 #[derive(Args)]
 pub(in crate::cli) struct NamesArgs {
     #[command(flatten)]
@@ -85,7 +85,7 @@ pub(in crate::cli) struct DescribeArgs {
     pub(in crate::cli) rest: Vec<String>,
 }
 
-/// Arguments of the list commands of a kind.
+/// Arguments shared by `kes key ls`, `kes policy ls` and `kes identity ls`.
 #[derive(Args)]
 pub(in crate::cli) struct ListArgs {
     #[command(flatten)]
@@ -99,7 +99,7 @@ pub(in crate::cli) struct ListArgs {
     pub(in crate::cli) rest: Vec<String>,
 }
 
-/// The flag of commands that show something again and again.
+/// The `--watch` flag, which makes a command refresh its output periodically.
 #[derive(Args)]
 pub(in crate::cli) struct WatchFlag {
     /// Refresh periodically; every 2s by default
@@ -108,11 +108,11 @@ pub(in crate::cli) struct WatchFlag {
 }
 
 impl WatchFlag {
-    /// The time between two looks, not less than a tenth of a second; `None` without the flag.
+    /// Returns the refresh interval, which is at least 100 ms, or `None` without `--watch`.
     pub(in crate::cli) fn interval(&self) -> Option<Duration> {
-        const LEAST: Duration = Duration::from_millis(100);
+        const INTERVAL_MIN: Duration = Duration::from_millis(100);
         let interval = self.watch?.to_std().unwrap_or_default();
-        Some(interval.max(LEAST))
+        Some(interval.max(INTERVAL_MIN))
     }
 }
 

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use clap::{Args, Subcommand};
 
 use super::flags::{DescribeArgs, InsecureFlag, ListArgs, NamesArgs};
-use crate::base::typed;
+use crate::base::user_input;
 use crate::cli::duration;
 use crate::config::duration::GoDuration;
 
@@ -34,13 +34,13 @@ pub(in crate::cli) enum IdentityCommand {
     /// Compute the identity of an API key or a certificate
     #[command(override_usage = "kes identity of <api-key> | <certificate>")]
     Of(IdentityOfArgs),
-    /// Show an identity's policy and who created it; without an argument, the caller's
+    /// Show the policy and creator of an identity, by default your own
     #[command(override_usage = "kes identity info [options] [<identity>]")]
     Info(DescribeArgs),
     /// List identities
     #[command(override_usage = "kes identity ls [options] [<pattern>]")]
     Ls(ListArgs),
-    /// Print the credentials of an identity for the AWS KMS API
+    /// Print an identity's credentials for the AWS KMS API
     #[command(
         override_usage = "kes identity aws [options] <identity>",
         after_help = "Only the admin can do this. The argument is an identity, an API key or a certificate."
@@ -72,7 +72,7 @@ pub(in crate::cli) struct IdentityNewArgs {
     /// Add DNS names to the certificate; may be repeated
     #[arg(long, value_name = "NAME,...")]
     pub(in crate::cli) dns: Vec<String>,
-    /// Time until the certificate expires, for instance 2160h; 720h by default
+    /// Validity period of the certificate, e.g. 2160h; 720h by default
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(in crate::cli) expiry: Option<GoDuration>,
     /// Encrypt the private key with a password
@@ -85,7 +85,7 @@ pub(in crate::cli) struct IdentityNewArgs {
     pub(in crate::cli) rest: Vec<String>,
 }
 
-/// One value of `--ip`: addresses, separated by commas.
+/// One value of `--ip`: a comma-separated list of IP addresses.
 #[derive(Clone)]
 pub(in crate::cli) struct IpList(pub(in crate::cli) Vec<IpAddr>);
 
@@ -95,7 +95,9 @@ impl FromStr for IpList {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let invalid = |ip: &str| format!("invalid string being converted to IP address: {ip}");
         let parse = |ip: &str| ip.parse().map_err(|_| invalid(ip));
-        let ips: Vec<_> = typed::parts(text).map(parse).collect::<Result<_, _>>()?;
+        let ips: Vec<_> = user_input::split_list(text)
+            .map(parse)
+            .collect::<Result<_, _>>()?;
         match ips.is_empty() {
             true => Err(invalid(text)),
             false => Ok(Self(ips)),
@@ -108,7 +110,7 @@ impl FromStr for IpList {
 pub(in crate::cli) struct IdentityAwsArgs {
     #[command(flatten)]
     pub(in crate::cli) insecure: InsecureFlag,
-    /// `aws_kms.clients_key` of the server's configuration
+    /// Name of the key set as 'aws_kms.clients_key' in the server configuration
     #[arg(long, value_name = "NAME", default_value = "aws-kms-clients")]
     pub(in crate::cli) clients_key: String,
     #[arg(hide = true, num_args = 0..)]

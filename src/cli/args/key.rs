@@ -12,16 +12,16 @@ pub(in crate::cli) enum KeyCommand {
     /// Create keys
     #[command(override_usage = "kes key create [options] <name>...")]
     Create(NamesArgs),
-    /// Import a key of 32 bytes, given as base64
+    /// Import a base64-encoded 32-byte key
     #[command(override_usage = "kes key import [options] <name> [<key>]")]
     Import(KeyImportArgs),
-    /// Show who created a key, and when, and its versions
+    /// Show a key's creator, creation time and versions
     #[command(override_usage = "kes key info [options] <name>")]
     Info(DescribeArgs),
     /// List keys
     #[command(override_usage = "kes key ls [options] [<pattern>]")]
     Ls(KeyListArgs),
-    /// Remove keys, and with them access to everything they protect
+    /// Remove keys, making all data encrypted with them unreadable
     #[command(override_usage = "kes key rm [options] <name>...")]
     Rm(KeyRemoveArgs),
     /// Encrypt a message
@@ -30,19 +30,19 @@ pub(in crate::cli) enum KeyCommand {
     /// Decrypt a ciphertext
     #[command(override_usage = "kes key decrypt [options] <name> <ciphertext> [<context>]")]
     Decrypt(NamesArgs),
-    /// Generate a data key, plain and encrypted
+    /// Generate a data key and print it in plaintext and encrypted form
     #[command(override_usage = "kes key dek <name> [<context>]")]
     Dek(NamesArgs),
-    /// Rotate keys: encrypt new data with a new version, and still decrypt existing data
+    /// Rotate keys to a new version; existing data can still be decrypted
     #[command(override_usage = "kes key rotate [options] <name>...")]
     Rotate(KeyRotateArgs),
-    /// Let nobody use keys until they are enabled again: a safe step before removing them
+    /// Disable keys until they are re-enabled; a safe step before removing them
     #[command(override_usage = "kes key disable [options] <name>...")]
     Disable(NamesArgs),
     /// Enable disabled keys
     #[command(override_usage = "kes key enable [options] <name>...")]
     Enable(NamesArgs),
-    /// Disable, remove and restore single versions of a key
+    /// Manage individual versions of a key
     #[command(
         subcommand_required = true,
         arg_required_else_help = true,
@@ -55,7 +55,7 @@ pub(in crate::cli) enum KeyCommand {
     /// Restore a removed key
     #[command(override_usage = "kes key restore [options] <name>")]
     Restore(KeyRestoreArgs),
-    /// Remove a removed key for good
+    /// Permanently delete a removed key
     #[command(override_usage = "kes key purge [options] <name>")]
     Purge(KeyPurgeArgs),
 }
@@ -63,19 +63,19 @@ pub(in crate::cli) enum KeyCommand {
 /// The commands under `kes key version`.
 #[derive(Subcommand)]
 pub(in crate::cli) enum KeyVersionCommand {
-    /// Let a version decrypt nothing until it is enabled again
+    /// Disable a key version, blocking decryption until it is re-enabled
     #[command(override_usage = "kes key version disable [options] <name> <version>")]
     Disable(NamesArgs),
-    /// Enable a disabled version
+    /// Enable a disabled key version
     #[command(override_usage = "kes key version enable [options] <name> <version>")]
     Enable(NamesArgs),
-    /// Remove a disabled version, and with it access to everything that only it decrypts
+    /// Remove a disabled key version, making all data encrypted with it unreadable
     #[command(override_usage = "kes key version rm [options] <name> <version>")]
     Rm(NamesArgs),
-    /// Restore a removed version; it is disabled then
+    /// Restore a removed key version in the disabled state
     #[command(override_usage = "kes key version restore [options] <name> <version>")]
     Restore(NamesArgs),
-    /// Remove a removed version for good
+    /// Permanently delete a removed key version
     #[command(override_usage = "kes key version purge [options] <name> <version>")]
     Purge(KeyVersionPurgeArgs),
 }
@@ -83,8 +83,8 @@ pub(in crate::cli) enum KeyVersionCommand {
 /// Arguments of `kes key rotate`.
 #[derive(Args)]
 pub(in crate::cli) struct KeyRotateArgs {
-    /// Rotate the keys by themselves after this time, and again and again: 90d, 2160h or never
-    #[arg(long, value_name = "TIME", value_parser = hours)]
+    /// Schedule automatic rotation at this interval instead of rotating now: e.g. 90d, 2160h or never
+    #[arg(long, value_name = "TIME", value_parser = parse_hours)]
     pub(in crate::cli) every: Option<u32>,
     #[command(flatten)]
     pub(in crate::cli) keys: NamesArgs,
@@ -93,16 +93,16 @@ pub(in crate::cli) struct KeyRotateArgs {
 /// Arguments of `kes key restore`.
 #[derive(Args)]
 pub(in crate::cli) struct KeyRestoreArgs {
-    /// Which one, if several keys of this name were removed; see 'kes key ls --deleted'
+    /// Select the removed key by ID if several have the same name; see 'kes key ls --deleted'
     #[arg(long, value_name = "ID")]
     pub(in crate::cli) id: Option<String>,
     /// Restore the key under another name
     #[arg(long = "as", value_name = "NAME", conflicts_with = "add")]
     pub(in crate::cli) to: Option<String>,
-    /// Add the key to the one that has its name now, which then also decrypts what the removed key has encrypted
+    /// Add the removed key to the current key of the same name, which can then decrypt data from both
     #[arg(long)]
     pub(in crate::cli) add: bool,
-    /// With --add, compute HMACs with the removed key, as before
+    /// With --add, compute HMACs with the removed key instead of the current one
     #[arg(long, requires = "add")]
     pub(in crate::cli) hmac: bool,
     #[command(flatten)]
@@ -112,10 +112,10 @@ pub(in crate::cli) struct KeyRestoreArgs {
 /// Arguments of `kes key purge`.
 #[derive(Args)]
 pub(in crate::cli) struct KeyPurgeArgs {
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     pub(in crate::cli) force: bool,
-    /// Which one, if several keys of this name were removed; see 'kes key ls --deleted'
+    /// Select the removed key by ID if several have the same name; see 'kes key ls --deleted'
     #[arg(long, value_name = "ID")]
     pub(in crate::cli) id: Option<String>,
     #[command(flatten)]
@@ -133,10 +133,10 @@ pub(in crate::cli) struct KeyVersionPurgeArgs {
     pub(in crate::cli) keys: NamesArgs,
 }
 
-/// Flag of commands that purge.
+/// The `--skip-member-check` flag, shared by the purge commands.
 #[derive(Args)]
 pub(in crate::cli) struct MemberCheckFlag {
-    /// Purge although a member of the cluster has not confirmed the removal. Data that its clients still encrypt is lost
+    /// Purge even if a member has not confirmed the removal; data its clients encrypted since then is lost
     #[arg(long)]
     pub(in crate::cli) skip_member_check: bool,
 }
@@ -144,15 +144,15 @@ pub(in crate::cli) struct MemberCheckFlag {
 /// Arguments of `kes key rm`.
 #[derive(Args)]
 pub(in crate::cli) struct KeyRemoveArgs {
-    /// Do not ask, even if a key was used in the last days
+    /// Skip the confirmation prompt for recently used keys
     #[arg(short, long)]
     pub(in crate::cli) force: bool,
     #[command(flatten)]
     pub(in crate::cli) keys: NamesArgs,
 }
 
-/// A time in whole hours, rounded up; 0 for `never`.
-fn hours(text: &str) -> Result<u32, String> {
+/// Parses a duration into whole hours, rounding down. Returns 0 for `never`.
+fn parse_hours(text: &str) -> Result<u32, String> {
     if text == "never" {
         return Ok(0);
     }
@@ -166,9 +166,9 @@ fn hours(text: &str) -> Result<u32, String> {
 }
 
 fn checked_hours(hours: u64) -> Result<u32, String> {
-    const MOST: u64 = 10 * 365 * 24;
+    const HOURS_MAX: u64 = 10 * 365 * 24;
     let hours = u32::try_from(hours).ok();
-    let hours = hours.filter(|hours| (1..=MOST).contains(&u64::from(*hours)));
+    let hours = hours.filter(|hours| (1..=HOURS_MAX).contains(&u64::from(*hours)));
     hours.ok_or_else(|| {
         "use days or whole hours up to ten years, such as 90d or 2160h, or never".to_owned()
     })

@@ -4,7 +4,7 @@ use clap::Args;
 
 use super::flags::InsecureFlag;
 
-/// Encrypt the Secrets of a Kubernetes cluster with a key of a server
+/// Run a KMS plugin that encrypts Kubernetes Secrets with a key on the server
 #[derive(Args)]
 #[command(
     override_usage = "kes kubernetes-kms [options] --key <name> --socket <path>",
@@ -17,7 +17,7 @@ pub(in crate::cli) struct KubernetesKmsArgs {
     /// Key to encrypt with
     #[arg(long, value_name = "NAME")]
     pub(in crate::cli) key: String,
-    /// Unix socket to listen on; 'unix://' in front of it is ignored
+    /// Unix socket to listen on; a 'unix://' prefix is ignored
     #[arg(long, value_name = "PATH")]
     pub(in crate::cli) socket: String,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! Arguments of `kes log`, and the command under it.
+//! Arguments of `kes log` and its `level` subcommand.
 
 use clap::{Args, Subcommand};
 
@@ -23,7 +23,7 @@ pub(in crate::cli) enum LogCommand {
                   Examples:\n    $ kes log level\n    $ kes log level raft=debug --for 10m"
 )]
 pub(in crate::cli) struct LogLevelArgs {
-    /// Duration of the change
+    /// How long the new levels stay in effect
     #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
     pub(in crate::cli) time: GoDuration,
     /// Print JSON
@@ -48,7 +48,7 @@ pub(in crate::cli) struct LogArgs {
     #[command(subcommand)]
     pub(in crate::cli) command: Option<LogCommand>,
     /// Show the audit log; the default
-    // No default here: whether it was given explicitly matters.
+    // This flag has no default value, because the command needs to know whether it was given.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
     pub(in crate::cli) audit: Option<bool>,
     /// Show the error log

@@ -1,4 +1,4 @@
-//! Arguments of `kes man`, for those who install the program.
+//! Arguments of `kes man`, which is meant for packagers.
 
 use std::path::PathBuf;
 

@@ -12,7 +12,7 @@ use crate::config::duration::GoDuration;
 #[derive(Args)]
 #[command(override_usage = "kes metric [options]")]
 pub(in crate::cli) struct MetricArgs {
-    /// Time between two samples
+    /// Interval between samples
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration::parse)]
     pub(in crate::cli) rate: GoDuration,
     #[command(flatten)]
@@ -22,7 +22,7 @@ pub(in crate::cli) struct MetricArgs {
 }
 
 impl MetricArgs {
-    /// The time between two samples; `None` if it is zero or negative.
+    /// Returns the interval between samples, or `None` if it is zero or negative.
     pub(in crate::cli) fn rate(&self) -> Option<Duration> {
         self.rate.to_std().filter(|rate| !rate.is_zero())
     }

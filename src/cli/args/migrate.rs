@@ -17,10 +17,10 @@ use clap::Args;
                   $ kes migrate --from vault.yml --to fs.yml --merge 'my-app-*'"
 )]
 pub(in crate::cli) struct MigrateArgs {
-    /// Server configuration with the keystore to read
+    /// Server configuration file that defines the source keystore
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) from: Option<PathBuf>,
-    /// Server configuration with the keystore to write
+    /// Server configuration file that defines the target keystore
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) to: Option<PathBuf>,
     /// Skip keys that already exist in the target
@@ -29,13 +29,13 @@ pub(in crate::cli) struct MigrateArgs {
     /// Replace keys that already exist in the target
     #[arg(short = 'f', long)]
     pub(in crate::cli) force: bool,
-    /// Read and compare, but change nothing
+    /// Show what would be copied, without changing anything
     #[arg(long)]
     pub(in crate::cli) dry_run: bool,
-    /// Wait until the source lists recent keys, and copy these too: AWS and GCP list them minutes late
+    /// Wait for recently created keys and copy them too; AWS and GCP can take minutes to list them
     #[arg(long)]
     pub(in crate::cli) wait: bool,
-    /// Endpoint of another product, which cannot be a target.
+    /// MinIO KMS endpoint. MinIO KMS is not supported as a migration target.
     #[arg(
         short = 's',
         long,
@@ -44,7 +44,7 @@ pub(in crate::cli) struct MigrateArgs {
         hide_env = true
     )]
     pub(in crate::cli) server: Option<String>,
-    /// Enclave of that product.
+    /// MinIO KMS enclave.
     #[arg(
         short = 'e',
         long,
@@ -53,7 +53,7 @@ pub(in crate::cli) struct MigrateArgs {
         hide_env = true
     )]
     pub(in crate::cli) enclave: Option<String>,
-    /// API key of that product.
+    /// MinIO KMS API key.
     #[arg(
         short = 'a',
         long,
@@ -62,7 +62,7 @@ pub(in crate::cli) struct MigrateArgs {
         hide_env_values = true
     )]
     pub(in crate::cli) api_key: Option<String>,
-    /// Skip the verification of that product's certificate.
+    /// Skip certificate verification for MinIO KMS.
     #[arg(short = 'k', long, hide = true)]
     pub(in crate::cli) insecure: bool,
     #[arg(value_name = "PATTERN", hide = true, num_args = 0..)]

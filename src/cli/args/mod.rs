@@ -1,8 +1,7 @@
-//! The command line as data: every command, flag and argument, and the words of its help.
+//! Definitions of all commands, flags and arguments, with their help texts.
 //!
-//! Only definitions. How arguments are read (the rules of spf13/pflag, which scripts rely on) is the
-//! business of [`super::usage`]; counts and values of positional arguments are checked by the
-//! commands themselves, because each has its own message for a missing one.
+//! [`super::usage`] parses the command line by the rules of spf13/pflag, on which scripts rely. Each command checks its
+//! own positional arguments, because it has its own message for a missing one.
 
 mod audit;
 mod completion;
@@ -45,7 +44,7 @@ pub use server::ServerArgs;
 pub(super) use status::{Check, StatusArgs};
 pub(super) use update::UpdateArgs;
 
-/// A key management server, and the commands to work with it.
+/// Run and administer a key management server
 #[derive(Parser)]
 #[command(
     name = "kes",
@@ -64,7 +63,7 @@ pub(super) struct Cli {
     pub(super) command: Option<Command>,
 }
 
-/// The commands.
+/// The top-level commands of `kes`.
 #[derive(Subcommand)]
 pub(super) enum Command {
     Server(ServerArgs),
@@ -79,7 +78,7 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: KeyCommand,
     },
-    /// Inspect policies, and change those of a cluster
+    /// Inspect policies, or change them (cluster only)
     #[command(
         subcommand_required = true,
         arg_required_else_help = true,

@@ -18,7 +18,7 @@ pub(in crate::cli) enum PolicyCommand {
     /// Assign a policy to identities, replacing their current one (cluster only)
     #[command(override_usage = "kes policy assign [options] <name> <identity>...")]
     Assign(NamesArgs),
-    /// Show who created a policy, and when
+    /// Show a policy's creator and creation time
     #[command(override_usage = "kes policy info [options] <name>")]
     Info(DescribeArgs),
     /// List policies
@@ -40,7 +40,7 @@ pub(in crate::cli) enum PolicyCommand {
 pub(in crate::cli) struct PolicyRmArgs {
     #[command(flatten)]
     pub(in crate::cli) names: NamesArgs,
-    /// Delete assigned policies too, and unassign them from all identities
+    /// Delete policies even if they are assigned, and unassign them from all identities
     #[arg(long)]
     pub(in crate::cli) force: bool,
 }

@@ -12,13 +12,13 @@ use clap::Args;
                   $ kes server --config /etc/kes/config.yml --check\n    $ kes server --dev"
 )]
 pub struct ServerArgs {
-    /// Address to listen on, for instance 127.0.0.1:7373 or :7373; overrides the configuration
+    /// Address to listen on, e.g. 127.0.0.1:7373 or :7373; overrides the configuration
     #[arg(long, value_name = "[IP]:PORT")]
     pub addr: Option<String>,
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Start without configuration, with keys in memory and a new API key: for development only
+    /// Start a development server with in-memory keys, a new API key and no configuration file
     #[arg(long)]
     pub dev: bool,
     /// Only check the configuration and all that it refers to; exit code 0 if a server can start

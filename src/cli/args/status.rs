@@ -25,10 +25,10 @@ pub(in crate::cli) struct StatusArgs {
     pub(in crate::cli) server: Option<String>,
     #[command(flatten)]
     pub(in crate::cli) watch: WatchFlag,
-    /// Check the server without printing its status: live or ready
+    /// Run a health check instead of printing the status: live or ready
     #[arg(long, value_name = "WHAT")]
     pub(in crate::cli) check: Option<Check>,
-    /// Print only one line; JSON without indentation
+    /// Print a one-line summary, or compact JSON with --json
     #[arg(short = 's', long)]
     pub(in crate::cli) short: bool,
     /// Also list the API routes of the server
@@ -48,7 +48,7 @@ pub(in crate::cli) struct StatusArgs {
 /// The values of `--check`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::cli) enum Check {
-    /// The server answers.
+    /// The server responds.
     Live,
     /// The server can serve requests.
     Ready,

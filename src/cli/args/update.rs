@@ -1,4 +1,4 @@
-//! Arguments of `kes update`, which only explains.
+//! Arguments of `kes update`, which only explains how to update.
 
 use std::path::PathBuf;
 

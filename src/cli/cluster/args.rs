@@ -1,4 +1,4 @@
-//! The command line of `kes cluster` as data.
+//! Definitions of the commands and flags of `kes cluster`.
 
 use std::path::PathBuf;
 
@@ -41,7 +41,7 @@ pub(in crate::cli) enum ClusterCommand {
         #[command(subcommand)]
         command: MigrateCommand,
     },
-    /// Create what the nodes of a cluster know each other by
+    /// Create the secret that cluster nodes use to authenticate each other
     #[command(
         subcommand_required = true,
         arg_required_else_help = true,
@@ -72,36 +72,36 @@ pub(in crate::cli) enum JoinSecretCommand {
 /// The commands under `kes cluster migrate`.
 #[derive(Subcommand)]
 pub(in crate::cli) enum MigrateCommand {
-    /// Start to migrate all keys from the keystore into the cluster
+    /// Start migrating all keys from the external keystore into the cluster
     #[command(override_usage = "kes cluster migrate into-cluster [options]")]
-    IntoCluster(CallArgs),
-    /// Start to migrate all keys from the cluster to the keystore
+    IntoCluster(ServerCommandArgs),
+    /// Start migrating all keys from the cluster to the external keystore
     #[command(override_usage = "kes cluster migrate to-keystore [options]")]
-    ToKeystore(CallArgs),
+    ToKeystore(ServerCommandArgs),
     /// Complete the migration and switch to the new location, which must have all keys
     #[command(override_usage = "kes cluster migrate cut-over [options]")]
     CutOver(CutOverArgs),
     /// Abort the migration and keep the old location
     #[command(override_usage = "kes cluster migrate roll-back [options]")]
-    RollBack(CallArgs),
+    RollBack(ServerCommandArgs),
 }
 
 /// Flags of `kes cluster migrate cut-over`.
 #[derive(Args)]
 pub(in crate::cli) struct CutOverArgs {
-    /// Switch to the cluster even if the old keystore is lost, so that keys cannot be compared
+    /// Switch to the cluster even if the old keystore is lost and the keys cannot be compared
     #[arg(long)]
     pub(in crate::cli) force: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }
 
 /// The commands under `kes cluster snapshot`.
 #[derive(Subcommand)]
 pub(in crate::cli) enum SnapshotCommand {
-    Save(SaveArgs),
+    Save(SnapshotSaveArgs),
     Restore(RestoreArgs),
-    Merge(MergeArgs),
+    Merge(SnapshotMergeArgs),
 }
 
 /// The commands under `kes cluster root-key`.
@@ -111,12 +111,12 @@ pub(in crate::cli) enum RootKeyCommand {
     Wrap(RootKeyWrapArgs),
     Split(RootKeySplitArgs),
     Combine(RootKeyCombineArgs),
-    Rotate(RotateArgs),
+    Rotate(RootKeyRotateArgs),
 }
 
-/// Which server to ask, and how.
+/// Flags that select the server and configure the connection to it.
 #[derive(Args)]
-pub(in crate::cli) struct ServerFlags {
+pub(in crate::cli) struct ServerConnectionFlags {
     /// Server or comma-separated servers; overrides MINIO_KES_SERVER
     #[arg(short = 's', long, value_name = "HOST[:PORT]")]
     pub(in crate::cli) server: Option<String>,
@@ -126,16 +126,16 @@ pub(in crate::cli) struct ServerFlags {
     pub(in crate::cli) enclave: EnclaveFlag,
 }
 
-/// Flags of the commands that have no others, and arguments.
+/// Server flags and positional arguments, shared by the commands that contact a server.
 #[derive(Args)]
-pub(in crate::cli) struct CallArgs {
+pub(in crate::cli) struct ServerCommandArgs {
     #[command(flatten)]
-    pub(in crate::cli) flags: ServerFlags,
+    pub(in crate::cli) flags: ServerConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
     pub(in crate::cli) rest: Vec<String>,
 }
 
-/// Show the health and the members of a cluster
+/// Show the health and members of a cluster
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster status [options]",
@@ -153,7 +153,7 @@ pub(in crate::cli) struct StatusArgs {
     #[command(flatten)]
     pub(in crate::cli) color: ColorFlag,
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }
 
 /// Add a member to the cluster
@@ -167,11 +167,11 @@ pub(in crate::cli) struct StatusArgs {
                   Examples:\n    $ kes cluster join node4 node4.example.org:7374"
 )]
 pub(in crate::cli) struct JoinArgs {
-    /// Add the member as a learner, without a vote; 'kes cluster promote' makes it a voter later
+    /// Add the member as a non-voting learner; use 'kes cluster promote' to make it a voter
     #[arg(long)]
     pub(in crate::cli) learner: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }
 
 /// Promote a learner to a voting member
@@ -182,7 +182,7 @@ pub(in crate::cli) struct PromoteArgs {
     #[arg(long)]
     pub(in crate::cli) force: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }
 
 /// Remove members, whether they are running or not
@@ -192,17 +192,17 @@ pub(in crate::cli) struct PromoteArgs {
     after_help = "A removed member cannot rejoin with its existing data; 'kes cluster reset' moves that aside. If several\n\
                   members have failed, remove them one after the other, and all of them before one that is running.\n\
                   The command is rejected unless a majority of the remaining voters is reachable: without one,\n\
-                  nothing could be changed until they are back, and the removal could not be undone."
+                  nothing could be changed until they return, and the removal could not be undone."
 )]
 pub(in crate::cli) struct RemoveArgs {
-    /// Remove the member even if the remaining ones have no quorum until others are back
+    /// Remove the member even if too few of the remaining voters are reachable for a quorum
     #[arg(long)]
     pub(in crate::cli) force: bool,
-    /// Ignore names that no member has
+    /// Ignore names that do not match any member
     #[arg(long)]
     pub(in crate::cli) if_exists: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }
 
 /// Remove the contacted server from its cluster
@@ -212,14 +212,14 @@ pub(in crate::cli) struct RemoveArgs {
     after_help = "Examples:\n    $ kes cluster leave --server node4.example.org:7373"
 )]
 pub(in crate::cli) struct LeaveArgs {
-    /// Remove the server even if the remaining members have no quorum until others are back
+    /// Leave even if too few of the remaining voters are reachable for a quorum
     #[arg(long)]
     pub(in crate::cli) force: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }
 
-/// Move the data of a removed member aside, so that its server can join again
+/// Move a removed member's data aside so that the server can rejoin
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster reset [options] <directory>",
@@ -229,11 +229,11 @@ pub(in crate::cli) struct LeaveArgs {
                   Examples:\n    $ kes cluster reset --server node1.example.org:7373 /var/lib/kes/data"
 )]
 pub(in crate::cli) struct ResetArgs {
-    /// Change nothing and succeed if the server is still a member, or nobody confirms that it was removed
+    /// Succeed without changes if the server is still a member or its removal cannot be confirmed
     #[arg(long)]
     pub(in crate::cli) if_removed: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }
 
 /// Enable the features of a new release in a cluster
@@ -247,10 +247,10 @@ pub(in crate::cli) struct ResetArgs {
 )]
 pub(in crate::cli) struct UpgradeArgs {
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }
 
-/// Recover a cluster after the disks of most members were lost
+/// Recover a cluster after most members have lost their disks
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster recover [options] --config <file>",
@@ -290,12 +290,12 @@ pub(in crate::cli) struct RecoverArgs {
                   that it has, and a warning says how old that may be.\n\n\
                   Examples:\n    $ kes cluster snapshot save /backup/kes-$(date +%F)"
 )]
-pub(in crate::cli) struct SaveArgs {
-    /// Replace the file regardless of its content
+pub(in crate::cli) struct SnapshotSaveArgs {
+    /// Overwrite an existing file regardless of its contents
     #[arg(long)]
     pub(in crate::cli) force: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }
 
 /// Restore a snapshot into an empty cluster
@@ -307,25 +307,25 @@ pub(in crate::cli) struct SaveArgs {
 )]
 pub(in crate::cli) struct RestoreArgs {
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }
 
-/// Add the keys to a cluster that only a snapshot has
+/// Add keys from a snapshot that are missing from the cluster
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster snapshot merge [options] <file>",
     after_help = "Use this for keys that only a former member has: 'kes cluster recover --save' saves a snapshot of\n\
-                  its data. Existing keys, policies and identities of the cluster are not changed. A key that was\n\
-                  deleted long ago can reappear; check with '--dry-run' first. The exit code is 3 if the cluster\n\
-                  has a different key under one of the names.\n\n\
+                  its data. Keys keep their state: what is disabled or removed stays so. A key that was deleted\n\
+                  long ago can reappear; check with '--dry-run' first. The exit code is 3 if anything is left out,\n\
+                  for example because the cluster has a different key under one of the names.\n\n\
                   Examples:\n    $ kes cluster snapshot merge --dry-run node2.backup"
 )]
-pub(in crate::cli) struct MergeArgs {
+pub(in crate::cli) struct SnapshotMergeArgs {
     /// Show what would be added, without changing anything
     #[arg(long)]
     pub(in crate::cli) dry_run: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }
 
 /// Create a root key for the nodes of a cluster
@@ -337,14 +337,13 @@ pub(in crate::cli) struct MergeArgs {
                   $ export KES_ROOT_KEY=$(kes cluster root-key new)"
 )]
 pub(in crate::cli) struct RootKeyNewArgs {
-    /// File to write the root key to, which must not exist
+    /// Write the root key to this file, which must not exist yet
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) out: Option<PathBuf>,
-    /// Wrap the root key with the services in 'cluster.root_key.unseal' of this configuration file; nobody
-    /// else can open it then
+    /// Output the root key only in wrapped form, using the 'cluster.root_key.unseal' services in this configuration
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) config: Option<PathBuf>,
-    /// With '--config': wrap the root key only with this service; may be repeated
+    /// With '--config', wrap the root key only with this service; may be repeated
     #[arg(long, value_name = "NAME", requires = "config")]
     pub(in crate::cli) service: Vec<String>,
     #[arg(hide = true, num_args = 0..)]
@@ -355,50 +354,50 @@ pub(in crate::cli) struct RootKeyNewArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster join-secret new [options]",
-    after_help = "All nodes of a cluster need the same join secret. Whoever has it can join as a node, but cannot read\n\
+    after_help = "All nodes of a cluster need the same join secret. Anyone who has it can join as a node, but cannot read\n\
                   keys without the root key.\n\n\
                   Examples:\n    $ kes cluster join-secret new --out /etc/kes/join.secret"
 )]
 pub(in crate::cli) struct JoinSecretNewArgs {
-    /// File to write the join secret to, which must not exist
+    /// Write the join secret to this file, which must not exist yet
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) out: Option<PathBuf>,
     #[arg(hide = true, num_args = 0..)]
     pub(in crate::cli) rest: Vec<String>,
 }
 
-/// Wrap the root keys of a node with other services, which unwrap them when the node starts
+/// Wrap a node's root keys with external services that unwrap them at startup
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster root-key wrap [options] --config <file>",
     after_help = "Prints each root key of the configuration, wrapped by the services in 'cluster.root_key.unseal'.\n\
-                  Replace the root keys of all nodes by that, and keep one copy of the old file in a safe place:\n\
-                  if the services lose their keys, nothing else opens the data of the cluster.\n\n\
+                  Replace the root keys of all nodes with the output, and keep one copy of the old file in a safe place:\n\
+                  if the services lose their keys, nothing else can decrypt the data of the cluster.\n\n\
                   Examples:\n    $ kes cluster root-key wrap --config /etc/kes/config.yml --out /etc/kes/root.key.wrapped"
 )]
 pub(in crate::cli) struct RootKeyWrapArgs {
     /// Configuration file of a node
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) config: Option<PathBuf>,
-    /// Wrap the root keys in this file instead of those of the configuration
+    /// Wrap the root keys in this file instead of the configured ones
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) key: Option<PathBuf>,
     /// Wrap the root keys only with this service; may be repeated
     #[arg(long, value_name = "NAME")]
     pub(in crate::cli) service: Vec<String>,
-    /// File to write the wrapped root keys to, which must not exist
+    /// Write the wrapped root keys to this file, which must not exist yet
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) out: Option<PathBuf>,
     #[arg(hide = true, num_args = 0..)]
     pub(in crate::cli) rest: Vec<String>,
 }
 
-/// Create a root key that several people open together when nodes start
+/// Create a root key and split it into key shares for unsealing nodes
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster root-key split [options] --shares <n> --threshold <n> --out <file>",
-    after_help = "Prints the shares, each for another person. Use FILE as the root key of all nodes: it says how to\n\
-                  recognise the shares, and opens nothing. A node that starts is sealed until enough shares were\n\
+    after_help = "Prints the shares; give each to a different person. Use FILE as the root key of all nodes: it only\n\
+                  identifies the shares, and decrypts nothing. A node that starts is sealed until enough shares were\n\
                   entered with 'kes cluster unseal'.\n\n\
                   Examples:\n    $ kes cluster root-key split --shares 5 --threshold 3 --out /etc/kes/root.key"
 )]
@@ -406,41 +405,41 @@ pub(in crate::cli) struct RootKeySplitArgs {
     /// Number of shares
     #[arg(long, value_name = "N")]
     pub(in crate::cli) shares: u8,
-    /// How many of the shares open the root key
+    /// Number of shares required to reconstruct the root key
     #[arg(long, value_name = "N")]
     pub(in crate::cli) threshold: u8,
-    /// File for the nodes, which must not exist
+    /// Write the root key file for the nodes to this path, which must not exist yet
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) out: PathBuf,
-    /// Split the root key in this file instead of a new one
+    /// Split the root key in this file instead of generating a new one
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) key: Option<PathBuf>,
-    /// Have the services in 'cluster.root_key.unseal' of this configuration file open the root key, too
+    /// Also wrap the root key with the 'cluster.root_key.unseal' services in this configuration
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) config: Option<PathBuf>,
-    /// With '--config': only this service; may be repeated
+    /// With '--config', wrap the root key only with this service; may be repeated
     #[arg(long, value_name = "NAME", requires = "config")]
     pub(in crate::cli) service: Vec<String>,
     #[arg(hide = true, num_args = 0..)]
     pub(in crate::cli) rest: Vec<String>,
 }
 
-/// Print the root key that key shares open
+/// Reconstruct the root key from key shares
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster root-key combine [options]",
     after_help = "Asks for one key share after the other, or reads one from each line of standard input. Nodes do not need\n\
-                  this command. It helps where no node runs, for example to recover a cluster or to stop using shares."
+                  this command. Use it without a running node, for example to recover a cluster or to stop using shares."
 )]
 pub(in crate::cli) struct RootKeyCombineArgs {
-    /// File to write the root key to, which must not exist
+    /// Write the root key to this file, which must not exist yet
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) out: Option<PathBuf>,
     #[arg(hide = true, num_args = 0..)]
     pub(in crate::cli) rest: Vec<String>,
 }
 
-/// Enter a share of the root key at sealed servers
+/// Submit a root key share to sealed servers
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster unseal [options]",
@@ -451,10 +450,10 @@ pub(in crate::cli) struct RootKeyCombineArgs {
 )]
 pub(in crate::cli) struct UnsealArgs {
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }
 
-/// Rotate the root key: re-encrypt all records with the new one
+/// Rotate the root key and re-encrypt all records with the new one
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster root-key rotate [options]",
@@ -463,13 +462,13 @@ pub(in crate::cli) struct UnsealArgs {
                   see 'kes cluster status'.\n\n\
                   Examples:\n    $ kes cluster root-key rotate --save /backup/kes-$(date +%F)"
 )]
-pub(in crate::cli) struct RotateArgs {
-    /// Save a snapshot afterwards, which needs only the new root key
+pub(in crate::cli) struct RootKeyRotateArgs {
+    /// After the rotation, save a snapshot that requires only the new root key
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) save: Option<PathBuf>,
-    /// Allow returning to a root key that an earlier rotation replaced
+    /// Allow rotating back to a previously used root key
     #[arg(long)]
     pub(in crate::cli) allow_former_key: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: CallArgs,
+    pub(in crate::cli) call: ServerCommandArgs,
 }

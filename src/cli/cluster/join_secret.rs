@@ -1,4 +1,4 @@
-//! `kes cluster join-secret`: creates what the nodes of a cluster know each other by.
+//! `kes cluster join-secret`, which creates the secret that cluster nodes use to authenticate each other.
 
 use zeroize::Zeroizing;
 

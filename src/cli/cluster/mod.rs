@@ -1,7 +1,7 @@
-//! `kes cluster`: the members of a cluster, its backups, and its root key.
+//! `kes cluster`, which manages the members, snapshot files and root key of a cluster.
 //!
-//! Arguments become a request before anything is connected, and what a request prints is a text: so both
-//! can be tested without a process.
+//! Arguments are converted to a request before connecting, and a request returns its output as a string. Both steps can
+//! therefore be tested without starting a process.
 
 pub(super) mod args;
 mod join_secret;
@@ -16,21 +16,22 @@ use std::path::Path;
 
 use super::arguments::Arguments;
 use super::block_on;
-use super::connect::{self, Overrides};
+use super::connect::{self, ConnectionFlagOverrides};
 use super::failure::{Failure, OrFailure};
-use super::output::{Output, complain, quote};
+use super::output::{Output, print_labeled_error, quote};
 use super::watch::watch;
 use crate::client::{Client, ClientError};
 use crate::wire::cluster::JoinRequest;
 use args::{
-    CallArgs, ClusterCommand, JoinArgs, JoinSecretCommand, JoinSecretNewArgs, MigrateCommand,
-    RecoverArgs, RootKeyCombineArgs, RootKeyCommand, RootKeyNewArgs, RootKeySplitArgs,
-    RootKeyWrapArgs, RotateArgs, ServerFlags, SnapshotCommand, StatusArgs, UnsealArgs,
+    ClusterCommand, JoinArgs, JoinSecretCommand, JoinSecretNewArgs, MigrateCommand, RecoverArgs,
+    RootKeyCombineArgs, RootKeyCommand, RootKeyNewArgs, RootKeyRotateArgs, RootKeySplitArgs,
+    RootKeyWrapArgs, ServerCommandArgs, ServerConnectionFlags, SnapshotCommand, StatusArgs,
+    UnsealArgs,
 };
 
 /// Runs `kes cluster`.
 pub(super) fn run(command: &ClusterCommand) -> Result<(), Failure> {
-    match Plan::of(command)? {
+    match Plan::from_command(command)? {
         Plan::NewRootKey(args) => root_key::create(args),
         Plan::WrapRootKeys(args) => root_key::wrap(args),
         Plan::SplitRootKey(args) => shares::split_key(args),
@@ -38,11 +39,11 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), Failure> {
         Plan::Unseal(args) => shares::unseal(args),
         Plan::NewJoinSecret(args) => join_secret::create(args),
         Plan::Recover(args) => recover::run(args),
-        Plan::Ask(flags, request) => block_on(ask(flags, &request)),
+        Plan::Ask(flags, request) => block_on(server_request(flags, &request)),
     }
 }
 
-/// The configuration file without which `command` can do nothing.
+/// Returns the `--config` path, or a usage error if the flag is missing.
 fn required_config<'a>(command: &str, config: Option<&'a Path>) -> Result<&'a Path, Failure> {
     config.ok_or_else(|| Failure::Usage {
         message: "no configuration specified; use '--config'".to_owned(),
@@ -50,8 +51,11 @@ fn required_config<'a>(command: &str, config: Option<&'a Path>) -> Result<&'a Pa
     })
 }
 
-async fn ask(flags: &ServerFlags, request: &Request<'_>) -> Result<(), Failure> {
-    let overrides = Overrides {
+async fn server_request(
+    flags: &ServerConnectionFlags,
+    request: &Request<'_>,
+) -> Result<(), Failure> {
+    let overrides = ConnectionFlagOverrides {
         server: flags.server.as_deref(),
         api_key: None,
     };
@@ -60,10 +64,10 @@ async fn ask(flags: &ServerFlags, request: &Request<'_>) -> Result<(), Failure> 
     if let Request::Status(args) = request
         && let Some(interval) = args.watch.interval()
     {
-        // A server that does not answer now may answer later.
+        // Show the error and keep watching, because the server may respond later.
         let frame = || async {
             let fetched = status::fetch(&client, &output, args).await;
-            fetched.unwrap_or_else(|failure| status::failed(args, &failure))
+            fetched.unwrap_or_else(|failure| status::failure_text(args, &failure))
         };
         return watch(interval, &output, frame).await;
     }
@@ -71,84 +75,84 @@ async fn ask(flags: &ServerFlags, request: &Request<'_>) -> Result<(), Failure> 
     output.print(&text)
 }
 
-/// What to do, arguments checked.
+/// A `kes cluster` command whose arguments have been checked.
 enum Plan<'a> {
-    /// Happens on this host.
+    /// Creates a root key locally.
     NewRootKey(&'a RootKeyNewArgs),
-    /// The same.
+    /// Wraps root keys with the configured unseal services.
     WrapRootKeys(&'a RootKeyWrapArgs),
-    /// The same.
+    /// Splits a root key into shares locally.
     SplitRootKey(&'a RootKeySplitArgs),
-    /// The same.
+    /// Combines key shares into a root key locally.
     CombineShares(&'a RootKeyCombineArgs),
-    /// Asks all servers.
+    /// Sends key shares to all given servers.
     Unseal(&'a UnsealArgs),
-    /// Happens on this host.
+    /// Creates a join secret locally.
     NewJoinSecret(&'a JoinSecretNewArgs),
-    /// The same.
+    /// Inspects or recovers the data of a stopped node on this host.
     Recover(&'a RecoverArgs),
-    /// Asks a server.
-    Ask(&'a ServerFlags, Request<'a>),
+    /// Sends a request to a server.
+    Ask(&'a ServerConnectionFlags, Request<'a>),
 }
 
-/// What to ask a server for.
+/// A request that `kes cluster` sends to a server.
 enum Request<'a> {
     Status(&'a StatusArgs),
     Join(JoinRequest),
     Promote(&'a str, bool),
-    Remove(Removal<'a>),
+    Remove(MemberRemovalArgs<'a>),
     Leave(bool),
     Reset(&'a Path, bool),
     Save(&'a Path, bool),
     Restore(&'a Path),
     Merge(&'a Path, bool),
-    RotateRootKey(&'a RotateArgs),
+    RotateRootKey(&'a RootKeyRotateArgs),
     Upgrade,
     Migrate(&'static str),
 }
 
-/// Members that are to go.
-struct Removal<'a> {
+/// Arguments of `kes cluster remove`.
+struct MemberRemovalArgs<'a> {
     names: Vec<&'a str>,
     force: bool,
     if_exists: bool,
 }
 
 impl<'a> Plan<'a> {
-    fn of(command: &'a ClusterCommand) -> Result<Self, Failure> {
+    fn from_command(command: &'a ClusterCommand) -> Result<Self, Failure> {
         match command {
             ClusterCommand::Status(args) => {
-                Self::ask("status", &args.call, |_| Ok(Request::Status(args)))
+                Self::server_request("status", &args.call, |_| Ok(Request::Status(args)))
             }
             ClusterCommand::Join(args) => {
-                Self::ask("join", &args.call, |rest| join_request(args, rest))
+                Self::server_request("join", &args.call, |rest| join_request(args, rest))
             }
-            ClusterCommand::Promote(args) => Self::ask("promote", &args.call, |rest| {
+            ClusterCommand::Promote(args) => Self::server_request("promote", &args.call, |rest| {
                 Ok(Request::Promote(name(rest)?, args.force))
             }),
-            ClusterCommand::Remove(args) => Self::ask("remove", &args.call, |rest| {
+            ClusterCommand::Remove(args) => Self::server_request("remove", &args.call, |rest| {
                 let mut names = vec![name(rest)?];
                 names.extend(std::iter::from_fn(|| rest.optional()));
-                Ok(Request::Remove(Removal {
+                Ok(Request::Remove(MemberRemovalArgs {
                     names,
                     force: args.force,
                     if_exists: args.if_exists,
                 }))
             }),
             ClusterCommand::Leave(args) => {
-                Self::ask("leave", &args.call, |_| Ok(Request::Leave(args.force)))
+                Self::server_request("leave", &args.call, |_| Ok(Request::Leave(args.force)))
             }
-            ClusterCommand::Reset(args) => Self::ask("reset", &args.call, |rest| {
+            ClusterCommand::Reset(args) => Self::server_request("reset", &args.call, |rest| {
                 let directory = rest.required("directory")?;
                 Ok(Request::Reset(Path::new(directory), args.if_removed))
             }),
             ClusterCommand::Upgrade(args) => {
-                Self::ask("upgrade", &args.call, |_| Ok(Request::Upgrade))
+                Self::server_request("upgrade", &args.call, |_| Ok(Request::Upgrade))
             }
             ClusterCommand::Recover(args) => Ok(Self::Recover(args)),
             ClusterCommand::Unseal(args) => Ok(Self::Unseal(args)),
-            ClusterCommand::Snapshot { command } => Self::of_snapshot(command),
-            ClusterCommand::Migrate { command } => Self::of_migration(command),
+            ClusterCommand::Snapshot { command } => Self::from_snapshot_command(command),
+            ClusterCommand::Migrate { command } => Self::from_migrate_command(command),
             ClusterCommand::JoinSecret {
                 command: JoinSecretCommand::New(args),
             } => Ok(Self::NewJoinSecret(args)),
@@ -169,13 +173,13 @@ impl<'a> Plan<'a> {
             } => Ok(Self::CombineShares(args)),
             ClusterCommand::RootKey {
                 command: RootKeyCommand::Rotate(args),
-            } => Self::ask("root-key rotate", &args.call, |_| {
+            } => Self::server_request("root-key rotate", &args.call, |_| {
                 Ok(Request::RotateRootKey(args))
             }),
         }
     }
 
-    fn of_migration(command: &'a MigrateCommand) -> Result<Self, Failure> {
+    fn from_migrate_command(command: &'a MigrateCommand) -> Result<Self, Failure> {
         let (command, step, args) = match command {
             MigrateCommand::IntoCluster(args) => ("into-cluster", "into-cluster", args),
             MigrateCommand::ToKeystore(args) => ("to-keystore", "to-keystore", args),
@@ -185,29 +189,36 @@ impl<'a> Plan<'a> {
             MigrateCommand::CutOver(args) => ("cut-over", "cut-over", &args.call),
             MigrateCommand::RollBack(args) => ("roll-back", "roll-back", args),
         };
-        Self::ask(&format!("migrate {command}"), args, |_| {
+        Self::server_request(&format!("migrate {command}"), args, |_| {
             Ok(Request::Migrate(step))
         })
     }
 
-    fn of_snapshot(command: &'a SnapshotCommand) -> Result<Self, Failure> {
+    fn from_snapshot_command(command: &'a SnapshotCommand) -> Result<Self, Failure> {
         match command {
-            SnapshotCommand::Save(args) => Self::ask("snapshot save", &args.call, |rest| {
-                Ok(Request::Save(file(rest)?, args.force))
-            }),
-            SnapshotCommand::Restore(args) => Self::ask("snapshot restore", &args.call, |rest| {
-                Ok(Request::Restore(file(rest)?))
-            }),
-            SnapshotCommand::Merge(args) => Self::ask("snapshot merge", &args.call, |rest| {
-                Ok(Request::Merge(file(rest)?, args.dry_run))
-            }),
+            SnapshotCommand::Save(args) => {
+                Self::server_request("snapshot save", &args.call, |rest| {
+                    Ok(Request::Save(file(rest)?, args.force))
+                })
+            }
+            SnapshotCommand::Restore(args) => {
+                Self::server_request("snapshot restore", &args.call, |rest| {
+                    Ok(Request::Restore(file(rest)?))
+                })
+            }
+            SnapshotCommand::Merge(args) => {
+                Self::server_request("snapshot merge", &args.call, |rest| {
+                    Ok(Request::Merge(file(rest)?, args.dry_run))
+                })
+            }
         }
     }
 
-    /// A request of `command`, made of its positional arguments.
-    fn ask(
+    /// Builds the plan for a subcommand that contacts a server. The `request` callback consumes the positional
+    /// arguments. Leftover arguments cause a usage error.
+    fn server_request(
         command: &str,
-        call: &'a CallArgs,
+        call: &'a ServerCommandArgs,
         request: impl FnOnce(&mut Arguments<'a>) -> Result<Request<'a>, Failure>,
     ) -> Result<Self, Failure> {
         let mut arguments = Arguments::new(&format!("kes cluster {command}"), &call.rest);
@@ -234,41 +245,41 @@ fn file<'a>(rest: &mut Arguments<'a>) -> Result<&'a Path, Failure> {
 }
 
 impl Request<'_> {
-    /// Asks a server; gives what is to be printed. Changes that say nothing succeeded.
+    /// Sends the request and returns the text to print. Most successful changes print nothing.
     async fn perform(&self, client: &Client, output: &Output) -> Result<String, Failure> {
         match self {
             Self::Status(args) => status::fetch(client, output, args).await,
             Self::Join(request) => {
                 let context = format!("failed to add member {}: ", quote(&request.name));
                 client.join_member(request).await.or_failure(&context)?;
-                Ok(warned_of_two(client).await)
+                Ok(warn_if_two_voters(client).await)
             }
             Self::Promote(name, force) => {
                 let context = format!("failed to promote member {}: ", quote(name));
                 let promoted = client.promote_member(name, *force).await;
                 promoted.or_failure(&context)?;
-                Ok(warned_of_two(client).await)
+                Ok(warn_if_two_voters(client).await)
             }
             Self::Remove(removal) => {
                 remove(client, removal).await?;
-                Ok(warned_of_two(client).await)
+                Ok(warn_if_two_voters(client).await)
             }
             Self::Leave(force) => leave(client, *force).await,
             Self::Reset(directory, if_removed) => {
-                silent(reset::run(client, directory, *if_removed).await)
+                without_output(reset::run(client, directory, *if_removed).await)
             }
             Self::Save(path, force) => snapshot::save(client, output, path, *force).await,
             Self::Restore(path) => snapshot::restore(client, output, path).await,
             Self::Merge(path, is_trial) => snapshot::merge(client, output, path, *is_trial).await,
             Self::RotateRootKey(args) => root_key::rotate(client, output, args).await,
             Self::Upgrade => upgrade(client, output).await,
-            Self::Migrate(step) => silent(client.migrate(step).await.or_failure("")),
+            Self::Migrate(step) => without_output(client.migrate(step).await.or_failure("")),
         }
     }
 }
 
-/// One after the other: each removal needs a majority of those who are left.
-async fn remove(client: &Client, removal: &Removal<'_>) -> Result<(), Failure> {
+/// Removes members one at a time, because each removal needs a majority of the remaining voters.
+async fn remove(client: &Client, removal: &MemberRemovalArgs<'_>) -> Result<(), Failure> {
     for name in &removal.names {
         let removed = client.remove_member(name, removal.force).await;
         if removal.if_exists && matches!(removed, Err(ClientError::Api { status: 404, .. })) {
@@ -279,12 +290,12 @@ async fn remove(client: &Client, removal: &Removal<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Tells on standard error if the cluster has two voters now. Nothing for standard output, as for any change.
-async fn warned_of_two(client: &Client) -> String {
+/// Warns on standard error if the cluster now has exactly two voters. Returns an empty string for standard output.
+async fn warn_if_two_voters(client: &Client) -> String {
     if let Ok(status) = client.cluster_status().await
         && status.members.iter().filter(|member| member.voter).count() == 2
     {
-        complain(
+        print_labeled_error(
             "WARNING:",
             "the cluster has two voters now: while one of them is unreachable, nothing can be changed, and \
              one that is lost cannot be removed; add a third with 'kes cluster join', or remove one with \
@@ -308,7 +319,7 @@ async fn upgrade(client: &Client, output: &Output) -> Result<String, Failure> {
 
 async fn leave(client: &Client, force: bool) -> Result<String, Failure> {
     match client.endpoints() {
-        [_] => silent(
+        [_] => without_output(
             client
                 .leave_cluster(force)
                 .await
@@ -321,11 +332,11 @@ async fn leave(client: &Client, force: bool) -> Result<String, Failure> {
     }
 }
 
-fn silent(result: Result<(), Failure>) -> Result<String, Failure> {
+fn without_output(result: Result<(), Failure>) -> Result<String, Failure> {
     result.map(|()| String::new())
 }
 
-/// Numbers and texts below each other, their names in front.
+/// Formats label and value pairs as aligned rows.
 fn rows(output: &Output, rows: &[(&str, String)]) -> String {
     let width = rows.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
     let row = |(label, value): &(&str, String)| {
@@ -335,7 +346,7 @@ fn rows(output: &Output, rows: &[(&str, String)]) -> String {
     rows.iter().map(row).collect()
 }
 
-/// `value` as JSON, on a line of its own; indented for people.
+/// Formats `value` as JSON with a trailing newline. The JSON is indented on a terminal.
 fn json_text<T: serde::Serialize>(output: &Output, value: &T) -> Result<String, Failure> {
     let mut text = super::output::json(value, output.terminal)?;
     text.push('\n');

@@ -1,4 +1,5 @@
-//! `kes cluster recover`: what a stopped server has, and how it goes on alone.
+//! `kes cluster recover`, which inspects a stopped node's data directory and can turn the node into a single-member
+//! cluster.
 
 use std::path::Path;
 
@@ -9,16 +10,16 @@ use super::{json_text, required_config, rows};
 use crate::cli::arguments::Arguments;
 use crate::cli::block_on;
 use crate::cli::failure::Failure;
-use crate::cli::output::{Output, complain};
-use crate::node::{Recovery, StoppedNode, recover};
+use crate::cli::output::{Output, print_labeled_error};
+use crate::node::{RecoveryMode, RecoveryPreview, recover};
 
-/// What a stopped server has, for programs.
+/// JSON report on a stopped node's data directory.
 #[derive(Serialize)]
 struct Report<'a> {
     name: &'a str,
     node_id: String,
     cluster_id: String,
-    last_entry: LastEntry,
+    last_entry: LastRaftEntry,
     written: String,
     keys: usize,
     /// Whether the keys are in an external keystore.
@@ -26,14 +27,14 @@ struct Report<'a> {
     policies: usize,
     identities: usize,
     other_members: Vec<&'a str>,
-    /// Where its former database is, if it is the only member now.
+    /// Path of the node's previous database, if this command has made the node the only member.
     #[serde(skip_serializing_if = "Option::is_none")]
     former_database: Option<&'a Path>,
 }
 
-/// The server with the highest one has all that the others have. The term counts first.
+/// A node's last Raft log entry. The node with the highest term, and then the highest index, is the most up to date.
 #[derive(Serialize)]
-struct LastEntry {
+struct LastRaftEntry {
     term: u64,
     index: u64,
 }
@@ -44,30 +45,30 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     Arguments::new(COMMAND, &args.rest).finish()?;
     let config = required_config(COMMAND, args.config.as_deref())?;
     let recovery = match (args.alone, args.force) {
-        (true, true) => Recovery::GoOnAloneByForce,
-        (true, false) => Recovery::GoOnAlone,
-        (false, _) => Recovery::Inspect,
+        (true, true) => RecoveryMode::ForceSingleNode,
+        (true, false) => RecoveryMode::SingleNode,
+        (false, _) => RecoveryMode::Inspect,
     };
     block_on(async {
         let recovered = recover(config, args.data.as_deref(), recovery).await;
         let node = recovered.map_err(|error| Failure::Refused(error.to_string()))?;
-        // First, for it may be the only member by now, whether a backup can be written or not.
-        tell(&node)?;
+        // Print the report first, because the recovery may have taken effect even if saving the snapshot file fails.
+        print_report(&node)?;
         let saved = args.save.as_ref().map_or(Ok(()), |path| node.save(path));
         saved.map_err(|error| Failure::Refused(error.to_string()))
     })
 }
 
-fn tell(node: &StoppedNode) -> Result<(), Failure> {
+fn print_report(node: &RecoveryPreview) -> Result<(), Failure> {
     let output = Output::detect();
     let text = match output.terminal {
-        true => for_people(&output, node),
+        true => report_text(&output, node),
         false => json_text(&output, &report(node))?,
     };
     output.print(&text)?;
     if node.replaced.is_some() {
         let others = names(node).join(", ");
-        complain(
+        print_labeled_error(
             "WARNING:",
             &format!(
                 "do not start {others} with their former data, and keep that data until you are sure that no key \
@@ -78,19 +79,19 @@ fn tell(node: &StoppedNode) -> Result<(), Failure> {
     Ok(())
 }
 
-fn names(node: &StoppedNode) -> Vec<&str> {
+fn names(node: &RecoveryPreview) -> Vec<&str> {
     let others = node.remains.others.iter();
     others.map(|(_, member, _)| member.name.as_str()).collect()
 }
 
-fn report(node: &StoppedNode) -> Report<'_> {
+fn report(node: &RecoveryPreview) -> Report<'_> {
     let counts = node.state.counts();
     let cluster_id = node.state.cluster_id().map(|id| id.to_string());
     Report {
         name: &node.remains.member.name,
         node_id: format!("{:016x}", node.id),
         cluster_id: cluster_id.unwrap_or_default(),
-        last_entry: LastEntry {
+        last_entry: LastRaftEntry {
             term: node.remains.last.leader_id.term,
             index: node.remains.last.index,
         },
@@ -104,9 +105,9 @@ fn report(node: &StoppedNode) -> Report<'_> {
     }
 }
 
-fn for_people(output: &Output, node: &StoppedNode) -> String {
+fn report_text(output: &Output, node: &RecoveryPreview) -> String {
     let report = report(node);
-    let LastEntry { term, index } = report.last_entry;
+    let LastRaftEntry { term, index } = report.last_entry;
     let keys = match report.keys_elsewhere {
         true => "in the external keystore".to_owned(),
         false => report.keys.to_string(),

@@ -1,7 +1,7 @@
-//! `kes cluster reset`: moves the data of a removed member aside, so that its server can join again.
+//! `kes cluster reset`, which moves a removed member's data directory aside so that the server can join again.
 //!
-//! The data directory of a member must never go: with others it may be a majority that remembers something. So
-//! another server has to confirm, with a quorum behind it, that the node of this directory is no member.
+//! A current member must never lose its data directory, because a committed entry may depend on its copy for a
+//! majority. Another server with a quorum must therefore confirm that the node is no longer a member.
 
 use std::fs::File;
 use std::io;
@@ -10,23 +10,27 @@ use std::time::Duration;
 
 use crate::base::os_error;
 use crate::cli::failure::Failure;
-use crate::cli::output::note;
+use crate::cli::output::print_stderr;
 use crate::client::Client;
 use crate::storage::{DataDir, NodeId};
 use crate::wire::cluster::ClusterHealth;
 
-/// Time for the answer. The servers of a cluster that starts as a whole may all be waiting for it.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a server to confirm that the node was removed. No server may respond when the whole cluster is starting,
+/// because every node may be running this command.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Moves the data directory at `path` aside. With `if_removed` a reason not to is none to fail.
+/// Moves the data directory aside once a server has confirmed that the node was removed. Without confirmation, returns
+/// an error, or only prints a note if `if_removed` is set.
 pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Result<(), Failure> {
-    // Opening a directory makes it one of a node.
+    // Check first, because `DataDir::open` would initialize a new data directory.
     if !path.join("node.json").exists() {
         return Ok(());
     }
     let data = DataDir::open(path).map_err(|error| Failure::Refused(error.to_string()))?;
     match ensure_removed(client, data.node_id()).await {
-        Err(reason) if if_removed => note(&format!("kept '{}': {reason}\n", path.display())),
+        Err(reason) if if_removed => {
+            print_stderr(&format!("kept '{}': {reason}\n", path.display()));
+        }
         Err(reason) => return Err(Failure::Refused(reason)),
         Ok(()) => {
             let kept = move_aside(path).map_err(|error| {
@@ -36,7 +40,7 @@ pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Resul
                 ))
             })?;
             let (path, kept) = (path.display(), kept.display());
-            note(&format!(
+            print_stderr(&format!(
                 "moved '{path}', the data of a removed member, to '{kept}'\n"
             ));
         }
@@ -44,15 +48,15 @@ pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Resul
     Ok(())
 }
 
-/// Checks that the node `id` is no member; the reason if that is not certain.
+/// Confirms with a server that node `id` is not a member. Returns the reason if that can't be confirmed.
 async fn ensure_removed(client: &Client, id: NodeId) -> Result<(), String> {
     let unconfirmed = |reason: &str| format!("no server confirms that it was removed: {reason}");
-    let status = match tokio::time::timeout(ANSWER_TIMEOUT, client.cluster_status()).await {
+    let status = match tokio::time::timeout(RESPONSE_TIMEOUT, client.cluster_status()).await {
         Ok(Ok(status)) => status,
         Ok(Err(error)) => return Err(unconfirmed(&error.to_string())),
         Err(_elapsed) => return Err(unconfirmed("no answer")),
     };
-    // Without a quorum, a server may not know who has joined.
+    // Without a quorum, a server's member list may be outdated.
     let (ClusterHealth::Healthy | ClusterHealth::Degraded | ClusterHealth::Restoring) =
         status.health
     else {
@@ -69,7 +73,7 @@ async fn ensure_removed(client: &Client, id: NodeId) -> Result<(), String> {
     }
 }
 
-/// Renames the directory, durably, to a name that is free; gives that.
+/// Durably renames the directory to an unused name, and returns the new path.
 fn move_aside(path: &Path) -> io::Result<PathBuf> {
     let path = std::path::absolute(path)?;
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {

@@ -1,10 +1,10 @@
-//! `kes cluster root-key`: creates the key that seals all others, and replaces it.
+//! `kes cluster root-key`, which creates, wraps and rotates the key that encrypts all records of a cluster.
 
 use std::path::Path;
 
 use zeroize::Zeroizing;
 
-use super::args::{RootKeyNewArgs, RootKeyWrapArgs, RotateArgs};
+use super::args::{RootKeyNewArgs, RootKeyRotateArgs, RootKeyWrapArgs};
 use super::{json_text, required_config, rows, snapshot};
 use crate::base::secret::SecretString;
 use crate::cli::arguments::Arguments;
@@ -15,17 +15,17 @@ use crate::cli::identity::IdentityError;
 use crate::cli::output::{Output, Style};
 use crate::client::Client;
 use crate::crypto::at_rest::{RootKey, WrappedRootKey};
-use crate::node::{ToWrap, wrap_root_keys};
+use crate::node::{RootKeySelection, wrap_root_keys};
 
 /// Runs `kes cluster root-key new`.
 pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {
     let output = Output::detect_captured();
     let key = RootKey::generate().map_err(IdentityError::from)?;
     if let Some(config) = &args.config {
-        let wrapped = wrapped(config, ToWrap::Key(&key), &args.service)?;
+        let wrapped = wrap_keys(config, RootKeySelection::Key(&key), &args.service)?;
         return print_wrapped(&output, &wrapped, args.out.as_deref());
     }
-    print_key(&output, &key, args.out.as_deref(), NEW)
+    print_key(&output, &key, args.out.as_deref(), NEW_KEY_ADVICE)
 }
 
 /// Prints a root key, or writes it to a new file.
@@ -37,20 +37,20 @@ pub(super) fn print_key(
 ) -> Result<(), Failure> {
     let key = key.to_text();
     let text = match out {
-        Some(path) => written(output, path, &key, advice)?,
-        None => shown(output, &key, advice),
+        Some(path) => write_key_file(output, path, &key, advice)?,
+        None => format_key(output, &key, advice),
     };
     output.print(&text)
 }
 
-/// What people are told about a root key that is in a file, and about one that they see.
+/// Advice for the user after a root key was written to a file or printed on the terminal.
 #[derive(Clone, Copy)]
 pub(super) struct Advice {
     pub(super) in_file: &'static str,
     pub(super) on_screen: &'static str,
 }
 
-const NEW: Advice = Advice {
+const NEW_KEY_ADVICE: Advice = Advice {
     in_file: "Copy it to every node of the cluster, and to a safe place: without it, nobody can read\n\
               the cluster's data or its snapshots.\n",
     on_screen: "It is shown only once. Anyone who has it can read all keys of a cluster, and nobody can\n\
@@ -64,17 +64,17 @@ pub(super) fn wrap(args: &RootKeyWrapArgs) -> Result<(), Failure> {
     let config = required_config(COMMAND, args.config.as_deref())?;
     let output = Output::detect_captured();
     let keys = match &args.key {
-        Some(file) => ToWrap::In(file),
-        None => ToWrap::Configured,
+        Some(file) => RootKeySelection::In(file),
+        None => RootKeySelection::Configured,
     };
-    let wrapped = wrapped(config, keys, &args.service)?;
+    let wrapped = wrap_keys(config, keys, &args.service)?;
     print_wrapped(&output, &wrapped, args.out.as_deref())
 }
 
-/// Has the services of the configuration at `config` wrap root keys.
-pub(super) fn wrapped(
+/// Wraps root keys using the unseal services in the given configuration file.
+pub(super) fn wrap_keys(
     config: &Path,
-    keys: ToWrap<'_>,
+    keys: RootKeySelection<'_>,
     services: &[String],
 ) -> Result<Vec<WrappedRootKey>, Failure> {
     let mut wrapped = Vec::new();
@@ -86,7 +86,8 @@ pub(super) fn wrapped(
     Ok(wrapped)
 }
 
-/// Prints wrapped root keys, or writes them to a new file. Everybody may read that.
+/// Prints wrapped root keys, or writes them to a new file. The file is world-readable, because wrapped keys are not
+/// secret.
 pub(super) fn print_wrapped(
     output: &Output,
     keys: &[WrappedRootKey],
@@ -107,8 +108,9 @@ pub(super) fn print_wrapped(
     }
 }
 
-/// Writes the key to a new file. Who loses a root key loses all keys, so no file is ever replaced.
-fn written(
+/// Writes the root key to a new file and returns the message to print. Never overwrites a file, because losing a root
+/// key means losing all keys.
+fn write_key_file(
     output: &Output,
     path: &Path,
     key: &SecretString,
@@ -126,8 +128,8 @@ fn written(
     }))
 }
 
-/// The bare key for programs, with an explanation for people.
-fn shown(output: &Output, key: &SecretString, advice: Advice) -> Zeroizing<String> {
+/// Formats the root key for printing. Adds advice for the user if the output is a terminal.
+fn format_key(output: &Output, key: &SecretString, advice: Advice) -> Zeroizing<String> {
     Zeroizing::new(match output.terminal {
         true => format!(
             "Your root key:\n\n   {}\n\n{}",
@@ -138,11 +140,11 @@ fn shown(output: &Output, key: &SecretString, advice: Advice) -> Zeroizing<Strin
     })
 }
 
-/// Has the servers encrypt everything with their next root key, then saves a snapshot if `args` ask for one.
+/// Makes the cluster re-encrypt all records with its next root key. Then saves a snapshot file if `--save` is given.
 pub(super) async fn rotate(
     client: &Client,
     output: &Output,
-    args: &RotateArgs,
+    args: &RootKeyRotateArgs,
 ) -> Result<String, Failure> {
     let summary = client
         .rotate_root_key(args.allow_former_key)
@@ -176,15 +178,15 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
-    use crate::cli::output::Palette;
+    use crate::cli::output::ColorSupport;
 
     const PIPE: Output = Output {
         terminal: false,
-        palette: Palette::None,
+        palette: ColorSupport::None,
     };
     const TERMINAL: Output = Output {
         terminal: true,
-        palette: Palette::None,
+        palette: ColorSupport::None,
     };
 
     fn key() -> SecretString {
@@ -193,16 +195,22 @@ mod tests {
 
     #[test]
     fn a_pipe_gets_the_bare_key() {
-        assert_eq!(&*shown(&PIPE, &key(), NEW), "kes:root:v1:x\n");
-        let text = shown(&TERMINAL, &key(), NEW);
+        assert_eq!(
+            &*format_key(&PIPE, &key(), NEW_KEY_ADVICE),
+            "kes:root:v1:x\n"
+        );
+        let text = format_key(&TERMINAL, &key(), NEW_KEY_ADVICE);
         assert!(text.starts_with("Your root key:\n\n   kes:root:v1:x\n\nIt is shown only once."));
     }
 
     #[test]
-    fn a_file_is_for_its_owner_and_never_replaced() {
+    fn the_key_file_is_private_and_never_overwritten() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("root.key");
-        assert_eq!(&*written(&PIPE, &path, &key(), NEW).expect("written"), "");
+        assert_eq!(
+            &*write_key_file(&PIPE, &path, &key(), NEW_KEY_ADVICE).expect("written"),
+            ""
+        );
         let content = std::fs::read_to_string(&path).expect("read");
         assert_eq!(content, "kes:root:v1:x\n");
         let mode = std::fs::metadata(&path)
@@ -210,11 +218,12 @@ mod tests {
             .permissions()
             .mode();
         assert_eq!(mode & 0o777, 0o600);
-        let refused = written(&TERMINAL, &path, &key(), NEW).expect_err("refused");
+        let refused =
+            write_key_file(&TERMINAL, &path, &key(), NEW_KEY_ADVICE).expect_err("refused");
         let expected = format!("open {}: file exists", path.display());
         assert_eq!(refused.to_string(), expected);
         std::fs::remove_file(&path).expect("removed");
-        let text = written(&TERMINAL, &path, &key(), NEW).expect("written");
+        let text = write_key_file(&TERMINAL, &path, &key(), NEW_KEY_ADVICE).expect("written");
         let first = format!("The root key is stored at: {}\n\n", path.display());
         assert!(text.starts_with(&first) && !text.contains("kes:root"));
     }

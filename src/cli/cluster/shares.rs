@@ -1,5 +1,5 @@
-//! Shares of a root key: made by `kes cluster root-key split`, given to servers by `kes cluster unseal`, and put together by
-//! `kes cluster root-key combine`.
+//! Commands for root key shares: `kes cluster root-key split` creates them, `kes cluster unseal` sends them to servers,
+//! and `kes cluster root-key combine` reconstructs the root key.
 
 use std::io::{self, BufRead as _, IsTerminal as _};
 
@@ -7,57 +7,59 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::args::{RootKeyCombineArgs, RootKeySplitArgs, UnsealArgs};
-use super::root_key::{Advice, print_key, print_wrapped, wrapped};
+use super::root_key::{Advice, print_key, print_wrapped, wrap_keys};
 use crate::cli::arguments::Arguments;
 use crate::cli::block_on;
-use crate::cli::connect::{self, ConnectError, Overrides};
+use crate::cli::connect::{self, ConnectError, ConnectionFlagOverrides};
 use crate::cli::failure::Failure;
 use crate::cli::identity::IdentityError;
-use crate::cli::output::{Output, complain};
+use crate::cli::output::{Output, print_labeled_error};
 use crate::cli::password;
 use crate::client::ClientError;
-use crate::crypto::at_rest::key_share::{KeyShare, combine, is_possible, split};
+use crate::crypto::at_rest::key_share::{KeyShare, combine, is_valid_split, split};
 use crate::crypto::at_rest::{RootKey, WrappedRootKey};
-use crate::node::{ToWrap, root_key_in};
+use crate::node::{RootKeySelection, read_root_key_file};
 use crate::wire::cluster::KeyShareStatus;
 
-/// Longest line with a share, and what people leave around it.
+/// Buffer capacity for an input line with a key share and any surrounding text.
 const LINE_BYTES_MAX: usize = 4096;
 
-/// What people are told who have put a root key together.
-const COMBINED: Advice = Advice {
-    in_file: "Whoever has it can read all keys, without any share. Do not copy it to the nodes, and delete it as soon as\n\
+/// Advice for the user after a root key was reconstructed from shares.
+const COMBINED_KEY_ADVICE: Advice = Advice {
+    in_file: "Anyone who has it can read all keys, without any share. Do not copy it to the nodes, and delete it as soon as\n\
               you do not need it any more.\n",
-    on_screen: "Whoever has it can read all keys, without any share.\n",
+    on_screen: "Anyone who has it can read all keys, without any share.\n",
 };
 
 /// Runs `kes cluster root-key split`.
 pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
     Arguments::new("kes cluster root-key split", &args.rest).finish()?;
     let (threshold, count) = (args.threshold, args.shares);
-    if !is_possible(threshold, count) {
+    if !is_valid_split(threshold, count) {
         return Err(Failure::Refused(format!(
             "{threshold} of {count} shares cannot open a root key: '--threshold' must be at least 2, and not more than \
              '--shares'"
         )));
     }
     let key = match &args.key {
-        Some(file) => root_key_in(file).map_err(|error| Failure::Refused(error.to_string()))?,
+        Some(file) => {
+            read_root_key_file(file).map_err(|error| Failure::Refused(error.to_string()))?
+        }
         None => RootKey::generate().map_err(IdentityError::from)?,
     };
     let (set, shares) = split(&key, threshold, count).map_err(IdentityError::from)?;
     let keys = match &args.config {
-        Some(config) => wrapped(config, ToWrap::Key(&key), &args.service)?,
+        Some(config) => wrap_keys(config, RootKeySelection::Key(&key), &args.service)?,
         None => vec![WrappedRootKey::new(key.id(), Vec::new())],
     };
     let keys = keys.into_iter().map(|key| key.with_shares(set.clone()));
     let output = Output::detect_captured();
     print_wrapped(&output, &keys.collect::<Vec<_>>(), Some(&args.out))?;
-    output.print(&shown(&output, &shares, threshold))
+    output.print(&format_shares(&output, &shares, threshold))
 }
 
-/// The bare shares for programs, with an explanation for people.
-fn shown(output: &Output, shares: &[KeyShare], threshold: u8) -> Zeroizing<String> {
+/// Formats the shares for printing: with labels and advice on a terminal, and otherwise one per line.
+fn format_shares(output: &Output, shares: &[KeyShare], threshold: u8) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::with_capacity(1024 + shares.len() * 128));
     for share in shares {
         let share_text = share.to_text();
@@ -69,7 +71,7 @@ fn shown(output: &Output, shares: &[KeyShare], threshold: u8) -> Zeroizing<Strin
     }
     if output.terminal {
         text.push_str(&format!(
-            "\nGive each share to another person. They are shown only once. Any {threshold} of them open the root key, and\n\
+            "\nGive each share to a different person. They are shown only once. Any {threshold} of them open the root key, and\n\
              without {threshold} of them nobody can read the cluster's data or its snapshots.\n"
         ));
     }
@@ -79,14 +81,14 @@ fn shown(output: &Output, shares: &[KeyShare], threshold: u8) -> Zeroizing<Strin
 /// Runs `kes cluster root-key combine`.
 pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
     Arguments::new("kes cluster root-key combine", &args.rest).finish()?;
-    // Reserved at once: a list that grows leaves copies behind.
+    // Reserve the maximum capacity, because a reallocation would leave unwiped copies of the shares.
     let mut entered: Vec<KeyShare> = Vec::with_capacity(u8::MAX.into());
-    // Before people have typed their shares.
+    // Fail early, before the users have typed in their key shares.
     if let Some(path) = args.out.as_deref().filter(|path| path.exists()) {
         let path = path.display();
         return Err(Failure::Refused(format!("open {path}: file exists")));
     }
-    let mut source = Shares::open();
+    let mut source = ShareReader::open();
     loop {
         let prompt = format!("Enter a key share ({} entered): ", entered.len());
         let Some(share) = source.next(&prompt)? else {
@@ -98,14 +100,14 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
             if !source.is_terminal {
                 return Err(Failure::Refused(format!("line {}: {problem}", source.line)));
             }
-            complain("Error:", problem);
+            print_labeled_error("Error:", problem);
             continue;
         }
         entered.retain(|known| known.number() != share.number());
         entered.push(share);
         if let Some(key) = combine(&entered) {
             let output = Output::detect_captured();
-            return print_key(&output, &key, args.out.as_deref(), COMBINED);
+            return print_key(&output, &key, args.out.as_deref(), COMBINED_KEY_ADVICE);
         }
     }
     Err(Failure::Refused(format!(
@@ -114,13 +116,13 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
     )))
 }
 
-/// Where shares come from: lines of standard input, or somebody at a terminal.
-struct Shares {
+/// Reads key shares from lines of standard input, or by prompting on a terminal.
+struct ShareReader {
     is_terminal: bool,
     line: usize,
 }
 
-impl Shares {
+impl ShareReader {
     fn open() -> Self {
         Self {
             is_terminal: io::stdin().is_terminal(),
@@ -128,22 +130,22 @@ impl Shares {
         }
     }
 
-    /// The next share, if there is one. At a terminal, who has mistyped a share is asked again, and an
-    /// empty line ends the input.
+    /// Reads the next key share, or returns `None` at the end of the input. On a terminal, prompts again after an
+    /// invalid share and treats an empty line as the end.
     fn next(&mut self, prompt: &str) -> Result<Option<KeyShare>, Failure> {
         loop {
             if self.is_terminal {
-                let text = password::ask(prompt).map_err(ConnectError::KeyShare)?;
+                let text = password::prompt_for_secret(prompt).map_err(ConnectError::KeyShare)?;
                 if text.expose().trim().is_empty() {
                     return Ok(None);
                 }
                 match KeyShare::parse(without_label(text.expose())) {
                     Ok(share) => return Ok(Some(share)),
-                    Err(error) => complain("Error:", &error.to_string()),
+                    Err(error) => print_labeled_error("Error:", &error.to_string()),
                 }
                 continue;
             }
-            // Reserved at once, so that growing leaves no copies behind.
+            // Reserve the capacity up front, because a reallocation would leave an unwiped copy of the share.
             let mut line = Zeroizing::new(String::with_capacity(LINE_BYTES_MAX));
             self.line += 1;
             let read = io::stdin().lock().read_line(&mut line);
@@ -161,7 +163,7 @@ impl Shares {
     }
 }
 
-/// A share without the `Share 2: ` in front of it, with which it was shown.
+/// Strips a leading label such as `Share 2: ` from a key share.
 fn without_label(text: &str) -> &str {
     match text.trim().split_once(": ") {
         Some((label, share)) if label.starts_with("Share ") => share,
@@ -171,7 +173,7 @@ fn without_label(text: &str) -> &str {
 
 const PROMPT: &str = "Enter your key share: ";
 
-/// What a server made of a share.
+/// One server's response to a key share.
 #[derive(Serialize)]
 struct Row<'a> {
     server: &'a str,
@@ -185,17 +187,17 @@ struct Row<'a> {
 pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
     let flags = &args.call.flags;
     Arguments::new("kes cluster unseal", &args.call.rest).finish()?;
-    let overrides = Overrides {
+    let overrides = ConnectionFlagOverrides {
         server: flags.server.as_deref(),
         api_key: None,
     };
     let output = Output::detect();
-    let mut source = Shares::open();
+    let mut source = ShareReader::open();
     let first = source.next(PROMPT)?;
     let mut next = Some(first.ok_or_else(|| Failure::Refused("no key share entered".to_owned()))?);
     block_on(async {
-        // Holders of shares need no permission: the share is their proof.
-        let client = connect::connect_as_anybody(flags.insecure, &overrides)?.client;
+        // No API key is needed, because the key share itself is the credential.
+        let client = connect::connect_with_optional_credentials(flags.insecure, &overrides)?.client;
         let mut failed = None;
         while let Some(share) = next.take() {
             let answers = client.unseal(&share.to_text()).await;
@@ -235,7 +237,7 @@ impl<'a> Row<'a> {
         }
     }
 
-    fn told(&self) -> String {
+    fn status_text(&self) -> String {
         match (&self.status, &self.error) {
             (Some(status), _) if status.shares >= status.required => {
                 format!("root key {} is open", status.root_key)
@@ -259,6 +261,6 @@ fn print(output: &Output, rows: &[Row<'_>]) -> Result<(), Failure> {
     if !output.terminal {
         return output.print(&super::json_text(output, &rows)?);
     }
-    let lines = rows.iter().map(|row| (row.server, row.told()));
+    let lines = rows.iter().map(|row| (row.server, row.status_text()));
     output.print(&super::rows(output, &lines.collect::<Vec<_>>()))
 }

@@ -1,15 +1,16 @@
-//! `kes cluster snapshot`: backups of a cluster.
+//! `kes cluster snapshot`, which saves, restores and merges snapshot files.
 
 use std::path::Path;
 
 use super::{json_text, rows};
 use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::output::{Output, complain};
+use crate::cli::output::{Output, print_labeled_error};
 use crate::cli::units::size;
 use crate::client::Client;
-use crate::wire::cluster::{KeyNames, SnapshotSummary};
+use crate::cluster::MergeConflict;
+use crate::wire::cluster::{SnapshotSummary, TruncatedKeyList};
 
-/// Saves a backup. Only people are told of it, unless something is wrong with it.
+/// Saves a snapshot file and prints any warnings. Returns a summary if the output is a terminal.
 pub(super) async fn save(
     client: &Client,
     output: &Output,
@@ -19,7 +20,7 @@ pub(super) async fn save(
     let saved = client.save_snapshot(path, force).await;
     let saved = saved.or_failure("failed to save snapshot: ")?;
     if let Some(old) = &saved.old {
-        complain(
+        print_labeled_error(
             "WARNING:",
             &format!(
                 "the snapshot may be old: {old}; save another one when the cluster has recovered"
@@ -28,7 +29,7 @@ pub(super) async fn save(
     }
     let summary = saved.summary.as_ref();
     for warning in summary.map(warnings).unwrap_or_default() {
-        complain("WARNING:", &warning);
+        print_labeled_error("WARNING:", &warning);
     }
     if !output.terminal {
         return Ok(String::new());
@@ -50,7 +51,7 @@ pub(super) async fn save(
     ))
 }
 
-/// What somebody who relies on a backup must know.
+/// Returns warnings about using this snapshot file as a backup.
 fn warnings(summary: &SnapshotSummary) -> Vec<String> {
     let mut warnings = Vec::new();
     if summary.keys == 0 {
@@ -69,7 +70,7 @@ fn warnings(summary: &SnapshotSummary) -> Vec<String> {
     warnings
 }
 
-/// Restores a backup, and tells what was in it.
+/// Restores a snapshot file and returns a summary of its content.
 pub(super) async fn restore(
     client: &Client,
     output: &Output,
@@ -94,10 +95,10 @@ pub(super) async fn restore(
     ))
 }
 
-/// Names that people are shown of each sort; programs get more.
+/// Maximum number of key names per category that are shown on a terminal. The JSON output has more.
 const NAMES_SHOWN: usize = 20;
 
-/// Adds the keys to the cluster that only a backup has, or tells which they are.
+/// Imports the keys from a snapshot file that the cluster doesn't have. If `is_trial` is set, only lists them.
 pub(super) async fn merge(
     client: &Client,
     output: &Output,
@@ -113,9 +114,10 @@ pub(super) async fn merge(
                 false => ("Merged", "Added"),
             };
             let counts = [
-                (missing, shown(&merged.missing)),
-                ("Deleted", shown(&merged.deleted)),
-                ("Conflicts", shown(&merged.conflicts)),
+                (missing, format_key_names(&merged.missing)),
+                ("Restorable", format_key_names(&merged.removed)),
+                ("Deleted", format_key_names(&merged.deleted)),
+                ("Conflicts", format_key_names(&merged.conflicts)),
                 ("Same", merged.same.to_string()),
             ];
             format!("{what} '{}'\n{}", path.display(), rows(output, &counts))
@@ -126,16 +128,18 @@ pub(super) async fn merge(
         return Ok(text);
     }
     output.print(&text)?;
-    complain(
-        "WARNING:",
-        "the cluster keeps its own keys under the conflicting names, and cannot decrypt what was encrypted with \
-         those of the snapshot; keep the snapshot",
-    );
+    for reason in &merged.reasons {
+        print_labeled_error("WARNING:", reason);
+    }
+    // Older servers send no conflict reasons, because they detect only one kind of conflict.
+    if merged.reasons.is_empty() {
+        print_labeled_error("WARNING:", &MergeConflict::OtherKey.to_string());
+    }
     Err(Failure::LeftOut)
 }
 
-/// How many keys, and which.
-fn shown(keys: &KeyNames) -> String {
+/// Formats the number of keys, followed by the first few key names.
+fn format_key_names(keys: &TruncatedKeyList) -> String {
     if keys.count == 0 {
         return "0".to_owned();
     }

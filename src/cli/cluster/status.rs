@@ -1,4 +1,4 @@
-//! `kes cluster status`: how a cluster is doing, as one of its members sees it.
+//! `kes cluster status`, which shows the state of a cluster as one member sees it.
 
 use super::args::StatusArgs;
 use super::{json_text, rows};
@@ -8,12 +8,12 @@ use crate::client::Client;
 use crate::wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus, RootKeyStatus};
 
 const GOOD: Style = Style::rgb(0x0000_f700).bold();
-const DOUBTFUL: Style = Style::rgb(0x00fe_de00).bold();
+const WARNING: Style = Style::rgb(0x00fe_de00).bold();
 const BAD: Style = Style::rgb(0x00fe_0000).bold();
 
 const OK: &str = "ok";
 
-/// What `kes cluster status` prints. A cluster that is not healthy is an answer, too.
+/// Fetches the cluster status and formats it for printing. An unhealthy cluster is not an error.
 pub(super) async fn fetch(
     client: &Client,
     output: &Output,
@@ -21,7 +21,7 @@ pub(super) async fn fetch(
 ) -> Result<String, Failure> {
     let status = client.cluster_status().await.or_failure("")?;
     let output = output.with_color(args.color.color);
-    // Of many documents each is a line.
+    // With `--watch`, each JSON document is one line.
     let is_watched = args.watch.interval().is_some();
     match args.json {
         true if is_watched => Ok(json(&status, false)? + "\n"),
@@ -30,8 +30,8 @@ pub(super) async fn fetch(
     }
 }
 
-/// What is shown in the place of a status that could not be had.
-pub(super) fn failed(args: &StatusArgs, failure: &Failure) -> String {
+/// Formats the error that `--watch` shows when the status can't be fetched.
+pub(super) fn failure_text(args: &StatusArgs, failure: &Failure) -> String {
     let text = failure.to_string().replace('\n', " ");
     match args.json {
         true => format!("{}\n", serde_json::json!({ "error": text })),
@@ -39,11 +39,11 @@ pub(super) fn failed(args: &StatusArgs, failure: &Failure) -> String {
     }
 }
 
-/// The status for people; without colors it is the same text.
+/// Formats the status as human-readable text. Colors don't change the text.
 fn status_text(output: &Output, status: &ClusterStatus) -> String {
     let style = match status.health {
         ClusterHealth::Healthy => GOOD,
-        ClusterHealth::Degraded | ClusterHealth::Restoring => DOUBTFUL,
+        ClusterHealth::Degraded | ClusterHealth::Restoring => WARNING,
         ClusterHealth::DiskFull
         | ClusterHealth::NoQuorum
         | ClusterHealth::NotAMember
@@ -60,7 +60,7 @@ fn status_text(output: &Output, status: &ClusterStatus) -> String {
 
 fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     let mut rows = vec![("Node", status.node.clone())];
-    // Who belongs to no cluster has nothing to tell of one.
+    // A node without a cluster has no cluster details.
     if !status.cluster_id.is_empty() {
         let leader = match status.leader.as_str() {
             "" => "none",
@@ -114,7 +114,7 @@ fn level_text(level: u64, status: &ClusterStatus) -> String {
     format!("{level}; {} waits {waits_for}", next.level)
 }
 
-/// A time in its two largest units.
+/// Formats a duration as hours and minutes, rounded up to a minute.
 fn age(seconds: u64) -> String {
     let minutes = seconds.div_ceil(60);
     match minutes / 60 {
@@ -167,13 +167,13 @@ fn root_key_text(root_key: &RootKeyStatus) -> String {
     )
 }
 
-/// One line for each member, below a header.
+/// Formats the members as a table with a header row.
 fn member_table(output: &Output, members: &[MemberStatus]) -> String {
     const HEADER: [&str; 8] = [
         "Member", "Role", "Voter", "Address", "Version", "Applied", "Lag", "Health",
     ];
     let mut lines: Vec<[String; 8]> = members.iter().map(cells).collect();
-    // By name: servers list them by id.
+    // Sort by name, because servers list members by ID.
     lines.sort();
     let widths: [usize; 8] = std::array::from_fn(|column| {
         let cells = lines.iter().map(|line| line[column].chars().count());
@@ -199,7 +199,7 @@ fn member_table(output: &Output, members: &[MemberStatus]) -> String {
     text
 }
 
-fn known(number: Option<u64>) -> String {
+fn number_or_unknown(number: Option<u64>) -> String {
     number.map_or_else(|| "unknown".to_owned(), |number| number.to_string())
 }
 
@@ -211,7 +211,7 @@ fn cells(member: &MemberStatus) -> [String; 8] {
     let health = match (member.reachable, member.disk_full, member.phase.as_str()) {
         (false, _, _) => "unreachable",
         (true, true, _) => "disk full",
-        // A member of before there was a phase says none.
+        // Members that run an older release don't report their readiness, so the phase is empty.
         (true, false, "" | "ready") => OK,
         (true, false, phase) => phase,
     };
@@ -224,8 +224,8 @@ fn cells(member: &MemberStatus) -> [String; 8] {
             "" => "unknown".to_owned(),
             version => version.to_owned(),
         },
-        known(member.applied),
-        known(member.lag),
+        number_or_unknown(member.applied),
+        number_or_unknown(member.lag),
         health.to_owned(),
     ]
 }

@@ -1,20 +1,20 @@
-//! What can be typed, and what is printed: for people and for programs, against a stand-in server.
+//! Tests of the arguments and the output of `kes cluster`, on terminals and pipes, against a mock server.
 
 use super::*;
 use crate::cli::args::Command;
-use crate::cli::output::Palette;
+use crate::cli::output::ColorSupport;
 use crate::cli::usage;
-use crate::client::tests::server::{Server, answer, json};
-use crate::client::{ClientConfig, Credentials, Trust};
+use crate::client::tests::server::{Server, http_response, json};
+use crate::client::{ClientConfig, Credentials, TrustedServerCertificates};
 use crate::storage::DataDir;
 
 const PIPE: Output = Output {
     terminal: false,
-    palette: Palette::None,
+    palette: ColorSupport::None,
 };
 const TERMINAL: Output = Output {
     terminal: true,
-    palette: Palette::Ansi256,
+    palette: ColorSupport::Ansi256,
 };
 
 const STATUS: &str = "{\"cluster_id\":\"c1\",\"node\":\"n1\",\"leader\":\"n1\",\"term\":7,\
@@ -36,15 +36,15 @@ fn command(line: &str) -> ClusterCommand {
     }
 }
 
-/// What is wrong with the arguments of `line`.
-fn complaint(line: &str) -> String {
-    match Plan::of(&command(line)) {
+/// Returns the usage error for the command `line`, or `accepted`.
+fn usage_error(line: &str) -> String {
+    match Plan::from_command(&command(line)) {
         Ok(_) => "accepted".to_owned(),
         Err(failure) => failure.to_string(),
     }
 }
 
-/// A client of `servers`, which it does not tell from others.
+/// Creates a client for `servers` that skips certificate verification.
 fn client(servers: &[&Server]) -> Client {
     let config = ClientConfig {
         endpoints: servers
@@ -52,15 +52,15 @@ fn client(servers: &[&Server]) -> Client {
             .map(|server| server.address.to_string())
             .collect(),
         credentials: Credentials::None,
-        trust: Trust::Insecure,
+        trust: TrustedServerCertificates::Insecure,
     };
     Client::new(config).expect("a client")
 }
 
-/// What `line` prints if `server` is asked.
-async fn printed(line: &str, server: &Server, output: &Output) -> Result<String, String> {
+/// Runs the command `line` against `server` and returns its output.
+async fn run_and_capture(line: &str, server: &Server, output: &Output) -> Result<String, String> {
     let command = command(line);
-    match Plan::of(&command) {
+    match Plan::from_command(&command) {
         Ok(Plan::Ask(_, request)) => request
             .perform(&client(&[server]), output)
             .await
@@ -135,14 +135,18 @@ fn arguments_are_checked_before_anything_else() {
         ("remove -e x n4", "accepted"),
         ("remove n5 n4", "accepted"),
     ] {
-        assert_eq!(complaint(&format!("kes cluster {line}")), message, "{line}");
+        assert_eq!(
+            usage_error(&format!("kes cluster {line}")),
+            message,
+            "{line}"
+        );
     }
 }
 
 #[test]
-fn flags_may_stand_anywhere() {
+fn flags_are_accepted_at_any_position() {
     let command = command("kes cluster join n4 -k --learner h:7374 -s a:1,b:2");
-    let Ok(Plan::Ask(flags, Request::Join(request))) = Plan::of(&command) else {
+    let Ok(Plan::Ask(flags, Request::Join(request))) = Plan::from_command(&command) else {
         panic!("not join");
     };
     assert_eq!(flags.server.as_deref(), Some("a:1,b:2"));
@@ -190,7 +194,7 @@ fn unknown_commands_and_flags_are_named_with_their_help() {
 }
 
 #[tokio::test]
-async fn people_get_a_table() {
+async fn the_status_is_printed_as_a_table() {
     let server = Server::start(|_, _| json(200, STATUS)).await;
     let plain = "● degraded
   Node       n1
@@ -207,12 +211,17 @@ async fn people_get_a_table() {
   node-2 learner no    n2:7374             unknown 9       33  unreachable
 ";
     let line = "kes cluster status";
-    assert_eq!(printed(line, &server, &PIPE).await.as_deref(), Ok(plain));
-    let colored = printed(line, &server, &TERMINAL).await.expect("a status");
+    assert_eq!(
+        run_and_capture(line, &server, &PIPE).await.as_deref(),
+        Ok(plain)
+    );
+    let colored = run_and_capture(line, &server, &TERMINAL)
+        .await
+        .expect("a status");
     assert!(colored.starts_with("\x1b[1;38;5;220m●\x1b[0m degraded\n"));
     assert!(colored.contains("\x1b[2m  Member Role    Voter"));
     assert!(colored.ends_with("33  \x1b[1;38;5;196munreachable\x1b[0m\n"));
-    let never = printed("kes cluster status --color never", &server, &TERMINAL).await;
+    let never = run_and_capture("kes cluster status --color never", &server, &TERMINAL).await;
     assert_eq!(never.as_deref(), Ok(plain));
 }
 
@@ -226,7 +235,7 @@ async fn a_member_that_cannot_serve_is_not_ok() {
         let told = format!("\"version\":\"v\",\"phase\":\"{phase}\"");
         let status = STATUS.replace("\"version\":\"v\"", &told);
         let server = Server::start(move |_, _| json(200, &status)).await;
-        let text = printed("kes cluster status", &server, &PIPE).await;
+        let text = run_and_capture("kes cluster status", &server, &PIPE).await;
         let text = text.expect("a status");
         let line = text.lines().find(|line| line.starts_with("  n1 "));
         assert!(line.is_some_and(|line| line.ends_with(expected)), "{text}");
@@ -238,14 +247,14 @@ async fn members_with_older_records_are_named() {
     let told = "\"rotating\":false,\"old_records\":[\"n1\",\"node-2\"]";
     let status = STATUS.replace("\"rotating\":true", told);
     let server = Server::start(move |_, _| json(200, &status)).await;
-    let text = printed("kes cluster status", &server, &PIPE).await;
+    let text = run_and_capture("kes cluster status", &server, &PIPE).await;
     let text = text.expect("a status");
     let expected = "ab12, epoch 2, older records may be on the disks of n1, node-2\n";
     assert!(text.contains(expected), "{text}");
 }
 
 #[tokio::test]
-async fn keys_that_are_elsewhere_are_not_counted() {
+async fn keys_in_an_external_keystore_are_not_counted() {
     for (pending, expected) in [
         ("0", "  Keys       in the external keystore\n"),
         (
@@ -256,14 +265,14 @@ async fn keys_that_are_elsewhere_are_not_counted() {
         let elsewhere = format!("\"keys_elsewhere\":true,\"pending\":{pending}");
         let status = STATUS.replace("\"keys_elsewhere\":false,\"pending\":0", &elsewhere);
         let server = Server::start(move |_, _| json(200, &status)).await;
-        let text = printed("kes cluster status", &server, &PIPE).await;
+        let text = run_and_capture("kes cluster status", &server, &PIPE).await;
         let text = text.expect("a status");
         assert!(text.contains(expected), "{text}");
     }
 }
 
 #[tokio::test]
-async fn a_migration_is_told_in_the_place_of_the_keys() {
+async fn a_migration_is_shown_instead_of_the_key_count() {
     for (members, expected) in [
         (
             "\"to\":\"cluster\",\"step\":\"copying\",\"seen\":7,\"copied\":5,\"problem\":\"why\"",
@@ -277,14 +286,14 @@ async fn a_migration_is_told_in_the_place_of_the_keys() {
         let migrating = format!("\"keys_elsewhere\":true,\"migration\":{{{members}}},");
         let status = STATUS.replace("\"keys_elsewhere\":false,", &migrating);
         let server = Server::start(move |_, _| json(200, &status)).await;
-        let text = printed("kes cluster status", &server, &PIPE).await;
+        let text = run_and_capture("kes cluster status", &server, &PIPE).await;
         let text = text.expect("a status");
         assert!(text.contains(expected), "{text}");
     }
 }
 
 #[tokio::test]
-async fn what_the_next_level_waits_for_is_told() {
+async fn the_status_shows_what_blocks_the_next_feature_level() {
     for (next, expected) in [
         ("", "  Level      1\n"),
         (
@@ -305,31 +314,36 @@ async fn what_the_next_level_waits_for_is_told() {
         let levels = format!("{{\"level\":1,{next}\"cluster_id\"");
         let status = STATUS.replacen("{\"cluster_id\"", &levels, 1);
         let server = Server::start(move |_, _| json(200, &status)).await;
-        let text = printed("kes cluster status", &server, &PIPE).await;
+        let text = run_and_capture("kes cluster status", &server, &PIPE).await;
         let text = text.expect("a status");
         assert!(text.contains(expected), "{text}");
     }
 }
 
 #[tokio::test]
-async fn programs_get_the_json_of_the_server() {
+async fn json_output_matches_the_server_response() {
     let server = Server::start(|_, _| json(200, STATUS)).await;
     let line = "kes cluster status --json";
-    assert_eq!(printed(line, &server, &PIPE).await.as_deref(), Ok(STATUS));
-    let indented = printed(line, &server, &TERMINAL).await.expect("a status");
+    assert_eq!(
+        run_and_capture(line, &server, &PIPE).await.as_deref(),
+        Ok(STATUS)
+    );
+    let indented = run_and_capture(line, &server, &TERMINAL)
+        .await
+        .expect("a status");
     assert!(indented.starts_with("{\n  \"cluster_id\": \"c1\",\n  \"node\": \"n1\",\n"));
 }
 
 #[tokio::test]
-async fn who_belongs_to_no_cluster_says_so_and_no_more() {
+async fn a_node_without_a_cluster_shows_no_cluster_details() {
     let server =
         Server::start(|_, _| json(200, "{\"node\":\"n4\",\"health\":\"not a member\"}\n")).await;
-    let text = printed("kes cluster status", &server, &PIPE).await;
+    let text = run_and_capture("kes cluster status", &server, &PIPE).await;
     assert_eq!(text.as_deref(), Ok("● not a member\n  Node n4\n"));
 }
 
 #[tokio::test]
-async fn changes_are_silent_and_refusals_say_what_was_tried() {
+async fn changes_print_nothing_and_errors_name_the_operation() {
     let lines = [
         ("join n4 h:7374", "failed to add member \"n4\": "),
         ("promote n4", "failed to promote member \"n4\": "),
@@ -346,47 +360,51 @@ async fn changes_are_silent_and_refusals_say_what_was_tried() {
     let refusing = Server::start(|_, _| json(409, "{\"message\":\"not now\"}")).await;
     for (line, context) in lines {
         let line = format!("kes cluster {line}");
-        let failure = printed(&line, &refusing, &PIPE).await.expect_err(&line);
+        let failure = run_and_capture(&line, &refusing, &PIPE)
+            .await
+            .expect_err(&line);
         assert_eq!(failure, format!("{context}not now"), "{line}");
     }
-    let obliging = Server::start(|_, _| answer(200, "text/plain", "")).await;
+    let obliging = Server::start(|_, _| http_response(200, "text/plain", "")).await;
     for (line, _) in &lines[..4] {
         let line = format!("kes cluster {line}");
         assert_eq!(
-            printed(&line, &obliging, &TERMINAL).await.as_deref(),
+            run_and_capture(&line, &obliging, &TERMINAL)
+                .await
+                .as_deref(),
             Ok("")
         );
     }
 }
 
 #[tokio::test]
-async fn one_server_leaves_and_not_any() {
-    let server = Server::start(|_, _| answer(200, "text/plain", "")).await;
+async fn leave_requires_exactly_one_server() {
+    let server = Server::start(|_, _| http_response(200, "text/plain", "")).await;
     let client = client(&[&server, &server]);
     let failure = Request::Leave(false).perform(&client, &PIPE).await.err();
     assert_eq!(
         failure.map(|failure| failure.to_string()).as_deref(),
         Some("2 servers are configured; specify the one to remove with '--server'")
     );
-    assert!(server.lines().is_empty());
+    assert!(server.request_lines().is_empty());
 }
 
 #[tokio::test]
-async fn results_are_rows_for_people_and_json_for_programs() {
+async fn results_are_printed_as_rows_or_as_json() {
     let server = Server::start(|_, request| match request.line.as_str() {
         "POST /v1/cluster/root-key/rotate" => {
             json(200, "{\"epoch\":2,\"key_id\":\"ab\",\"resealed\":9}\n")
         }
-        "GET /v1/cluster/snapshot" => answer(200, "application/octet-stream", "sealed"),
+        "GET /v1/cluster/snapshot" => http_response(200, "application/octet-stream", "sealed"),
         "POST /v1/cluster/restore/begin" => json(200, "{\"id\":\"7\"}\n"),
         "POST /v1/cluster/restore/commit/7" => {
             json(200, "{\"keys\":3,\"policies\":2,\"identities\":1}\n")
         }
-        _ => answer(200, "text/plain", ""),
+        _ => http_response(200, "text/plain", ""),
     })
     .await;
     let people = Output {
-        palette: Palette::None,
+        palette: ColorSupport::None,
         ..TERMINAL
     };
     let directory = tempfile::tempdir().expect("a directory");
@@ -418,19 +436,19 @@ async fn results_are_rows_for_people_and_json_for_programs() {
             "{\"keys\":3,\"policies\":2,\"identities\":1}\n",
         ),
     ] {
-        let text = printed(line, &server, &people).await;
+        let text = run_and_capture(line, &server, &people).await;
         assert_eq!(text, Ok(for_people), "{line}");
-        let text = printed(line, &server, &PIPE).await;
+        let text = run_and_capture(line, &server, &PIPE).await;
         assert_eq!(text.as_deref(), Ok(for_programs), "{line}");
     }
 }
 
 #[tokio::test]
-async fn members_are_removed_in_order_and_may_be_gone() {
+async fn members_are_removed_in_order_and_if_exists_skips_missing_ones() {
     let server = Server::start(|_, request| match request.line.as_str() {
         "POST /v1/cluster/remove/n4" => json(404, "{\"message\":\"member 'n4' not found\"}"),
         "GET /v1/cluster/status" => json(200, STATUS),
-        _ => answer(200, "text/plain", ""),
+        _ => http_response(200, "text/plain", ""),
     })
     .await;
     let lines = |names: &[&str]| -> Vec<String> {
@@ -439,16 +457,20 @@ async fn members_are_removed_in_order_and_may_be_gone() {
             .map(|name| format!("POST /v1/cluster/remove/{name}"))
             .collect()
     };
-    let failure = printed("kes cluster remove n5 n4 n3", &server, &PIPE).await;
+    let failure = run_and_capture("kes cluster remove n5 n4 n3", &server, &PIPE).await;
     let expected = "failed to remove member \"n4\": member 'n4' not found";
     assert_eq!(failure, Err(expected.to_owned()));
-    assert_eq!(server.lines(), lines(&["n5", "n4"]));
+    assert_eq!(server.request_lines(), lines(&["n5", "n4"]));
     let line = "kes cluster remove --if-exists n5 n4 n3";
-    assert_eq!(printed(line, &server, &PIPE).await.as_deref(), Ok(""));
-    assert_eq!(server.lines()[2..5], lines(&["n5", "n4", "n3"]));
+    assert_eq!(
+        run_and_capture(line, &server, &PIPE).await.as_deref(),
+        Ok("")
+    );
+    assert_eq!(server.request_lines()[2..5], lines(&["n5", "n4", "n3"]));
 }
 
-/// The answer of a cluster that has the node of `directory` as a member, or does not, in this health.
+/// Returns a status response with the given `health`. It lists the node of `directory` as a member if `is_member` is
+/// set.
 fn status_for(directory: &Path, is_member: bool, health: &str) -> String {
     let id = DataDir::open(directory)
         .expect("a data directory")
@@ -470,10 +492,13 @@ async fn only_the_data_of_a_removed_member_is_moved_aside() {
     );
     let kept = |name: &str| folder.path().join(name).join("node.json").exists();
 
-    // Nothing is there yet, and nobody is asked.
+    // Without a data directory, the command contacts no server.
     let server = Server::start(|_, _| json(200, STATUS)).await;
-    assert_eq!(printed(&line, &server, &PIPE).await.as_deref(), Ok(""));
-    assert!(!directory.exists() && server.lines().is_empty());
+    assert_eq!(
+        run_and_capture(&line, &server, &PIPE).await.as_deref(),
+        Ok("")
+    );
+    assert!(!directory.exists() && server.request_lines().is_empty());
 
     for (is_member, health, reason) in [
         (true, "healthy", "'n1' is still a member of the cluster"),
@@ -483,31 +508,43 @@ async fn only_the_data_of_a_removed_member_is_moved_aside() {
     ] {
         let status = status_for(&directory, is_member, health);
         let server = Server::start(move |_, _| json(200, &status)).await;
-        let failure = printed(&line, &server, &PIPE).await.expect_err(health);
+        let failure = run_and_capture(&line, &server, &PIPE)
+            .await
+            .expect_err(health);
         assert!(failure.contains(reason), "{failure}");
-        assert_eq!(printed(&tolerant, &server, &PIPE).await.as_deref(), Ok(""));
+        assert_eq!(
+            run_and_capture(&tolerant, &server, &PIPE).await.as_deref(),
+            Ok("")
+        );
         assert!(kept("data"), "{health}");
     }
     let refusing = Server::start(|_, _| json(403, "{\"message\":\"not allowed\"}")).await;
-    let failure = printed(&line, &refusing, &PIPE).await.expect_err("refused");
+    let failure = run_and_capture(&line, &refusing, &PIPE)
+        .await
+        .expect_err("refused");
     assert!(failure.ends_with("not allowed"), "{failure}");
     assert_eq!(
-        printed(&tolerant, &refusing, &PIPE).await.as_deref(),
+        run_and_capture(&tolerant, &refusing, &PIPE)
+            .await
+            .as_deref(),
         Ok("")
     );
 
     for (line, name) in [(&line, "data.removed"), (&tolerant, "data.removed-2")] {
         let status = status_for(&directory, false, "healthy");
         let server = Server::start(move |_, _| json(200, &status)).await;
-        assert_eq!(printed(line, &server, &PIPE).await.as_deref(), Ok(""));
+        assert_eq!(
+            run_and_capture(line, &server, &PIPE).await.as_deref(),
+            Ok("")
+        );
         assert!(!directory.exists() && kept(name), "{name}");
     }
 
-    // A server that runs still needs its data.
+    // The data directory of a running server must not be moved.
     let status = status_for(&directory, false, "healthy");
     let server = Server::start(move |_, _| json(200, &status)).await;
     let running = DataDir::open(&directory).expect("a data directory");
-    let failure = printed(&tolerant, &server, &PIPE)
+    let failure = run_and_capture(&tolerant, &server, &PIPE)
         .await
         .expect_err("it is in use");
     assert!(failure.contains("in use by another process"), "{failure}");

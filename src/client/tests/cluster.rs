@@ -1,35 +1,35 @@
-//! Calls about the cluster: what is sent, how often, to whom, and what becomes of files.
+//! Tests of the cluster calls: their requests, retries, choice of server and file handling.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use super::server::{Request, Server, answer, json};
+use super::server::{Request, Server, http_response, json};
 use super::*;
 use crate::wire::cluster::{ClusterHealth, JoinRequest, RESTORE_CHUNK_BYTES_MAX};
 
 const SNAPSHOT: &str = "application/octet-stream";
 
-/// What a server says that takes everything.
-fn obliging(_: usize, request: &Request) -> Vec<u8> {
+/// Responds to every request with success.
+fn respond_with_success(_: usize, request: &Request) -> Vec<u8> {
     match request.line.as_str() {
         "GET /v1/cluster/status" => json(200, "{\"node\":\"n1\",\"health\":\"degraded\"}\n"),
         "POST /v1/cluster/root-key/rotate"
         | "POST /v1/cluster/root-key/rotate?allow_former_key" => {
             json(200, "{\"epoch\":2,\"key_id\":\"ab\",\"resealed\":9}\n")
         }
-        "GET /v1/cluster/snapshot" => answer(200, SNAPSHOT, "sealed"),
+        "GET /v1/cluster/snapshot" => http_response(200, SNAPSHOT, "sealed"),
         "POST /v1/cluster/restore/begin" => json(200, "{\"id\":\"a/7\"}\n"),
         "POST /v1/cluster/restore/commit/a%2F7" => {
             json(200, "{\"keys\":3,\"policies\":2,\"identities\":1}\n")
         }
-        _ => answer(200, "text/plain", ""),
+        _ => http_response(200, "text/plain", ""),
     }
 }
 
-/// An empty directory, and the names in it.
-struct Place(tempfile::TempDir);
+/// A temporary directory for a test's files.
+struct TestDir(tempfile::TempDir);
 
-impl Place {
+impl TestDir {
     fn new() -> Self {
         Self(tempfile::tempdir().expect("a directory"))
     }
@@ -53,7 +53,7 @@ fn content(path: &Path) -> String {
 
 #[tokio::test]
 async fn calls_are_sent_as_documented() {
-    let server = Server::start(obliging).await;
+    let server = Server::start(respond_with_success).await;
     let (client, _) = client(&[&server]);
     let status = client.cluster_status().await.expect("status");
     assert_eq!(
@@ -72,7 +72,7 @@ async fn calls_are_sent_as_documented() {
     let rotation = client.rotate_root_key(false).await.expect("rotate");
     assert_eq!((rotation.epoch, rotation.resealed), (2, 9));
     assert_eq!(
-        server.lines(),
+        server.request_lines(),
         [
             "GET /v1/cluster/status",
             "POST /v1/cluster/join",
@@ -98,10 +98,10 @@ async fn calls_are_sent_as_documented() {
 }
 
 #[tokio::test]
-async fn what_must_not_be_done_twice_is_asked_for_once() {
+async fn non_idempotent_requests_are_not_retried() {
     let server = Server::start(|_, request| match request.line.as_str() {
         "POST /v1/cluster/leave" => refusal(503, "no leader"),
-        _ => Vec::new(), // The connection breaks before there is an answer.
+        _ => Vec::new(), // Close the connection without a response.
     })
     .await;
     let (client, pauses) = client(&[&server]);
@@ -109,47 +109,50 @@ async fn what_must_not_be_done_twice_is_asked_for_once() {
     assert!(refused.is_api(503, "no leader"));
     let broken = client.rotate_root_key(false).await.expect_err("broken");
     assert!(broken.is_connection());
-    assert_eq!(server.lines().len(), 2);
+    assert_eq!(server.request_lines().len(), 2);
     assert_eq!(pauses.load(Ordering::Relaxed), 0);
     client
         .promote_member("n4", false)
         .await
         .expect_err("broken");
-    assert_eq!(server.lines().len(), 2 + 3, "this can be repeated");
+    assert_eq!(server.request_lines().len(), 2 + 3, "this can be repeated");
 }
 
 #[tokio::test]
-async fn of_several_servers_none_leaves_by_chance() {
-    let first = Server::start(obliging).await;
-    let second = Server::start(obliging).await;
+async fn leave_is_rejected_if_several_servers_are_configured() {
+    let first = Server::start(respond_with_success).await;
+    let second = Server::start(respond_with_success).await;
     let (client, _) = client(&[&first, &second]);
     let refused = client.leave_cluster(false).await.expect_err("which one?");
     assert_eq!(
         refused.to_string(),
         "kes: the operation requires a single server, but 2 are configured"
     );
-    assert_eq!(first.lines().len() + second.lines().len(), 0);
+    assert_eq!(
+        first.request_lines().len() + second.request_lines().len(),
+        0
+    );
 }
 
 #[tokio::test]
-async fn of_several_servers_one_that_answers_rotates() {
+async fn a_root_key_rotation_is_sent_to_a_responsive_server() {
     let down = Server::start(|_, _| refusal(500, "broken")).await;
-    let up = Server::start(obliging).await;
+    let up = Server::start(respond_with_success).await;
     let (client, _) = client(&[&down, &up]);
     client.rotate_root_key(true).await.expect("rotate");
     let is_rotation = |line: &String| line.contains("root-key/rotate");
-    assert!(!down.lines().iter().any(is_rotation));
+    assert!(!down.request_lines().iter().any(is_rotation));
     assert_eq!(
-        up.lines().last().map(String::as_str),
+        up.request_lines().last().map(String::as_str),
         Some("POST /v1/cluster/root-key/rotate?allow_former_key")
     );
 }
 
 #[tokio::test]
-async fn a_snapshot_becomes_a_file_of_its_owner() {
-    let server = Server::start(obliging).await;
+async fn a_snapshot_file_is_readable_only_by_its_owner() {
+    let server = Server::start(respond_with_success).await;
     let (client, _) = client(&[&server]);
-    let place = Place::new();
+    let place = TestDir::new();
     let path = place.file("backup");
     std::fs::write(&path, "older").expect("written");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("changed");
@@ -171,18 +174,18 @@ async fn a_snapshot_becomes_a_file_of_its_owner() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_is_none_leaves_the_older_file() {
+async fn a_failed_snapshot_download_keeps_the_existing_file() {
     let server = Server::start(|count, _| match count {
         0 => b"HTTP/1.1 200 X\r\nContent-Type: application/octet-stream\r\n\
                Content-Length: 99\r\nConnection: close\r\n\r\nsea"
             .to_vec(),
-        1 => answer(200, "text/html", "<html>"),
-        2 => answer(200, SNAPSHOT, ""),
+        1 => http_response(200, "text/html", "<html>"),
+        2 => http_response(200, SNAPSHOT, ""),
         _ => refusal(403, error::NOT_ALLOWED),
     })
     .await;
     let (client, _) = client(&[&server]);
-    let place = Place::new();
+    let place = TestDir::new();
     let path = place.file("backup");
     std::fs::write(&path, "older").expect("written");
     let mut problems = Vec::new();
@@ -210,10 +213,10 @@ async fn a_snapshot_that_is_none_leaves_the_older_file() {
 }
 
 #[tokio::test]
-async fn a_snapshot_replaces_nothing_but_files() {
-    let server = Server::start(obliging).await;
+async fn a_snapshot_replaces_only_regular_files() {
+    let server = Server::start(respond_with_success).await;
     let (client, _) = client(&[&server]);
-    let place = Place::new();
+    let place = TestDir::new();
     for (path, problem) in [
         (place.0.path().to_owned(), "not a regular file"),
         (PathBuf::from("/dev/null"), "not a regular file"),
@@ -227,10 +230,10 @@ async fn a_snapshot_replaces_nothing_but_files() {
 }
 
 #[tokio::test]
-async fn a_restore_sends_the_pieces_in_order() {
-    let server = Server::start(obliging).await;
+async fn a_restore_sends_the_chunks_in_order() {
+    let server = Server::start(respond_with_success).await;
     let (client, _) = client(&[&server]);
-    let place = Place::new();
+    let place = TestDir::new();
     let path = place.file("backup");
     let text = "s".repeat(RESTORE_CHUNK_BYTES_MAX) + "rest";
     std::fs::write(&path, &text).expect("written");
@@ -240,7 +243,7 @@ async fn a_restore_sends_the_pieces_in_order() {
         (3, 2, 1)
     );
     assert_eq!(
-        server.lines(),
+        server.request_lines(),
         [
             "POST /v1/cluster/restore/begin",
             "PUT /v1/cluster/restore/data/a%2F7/0",
@@ -257,31 +260,31 @@ async fn a_restore_sends_the_pieces_in_order() {
 }
 
 #[tokio::test]
-async fn a_restore_stays_with_the_server_that_began() {
+async fn a_restore_sends_all_requests_to_the_same_server() {
     let down = Server::start(|_, _| refusal(500, "broken")).await;
     let up = Server::start(|count, request| match request.line.as_str() {
-        // The first try of a piece fails; so does the commit, which is not tried again.
+        // The first attempt to send a chunk fails. The commit fails too, and is not retried.
         "PUT /v1/cluster/restore/data/a%2F7/0" if count == 1 => Vec::new(),
         "POST /v1/cluster/restore/commit/a%2F7" => refusal(503, "no quorum"),
-        _ => obliging(count, request),
+        _ => respond_with_success(count, request),
     })
     .await;
     let (client, pauses) = client(&[&down, &up]);
-    let place = Place::new();
+    let place = TestDir::new();
     let path = place.file("backup");
     std::fs::write(&path, "sealed").expect("written");
     let failed = client.restore_snapshot(&path).await.expect_err("503");
     assert!(failed.is_api(503, "no quorum"));
-    assert!(down.lines().len() <= 1);
-    assert_eq!(up.lines().len(), 4);
+    assert!(down.request_lines().len() <= 1);
+    assert_eq!(up.request_lines().len(), 4);
     assert_eq!(pauses.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]
-async fn what_cannot_be_a_backup_is_not_sent() {
-    let server = Server::start(obliging).await;
+async fn an_invalid_backup_file_is_not_uploaded() {
+    let server = Server::start(respond_with_success).await;
     let (client, _) = client(&[&server]);
-    let place = Place::new();
+    let place = TestDir::new();
     std::fs::write(place.file("empty"), "").expect("written");
     for (path, expected) in [
         (place.file("none"), "open {}: no such file or directory"),
@@ -292,5 +295,5 @@ async fn what_cannot_be_a_backup_is_not_sent() {
         let expected = expected.replace("{}", &path.display().to_string());
         assert_eq!(refused.to_string(), expected);
     }
-    assert!(server.lines().is_empty());
+    assert!(server.request_lines().is_empty());
 }

@@ -1,16 +1,16 @@
-//! Calls that change policies: what is sent.
+//! Tests of the requests that the client sends to change policies.
 
-use super::server::{Server, answer};
+use super::server::{Server, http_response};
 use super::*;
-use crate::wire::policy_request::PolicyRequest;
+use crate::wire::policy_request::WritePolicyRequest;
 
 #[tokio::test]
 async fn changes_are_sent_as_documented() {
-    let server = Server::start(|_, _| answer(200, "text/plain", "")).await;
+    let server = Server::start(|_, _| http_response(200, "text/plain", "")).await;
     let (client, _) = client(&[&server]);
-    let policy = PolicyRequest {
+    let policy = WritePolicyRequest {
         allow: ["/v1/key/*"].into_iter().collect(),
-        ..PolicyRequest::default()
+        ..WritePolicyRequest::default()
     };
     client.write_policy("app", &policy).await.expect("write");
     client.assign_policy("a/b", "amy").await.expect("assign");
@@ -19,7 +19,7 @@ async fn changes_are_sent_as_documented() {
     unused.expect("delete");
     client.delete_identity("amy").await.expect("delete");
     assert_eq!(
-        server.lines(),
+        server.request_lines(),
         [
             "POST /v1/policy/write/app",
             "POST /v1/policy/assign/a%2Fb",
@@ -45,9 +45,9 @@ async fn changes_are_sent_as_documented() {
 }
 
 #[tokio::test]
-async fn a_server_without_the_routes_of_a_cluster_is_told_from_one_without_the_policy() {
+async fn a_missing_cluster_route_is_distinguished_from_a_missing_policy() {
     let server = Server::start(|count, _| match count {
-        0..=2 => answer(404, "text/plain; charset=utf-8", error::ROUTE_NOT_FOUND),
+        0..=2 => http_response(404, "text/plain; charset=utf-8", error::ROUTE_NOT_FOUND),
         _ => refusal(404, error::POLICY_NOT_FOUND),
     })
     .await;
@@ -66,9 +66,9 @@ async fn a_server_without_the_routes_of_a_cluster_is_told_from_one_without_the_p
 }
 
 #[tokio::test]
-async fn a_secret_in_the_place_of_a_name_is_not_sent() {
+async fn a_secret_passed_as_a_name_is_not_sent() {
     const KEY: &str = "kes:v1:AD9E7FSYWrMD+VjhI6q545cYT9YOyFxZb7UnjEepYDRc";
-    let server = Server::start(|_, _| answer(200, "text/plain", "")).await;
+    let server = Server::start(|_, _| http_response(200, "text/plain", "")).await;
     let (client, _) = client(&[&server]);
     for refused in [
         client.assign_policy("app", KEY).await,

@@ -1,4 +1,4 @@
-//! A server of canned answers over real TLS, and what it was asked.
+//! A TLS test server that sends canned responses and records the requests.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -14,6 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::base::identity::Identity;
+use crate::base::task;
 use crate::crypto::api_key::ApiKey;
 use crate::crypto::certificate::{self, CertificateRequest};
 
@@ -24,12 +25,12 @@ pub(crate) struct Request {
     pub(crate) line: String,
     pub(crate) head: String,
     pub(crate) body: String,
-    /// Of the certificate that the client presented.
+    /// Identity of the certificate that the client presented.
     pub(crate) identity: Identity,
 }
 
-/// Answers a request, of which it is told how many came before.
-type Answers = dyn Fn(usize, &Request) -> Vec<u8> + Send + Sync;
+/// Produces the response to a request. The first argument is the number of earlier requests.
+type Responder = dyn Fn(usize, &Request) -> Vec<u8> + Send + Sync;
 
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
@@ -38,7 +39,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Answers every request with what `answers` returns, and then closes the connection.
+    /// Starts a server that responds to each request with the result of `answers` and then closes the connection.
     pub(crate) async fn start(
         answers: impl Fn(usize, &Request) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
@@ -51,12 +52,12 @@ impl Server {
         };
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let requests = Arc::clone(&server.requests);
-        let answers: Arc<Answers> = Arc::new(answers);
-        tokio::spawn(async move {
+        let answers: Arc<Responder> = Arc::new(answers);
+        task::spawn(async move {
             while let Ok((tcp, _)) = listener.accept().await {
                 let (acceptor, requests) = (acceptor.clone(), Arc::clone(&requests));
                 let answers = Arc::clone(&answers);
-                tokio::spawn(async move { serve(tcp, &acceptor, &requests, &*answers).await });
+                task::spawn(async move { serve(tcp, &acceptor, &requests, &*answers).await });
             }
         });
         server
@@ -70,8 +71,8 @@ impl Server {
         self.requests.lock().expect("no panic").clone()
     }
 
-    /// Method and target of every request so far.
-    pub(crate) fn lines(&self) -> Vec<String> {
+    /// Returns the method and target of every request so far.
+    pub(crate) fn request_lines(&self) -> Vec<String> {
         self.requests()
             .into_iter()
             .map(|request| request.line)
@@ -79,8 +80,8 @@ impl Server {
     }
 }
 
-/// An answer of HTTP/1.1.
-pub(crate) fn answer(status: u16, content_type: &str, body: &str) -> Vec<u8> {
+/// Builds an HTTP/1.1 response.
+pub(crate) fn http_response(status: u16, content_type: &str, body: &str) -> Vec<u8> {
     let length = body.len();
     format!(
         "HTTP/1.1 {status} X\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\n\
@@ -90,7 +91,7 @@ pub(crate) fn answer(status: u16, content_type: &str, body: &str) -> Vec<u8> {
 }
 
 pub(crate) fn json(status: u16, body: &str) -> Vec<u8> {
-    answer(status, "application/json", body)
+    http_response(status, "application/json", body)
 }
 
 pub(crate) fn redirect(status: u16, location: &str) -> Vec<u8> {
@@ -104,10 +105,10 @@ async fn serve(
     tcp: TcpStream,
     acceptor: &TlsAcceptor,
     requests: &Mutex<Vec<Request>>,
-    answers: &Answers,
+    answers: &Responder,
 ) {
     let Ok(mut stream) = acceptor.accept(tcp).await else {
-        return; // The client does not trust us.
+        return; // The client rejected the server's certificate.
     };
     let Some(request) = read_request(&mut stream).await else {
         return;
@@ -118,7 +119,7 @@ async fn serve(
         requests.len() - 1
     };
     let answer = answers(count, &request);
-    // The client may have left; then there is nobody to tell.
+    // Ignore errors: the client may have disconnected.
     let _ = stream.write_all(&answer).await;
     let _ = stream.shutdown().await;
 }
@@ -179,21 +180,21 @@ fn tls_config() -> (CertificateDer<'static>, rustls::ServerConfig) {
         rustls::ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("versions")
-            .with_client_cert_verifier(Arc::new(AnyClient::new()))
+            .with_client_cert_verifier(Arc::new(AcceptAnyClient::new()))
             .with_single_cert(vec![certificate.clone()], PrivateKeyDer::Pkcs8(pkcs8))
             .expect("a configuration");
     (certificate, config)
 }
 
-/// Asks for a certificate of a CA that no client has, and takes any.
+/// Client verifier that requests a certificate from a CA that no client uses, but accepts any certificate.
 #[derive(Debug)]
-struct AnyClient {
+struct AcceptAnyClient {
     hints: Vec<DistinguishedName>,
 }
 
-impl AnyClient {
+impl AcceptAnyClient {
     fn new() -> Self {
-        // The name "CN=x".
+        // DER encoding of the name "CN=x".
         let name = [
             0x30, 0x0c, 0x31, 0x0a, 0x30, 0x08, 6, 3, 0x55, 4, 3, 0x0c, 1, b'x',
         ];
@@ -202,7 +203,7 @@ impl AnyClient {
     }
 }
 
-impl ClientCertVerifier for AnyClient {
+impl ClientCertVerifier for AcceptAnyClient {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.hints
     }

@@ -1,4 +1,4 @@
-//! Tests of how the client presents itself.
+//! Tests of the client certificate.
 
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519};
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::crypto::pem;
 
 #[test]
-fn a_certificate_needs_its_own_key() {
+fn the_private_key_must_match_the_certificate() {
     let (key, other) = (
         KeyPair::generate_for(&PKCS_ED25519).expect("a key"),
         KeyPair::generate_for(&PKCS_ED25519).expect("a key"),
@@ -30,9 +30,9 @@ fn a_certificate_needs_its_own_key() {
     );
 }
 
-/// The original takes them, so that clients have them.
+/// MinIO KES accepts X.509 version 1 certificates, so existing clients use them.
 #[test]
-fn a_certificate_of_version_1_will_do() {
+fn a_version_1_certificate_is_accepted() {
     let file = include_bytes!("../../crypto/testdata/pem/v1-issued.pem");
     let credentials = |key: &[u8]| Credentials::Certificate {
         chain: pem::certificates(file).expect("a certificate"),

@@ -1,11 +1,11 @@
-//! Tests of the stream: whole or noticed, and no faster than it is taken.
+//! Tests of the snapshot stream: truncation is detected, and the writer doesn't run ahead of the reader.
 
 use super::*;
 use crate::cluster::opened_backup::OpenedBackup;
 use crate::cluster::samples::{cluster, seals};
 
-fn begin(state: State, seals: &Seals, permits: &Arc<Semaphore>) -> BackupStream {
-    let sealer = seals.current(&state).expect("a sealer");
+fn begin(state: State, seals: &RecordSealer, permits: &Arc<Semaphore>) -> BackupStream {
+    let sealer = seals.current_sealer(&state).expect("a sealer");
     let permit = Arc::clone(permits).try_acquire_owned().expect("a permit");
     stream(
         &Handle::current(),
@@ -17,9 +17,9 @@ fn begin(state: State, seals: &Seals, permits: &Arc<Semaphore>) -> BackupStream 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_pieces_together_are_the_backup() {
+async fn the_concatenated_chunks_form_the_backup() {
     let seals = seals(&[1]);
-    // Several chunks.
+    // Large enough for several chunks.
     let state = cluster(&seals, 300, 10_000);
     let permits = Arc::new(Semaphore::new(1));
     let mut stream = begin(state.clone(), &seals, &permits);
@@ -33,12 +33,12 @@ async fn all_pieces_together_are_the_backup() {
     assert_eq!(stream.next().await, None);
     let opened = OpenedBackup::open(content.as_slice(), &seals).expect("a backup");
     assert_eq!(opened.counts(), state.counts());
-    // The work is over when the place is free again.
+    // The writer has finished once its permit is released.
     let _permit = permits.acquire().await.expect("a permit");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_goes_away_ends_the_work() {
+async fn dropping_the_stream_stops_the_writer() {
     let seals = seals(&[1]);
     let permits = Arc::new(Semaphore::new(1));
     let mut stream = begin(cluster(&seals, 1000, 10_000), &seals, &permits);
@@ -53,16 +53,16 @@ async fn who_goes_away_ends_the_work() {
 }
 
 #[tokio::test]
-async fn silence_is_not_the_end() {
+async fn a_closed_channel_is_reported_as_truncation() {
     let (sender, pieces) = mpsc::channel(2);
     let mut stream = BackupStream {
         pieces,
         has_ended: false,
     };
-    let piece = Piece::Bytes(Bytes::from_static(b"part"));
+    let piece = BackupMessage::Bytes(Bytes::from_static(b"part"));
     assert!(sender.try_send(piece).is_ok());
     drop(sender);
     assert!(stream.next().await.is_some_and(|piece| piece.is_ok()));
-    assert_eq!(stream.next().await, Some(Err(BrokenOff)));
+    assert_eq!(stream.next().await, Some(Err(BackupTruncated)));
     assert_eq!(stream.next().await, None);
 }

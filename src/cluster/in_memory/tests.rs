@@ -1,4 +1,4 @@
-//! Tests of keys in memory, and with them of everything that a cluster does with keys: there is no network and no disk.
+//! Tests of the in-memory keystore. They also cover all key operations of a cluster, without network or disk.
 
 mod members;
 mod model;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use futures_util::FutureExt as _;
 use proptest::prelude::*;
 
-use self::model::{Answer, Model, Step};
+use self::model::{Model, Step, StepResult};
 use super::*;
 use crate::base::clock::Timestamp;
 use crate::cluster::opened_backup::OpenedBackup;
@@ -18,15 +18,17 @@ use crate::crypto::cipher::Cipher;
 use crate::crypto::key_version::KeyVersion;
 use crate::crypto::random;
 use crate::crypto::versioned_key::VersionedKey;
-use crate::keystore::versions::{KeyChange, MemberCheck, Restore, VersionState};
+use crate::keystore::command::{Change, Deleted, PurgePrecondition, RestoreMode};
+use crate::keystore::memory::Rotate as _;
+use crate::keystore::versions::VersionState;
 use crate::keystore::{StoreError, contract};
 use crate::machine::{SettingChange, VersionChange, image};
 
-/// For how many hours deleted keys are kept.
-const KEPT: u32 = 3;
+/// Number of hours for which removed keys are kept.
+const RETENTION_HOURS: u32 = 3;
 
-const RULES: KeyRules = KeyRules {
-    deleted_for: KEPT,
+const RULES: KeyLifecycleSettings = KeyLifecycleSettings {
+    deleted_for: RETENTION_HOURS,
     rotate_every: 0,
 };
 
@@ -39,14 +41,18 @@ fn value() -> SecretBytes {
     version.expect("random bytes").encode().expect("a value")
 }
 
-/// Nothing has to be waited for.
-fn now<T>(future: impl Future<Output = T>) -> T {
+/// Returns the output of a future that must be ready immediately.
+fn expect_ready<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("done at once")
+}
+
+fn change(store: &dyn KeyStore, of: &str, change: Change) -> Result<ChangeOutcome, StoreError> {
+    expect_ready(store.change(&KeyCommand::new(name(of), change)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn keeps_the_contract() {
-    let store = || InMemoryKeyStore::new(KeyRules::default()).expect("random bytes");
+    let store = || InMemoryKeyStore::new(KeyLifecycleSettings::default()).expect("random bytes");
     contract::check(8 << 10, || Arc::new(store())).await;
 }
 
@@ -54,13 +60,12 @@ async fn keeps_the_contract() {
 fn each_deleted_key_is_listed_once() {
     let store = InMemoryKeyStore::new(RULES).expect("random bytes");
     for of in ["a", "a-1", "a-2"] {
-        now(store.create(name(of), value())).expect("created");
-        now(store.delete(name(of))).expect("deleted");
+        expect_ready(store.create(name(of), value())).expect("created");
+        expect_ready(store.delete(name(of))).expect("deleted");
     }
-    let versions = store.versions().expect("versions");
     let (mut found, mut start) = (Vec::new(), None::<String>);
     for _ in 0..3 {
-        let page = now(versions.deleted("a", start.as_deref(), 1));
+        let page = expect_ready(store.list_deleted("a", start.as_deref(), 1));
         let (page, next) = page.expect("listed");
         found.extend(page.into_iter().map(|deleted| deleted.name));
         start = next;
@@ -72,7 +77,7 @@ fn each_deleted_key_is_listed_once() {
 #[test]
 fn an_absent_key_is_not_found() {
     let store = InMemoryKeyStore::new(RULES).expect("random bytes");
-    let deleted = now(store.delete(name("absent")));
+    let deleted = expect_ready(store.delete(name("absent")));
     assert!(matches!(deleted, Err(StoreError::NotFound)));
     assert_eq!(store.describe().to_string(), "In Memory");
 }
@@ -80,29 +85,31 @@ fn an_absent_key_is_not_found() {
 #[test]
 fn a_key_that_could_not_be_restored_is_not_deleted() {
     for (level, deleted_for, expected) in [
-        (0, KEPT, Err("feature level")),
+        (0, RETENTION_HOURS, Err("feature level")),
         (supported(), 0, Err("cluster.keep_deleted")),
-        (supported(), KEPT, Ok(KEPT)),
+        (supported(), RETENTION_HOURS, Ok(RETENTION_HOURS)),
     ] {
         let seals = samples::seals(&[1]);
-        let replica = OnlyReplica::default();
-        let found = seals.founding(false).expect("random bytes");
+        let replica = SingleReplica::default();
+        let found = seals.founding_op(false).expect("random bytes");
         replica.apply(1, found).expect("founded");
         if level > 0 {
             replica.apply(2, Op::RaiseLevel { level }).expect("raised");
         }
-        let rules = KeyRules {
+        let rules = KeyLifecycleSettings {
             deleted_for,
             ..RULES
         };
         let store = RaftKeyStore::new(replica, Arc::new(seals)).with_rules(rules);
-        let absent = now(store.delete_restorable(name("a")));
+        let absent = change(&store, "a", Change::DeleteRestorably);
         assert!(matches!(absent, Err(StoreError::NotFound)), "{absent:?}");
-        now(store.create(name("a"), value())).expect("created");
-        let deleted = now(store.delete_restorable(name("a")));
-        let is_left = now(store.get(name("a"))).is_ok();
+        expect_ready(store.create(name("a"), value())).expect("created");
+        let deleted = change(&store, "a", Change::DeleteRestorably);
+        let is_left = expect_ready(store.get(name("a"))).is_ok();
         match (deleted, expected) {
-            (Ok(hours), Ok(expected)) => assert_eq!((hours, is_left), (expected, false)),
+            (Ok(changed), Ok(expected)) => {
+                assert_eq!((changed.kept_hours, is_left), (expected, false));
+            }
             (Err(StoreError::Refused(reason)), Err(expected)) => {
                 assert!(is_left && reason.contains(expected), "{reason}");
             }
@@ -111,37 +118,42 @@ fn a_key_that_could_not_be_restored_is_not_deleted() {
     }
 }
 
-/// Else a node that lacks the new version would take the other one for it, and say that the ciphertext is not authentic.
+/// A new version must not reuse a version number of a removed key that was added to this key. A node that lacks the new
+/// version would use the added one, and reject the ciphertext as not authentic.
 #[test]
-fn a_new_version_has_no_number_of_an_added_key() {
+fn a_new_version_does_not_reuse_a_version_number_of_an_added_key() {
     let store = InMemoryKeyStore::new(RULES).expect("random bytes");
-    let versions = store.versions().expect("versions");
-    now(store.create(name("a"), value())).expect("created");
-    now(versions.rotate(name("a"), value())).expect("rotated");
-    now(store.delete(name("a"))).expect("deleted");
-    now(store.create(name("a"), value())).expect("created");
-    let (deleted, _) = now(versions.deleted("", None, 9)).expect("listed");
-    let add = Restore::AddToKey { gives_hmac: false };
-    now(versions.restore(name("a"), deleted[0].id, add)).expect("added");
-    let number = now(versions.rotate(name("a"), value()));
+    expect_ready(store.create(name("a"), value())).expect("created");
+    expect_ready(store.rotate(name("a"), value())).expect("rotated");
+    expect_ready(store.delete(name("a"))).expect("deleted");
+    expect_ready(store.create(name("a"), value())).expect("created");
+    let (deleted, _) = expect_ready(store.list_deleted("", None, 9)).expect("listed");
+    let add = RestoreMode::AddToKey { gives_hmac: false };
+    change(
+        &store,
+        "a",
+        Change::Restore(Deleted::Key(deleted[0].id), add),
+    )
+    .expect("added");
+    let number = expect_ready(store.rotate(name("a"), value()));
     assert_eq!(number.expect("rotated"), 3);
 }
 
-/// A store, and what it must do.
-struct Bench {
-    store: RaftKeyStore<OnlyReplica>,
+/// A keystore under test, and the model that predicts its behavior.
+struct ModelHarness {
+    store: RaftKeyStore<SingleReplica>,
     model: Model,
-    /// Of the last root key.
+    /// Seed of the latest root key.
     root: u8,
-    /// HMACs of a text by the key that made them.
+    /// HMAC of a fixed text, by the `uid` of the key that computed it.
     hmacs: BTreeMap<usize, [u8; 32]>,
 }
 
-impl Bench {
+impl ModelHarness {
     fn new() -> Self {
         let seals = samples::seals(&[1]);
-        let replica = OnlyReplica::default();
-        let found = seals.founding(false).expect("random bytes");
+        let replica = SingleReplica::default();
+        let found = seals.founding_op(false).expect("random bytes");
         replica.apply(1, found).expect("founded");
         Self {
             store: RaftKeyStore::new(replica, Arc::new(seals)).with_rules(RULES),
@@ -156,8 +168,7 @@ impl Bench {
     }
 
     fn key(&self, of: &str) -> Option<VersionedKey> {
-        let versions = self.store.versions().expect("versions");
-        match now(versions.get_all(name(of), 1)) {
+        match expect_ready(self.store.get_all(name(of), 1)) {
             Ok(stored) => Some(stored.decode().expect("a key")),
             Err(StoreError::NotFound) => None,
             Err(error) => panic!("{error}"),
@@ -165,61 +176,69 @@ impl Bench {
     }
 
     fn run(&mut self, step: &Step) {
-        // Before the model forgets it.
+        // Look up the ID before the model drops the removed key.
         let id = match step {
             Step::Restore(of, place, _) | Step::Purge(of, place) => self.id_of(of, *place),
             _ => None,
         };
-        let expected = self.model.expect(step, KEPT);
+        let expected = self.model.expect(step, RETENTION_HOURS);
         let found = self.perform(step, id);
         assert_eq!(found, expected, "{step:?}");
         self.check();
     }
 
-    fn perform(&mut self, step: &Step, id: Option<u128>) -> Answer {
+    fn perform(&mut self, step: &Step, id: Option<u128>) -> StepResult {
         let store = &self.store;
-        let versions = store.versions().expect("versions");
+        let run = |of: &str, step: Change| change(store, of, step).map(drop);
+        // No key has the ID 0.
+        let deleted = Deleted::Key(id.unwrap_or_default());
         let done = match step {
-            Step::Create(of) => now(store.create(name(of), value())),
-            Step::Delete(of) => now(store.delete(name(of))),
-            Step::Rotate(of) => now(versions.rotate(name(of), value())).map(drop),
+            Step::Create(of) => expect_ready(store.create(name(of), value())),
+            Step::Delete(of) => expect_ready(store.delete(name(of))),
+            Step::Rotate(of) => expect_ready(store.rotate(name(of), value())).map(drop),
             Step::Encrypt(of) => {
                 if let Some(key) = self.key(of) {
                     let random = random::array().expect("random bytes");
                     let ciphertext = key.seal(&random, b"text", b"").expect("sealed");
-                    self.model.encrypted(of, ciphertext, key.used_version());
+                    self.model
+                        .record_ciphertext(of, ciphertext, key.active_version());
                 }
-                return Answer::Done;
+                return StepResult::Done;
             }
-            Step::Version(of, number, change) => {
-                now(versions.change(name(of), KeyChange::Version(*number, *change)))
+            Step::Version(of, number, step) => run(
+                of,
+                match step {
+                    VersionChange::Disable => Change::Disable(Some(*number)),
+                    VersionChange::Enable => Change::Enable(Some(*number)),
+                    VersionChange::Remove(_) => Change::Remove(*number),
+                    VersionChange::Restore => {
+                        Change::Restore(Deleted::Version(*number), RestoreMode::OriginalName)
+                    }
+                },
+            ),
+            Step::Setting(of, SettingChange::Disable) => run(of, Change::Disable(None)),
+            Step::Setting(of, SettingChange::Enable) => run(of, Change::Enable(None)),
+            Step::Setting(of, SettingChange::RotateEvery(every)) => {
+                run(of, Change::Schedule(*every))
             }
-            Step::Setting(of, change) => {
-                now(versions.change(name(of), KeyChange::Setting(*change)))
-            }
-            Step::Erase(of, number) => {
-                now(versions.erase(name(of), *number, MemberCheck::Required)).map(drop)
-            }
-            // Nobody has this one.
-            Step::Restore(of, _, how) => {
-                now(versions.restore(name(of), id.unwrap_or_default(), how.clone()))
-            }
-            Step::Purge(of, _) => {
-                let id = id.unwrap_or_default();
-                now(versions.purge(name(of), id, MemberCheck::Required)).map(drop)
-            }
+            Step::Erase(of, number) => run(
+                of,
+                Change::Purge(Deleted::Version(*number), PurgePrecondition::Required),
+            ),
+            Step::Restore(of, _, how) => run(of, Change::Restore(deleted, how.clone())),
+            Step::Purge(of, _) => run(of, Change::Purge(deleted, PurgePrecondition::Required)),
             Step::Hour => {
                 let hour = store.raft.with_state(State::hours);
                 if store.raft.with_state(State::level) > 0 {
                     self.propose(Op::PassHour { hour }).expect("an hour");
-                    now(store.do_what_is_due(&|_: &str| {})).expect("upkeep");
+                    expect_ready(store.run_due_tasks(&|_: &str| {})).expect("upkeep");
                 }
-                return Answer::Done;
+                return StepResult::Done;
             }
             Step::Raise => {
                 let level = supported();
                 self.propose(Op::RaiseLevel { level }).expect("raised");
-                return Answer::Done;
+                return StepResult::Done;
             }
             Step::Snapshot => {
                 let mut bytes = Vec::new();
@@ -229,35 +248,35 @@ impl Bench {
                 let read = image::read(&mut bytes.as_slice()).expect("a state");
                 assert!(store.raft.with_state(|state| *state == read));
                 *store.raft.state() = read;
-                return Answer::Done;
+                return StepResult::Done;
             }
             Step::Backup => {
                 self.restore_backup();
-                return Answer::Done;
+                return StepResult::Done;
             }
             Step::RotateRoot => {
                 self.rotate_root();
-                return Answer::Done;
+                return StepResult::Done;
             }
         };
         match done {
-            Ok(()) => Answer::Done,
-            Err(StoreError::NotFound) => Answer::NotFound,
-            Err(StoreError::Exists) => Answer::Exists,
-            Err(StoreError::Refused(_)) => Answer::Refused,
-            Err(StoreError::Unsupported { .. }) => Answer::Unsupported,
+            Ok(()) => StepResult::Done,
+            Err(StoreError::NotFound) => StepResult::NotFound,
+            Err(StoreError::Exists) => StepResult::Exists,
+            Err(StoreError::Refused(_)) => StepResult::Refused,
+            Err(StoreError::Unsupported { .. }) => StepResult::Unsupported,
             Err(error) => panic!("{error}"),
         }
     }
 
-    /// The id of the deleted key that is in this place among those of its name, in the order of their deletion.
+    /// Returns the ID of the removed key at index `place` among the keys named `of`, in order of deletion.
     fn id_of(&self, of: &str, place: usize) -> Option<u128> {
         let uid = self.model.deleted_uid(of, place)?;
         let ids = self.store.raft.with_state(|state| {
             let deleted = state.deleted_keys_of(of);
             deleted.map(|(id, _)| id).collect::<Vec<_>>()
         });
-        // By what the key is: ids are random.
+        // IDs are random, so identify the key by its HMAC.
         ids.into_iter().find(|id| {
             self.store.raft.with_state(|state| {
                 let deleted = state.deleted_key(of, *id).expect("a deleted key");
@@ -276,8 +295,8 @@ impl Bench {
         let state = self.store.raft.with_state(State::for_backup);
         let content = backup(&seals, &state);
         let opened = OpenedBackup::open(content.as_slice(), &seals).expect("a backup");
-        let replica = OnlyReplica::default();
-        let found = seals.founding(false).expect("random bytes");
+        let replica = SingleReplica::default();
+        let found = seals.founding_op(false).expect("random bytes");
         replica.apply(1, found).expect("founded");
         if self.store.raft.with_state(State::level) > 0 {
             let level = supported();
@@ -295,9 +314,9 @@ impl Bench {
         self.root += 1;
         seals.replace(&samples::seals(&[self.root, self.root - 1]));
         let new = samples::root_key(self.root).id();
-        let begin = raft.with_state(|state| seals.next_root(state, new));
+        let begin = raft.with_state(|state| seals.next_root_key_op(state, new));
         self.propose(begin.expect("a root key")).expect("begun");
-        for batch in root_rotation::ALL {
+        for batch in root_rotation::RESEAL_BATCH_FNS {
             let mut start = String::new();
             loop {
                 let (ops, next) = raft
@@ -318,7 +337,7 @@ impl Bench {
         seals.replace(&samples::seals(&[self.root]));
     }
 
-    /// Whether each ciphertext can be decrypted exactly as it should, and HMACs stay.
+    /// Checks that exactly the expected ciphertexts can be decrypted, and that HMACs don't change.
     fn check(&mut self) {
         for of in model::NAMES {
             let key = self.key(of);
@@ -332,7 +351,7 @@ impl Bench {
                 let is_opened = key.open(&ciphertext.bytes, b"").is_ok();
                 assert_eq!(
                     is_opened,
-                    self.model.opens(of, number),
+                    self.model.can_decrypt(of, number),
                     "{of} {ciphertext:?}"
                 );
             }
@@ -343,11 +362,11 @@ impl Bench {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 2))]
 
-    /// Of all that can be done with keys, in any order, with snapshots, restores, rotations of the root key and a raised
-    /// level in between.
+    /// Runs random key operations, interleaved with Raft snapshots, restores, root key rotations and raising the
+    /// feature level.
     #[test]
-    fn whatever_is_done_with_keys_is_what_the_model_does(steps in prop::collection::vec(model::step(), 1..60)) {
-        let mut bench = Bench::new();
+    fn random_key_operations_match_the_model(steps in prop::collection::vec(model::step(), 1..60)) {
+        let mut bench = ModelHarness::new();
         for step in &steps {
             bench.run(step);
         }

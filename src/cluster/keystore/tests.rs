@@ -1,4 +1,4 @@
-//! Tests of the cluster's keystore, on a cluster of one node with a real disk.
+//! Tests of the cluster's keystore, on a single-node cluster with a real disk.
 
 mod versions;
 
@@ -11,16 +11,19 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::base::exit::DeathWatch;
+use crate::base::exit::ActorExitGuard;
+use crate::base::published::Published;
 use crate::base::secret::Key256;
-use crate::base::snapshot::Published;
+use crate::base::task;
 use crate::crypto::at_rest::{Keyring, RootKey};
+use crate::keystore::KeystoreGuarantees;
+use crate::keystore::command::{ChangeOutcome, KeyCommand};
 use crate::keystore::contract;
-use crate::raft::{ClusterNode, Parts, Settings};
-use crate::storage::{DiskFile, DiskHooks, RealDisk, Storage};
+use crate::raft::{ClusterNode, RaftNodeParts, Settings};
+use crate::storage::{DiskFile, DiskHooks, NoopDiskHooks, Storage};
 
-/// A cluster of one, on a thread of its own; dropping it stops it.
-struct Lone {
+/// A single-node cluster on its own thread. Dropping it stops the node.
+struct SingleNodeCluster {
     store: RaftKeyStore,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -45,9 +48,9 @@ fn root_key(byte: u8) -> RootKey {
     RootKey::from_bytes(Key256::new([byte; 32]))
 }
 
-impl Lone {
+impl SingleNodeCluster {
     fn open(path: &Path) -> Self {
-        Self::open_on(path, Arc::new(RealDisk))
+        Self::open_on(path, Arc::new(NoopDiskHooks))
     }
 
     fn open_on(path: &Path, hooks: Arc<dyn DiskHooks>) -> Self {
@@ -82,31 +85,31 @@ async fn run(
 ) {
     let storage = Storage::open(&path, hooks).expect("a data directory");
     let keyring = Keyring::new(vec![root_key(1)]).expect("a keyring");
-    let seals = Arc::new(Seals::new(keyring));
+    let seals = Arc::new(RecordSealer::new(keyring));
     let founder = Arc::clone(&seals);
     let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     listener.set_nonblocking(true).expect("a socket");
-    let parts = Parts {
+    let parts = RaftNodeParts {
         storage,
         settings: settings(),
         listener,
         authority_seeds: vec![Key256::new([2; 32])],
         root_keys: Published::new(Vec::new()),
         can_migrate: Published::new(false),
-        found: Arc::new(move || founder.founding(false)),
+        found: Arc::new(move || founder.founding_op(false)),
     };
-    let watch = |name| DeathWatch::new(name, |_| {});
+    let watch = |name| ActorExitGuard::new(name, |_| {});
     let node = ClusterNode::start(parts, &Handle::current(), watch).await;
     let node = node.expect("a node");
     node.until_founded().await;
     let store = RaftKeyStore::new(node.handle().clone(), seals);
     tell.send(store).expect("a test");
-    // The test may panic instead of telling.
+    // Ignore the error: dropping the sender, as in a panic, also stops the node.
     let _ = stopped.await;
     node.stop().await;
 }
 
-impl Drop for Lone {
+impl Drop for SingleNodeCluster {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
@@ -115,33 +118,25 @@ impl Drop for Lone {
     }
 }
 
-impl KeyStore for Lone {
+impl KeyStore for SingleNodeCluster {
     fn describe(&self) -> StoreDescription {
         self.store.describe()
     }
 
-    fn has_atomic_create(&self) -> bool {
-        self.store.has_atomic_create()
-    }
-
-    fn ignores_case(&self) -> bool {
-        self.store.ignores_case()
+    fn properties(&self) -> KeystoreGuarantees {
+        self.store.properties()
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {
         self.store.status()
     }
 
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        self.store.create(name, value)
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        self.store.change(command)
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         self.store.get(name)
-    }
-
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        self.store.delete(name)
     }
 
     fn list<'a>(
@@ -164,20 +159,22 @@ async fn keeps_the_contract() {
     let count = AtomicUsize::new(0);
     contract::check(8 << 10, || {
         let number = count.fetch_add(1, Ordering::Relaxed);
-        Arc::new(Lone::open(&root.path().join(number.to_string())))
+        Arc::new(SingleNodeCluster::open(
+            &root.path().join(number.to_string()),
+        ))
     })
     .await;
     let path = root.path().join("durable");
-    contract::check_durable(|| Arc::new(Lone::open(&path))).await;
+    contract::check_durable(|| Arc::new(SingleNodeCluster::open(&path))).await;
 }
 
-/// Nothing that opens a key is on the disk, in whatever form.
+/// Neither a key nor the root key appears in any file on disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_key_is_on_the_disk() {
+async fn no_plaintext_key_is_on_the_disk() {
     let root = tempfile::tempdir().expect("a directory");
     let secret = b"a secret that is easy to find again";
     {
-        let store = Lone::open(root.path());
+        let store = SingleNodeCluster::open(root.path());
         let name = KeyName::parse("my-key").expect("a name");
         store
             .create(name, SecretBytes::new(secret.to_vec()))
@@ -205,14 +202,14 @@ async fn no_key_is_on_the_disk() {
     assert!(bytes > 0 && has_name, "the search found nothing at all");
 }
 
-/// However many ask at the same time: one of them creates the key, and that is what all get.
+/// Of many concurrent creations of one name exactly one succeeds, and reads return its key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn one_name_has_one_key() {
+async fn exactly_one_concurrent_creation_of_a_name_succeeds() {
     let root = tempfile::tempdir().expect("a directory");
-    let store = Arc::new(Lone::open(root.path()));
+    let store = Arc::new(SingleNodeCluster::open(root.path()));
     let creates = (0..200_u8).map(|number| {
         let store = Arc::clone(&store);
-        tokio::spawn(async move {
+        task::spawn(async move {
             let name = KeyName::parse("contended").expect("a name");
             match store.create(name, SecretBytes::new(vec![number; 8])).await {
                 Ok(()) => Some(number),
@@ -234,7 +231,7 @@ async fn one_name_has_one_key() {
     );
 }
 
-/// A disk with a switch: full, or so slow that an fsync takes a second.
+/// A disk that can be made full, or so slow that an fsync takes a second.
 #[derive(Default)]
 struct BadDisk {
     is_full: AtomicBool,
@@ -257,8 +254,12 @@ impl DiskHooks for BadDisk {
     }
 }
 
-/// Creates keys until the answer is the one that is waited for; a new name each time.
-async fn create_until(store: &Lone, what: &str, is_it: impl Fn(&Result<(), StoreError>) -> bool) {
+/// Creates keys with new names until the result satisfies `is_it`.
+async fn create_until(
+    store: &SingleNodeCluster,
+    what: &str,
+    is_it: impl Fn(&Result<(), StoreError>) -> bool,
+) {
     let deadline = Instant::now() + Duration::from_secs(30);
     for number in 0.. {
         let name = format!("{what}-{number}");
@@ -272,10 +273,10 @@ async fn create_until(store: &Lone, what: &str, is_it: impl Fn(&Result<(), Store
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_changes_and_serves_reads_until_there_is_room() {
+async fn a_full_disk_rejects_changes_and_serves_reads_until_space_is_freed() {
     let root = tempfile::tempdir().expect("a directory");
     let disk = Arc::new(BadDisk::default());
-    let store = Lone::open_on(root.path(), Arc::<BadDisk>::clone(&disk));
+    let store = SingleNodeCluster::open_on(root.path(), Arc::<BadDisk>::clone(&disk));
     let name = KeyName::parse("before").expect("a name");
     let value = || SecretBytes::new(vec![7; 8]);
     store.create(name, value()).await.expect("created");
@@ -300,10 +301,13 @@ async fn a_full_disk_refuses_changes_and_serves_reads_until_there_is_room() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_slow_disk_answers_in_time_and_holds_up_no_reads() {
+async fn a_slow_disk_causes_no_timeouts_and_does_not_delay_reads() {
     let root = tempfile::tempdir().expect("a directory");
     let disk = Arc::new(BadDisk::default());
-    let store = Arc::new(Lone::open_on(root.path(), Arc::<BadDisk>::clone(&disk)));
+    let store = Arc::new(SingleNodeCluster::open_on(
+        root.path(),
+        Arc::<BadDisk>::clone(&disk),
+    ));
     let name = KeyName::parse("before").expect("a name");
     let value = || SecretBytes::new(vec![7; 8]);
     store.create(name, value()).await.expect("created");
@@ -311,7 +315,7 @@ async fn a_slow_disk_answers_in_time_and_holds_up_no_reads() {
     let creates: Vec<_> = (0..100)
         .map(|number| {
             let store = Arc::clone(&store);
-            tokio::spawn(async move {
+            task::spawn(async move {
                 let name = format!("slow-{number}");
                 let name = KeyName::parse(&name).expect("a name");
                 store.create(name, SecretBytes::new(vec![1; 8])).await
@@ -326,11 +330,11 @@ async fn a_slow_disk_answers_in_time_and_holds_up_no_reads() {
         slow_reads += usize::from(asked.elapsed() > Duration::from_millis(900));
         tokio::task::yield_now().await;
     }
-    // They share fsyncs: a hundred seconds would be too late.
+    // The creations share fsyncs. With one fsync each, they would take 100 seconds and time out.
     for created in creates {
         created.await.expect("a task").expect("created in time");
     }
     assert!(reads > 0);
-    // The machine may stand still once; if reads waited for the disk, one would for each fsync.
+    // Allow one slow read, because the machine may stall. If reads waited for the disk, each fsync would delay one.
     assert!(slow_reads < 2, "{slow_reads} of {reads} reads waited");
 }

@@ -1,22 +1,27 @@
-//! Migrations as operators begin and end them.
+//! Operator commands that start, cut over and roll back a key migration.
 
-use super::cut_over::{NotCutOver, shortened};
-use crate::base::limits::MIGRATION_STEP_TIMEOUT;
+use std::time::Duration;
+
+use super::cut_over::{CutOverError, join_truncated};
 use crate::cluster::admin::ClusterAdmin;
-use crate::machine::{Migration, MigrationStep, Op, Place, Rejection, State};
+use crate::machine::{KeyLocation, Migration, MigrationStep, Op, Rejection, State};
 use crate::raft::{ClusterError, ProposeError, RaftHandle};
 
-/// A migration did not begin, or did not end so.
+/// How long a request waits for a migration to end. A migration can't end until all key name locks are released.
+const MIGRATION_STEP_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// A migration could not be started, cut over or rolled back.
 #[derive(Debug, thiserror::Error)]
 pub enum MigrationError {
-    /// Some nodes could not take part.
+    /// These nodes are unreachable or not configured for a migration.
     #[error(
         "no response from, or key migration not configured on: {}; add the `keystore` there, set \
          `cluster.migrate: true`, reload them, and try again",
         .0.join(", ")
     )]
     NotEverywhere(Vec<String>),
-    /// The keys would be on one disk, and their replicated copies removed.
+    /// These nodes may be using different external keystores. Migrating could leave the only copy of the keys on a
+    /// single disk.
     #[error(
         "failed to verify that these nodes see the same keystore as the others: {}; mount its \
          volume there, configure the same `keystore`, install the same release of the program, and \
@@ -24,31 +29,31 @@ pub enum MigrationError {
         .0.join(", ")
     )]
     NotShared(Vec<String>),
-    /// An external store has one value for each key.
+    /// These keys have several versions, but an external keystore stores only one value per key.
     #[error(
         "{} keys have been rotated, and an external keystore can store only one version of each key: {}",
-        .0.len(), shortened(.0)
+        .0.len(), join_truncated(.0)
     )]
     Rotated(Vec<String>),
-    /// Keys are there.
+    /// The keys are already in the requested location.
     #[error("keys are already stored there; nothing to migrate")]
     There,
-    /// Keys are on their way.
+    /// A migration is already in progress.
     #[error("a key migration is already in progress; see 'kes cluster status'")]
-    UnderWay,
-    /// They are not.
+    InProgress,
+    /// No migration is in progress.
     #[error("no migration in progress")]
     None,
-    /// The new store has not everything.
+    /// The migration target doesn't have all keys yet.
     #[error("the migration is not complete yet; see 'kes cluster status'")]
     Incomplete,
-    /// Changes of keys do not end.
+    /// The migration can't end until this many pending key changes have completed.
     #[error(
         "{0} key changes are still pending; the migration finishes once they complete; see the \
          error log, or roll back"
     )]
     Waiting(usize),
-    /// All keys are being compared before the cut-over. The number of keys so far.
+    /// The comparison before the cut-over is still running. Holds the number of keys compared so far.
     #[error(
         "all keys are being compared before the cut-over, {0} so far; the cut-over follows if both \
          locations have the same keys; see 'kes cluster status' on this server, or roll back"
@@ -56,18 +61,19 @@ pub enum MigrationError {
     Comparing(u64),
     /// The comparison of all keys failed, or found differences.
     #[error(transparent)]
-    NotCutOver(NotCutOver),
-    /// The cluster did not take the change.
+    NotCutOver(CutOverError),
+    /// The cluster did not commit the change.
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
 
 impl ClusterAdmin {
-    /// Begins to move all keys: into the cluster, or to the external store.
+    /// Starts migrating all keys, either into the cluster or to the external keystore.
     ///
     /// # Errors
     ///
-    /// [`MigrationError`]; nothing was moved then, unless it is not known.
+    /// [`MigrationError`] if the migration cannot start. No keys are moved in that case, unless the outcome of the
+    /// proposal is unknown.
     pub async fn begin_migration(&self, into_cluster: bool) -> Result<(), MigrationError> {
         let raft = self.raft();
         let nodes = raft.members_that_cannot_migrate().await;
@@ -75,21 +81,21 @@ impl ClusterAdmin {
             return Err(MigrationError::NotEverywhere(nodes));
         }
         raft.read_barrier().await.map_err(ProposeError::from)?;
-        match raft.with_state(State::place) {
-            Place::Migrating(_) => return Err(MigrationError::UnderWay),
-            Place::InCluster if into_cluster => return Err(MigrationError::There),
-            Place::Elsewhere if !into_cluster => return Err(MigrationError::There),
-            Place::InCluster | Place::Elsewhere => {}
+        match raft.with_state(State::key_location) {
+            KeyLocation::Migrating(_) => return Err(MigrationError::InProgress),
+            KeyLocation::InCluster if into_cluster => return Err(MigrationError::There),
+            KeyLocation::Elsewhere if !into_cluster => return Err(MigrationError::There),
+            KeyLocation::InCluster | KeyLocation::Elsewhere => {}
         }
         let rotated = raft.with_state(|state| {
-            let names = state.keys_of_several_parts().into_iter();
+            let names = state.multi_value_key_names().into_iter();
             names.map(str::to_owned).collect::<Vec<_>>()
         });
         if !into_cluster && !rotated.is_empty() {
             return Err(MigrationError::Rotated(rotated));
         }
         if !into_cluster && let Some(external) = self.external() {
-            let nodes = external.members_without_proof().await;
+            let nodes = external.unconfirmed_members().await;
             let nodes = nodes.unwrap_or_else(|| vec![raft.settings().name.clone()]);
             if !nodes.is_empty() {
                 return Err(MigrationError::NotShared(nodes));
@@ -97,26 +103,27 @@ impl ClusterAdmin {
         }
         match raft.propose(Op::BeginMigration { into_cluster }).await {
             Ok(_) => Ok(()),
-            Err(ProposeError::Rejected(Rejection::OtherPlace)) => Err(MigrationError::UnderWay),
+            Err(ProposeError::Rejected(Rejection::OtherPlace)) => Err(MigrationError::InProgress),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Compares all keys, and uses the new location from then on. Waits until it is in use.
+    /// Compares all keys, then switches to the new keystore. Waits until the switch is complete.
     ///
-    /// With `force`, the cluster takes over without a comparison if the old keystore does not respond.
+    /// `force` applies only to a migration into the cluster. It skips the comparison if the old keystore is
+    /// unreachable.
     ///
     /// # Errors
     ///
-    /// [`MigrationError`]. The cut-over can still happen after [`MigrationError::Comparing`] and
-    /// [`MigrationError::Waiting`].
+    /// [`MigrationError`] if the cut-over is rejected or doesn't finish in time. After [`MigrationError::Comparing`] or
+    /// [`MigrationError::Waiting`], the cut-over may still complete in the background.
     pub async fn cut_over(&self, force: bool) -> Result<(), MigrationError> {
         let raft = self.raft();
         raft.read_barrier().await.map_err(ProposeError::from)?;
-        let migration = under_way(raft).ok_or(MigrationError::None)?;
+        let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
         match migration.step {
             MigrationStep::Complete => {}
-            MigrationStep::CuttingOver => return until_ended_in_time(raft, migration).await,
+            MigrationStep::CuttingOver => return until_ended_or_timeout(raft, migration).await,
             _ => return Err(MigrationError::Incomplete),
         }
         let own = &raft.settings().name;
@@ -126,12 +133,12 @@ impl ClusterAdmin {
         let progress = self.migration_progress();
         progress.request_cut_over(migration.id, force);
         tokio::select! {
-            reason = progress.rejected(migration.id) => Err(reason.into()),
-            ended = until_ended_in_time(raft, migration) => match ended {
-                Ok(()) if raft.with_state(State::place) == target(migration) => Ok(()),
-                // It was rolled back.
+            reason = progress.wait_for_rejection(migration.id) => Err(reason.into()),
+            ended = until_ended_or_timeout(raft, migration) => match ended {
+                Ok(()) if raft.with_state(State::key_location) == target(migration) => Ok(()),
+                // The migration was rolled back in the meantime.
                 Ok(()) => Err(MigrationError::None),
-                Err(MigrationError::Waiting(_)) if under_way(raft) == Some(migration) => {
+                Err(MigrationError::Waiting(_)) if migration_in_progress(raft) == Some(migration) => {
                     let copying = progress.copying.get().unwrap_or_default();
                     Err(MigrationError::Comparing(copying.seen))
                 }
@@ -140,43 +147,44 @@ impl ClusterAdmin {
         }
     }
 
-    /// Ends a migration, and keeps the old location. Waits until only that is in use.
+    /// Aborts a migration, and waits until only the old keystore is in use.
     ///
     /// # Errors
     ///
-    /// [`MigrationError`]. The migration still ends after [`MigrationError::Waiting`].
+    /// [`MigrationError`] if there is no migration, or it doesn't end in time. After [`MigrationError::Waiting`], the
+    /// rollback still completes in the background.
     pub async fn roll_back(&self) -> Result<(), MigrationError> {
         let raft = self.raft();
         raft.read_barrier().await.map_err(ProposeError::from)?;
-        let migration = under_way(raft).ok_or(MigrationError::None)?;
+        let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
         let (id, cut_over) = (migration.id, false);
         match raft.propose(Op::EndMigration { id, cut_over }).await {
-            Ok(_) => until_ended_in_time(raft, migration).await,
+            Ok(_) => until_ended_or_timeout(raft, migration).await,
             Err(ProposeError::Rejected(Rejection::Changed)) => Err(MigrationError::None),
             Err(error) => Err(error.into()),
         }
     }
 }
 
-impl From<NotCutOver> for MigrationError {
-    fn from(reason: NotCutOver) -> Self {
+impl From<CutOverError> for MigrationError {
+    fn from(reason: CutOverError) -> Self {
         match reason {
-            NotCutOver::NotShared(nodes) => Self::NotShared(nodes),
+            CutOverError::NotShared(nodes) => Self::NotShared(nodes),
             reason => Self::NotCutOver(reason),
         }
     }
 }
 
-/// Where keys are after `migration` was cut over.
-fn target(migration: Migration) -> Place {
+/// Returns where the keys will be stored once the migration has finished.
+fn target(migration: Migration) -> KeyLocation {
     match migration.into_cluster {
-        true => Place::InCluster,
-        false => Place::Elsewhere,
+        true => KeyLocation::InCluster,
+        false => KeyLocation::Elsewhere,
     }
 }
 
-/// Waits until `migration` has ended, but not longer than a request may.
-async fn until_ended_in_time(
+/// Waits at most `MIGRATION_STEP_TIMEOUT` for `migration` to end.
+async fn until_ended_or_timeout(
     raft: &RaftHandle,
     migration: Migration,
 ) -> Result<(), MigrationError> {
@@ -187,21 +195,21 @@ async fn until_ended_in_time(
     })
 }
 
-fn under_way(raft: &RaftHandle) -> Option<Migration> {
-    match raft.with_state(State::place) {
-        Place::Migrating(migration) => Some(migration),
-        Place::InCluster | Place::Elsewhere => None,
+fn migration_in_progress(raft: &RaftHandle) -> Option<Migration> {
+    match raft.with_state(State::key_location) {
+        KeyLocation::Migrating(migration) => Some(migration),
+        KeyLocation::InCluster | KeyLocation::Elsewhere => None,
     }
 }
 
 async fn until_ended(raft: &RaftHandle, migration: Migration) -> Result<(), MigrationError> {
     loop {
-        // Before the look: what comes after it wakes us.
+        // Read the applied index before the state, so that no wakeup is missed.
         let index = raft.applied_index();
-        if under_way(raft).is_none_or(|known| known.id != migration.id) {
+        if migration_in_progress(raft).is_none_or(|known| known.id != migration.id) {
             return Ok(());
         }
-        if !raft.applied(index.saturating_add(1)).await {
+        if !raft.wait_for_applied(index.saturating_add(1)).await {
             return Err(ProposeError::from(ClusterError::NotMember).into());
         }
     }

@@ -1,5 +1,6 @@
-//! Copies the keys of a migration in the background, on the node that leads. What is copied already is only
-//! compared, so whoever leads next goes on where this one ended.
+//! Background task on the leader that copies keys during a migration.
+//!
+//! Keys that were already copied are only compared, so a new leader continues where the previous one stopped.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -7,27 +8,27 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::cut_over::{MigrationProgress, cut_over_if_requested};
-use super::pair::Pair;
+use super::pair::MigrationPair;
 use crate::base::limits::{CLAIMS_INTERVAL, COPY_PAUSE_MAX};
 use crate::base::name::KeyName;
-use crate::cluster::claims::Replica;
-use crate::cluster::error::{not_now, propose_error};
-use crate::cluster::fronted_keystore::FrontedKeyStore;
-use crate::keystore::attempts::Attempts;
+use crate::cluster::coordinated_keystore::CoordinatedKeyStore;
+use crate::cluster::error::{cluster_unavailable, propose_error};
+use crate::cluster::replica::Replica;
+use crate::keystore::attempts::RetrySchedule;
 use crate::keystore::{KeyStore, StoreError};
-use crate::machine::{Migration, MigrationStep, Op, Place, RequestId, State};
-use crate::migration::conflict::Reconciled;
+use crate::machine::{KeyLocation, Migration, MigrationStep, Op, RequestId, State};
+use crate::migration::conflict::ReconcileOutcome;
 use crate::migration::progress::CopyProgress;
-use crate::migration::rounds::{Copying, compare_all, listed_late};
+use crate::migration::rounds::{KeyCopier, compare_all, report_listing_lag};
 use crate::raft::request_id;
 
-/// Runs until the store is closed or dropped.
+/// Copies keys and handles cut-over requests until `store` is closed or dropped.
 pub(in crate::cluster) async fn copy_keys<R: Replica>(
-    store: Weak<FrontedKeyStore<R>>,
+    store: Weak<CoordinatedKeyStore<R>>,
     progress: Arc<MigrationProgress>,
 ) {
-    let mut attempts = Attempts::new(Instant::now(), COPY_PAUSE_MAX);
-    // Which migration, and since when: whatever is created from then on is created in both stores.
+    let mut attempts = RetrySchedule::new(Instant::now(), COPY_PAUSE_MAX);
+    // The migration ID, and when this node started copying. Keys created since then are written to both keystores.
     let mut since: Option<(RequestId, Instant)> = None;
     loop {
         tokio::time::sleep(CLAIMS_INTERVAL).await;
@@ -37,9 +38,9 @@ pub(in crate::cluster) async fn copy_keys<R: Replica>(
         if Box::pin(cut_over_if_requested(&store, &progress)).await {
             continue;
         }
-        let Some(migration) = to_copy(&*store) else {
-            progress.end_copying(store.claims().replica().with_state(State::place));
-            attempts.done();
+        let Some(migration) = migration_to_copy(&*store) else {
+            progress.end_copying(store.claims().replica().with_state(State::key_location));
+            attempts.record_success();
             since = None;
             continue;
         };
@@ -53,21 +54,21 @@ pub(in crate::cluster) async fn copy_keys<R: Replica>(
             continue;
         }
         match copy_all(&store, &progress.copying, migration, began).await {
-            Ok(pause) => attempts.wait(pause),
+            Ok(pause) => attempts.postpone(pause),
             Err(error) => {
                 tracing::warn!(%error, "key migration failed; will retry");
-                progress.copying.problem(error.to_string());
-                attempts.failed();
+                progress.copying.record_problem(error.to_string());
+                attempts.record_failure();
             }
         }
     }
 }
 
-/// The migration that this node is to copy keys for.
-fn to_copy<R: Replica>(store: &FrontedKeyStore<R>) -> Option<Migration> {
+/// Returns the current migration if this node is the leader and should be copying its keys.
+fn migration_to_copy<R: Replica>(store: &CoordinatedKeyStore<R>) -> Option<Migration> {
     let replica = store.claims().replica();
-    match replica.with_state(State::place) {
-        Place::Migrating(migration)
+    match replica.with_state(State::key_location) {
+        KeyLocation::Migrating(migration)
             if migration.step == MigrationStep::Copying && replica.is_leader() =>
         {
             Some(migration)
@@ -76,14 +77,15 @@ fn to_copy<R: Replica>(store: &FrontedKeyStore<R>) -> Option<Migration> {
     }
 }
 
-/// Copying of keys between a cluster and the keystore behind it: by the leader, or by the node that cuts over.
-pub(super) struct ClusterCopy<'a, R: Replica> {
-    pub(super) store: &'a FrontedKeyStore<R>,
-    pub(super) pair: Pair<'a, R>,
+/// Copies keys between a cluster and its external keystore. Runs on the leader, or on the node that performs the
+/// cut-over.
+pub(super) struct ClusterKeyCopier<'a, R: Replica> {
+    pub(super) store: &'a CoordinatedKeyStore<R>,
+    pub(super) pair: MigrationPair<'a, R>,
     pub(super) migration: Migration,
 }
 
-impl<R: Replica> Copying for ClusterCopy<'_, R> {
+impl<R: Replica> KeyCopier for ClusterKeyCopier<'_, R> {
     fn source(&self) -> &dyn KeyStore {
         self.pair.from.store()
     }
@@ -92,53 +94,55 @@ impl<R: Replica> Copying for ClusterCopy<'_, R> {
         self.pair.to.store()
     }
 
-    async fn copy_one(&self, name: KeyName<'_>) -> Result<Reconciled, StoreError> {
-        match self.store.pair()? {
-            Some(pair) if pair.is_same(name).await? => Ok(Reconciled::Same),
+    async fn copy_one(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
+        match self.store.migration_pair()? {
+            Some(pair) if pair.has_same_key(name).await? => Ok(ReconcileOutcome::Same),
             _ => self.store.copy(name).await,
         }
     }
 
-    fn goes_on(&self) -> Result<(), StoreError> {
+    fn ensure_in_progress(&self) -> Result<(), StoreError> {
         let replica = self.store.claims().replica();
-        let is_current = replica.with_state(State::place) == Place::Migrating(self.migration);
+        let is_current =
+            replica.with_state(State::key_location) == KeyLocation::Migrating(self.migration);
         let copies = replica.is_leader() || self.migration.step == MigrationStep::Complete;
         match is_current && copies && !self.store.is_closed() {
             true => Ok(()),
-            false => Err(not_now(
+            false => Err(cluster_unavailable(
                 "migration finished, or this node is no longer the leader",
             )),
         }
     }
 }
 
-/// One round. If all are the same then, the migration is complete: whatever is changed meanwhile is changed
-/// in both stores, and has been since it `began`. If keys of before that may not be listed yet, it tells when another
-/// round is due.
+/// Runs one copy pass, and marks the migration complete if all keys match. One pass is enough, because all changes
+/// since `began` go to both keystores.
+///
+/// Returns the delay before the next pass. Another pass is needed if the source's listing may still omit older keys.
 async fn copy_all<R: Replica>(
-    store: &FrontedKeyStore<R>,
+    store: &CoordinatedKeyStore<R>,
     progress: &CopyProgress,
     migration: Migration,
     began: Instant,
 ) -> Result<Duration, StoreError> {
-    let Some(pair) = store.pair()? else {
+    let Some(pair) = store.migration_pair()? else {
         return Ok(Duration::ZERO);
     };
-    let listed_at = began + pair.from.store().listing_lag();
+    let listed_at = began + pair.from.store().properties().listing_lag;
     let is_certain = Instant::now() >= listed_at;
     tracing::info!(
         into_cluster = migration.into_cluster,
         "copying keys; requests continue to be served"
     );
     progress.begin(migration.id);
-    let copy = ClusterCopy {
+    let copy = ClusterKeyCopier {
         store,
         pair,
         migration,
     };
     let state = compare_all(&copy, progress).await?;
     if !is_certain {
-        progress.problem(listed_late(copy.source()));
+        progress.record_problem(report_listing_lag(copy.source()));
         return Ok(listed_at.saturating_duration_since(Instant::now()));
     }
     let op = Op::CompleteMigration { id: migration.id };

@@ -1,112 +1,121 @@
-//! Switches a migration to the new keystore, after all keys were compared once more.
+//! Switches a migration to the new keystore after a final comparison of all keys.
 //!
-//! The comparison can take longer than a request may. It therefore runs in the background of the node that received the
-//! request. The request waits for the result as long as it can.
+//! The comparison can outlast the request timeout, so it runs in the background on the node that received the request.
+//! The request waits for the result as long as it can.
 
 use tokio::sync::watch;
 
-use super::copier::ClusterCopy;
-use super::pair::Pair;
-use crate::base::limits::KEY_NAMES_TOLD_MAX;
-use crate::cluster::claims::Replica;
-use crate::cluster::error::{not_now, propose_error};
-use crate::cluster::fronted_keystore::FrontedKeyStore;
+use super::copier::ClusterKeyCopier;
+use super::pair::MigrationPair;
+use crate::base::task;
+use crate::cluster::coordinated_keystore::CoordinatedKeyStore;
+use crate::cluster::error::{cluster_unavailable, propose_error};
+use crate::cluster::replica::Replica;
 use crate::keystore::StoreError;
-use crate::machine::{Migration, MigrationStep, Op, Place, RequestId, State};
+use crate::machine::{KeyLocation, Migration, MigrationStep, Op, RequestId, State};
 use crate::migration::CopyProgress;
-use crate::migration::rounds::{Conflicts, Copying as _, compare_all, compare_some};
+use crate::migration::rounds::{Conflicts, KeyCopier as _, compare_all, compare_some};
 use crate::raft::request_id;
 
-/// What this node does for a migration: copy keys, or compare them before a cut-over.
+/// Maximum number of key names in an error message.
+const KEY_NAMES_REPORTED_MAX: usize = 20;
+
+/// This node's progress in copying keys for a migration, or in comparing them before the cut-over.
 #[derive(Default)]
 pub struct MigrationProgress {
-    /// How far it is.
+    /// Progress of copying or comparing keys.
     pub copying: CopyProgress,
-    cut_over: watch::Sender<CutOver>,
+    cut_over: watch::Sender<CutOverState>,
 }
 
-/// A cut-over that an operator has requested from this node.
+/// State of a cut-over that an operator has requested on this node.
 #[derive(Clone, Default)]
-enum CutOver {
+enum CutOverState {
     #[default]
     None,
     Requested(CutOverRequest),
-    /// Id of the migration, and the reason.
-    Rejected(RequestId, NotCutOver),
+    /// The cut-over was rejected. Holds the migration ID and the reason.
+    Rejected(RequestId, CutOverError),
 }
 
 #[derive(Clone, Copy)]
 struct CutOverRequest {
-    /// Id of the migration.
+    /// ID of the migration.
     migration: RequestId,
-    /// Whether to cut over into the cluster even if the old keystore does not respond.
+    /// Whether to finish a migration into the cluster even if the old keystore is unreachable.
     force: bool,
 }
 
-/// Why the cluster still uses the old keystore.
+/// Reason why a cut-over was rejected. The cluster still uses the old keystore.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum NotCutOver {
-    /// These nodes use another keystore than this node.
+pub enum CutOverError {
+    /// These nodes use a different external keystore than this node.
     #[error("other nodes use a different keystore: {}", .0.join(", "))]
     NotShared(Vec<String>),
-    /// Names of keys that are not the same in both keystores.
+    /// These keys differ between the two keystores.
     #[error(
         "these keys are not the same in both locations, or only exist in the new one: {}; remove \
          them from the new location if the old one has the right keys, and cut over again, or roll \
          back",
-        shortened(.0)
+        join_truncated(.0)
     )]
     Differs(Vec<String>),
     /// A keystore or the cluster did not respond.
     #[error("failed to compare all keys: {0}; cut over again, or roll back")]
     NotCompared(String),
-    /// The keystore that the keys come from did not respond.
+    /// The source keystore did not respond.
     #[error(
         "failed to compare all keys: {0}; cut over again when the old keystore responds. If it is \
          lost, use 'kes cluster migrate cut-over --force'"
     )]
-    OldKeystoreAway(String),
+    SourceUnreachable(String),
 }
 
-/// Returns the first of `names` as text.
-pub(super) fn shortened(names: &[String]) -> String {
-    let shown = names.get(..KEY_NAMES_TOLD_MAX).unwrap_or(names).join(", ");
-    match names.len() > KEY_NAMES_TOLD_MAX {
+/// Joins `names` with commas, truncating the list after `KEY_NAMES_REPORTED_MAX` names.
+pub(super) fn join_truncated(names: &[String]) -> String {
+    let shown = names
+        .get(..KEY_NAMES_REPORTED_MAX)
+        .unwrap_or(names)
+        .join(", ");
+    match names.len() > KEY_NAMES_REPORTED_MAX {
         true => format!("{shown} ..."),
         false => shown,
     }
 }
 
 impl MigrationProgress {
-    /// Has this node compare all keys of the migration `migration`, and then cut over.
+    /// Asks this node to compare all keys and then switch to the new keystore.
     pub(in crate::cluster) fn request_cut_over(&self, migration: RequestId, force: bool) {
         let request = CutOverRequest { migration, force };
-        self.cut_over.send_replace(CutOver::Requested(request));
+        self.cut_over.send_replace(CutOverState::Requested(request));
     }
 
-    fn requested(&self) -> Option<CutOverRequest> {
+    fn pending_request(&self) -> Option<CutOverRequest> {
         match &*self.cut_over.borrow() {
-            CutOver::Requested(request) => Some(*request),
-            CutOver::None | CutOver::Rejected(..) => None,
+            CutOverState::Requested(request) => Some(*request),
+            CutOverState::None | CutOverState::Rejected(..) => None,
         }
     }
 
     fn is_forced(&self) -> bool {
-        self.requested().is_some_and(|request| request.force)
+        self.pending_request().is_some_and(|request| request.force)
     }
 
-    fn reject(&self, migration: RequestId, reason: NotCutOver) {
+    fn reject(&self, migration: RequestId, reason: CutOverError) {
         tracing::warn!(%reason, "the key migration was not cut over");
-        self.copying.problem(reason.to_string());
+        self.copying.record_problem(reason.to_string());
         self.cut_over
-            .send_replace(CutOver::Rejected(migration, reason));
+            .send_replace(CutOverState::Rejected(migration, reason));
     }
 
-    /// Waits until the cut-over of `migration` is rejected.
-    pub(in crate::cluster) async fn rejected(&self, migration: RequestId) -> NotCutOver {
+    /// Waits until the migration's cut-over is rejected, and returns the reason.
+    pub(in crate::cluster) async fn wait_for_rejection(
+        &self,
+        migration: RequestId,
+    ) -> CutOverError {
         let mut cut_over = self.cut_over.subscribe();
         loop {
-            if let CutOver::Rejected(id, reason) = &*cut_over.borrow_and_update()
+            if let CutOverState::Rejected(id, reason) = &*cut_over.borrow_and_update()
                 && *id == migration
             {
                 return reason.clone();
@@ -117,31 +126,34 @@ impl MigrationProgress {
         }
     }
 
-    /// Whether operators can still read why a cut-over of the migration at `place` was rejected.
-    fn explains(&self, place: Place) -> bool {
+    /// Returns whether the current migration's cut-over was rejected. If so, the progress report shows the reason.
+    fn is_cut_over_rejected(&self, place: KeyLocation) -> bool {
         match (&*self.cut_over.borrow(), place) {
-            (CutOver::Rejected(id, _), Place::Migrating(migration)) => *id == migration.id,
+            (CutOverState::Rejected(id, _), KeyLocation::Migrating(migration)) => {
+                *id == migration.id
+            }
             _ => false,
         }
     }
 
-    /// Ends the report on copying, unless it says why a cut-over was rejected.
-    pub(super) fn end_copying(&self, place: Place) {
-        if !self.explains(place) {
+    /// Clears the progress report, unless it shows why a cut-over was rejected.
+    pub(super) fn end_copying(&self, place: KeyLocation) {
+        if !self.is_cut_over_rejected(place) {
             self.copying.end();
         }
     }
 }
 
-/// Cuts over if an operator has requested it from this node. Returns whether that was so.
+/// Attempts a cut-over if an operator has requested one on this node. Returns whether it was attempted.
 pub(super) async fn cut_over_if_requested<R: Replica>(
-    store: &FrontedKeyStore<R>,
+    store: &CoordinatedKeyStore<R>,
     progress: &MigrationProgress,
 ) -> bool {
     let replica = store.claims().replica();
-    let (Some(request), Place::Migrating(migration)) =
-        (progress.requested(), replica.with_state(State::place))
-    else {
+    let (Some(request), KeyLocation::Migrating(migration)) = (
+        progress.pending_request(),
+        replica.with_state(State::key_location),
+    ) else {
         return false;
     };
     if request.migration != migration.id || migration.step != MigrationStep::Complete {
@@ -149,7 +161,7 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
     }
     let ended = match compare(store, progress, migration).await {
         // The operator may have repeated the request with `--force` in the meantime.
-        Err(problem @ NotCutOver::OldKeystoreAway(_)) if progress.is_forced() => {
+        Err(problem @ CutOverError::SourceUnreachable(_)) if progress.is_forced() => {
             tracing::warn!(%problem, "cutting over without a comparison, as requested");
             end(replica, migration).await
         }
@@ -158,14 +170,14 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
     };
     match ended {
         Ok(()) => tracing::info!("the key migration is being cut over"),
-        // The keystore object that a reload has created takes over the request.
+        // A reload has replaced this keystore object, and the new one takes over the request.
         Err(_) if store.is_closed() => {}
         Err(reason) => progress.reject(migration.id, reason),
     }
     true
 }
 
-async fn end(replica: &impl Replica, migration: Migration) -> Result<(), NotCutOver> {
+async fn end(replica: &impl Replica, migration: Migration) -> Result<(), CutOverError> {
     let (id, cut_over) = (migration.id, true);
     let ended = async {
         let request_id = request_id()?;
@@ -175,30 +187,30 @@ async fn end(replica: &impl Replica, migration: Migration) -> Result<(), NotCutO
     };
     match ended.await {
         Ok(_) => Ok(()),
-        Err(error) => Err(NotCutOver::NotCompared(propose_error(error).to_string())),
+        Err(error) => Err(CutOverError::NotCompared(propose_error(error).to_string())),
     }
 }
 
-/// Makes sure that both keystores have the same keys, and that all nodes use these keystores. Copies missing keys.
+/// Checks that both keystores have the same keys, and that all nodes use these keystores. Copies missing keys.
 async fn compare<R: Replica>(
-    store: &FrontedKeyStore<R>,
+    store: &CoordinatedKeyStore<R>,
     progress: &MigrationProgress,
     migration: Migration,
-) -> Result<(), NotCutOver> {
+) -> Result<(), CutOverError> {
     let failed = |error: StoreError| match Conflicts::of(&error) {
-        Some(Conflicts(names)) => NotCutOver::Differs(names.clone()),
-        None => NotCutOver::NotCompared(error.to_string()),
+        Some(Conflicts(names)) => CutOverError::Differs(names.clone()),
+        None => CutOverError::NotCompared(error.to_string()),
     };
     progress.copying.begin(migration.id);
-    let Some(pair) = store.pair().map_err(failed)? else {
-        return Err(failed(not_now("the migration has ended")));
+    let Some(pair) = store.migration_pair().map_err(failed)? else {
+        return Err(failed(cluster_unavailable("the migration has ended")));
     };
     check_source(&pair, migration).await?;
     check_nodes(store).await?;
     let replica = store.claims().replica();
     let before = replica.with_state(State::clone);
     tracing::info!("comparing all keys before the cut-over");
-    let copy = ClusterCopy {
+    let copy = ClusterKeyCopier {
         store,
         pair,
         migration,
@@ -208,45 +220,49 @@ async fn compare<R: Replica>(
         check_source(&copy.pair, migration).await?;
         return Err(failed(error));
     }
-    // Changes are made in both keystores. But a node may have had another external keystore until a moment ago. The cluster's
-    // records show what it has changed.
+    // A node may have been writing to a different external keystore during the comparison. Check the nodes again, and
+    // compare the keys that changed in the cluster in the meantime.
     check_nodes(store).await?;
     let barrier = replica.read_barrier().await;
-    barrier.map_err(|error| NotCutOver::NotCompared(error.to_string()))?;
+    barrier.map_err(|error| CutOverError::NotCompared(error.to_string()))?;
     let after = replica.with_state(State::clone);
-    let changed = tokio::task::spawn_blocking(move || changed_keys(&before, &after)).await;
-    let changed = changed.map_err(|error| NotCutOver::NotCompared(error.to_string()))?;
+    let changed = task::spawn_blocking(move || changed_keys(&before, &after)).await;
+    let changed = changed.map_err(|error| CutOverError::NotCompared(error.to_string()))?;
     let compared = compare_some(&copy, &progress.copying, changed).await;
     // A reload may have replaced the keystore that was compared.
-    compared.and_then(|()| copy.goes_on()).map_err(failed)
+    compared
+        .and_then(|()| copy.ensure_in_progress())
+        .map_err(failed)
 }
 
-/// Fails if the external keystore does not respond although keys come from there.
+/// Fails if the source is the external keystore and it does not respond.
 async fn check_source<R: Replica>(
-    pair: &Pair<'_, R>,
+    pair: &MigrationPair<'_, R>,
     migration: Migration,
-) -> Result<(), NotCutOver> {
+) -> Result<(), CutOverError> {
     match pair.from.store().status().await {
-        Err(error) if migration.into_cluster => Err(NotCutOver::OldKeystoreAway(error.to_string())),
+        Err(error) if migration.into_cluster => {
+            Err(CutOverError::SourceUnreachable(error.to_string()))
+        }
         _ => Ok(()),
     }
 }
 
 /// Fails if another node uses a different external keystore.
-async fn check_nodes<R: Replica>(store: &FrontedKeyStore<R>) -> Result<(), NotCutOver> {
+async fn check_nodes<R: Replica>(store: &CoordinatedKeyStore<R>) -> Result<(), CutOverError> {
     let Some(shared) = store.shared_keystore() else {
         return Ok(());
     };
-    match shared.members_apart().await {
+    match shared.members_with_different_keystore().await {
         Some(nodes) if nodes.is_empty() => Ok(()),
-        Some(nodes) => Err(NotCutOver::NotShared(nodes)),
-        None => Err(NotCutOver::NotCompared(
+        Some(nodes) => Err(CutOverError::NotShared(nodes)),
+        None => Err(CutOverError::NotCompared(
             "the external keystore does not respond".to_owned(),
         )),
     }
 }
 
-/// Names of the keys in the cluster that were created or deleted between two states.
+/// Returns the names of keys that were created, deleted or replaced between two cluster states.
 fn changed_keys(before: &State, after: &State) -> Vec<String> {
     let missing = |from: &State, other: &State| {
         let keys = from.keys_from("").filter(|(name, key)| {

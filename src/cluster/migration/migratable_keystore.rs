@@ -1,36 +1,42 @@
-//! The keystore of a cluster whose keys can migrate: asks where they are, and asks there. What is told of
-//! absence holds for the moment after it was looked for, wherever keys were then.
+//! Routes each request to the keystore that currently holds the keys, in a cluster that supports key migration.
+//!
+//! Before reporting a key as missing, the node catches up with the leader to confirm that the keys didn't move during
+//! the lookup.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::limits::PLACE_ATTEMPTS_MAX;
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
-use crate::cluster::claims::Replica;
-use crate::cluster::error::{CLUSTER_STORE, WrongPlace, is_wrong_place, not_now, unavailable};
-use crate::cluster::fronted_keystore::FrontedKeyStore;
-use crate::cluster::keystore::RaftKeyStore;
-use crate::keystore::remote::CircuitView;
-use crate::keystore::versions::{
-    DeletedKey, KeyChange, KeyVersions, MemberCheck, NotRotatable, Restore, StoredKey,
-    not_restorable,
+use crate::cluster::coordinated_keystore::CoordinatedKeyStore;
+use crate::cluster::error::{
+    CLUSTER_STORE, KeyLocationMismatch, cluster_unavailable, is_wrong_key_location, unavailable,
 };
-use crate::keystore::{KeyStore, Page, StoreDescription, StoreError, StoreFuture};
-use crate::machine::{Place, State};
+use crate::cluster::keystore::RaftKeyStore;
+use crate::cluster::replica::Replica;
+use crate::keystore::command::{Change, ChangeOutcome, KeyCommand};
+use crate::keystore::remote::CircuitView;
+use crate::keystore::versions::{DeletedPage, StoredKey, not_restorable, versions_unsupported};
+use crate::keystore::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
+use crate::machine::{KeyLocation, State};
 use crate::raft::RaftHandle;
 
-/// Keys in the cluster, in an external store, or on their way.
+/// Maximum number of attempts of a request. An attempt is repeated if the keys moved while it ran.
+const LOCATION_ATTEMPTS_MAX: usize = 8;
+
+/// Keystore whose keys are in the cluster, in an external keystore, or migrating between the two.
 pub struct MigratableKeyStore<R: Replica = RaftHandle> {
     replica: R,
     records: RaftKeyStore<R>,
-    fronted: Arc<FrontedKeyStore<R>>,
+    fronted: Arc<CoordinatedKeyStore<R>>,
 }
 
 impl<R: Replica> MigratableKeyStore<R> {
-    /// `records` while keys are in the cluster, `fronted` otherwise. Both are of the cluster that
-    /// `replica` is part of.
-    pub fn new(replica: R, records: RaftKeyStore<R>, fronted: Arc<FrontedKeyStore<R>>) -> Self {
+    /// Creates the keystore. It uses `records` while the keys are stored in the cluster, and `fronted` otherwise. All
+    /// arguments must belong to the same cluster.
+    pub fn new(replica: R, records: RaftKeyStore<R>, fronted: Arc<CoordinatedKeyStore<R>>) -> Self {
         Self {
             replica,
             records,
@@ -38,28 +44,29 @@ impl<R: Replica> MigratableKeyStore<R> {
         }
     }
 
-    fn place(&self) -> Place {
-        self.replica.with_state(State::place)
+    fn place(&self) -> KeyLocation {
+        self.replica.with_state(State::key_location)
     }
 
-    fn store(&self, place: Place) -> &dyn KeyStore {
+    fn store(&self, place: KeyLocation) -> &dyn KeyStore {
         match place {
-            Place::InCluster => &self.records,
-            Place::Elsewhere | Place::Migrating(_) => &*self.fronted,
+            KeyLocation::InCluster => &self.records,
+            KeyLocation::Elsewhere | KeyLocation::Migrating(_) => &*self.fronted,
         }
     }
 
-    /// Makes a change, and makes it again where keys are by then if nothing was done.
-    async fn change<'a>(
-        &'a self,
-        change: impl Fn(&'a dyn KeyStore) -> StoreFuture<'a, ()>,
-    ) -> Result<(), StoreError> {
-        for _ in 0..PLACE_ATTEMPTS_MAX {
+    /// Sends `command` to the keystore that currently holds the keys. Retries if the command had no effect because the
+    /// keys moved.
+    async fn change_at_current_location(
+        &self,
+        command: &KeyCommand,
+    ) -> Result<ChangeOutcome, StoreError> {
+        for _ in 0..LOCATION_ATTEMPTS_MAX {
             let place = self.place();
-            match change(self.store(place)).await {
-                // What is refused in the log is applied here by now, with the reason.
-                Err(error) if is_wrong_place(&error) => {}
-                // It may be in a store that does not count any more, which this node has not heard of.
+            match self.store(place).change(command).await {
+                // Retry: this node has already applied the log entry that moved the keys.
+                Err(error) if is_wrong_key_location(&error) => {}
+                // This node may be lagging, and have found the key in a keystore that is no longer in use.
                 Err(StoreError::Exists) => {
                     self.replica.read_barrier().await.map_err(unavailable)?;
                     if self.place() == place {
@@ -69,17 +76,19 @@ impl<R: Replica> MigratableKeyStore<R> {
                 answer => return answer,
             }
         }
-        Err(not_now(WrongPlace::Moved))
+        Err(cluster_unavailable(KeyLocationMismatch::Moved))
     }
 
-    /// Reads, and reads again if keys were moved meanwhile. `is_absence` tells of which answers that
-    /// must be known.
+    /// Runs `read` on the keystore that currently holds the keys, and retries if the keys moved in the meantime.
+    ///
+    /// `is_absence` identifies successful results that mean "not found". Like a `NotFound` error, they are trusted only
+    /// if the keys didn't move.
     async fn read<'a, T>(
         &'a self,
         read: impl Fn(&'a dyn KeyStore) -> StoreFuture<'a, T>,
         is_absence: impl Fn(&T) -> bool,
     ) -> Result<T, StoreError> {
-        for _ in 0..PLACE_ATTEMPTS_MAX {
+        for _ in 0..LOCATION_ATTEMPTS_MAX {
             if self.replica.is_stale() {
                 self.replica.read_barrier().await.map_err(unavailable)?;
             }
@@ -96,7 +105,7 @@ impl<R: Replica> MigratableKeyStore<R> {
                 return answer;
             }
         }
-        Err(not_now(WrongPlace::Moved))
+        Err(cluster_unavailable(KeyLocationMismatch::Moved))
     }
 }
 
@@ -105,21 +114,22 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
         self.store(self.place()).describe()
     }
 
-    fn has_atomic_create(&self) -> bool {
+    fn properties(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            has_atomic_create: true,
+            // Use the external keystore's case sensitivity even while the keys are in the cluster: a request that is
+            // validated now may run after they have moved.
+            ignores_case: self.fronted.properties().ignores_case,
+            ..self.store(self.place()).properties()
+        }
+    }
+
+    fn notifies_of_deletions(&self) -> bool {
         true
     }
 
-    fn ignores_case(&self) -> bool {
-        // Also while keys are in the cluster: a request that is checked now may be served after they have moved.
-        self.fronted.ignores_case()
-    }
-
-    fn tells_of_deletions(&self) -> bool {
+    fn has_versions(&self) -> bool {
         true
-    }
-
-    fn versions(&self) -> Option<&dyn KeyVersions> {
-        Some(self)
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {
@@ -130,20 +140,52 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
         self.store(self.place()).circuit()
     }
 
-    fn listing_lag(&self) -> Duration {
-        self.store(self.place()).listing_lag()
-    }
-
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        Box::pin(async move { self.change(|store| store.create(name, value.clone())).await })
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        Box::pin(async move {
+            match command.change {
+                Change::Create(..) | Change::Delete => {
+                    self.change_at_current_location(command).await
+                }
+                Change::DeleteRestorably if matches!(self.place(), KeyLocation::Migrating(_)) => {
+                    Err(not_restorable(
+                        "keys are being migrated; retry when the migration has ended",
+                    ))
+                }
+                Change::Rotate(_)
+                | Change::DeleteRestorably
+                | Change::Schedule(_)
+                | Change::Disable(_)
+                | Change::Enable(_)
+                | Change::Remove(_)
+                | Change::Restore(..)
+                | Change::Purge(..) => self.records().await?.change(command).await,
+            }
+        })
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         Box::pin(self.read(move |store| store.get(name), |_| false))
     }
 
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        Box::pin(self.change(move |store| store.delete(name)))
+    fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
+        // Treat a missing version like a missing key: a lagging node may still read the former keystore, which lacks
+        // later versions.
+        let lacks_version = move |key: &StoredKey| !key.has_version(wanted);
+        Box::pin(self.read(move |store| store.get_all(name, wanted), lacks_version))
+    }
+
+    fn list_deleted<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, DeletedPage> {
+        Box::pin(async move {
+            self.records()
+                .await?
+                .list_deleted(prefix, start, limit)
+                .await
+        })
     }
 
     fn list<'a>(
@@ -160,87 +202,23 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
     }
 }
 
-impl<R: Replica> KeyVersions for MigratableKeyStore<R> {
-    fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
-        let get_all = move |store: &'a dyn KeyStore| -> StoreFuture<'a, StoredKey> {
-            match store.versions() {
-                Some(versions) => versions.get_all(name, wanted),
-                None => Box::pin(async move { store.get(name).await.map(StoredKey::from) }),
-            }
-        };
-        // Only the cluster has later versions: this node may look where keys were before they were rotated.
-        let lacks_it = move |key: &StoredKey| !key.has(wanted);
-        Box::pin(self.read(get_all, lacks_it))
-    }
-
-    fn rotate<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, u32> {
-        Box::pin(async move { self.records().await?.rotate(name, value).await })
-    }
-
-    fn change<'a>(&'a self, name: KeyName<'a>, change: KeyChange) -> StoreFuture<'a, ()> {
-        Box::pin(async move {
-            let records = self.records().await?;
-            KeyVersions::change(records, name, change).await
-        })
-    }
-
-    fn delete_restorable<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, u32> {
-        Box::pin(async move {
-            if let Place::Migrating(_) = self.place() {
-                return Err(not_restorable(
-                    "keys are being migrated; retry when the migration has ended",
-                ));
-            }
-            self.records().await?.delete_restorable(name).await
-        })
-    }
-
-    fn deleted<'a>(
-        &'a self,
-        prefix: &'a str,
-        start: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, (Vec<DeletedKey>, Option<String>)> {
-        Box::pin(async move { self.records().await?.deleted(prefix, start, limit).await })
-    }
-
-    fn restore<'a>(&'a self, name: KeyName<'a>, id: u128, how: Restore) -> StoreFuture<'a, ()> {
-        Box::pin(async move { self.records().await?.restore(name, id, how).await })
-    }
-
-    fn purge<'a>(
-        &'a self,
-        name: KeyName<'a>,
-        id: u128,
-        check: MemberCheck,
-    ) -> StoreFuture<'a, Vec<String>> {
-        Box::pin(async move { self.records().await?.purge(name, id, check).await })
-    }
-
-    fn erase<'a>(
-        &'a self,
-        name: KeyName<'a>,
-        number: u32,
-        check: MemberCheck,
-    ) -> StoreFuture<'a, Vec<String>> {
-        Box::pin(async move { self.records().await?.erase(name, number, check).await })
-    }
-}
-
 impl<R: Replica> MigratableKeyStore<R> {
-    /// The cluster's own records, if keys are there. If they leave meanwhile, the log refuses changes.
+    /// Returns the cluster's own keystore, or an error if the keys are stored elsewhere. If the keys move after this
+    /// call, the state machine rejects the caller's change.
     async fn records(&self) -> Result<&RaftKeyStore<R>, StoreError> {
         match self.place() {
-            Place::InCluster => Ok(&self.records),
-            // They may have come here without this node having heard of it.
-            Place::Elsewhere => {
+            KeyLocation::InCluster => Ok(&self.records),
+            // The keys may have moved into the cluster without this node knowing yet.
+            KeyLocation::Elsewhere => {
                 self.replica.read_barrier().await.map_err(unavailable)?;
                 match self.place() {
-                    Place::Elsewhere => Err(NotRotatable::one_version(CLUSTER_STORE)),
-                    Place::InCluster | Place::Migrating(_) => Err(not_now(WrongPlace::Moved)),
+                    KeyLocation::Elsewhere => Err(versions_unsupported(CLUSTER_STORE)),
+                    KeyLocation::InCluster | KeyLocation::Migrating(_) => {
+                        Err(cluster_unavailable(KeyLocationMismatch::Moved))
+                    }
                 }
             }
-            Place::Migrating(_) => Err(not_now(
+            KeyLocation::Migrating(_) => Err(cluster_unavailable(
                 "keys cannot be rotated, disabled or restored while they are being migrated",
             )),
         }

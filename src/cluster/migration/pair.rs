@@ -1,40 +1,40 @@
-//! The two stores of a migration, as long as both are in use: what is changed is changed in both.
+//! The source and target keystores of a migration. While both are in use, every change goes to both.
 //!
-//! The store that keys come from has all of them, and counts: if the two differ under a name that
-//! nobody has claimed, it is right. Whoever changes a name has claimed it, and an end of the claim
-//! leaves the same in both:
+//! The source has all keys, and is authoritative for every name that isn't locked. A node locks a key name before
+//! changing the key, and both keystores agree when the lock is released:
 //!
-//! * A creation writes the new store first: what that refuses was never seen, for reads ask the old one.
-//! * A deletion removes from the new store first, as only the old one tells whose a key there is. If it
-//!   ends there, nobody saw the key gone.
-//! * Who takes over the claim of a deletion or of a copy makes the new store what the old one is.
+//! * A creation writes to the target first. Reads use the source, so no client sees a key that the target rejects.
+//! * A deletion removes from the target first, because only the source's value shows whether the target's key is a
+//!   copy. If the deletion stops there, no client has seen the key disappear.
+//! * A node that takes over an abandoned deletion or copy makes the target match the source.
 
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
-use crate::cluster::claims::{Claim, Replica};
-use crate::cluster::error::not_now;
+use crate::cluster::claims::KeyNameLock;
+use crate::cluster::error::cluster_unavailable;
 use crate::cluster::keystore::RaftKeyStore;
+use crate::cluster::replica::Replica;
 use crate::keystore::{KeyStore, StoreError};
-use crate::migration::conflict::{Conflict, Reconciled, is_refusal};
+use crate::migration::conflict::{Conflict, ReconcileOutcome, is_refusal};
 
-/// One of the two, changed by who holds the claim of a name.
-pub(in crate::cluster) enum Side<'a, R: Replica> {
-    /// The external store.
+/// The source or target keystore of a migration. Changing a key requires a lock on its name.
+pub(in crate::cluster) enum MigrationSide<'a, R: Replica> {
+    /// The external keystore.
     External(&'a dyn KeyStore),
-    /// The records in the cluster: the log itself refuses who does not hold the claim any more.
+    /// The cluster's own keystore. The state machine rejects changes from a node that has lost its lock.
     Records(&'a RaftKeyStore<R>),
 }
 
-/// The store that keys come from, and the one that they go to.
-pub(in crate::cluster) struct Pair<'a, R: Replica> {
-    pub(in crate::cluster) from: Side<'a, R>,
-    pub(in crate::cluster) to: Side<'a, R>,
-    /// Whether nothing is in the new store that did not come from the old one.
-    pub(in crate::cluster) is_to_ours: bool,
+/// Source and target of a migration.
+pub(in crate::cluster) struct MigrationPair<'a, R: Replica> {
+    pub(in crate::cluster) from: MigrationSide<'a, R>,
+    pub(in crate::cluster) to: MigrationSide<'a, R>,
+    /// Whether every key in the target is known to be a copy from the source.
+    pub(in crate::cluster) target_has_only_copies: bool,
 }
 
-impl<'a, R: Replica> Side<'a, R> {
-    /// The store, to read.
+impl<'a, R: Replica> MigrationSide<'a, R> {
+    /// Returns the keystore, for reading.
     pub(in crate::cluster) fn store(&self) -> &'a dyn KeyStore {
         match self {
             Self::External(store) => *store,
@@ -42,128 +42,136 @@ impl<'a, R: Replica> Side<'a, R> {
         }
     }
 
-    async fn get(&self, claim: &Claim, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
-        claim.within(self.store().get_newest(name)).await
+    async fn get(&self, claim: &KeyNameLock, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        claim.run_within_lease(self.store().get_newest(name)).await
     }
 
     async fn create(
         &self,
-        claim: &Claim,
+        claim: &KeyNameLock,
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<(), StoreError> {
         match self {
-            Self::External(store) => claim.within(store.create(name, value.clone())).await,
+            Self::External(store) => {
+                claim
+                    .run_within_lease(store.create(name, value.clone()))
+                    .await
+            }
             Self::Records(records) => {
                 let created = records.create_as_holder(claim.holder(), name, value);
-                claim.within(created).await
+                claim.run_within_lease(created).await
             }
         }
     }
 
-    /// Removes the value.
+    /// Deletes a key, and fails if the lock's lease expires first.
     pub(in crate::cluster) async fn delete(
         &self,
-        claim: &Claim,
+        claim: &KeyNameLock,
         name: KeyName<'_>,
     ) -> Result<(), StoreError> {
         match self {
-            Self::External(store) => claim.within(store.delete(name)).await,
+            Self::External(store) => claim.run_within_lease(store.delete(name)).await,
             Self::Records(records) => {
                 claim
-                    .within(records.delete_as_holder(claim.holder(), name))
+                    .run_within_lease(records.delete_as_holder(claim.holder(), name))
                     .await
             }
         }
     }
 
-    /// Stores `value` unless there is one. Both are told from each other by what is there, which is
-    /// the truth also if the store's `create` is not atomic, or an earlier one of this claim was
-    /// received.
+    /// Stores a key unless the name is taken. Returns whether the name now holds `value` or a different key.
+    ///
+    /// Reads the key back if necessary, so that the result is correct even if `create` is not atomic or an earlier
+    /// attempt succeeded.
     pub(in crate::cluster) async fn write(
         &self,
-        claim: &Claim,
+        claim: &KeyNameLock,
         name: KeyName<'_>,
         value: &SecretBytes,
-    ) -> Result<Written, StoreError> {
+    ) -> Result<KeyCreationOutcome, StoreError> {
         match self.create(claim, name, value).await {
-            Ok(()) if self.store().has_atomic_create() => return Ok(Written::Value),
+            Ok(()) if self.store().properties().has_atomic_create => {
+                return Ok(KeyCreationOutcome::Value);
+            }
             Ok(()) | Err(StoreError::Exists) => {}
             Err(error) => return Err(error),
         }
         match self.get(claim, name).await {
-            Ok(stored) if stored == *value => Ok(Written::Value),
-            // What cannot be read is not what was just written.
-            Ok(_) | Err(StoreError::NotAuthentic { .. }) => Ok(Written::Other),
-            // Or the answer is older than the key.
-            Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
-                Err(not_now("the key disappeared while it was being created"))
-            }
+            Ok(stored) if stored == *value => Ok(KeyCreationOutcome::Value),
+            // An unreadable value can't be the one that was just written.
+            Ok(_) | Err(StoreError::NotAuthentic { .. }) => Ok(KeyCreationOutcome::Other),
+            // The key was deleted again, or the read returned stale data.
+            Err(StoreError::NotFound | StoreError::Deleted { .. }) => Err(cluster_unavailable(
+                "the key disappeared while it was being created",
+            )),
             Err(error) => Err(error),
         }
     }
 }
 
-/// What is under a name after a creation.
+/// Which value is stored under a key name after an attempt to create the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::cluster) enum Written {
-    /// The value that was to be stored.
+pub(in crate::cluster) enum KeyCreationOutcome {
+    /// The requested value is stored.
     Value,
-    /// Another, which was there before.
+    /// A different value was already stored.
     Other,
 }
 
-/// Absence is no failure of a removal.
-fn removed(answer: Result<(), StoreError>) -> Result<(), StoreError> {
+/// Treats `NotFound` as a successful deletion.
+fn ignore_not_found(answer: Result<(), StoreError>) -> Result<(), StoreError> {
     match answer {
         Err(StoreError::NotFound) => Ok(()),
         answer => answer,
     }
 }
 
-impl<R: Replica> Pair<'_, R> {
-    /// Stores `value` in both unless the old store has another.
+impl<R: Replica> MigrationPair<'_, R> {
+    /// Stores `value` in both keystores, unless the source has a different value.
     pub(in crate::cluster) async fn create(
         &self,
-        claim: &Claim,
+        claim: &KeyNameLock,
         name: KeyName<'_>,
         value: &SecretBytes,
-    ) -> Result<Written, StoreError> {
+    ) -> Result<KeyCreationOutcome, StoreError> {
         match self.from.get(claim, name).await {
             Ok(stored) if stored == *value => {}
             Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
             Ok(_) | Err(StoreError::NotAuthentic { .. }) => {
-                // An earlier attempt may have left the value there.
+                // An earlier attempt may have left the value in the target.
                 let undone = self.remove_copy(claim, name, Some(value)).await;
-                undone.map_err(not_now)?;
-                return Ok(Written::Other);
+                undone.map_err(cluster_unavailable)?;
+                return Ok(KeyCreationOutcome::Other);
             }
             Err(error) => return Err(error),
         }
-        if self.to.write(claim, name, value).await? == Written::Other {
+        if self.to.write(claim, name, value).await? == KeyCreationOutcome::Other {
             return Err(Conflict::Differs.error());
         }
         match self.from.write(claim, name, value).await {
-            Ok(Written::Value) => Ok(Written::Value),
-            // Only if somebody writes there who is no node of this cluster.
-            Ok(Written::Other) => {
+            Ok(KeyCreationOutcome::Value) => Ok(KeyCreationOutcome::Value),
+            // This only happens if a writer outside this cluster changes the source.
+            Ok(KeyCreationOutcome::Other) => {
                 let undone = self.remove_copy(claim, name, Some(value)).await;
-                undone.map_err(not_now)?;
-                Ok(Written::Other)
+                undone.map_err(cluster_unavailable)?;
+                Ok(KeyCreationOutcome::Other)
             }
             Err(error) if is_refusal(&error) => {
                 let undone = self.remove_copy(claim, name, Some(value)).await;
-                undone.map_err(not_now)?;
+                undone.map_err(cluster_unavailable)?;
                 Err(error)
             }
             Err(error) => Err(error),
         }
     }
 
-    /// Whether nobody was told of the value that a claim is about, and nothing is left of it.
-    pub(in crate::cluster) async fn give_up(
+    /// Abandons a creation by removing `value` from the target. Returns `false` and does nothing if the source has the
+    /// key, because a client may have seen it.
+    pub(in crate::cluster) async fn abandon_creation(
         &self,
-        claim: &Claim,
+        claim: &KeyNameLock,
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<bool, StoreError> {
@@ -177,10 +185,10 @@ impl<R: Replica> Pair<'_, R> {
         }
     }
 
-    /// Removes the value from both. What the old store does not have is not ours to remove.
+    /// Deletes the key from both keystores. A key in the target that is not a copy of the source's key is left alone.
     pub(in crate::cluster) async fn delete(
         &self,
-        claim: &Claim,
+        claim: &KeyNameLock,
         name: KeyName<'_>,
     ) -> Result<(), StoreError> {
         let value = match self.from.get(claim, name).await {
@@ -189,43 +197,46 @@ impl<R: Replica> Pair<'_, R> {
             Err(error) => return Err(error),
         };
         let undone = self.remove_copy(claim, name, value.as_ref()).await;
-        undone.map_err(not_now)?;
+        undone.map_err(cluster_unavailable)?;
         match self.from.delete(claim, name).await {
-            // The copy is gone: who takes over the claim makes another.
-            Err(error) if is_refusal(&error) => Err(not_now(error)),
+            // The target's copy is already gone. Report a temporary error so that the lock stays held. The node that
+            // takes over the lock then copies the key again.
+            Err(error) if is_refusal(&error) => Err(cluster_unavailable(error)),
             answer => answer,
         }
     }
 
-    /// Removes `value` from the new store, or without one what is there if it is ours.
+    /// Removes the target's key if it equals `value`. Without a `value`, removes it only if `target_has_only_copies` is set.
     async fn remove_copy(
         &self,
-        claim: &Claim,
+        claim: &KeyNameLock,
         name: KeyName<'_>,
         value: Option<&SecretBytes>,
     ) -> Result<(), StoreError> {
         let is_copy = match (self.to.get(claim, name).await, value) {
             (Ok(found), Some(value)) => found == *value,
-            (Ok(_) | Err(StoreError::NotAuthentic { .. }), _) => value.is_none() && self.is_to_ours,
+            (Ok(_) | Err(StoreError::NotAuthentic { .. }), _) => {
+                value.is_none() && self.target_has_only_copies
+            }
             (Err(StoreError::NotFound | StoreError::Deleted { .. }), _) => false,
             (Err(error), _) => return Err(error),
         };
         match is_copy {
-            true => removed(self.to.delete(claim, name).await),
+            true => ignore_not_found(self.to.delete(claim, name).await),
             false => Ok(()),
         }
     }
 
-    /// Makes the new store what the old one is, and reads back what it writes. Overwrites nothing, and
-    /// removes only what is ours, and only if `may_remove`: after a deletion that was begun.
+    /// Brings the target in line with the source for one key, and verifies any write by reading it back.
     ///
-    /// Fails with a [`Conflict`] otherwise.
+    /// Never overwrites a key. Removes a key only if it is a known copy and `may_remove` is set, which means that a
+    /// deletion was started. Any other difference fails with a [`Conflict`].
     pub(in crate::cluster) async fn reconcile(
         &self,
-        claim: &Claim,
+        claim: &KeyNameLock,
         name: KeyName<'_>,
         may_remove: bool,
-    ) -> Result<Reconciled, StoreError> {
+    ) -> Result<ReconcileOutcome, StoreError> {
         let wanted = match self.from.get(claim, name).await {
             Ok(wanted) => Some(wanted),
             Err(StoreError::NotFound | StoreError::Deleted { .. }) => None,
@@ -238,31 +249,35 @@ impl<R: Replica> Pair<'_, R> {
             Err(error) => return Err(error),
         };
         match (wanted, found) {
-            (None, None) => Ok(Reconciled::Absent),
-            (Some(wanted), Some(found)) if wanted == found => Ok(Reconciled::Same),
+            (None, None) => Ok(ReconcileOutcome::Absent),
+            (Some(wanted), Some(found)) if wanted == found => Ok(ReconcileOutcome::Same),
             (Some(_), Some(_)) => Err(Conflict::Differs.error()),
-            (None, Some(_)) if may_remove && self.is_to_ours => {
-                removed(self.to.delete(claim, name).await)?;
-                Ok(Reconciled::Copied)
+            (None, Some(_)) if may_remove && self.target_has_only_copies => {
+                ignore_not_found(self.to.delete(claim, name).await)?;
+                Ok(ReconcileOutcome::Copied)
             }
             (None, Some(_)) => Err(Conflict::Extra.error()),
             (Some(wanted), None) => {
                 let written = self.to.write(claim, name, &wanted).await?;
-                // Also what an atomic create has written is read back: soon nobody has another.
+                // Read back even after an atomic create, because this will soon be the only copy.
                 let read = self.to.get(claim, name).await?;
-                match written == Written::Value && read == wanted {
-                    true => Ok(Reconciled::Copied),
+                match written == KeyCreationOutcome::Value && read == wanted {
+                    true => Ok(ReconcileOutcome::Copied),
                     false => Err(Conflict::Differs.error()),
                 }
             }
         }
     }
 
-    /// Whether both have the same now. A change that is under way may be seen half done.
-    pub(in crate::cluster) async fn is_same(&self, name: KeyName<'_>) -> Result<bool, StoreError> {
+    /// Returns whether both keystores have the same key under `name`. Doesn't lock the name, so it may observe a
+    /// partial change.
+    pub(in crate::cluster) async fn has_same_key(
+        &self,
+        name: KeyName<'_>,
+    ) -> Result<bool, StoreError> {
         let wanted = match self.from.store().get_newest(name).await {
             Ok(wanted) => wanted,
-            // The rest is for who holds a claim.
+            // If the source lacks the key, leave the decision to `reconcile`, which locks the name.
             Err(StoreError::NotFound | StoreError::Deleted { .. }) => return Ok(false),
             Err(error) => return Err(error),
         };

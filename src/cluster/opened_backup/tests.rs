@@ -1,4 +1,4 @@
-//! Tests of opening: the whole backup or nothing, and what restores it.
+//! Tests of opening snapshot files: only a complete one is accepted, and its operations restore the original state.
 
 use super::*;
 use crate::base::limits::BATCH_BYTES_MAX;
@@ -16,16 +16,16 @@ fn a_backup_restores_what_was_backed_up() {
         assert!(batch.len() <= BATCH_PROPOSALS_MAX);
         let bytes: usize = batch.iter().map(Op::size_hint).sum();
         assert!(bytes <= BATCH_BYTES_MAX, "{bytes}");
-        perform(&mut new, batch).expect("applied");
+        apply_ops(&mut new, batch).expect("applied");
     }
     assert_eq!(new.content_digest(), old.content_digest());
-    assert_eq!(new.restoring(), None);
+    assert_eq!(new.restore_in_progress(), None);
     assert_eq!(new.cluster_id(), old.cluster_id());
     assert!(new.key("key-7") == old.key("key-7"));
 }
 
 #[test]
-fn a_backup_restores_rotated_keys_where_they_are_understood() {
+fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
     let seals = seals(&[1]);
     let mut old = cluster(&seals, 3, 20);
     for value in [b"two", b"new"] {
@@ -37,20 +37,20 @@ fn a_backup_restores_rotated_keys_where_they_are_understood() {
     let mut new = founded(&seals);
     let refused = opened
         .batches(5)
-        .try_for_each(|batch| perform(&mut new, batch));
+        .try_for_each(|batch| apply_ops(&mut new, batch));
     assert_eq!(refused, Err(Rejection::LevelTooLow));
     let mut new = founded(&seals);
     let level = supported();
     apply(&mut new, 4, Op::RaiseLevel { level });
     let mut batches = opened.batches(5);
-    let restored = batches.try_for_each(|batch| perform(&mut new, batch));
+    let restored = batches.try_for_each(|batch| apply_ops(&mut new, batch));
     restored.expect("restored");
     assert_eq!(new.content_digest(), old.content_digest());
     assert!(new.versions_of("key-1").eq(old.versions_of("key-1")));
 }
 
 #[test]
-fn batches_of_large_records_are_short() {
+fn batches_of_large_records_have_fewer_operations() {
     let seals = seals(&[1]);
     let state = cluster(&seals, 12, 14_000);
     let opened = OpenedBackup::open(backup(&seals, &state).as_slice(), &seals).expect("a backup");
@@ -60,7 +60,7 @@ fn batches_of_large_records_are_short() {
 }
 
 #[test]
-fn a_backup_without_anything_is_one() {
+fn an_empty_backup_is_valid() {
     let seals = seals(&[1]);
     let content = backup(&seals, &founded(&seals));
     let opened = OpenedBackup::open(content.as_slice(), &seals).expect("a backup");
@@ -68,7 +68,7 @@ fn a_backup_without_anything_is_one() {
 }
 
 #[test]
-fn what_is_not_the_whole_backup_is_refused() {
+fn a_truncated_or_modified_backup_is_rejected() {
     let seals = seals(&[1]);
     let content = backup(&seals, &cluster(&seals, 300, 10_000));
     let open = |content: &[u8]| OpenedBackup::open(content, &seals).err().expect("refused");
@@ -99,7 +99,7 @@ fn what_is_not_the_whole_backup_is_refused() {
         );
         assert!(is_named, "{place}: {error}");
     }
-    // Chunks that changed places, and one that is missing.
+    // Swap two chunks, and leave one out.
     let (first, second) = (header..header + chunk, header + chunk..header + 2 * chunk);
     let parts = [
         &content[..header],
@@ -115,7 +115,7 @@ fn what_is_not_the_whole_backup_is_refused() {
 }
 
 #[test]
-fn another_root_key_is_named() {
+fn the_error_for_a_missing_root_key_includes_its_id() {
     let of_old = seals(&[1]);
     let content = backup(&of_old, &cluster(&of_old, 1, 10));
     let error = OpenedBackup::open(content.as_slice(), &seals(&[2]));
@@ -124,13 +124,13 @@ fn another_root_key_is_named() {
     assert!(OpenedBackup::open(content.as_slice(), &seals(&[2, 1])).is_ok());
 }
 
-/// In the middle of a rotation records are sealed under both root keys.
+/// During a root key rotation, records are encrypted with both the old and the new key.
 #[test]
-fn a_root_key_that_only_records_need_is_needed() {
+fn a_backup_needs_the_root_keys_of_all_its_records() {
     let both = seals(&[2, 1]);
     let mut state = cluster(&seals(&[1]), 3, 10);
     let next = both
-        .next_root(&state, root_key(2).id())
+        .next_root_key_op(&state, root_key(2).id())
         .expect("a proposal");
     apply(&mut state, 4, next);
     let content = backup(&both, &state);
@@ -139,12 +139,12 @@ fn a_root_key_that_only_records_need_is_needed() {
     assert!(OpenedBackup::open(content.as_slice(), &both).is_ok());
 }
 
-/// Authentic, and all the same nothing that a cluster may take over.
+/// A snapshot file can be authentic and still have content that no cluster may restore.
 #[test]
-fn a_backup_that_makes_no_sense_is_refused() {
+fn an_authentic_backup_with_invalid_content_is_rejected() {
     let seals = seals(&[1]);
     let state = cluster(&seals, 2, 10);
-    let sealer = seals.current(&state).expect("a sealer");
+    let sealer = seals.current_sealer(&state).expect("a sealer");
     let garbage = sealed(&sealer, b"garbage that is sealed");
     let error = OpenedBackup::open(garbage.as_slice(), &seals).err();
     assert!(
@@ -161,7 +161,7 @@ fn a_backup_that_makes_no_sense_is_refused() {
         "{error:?}"
     );
 
-    // A restore was under way.
+    // A snapshot of a state with an unfinished restore.
     let mut unfinished = founded(&seals);
     let begin = Op::BeginRestore {
         restore_id: 3,

@@ -1,10 +1,10 @@
-//! What of a replicated state is in force.
+//! Tests of which policies of a replicated state are in force.
 
 mod follower;
 
 use super::*;
 use crate::crypto::at_rest::ClusterId;
-use crate::machine::{Command, Outcome, Proposal, RootEpoch};
+use crate::machine::{Command, Outcome, Proposal, RootKeyInfo};
 
 fn apply(state: &mut State, request_id: u128, op: Op) {
     let proposal = Proposal { request_id, op };
@@ -17,8 +17,8 @@ fn apply(state: &mut State, request_id: u128, op: Op) {
     );
 }
 
-fn root() -> RootEpoch {
-    RootEpoch {
+fn root() -> RootKeyInfo {
+    RootKeyInfo {
         epoch: 1,
         key_id: [2; 8],
         check: [3; 32],
@@ -88,14 +88,14 @@ fn records_become_policies() {
 }
 
 #[test]
-fn whoever_is_under_a_policy_is_counted_and_the_first_are_named() {
+fn assignees_are_counted_and_the_first_few_are_listed() {
     let mut state = founded();
     for (id, name) in [(2, "app"), (3, "other")] {
         let (name, policy) = (name.to_owned(), policy());
         apply(&mut state, id, Op::PutPolicy { name, policy });
     }
-    let told = |state: &State| Assignees::of("app", state).to_string();
-    assert!(Assignees::of("app", &state).is_empty());
+    let told = |state: &State| AssignedIdentities::of("app", state).to_string();
+    assert!(AssignedIdentities::of("app", &state).is_empty());
     for number in 0..12_u128 {
         let assign = |policy: &str, identity| Op::AssignIdentity {
             identity,
@@ -121,7 +121,7 @@ fn whoever_is_under_a_policy_is_counted_and_the_first_are_named() {
 }
 
 #[test]
-fn half_a_backup_gives_nobody_rights() {
+fn a_partly_restored_backup_grants_no_rights() {
     let mut state = founded();
     apply(
         &mut state,
@@ -155,7 +155,7 @@ fn half_a_backup_gives_nobody_rights() {
 }
 
 #[test]
-fn rejections_are_told_apart() {
+fn rejections_map_to_distinct_errors() {
     let told = |rejection| PolicyChangeError::from(ProposeError::Rejected(rejection)).to_string();
     assert_eq!(told(Rejection::PolicyNotFound), "policy does not exist");
     assert_eq!(told(Rejection::TooLarge), "policy is too large");
@@ -164,6 +164,6 @@ fn rejections_are_told_apart() {
         "a snapshot is being restored"
     );
     let not_found = PolicyChangeError::from(ProposeError::Rejected(Rejection::NotFound));
-    let named = named(not_found, PolicyChangeError::IdentityNotFound);
+    let named = replace_not_found(not_found, PolicyChangeError::IdentityNotFound);
     assert_eq!(named.to_string(), "identity does not exist");
 }

@@ -1,26 +1,27 @@
-//! Tests of what becomes of uploads.
+//! Tests of the idle timeout of uploads.
 
 use super::*;
+use crate::base::task;
 
-fn slot(id: RestoreId) -> Arc<Slot> {
+fn slot(id: RestoreId) -> Arc<UploadSlot> {
     let file = tempfile::tempfile().expect("a file");
     Arc::new(Mutex::new(Some(Upload::new(id, file))))
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_upload_is_given_up() {
+async fn an_idle_upload_is_discarded() {
     let slot = slot(1);
     let began = tokio::time::Instant::now();
-    let watch = tokio::spawn(give_up_when_idle(Arc::downgrade(&slot), 1));
+    let watch = task::spawn(discard_upload_when_idle(Arc::downgrade(&slot), 1));
     let most = RESTORE_IDLE_TIMEOUT / 3 * 2;
-    // Whatever comes puts it off.
+    // Each chunk resets the timeout.
     tokio::task::yield_now().await;
     tokio::time::advance(most).await;
     let taken = slot
         .lock()
         .await
         .as_mut()
-        .map(|upload| upload.take(0, b"piece"));
+        .map(|upload| upload.write_chunk(0, b"piece"));
     assert!(matches!(taken, Some(Ok(()))));
     watch.await.expect("an end");
     assert!(slot.lock().await.is_none());
@@ -31,11 +32,11 @@ async fn an_idle_upload_is_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_watch_of_an_upload_leaves_the_next_alone() {
+async fn the_idle_timer_of_an_upload_does_not_discard_the_next_upload() {
     let slot = slot(2);
-    give_up_when_idle(Arc::downgrade(&slot), 1).await;
+    discard_upload_when_idle(Arc::downgrade(&slot), 1).await;
     assert!(slot.lock().await.is_some());
     let gone = Arc::downgrade(&slot);
     drop(slot);
-    give_up_when_idle(gone, 2).await;
+    discard_upload_when_idle(gone, 2).await;
 }

@@ -1,5 +1,4 @@
-//! An upload: the backup that is to be restored, collected piece by piece in a file on the disk of
-//! the data directory.
+//! Collects the chunks of an uploaded snapshot in a temporary file, on the same disk as the data directory.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -7,34 +6,37 @@ use std::os::unix::fs::FileExt;
 
 use tokio::time::Instant;
 
-use crate::base::free_room::free_bytes;
-use crate::base::limits::{RESTORE_BYTES_MAX, RESTORE_FREE_BYTES_MIN};
+use crate::base::free_space::free_bytes;
+use crate::base::limits::RESTORE_BYTES_MAX;
 use crate::machine::RestoreId;
 
-/// A piece is not taken. The upload is as before.
+/// Disk space that an upload must leave free for the node's own writes.
+const RESTORE_FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// A chunk was rejected. The upload is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
-    /// A piece before it is missing, or it covers the end of what is there.
+    /// The chunk leaves a gap, or overlaps the end of the received data.
     #[error("unexpected chunk offset, expected {expected}")]
     OutOfOrder {
-        /// Where the next piece belongs.
+        /// Expected offset of the next chunk.
         expected: u64,
     },
-    /// There is another piece at that place.
+    /// Different data was already received at this offset.
     #[error("a different chunk was already received at this offset")]
     Differs,
-    /// No backup is that large.
+    /// The upload exceeds the maximum size of a snapshot file.
     #[error("snapshot is too large: the limit is {RESTORE_BYTES_MAX} bytes")]
     TooLarge,
-    /// The disk is needed for other things.
+    /// The chunk would leave too little free disk space.
     #[error("not enough disk space for the snapshot in the data directory")]
-    NoRoom,
-    /// The disk fails.
+    InsufficientSpace,
+    /// Accessing the temporary file failed.
     #[error("failed to store the snapshot: {0}")]
     Io(#[from] io::Error),
 }
 
-/// What was received of one backup.
+/// The data received so far for one snapshot file.
 pub(super) struct Upload {
     id: RestoreId,
     file: File,
@@ -43,7 +45,7 @@ pub(super) struct Upload {
 }
 
 impl Upload {
-    /// An upload into `file`, which is empty.
+    /// Starts an upload into `file`, which must be empty.
     pub(super) fn new(id: RestoreId, file: File) -> Self {
         Self {
             id,
@@ -53,28 +55,27 @@ impl Upload {
         }
     }
 
-    /// What it is called.
     pub(super) fn id(&self) -> RestoreId {
         self.id
     }
 
-    /// When something was last added.
-    pub(super) fn touched(&self) -> Instant {
+    /// Returns when the last chunk arrived.
+    pub(super) fn last_chunk_at(&self) -> Instant {
         self.touched
     }
 
-    /// Takes the piece at `offset`: the next one, or one that came before and comes again. Blocks.
+    /// Stores the chunk at `offset`, which must be the next chunk or repeat an earlier one. Blocks.
     ///
     /// # Errors
     ///
-    /// [`UploadError`].
-    pub(super) fn take(&mut self, offset: u64, piece: &[u8]) -> Result<(), UploadError> {
+    /// [`UploadError`] if the chunk is out of order, differs from earlier data, exceeds a limit or cannot be written.
+    pub(super) fn write_chunk(&mut self, offset: u64, piece: &[u8]) -> Result<(), UploadError> {
         self.touched = Instant::now();
         let expected = self.bytes;
         let end = offset.saturating_add(piece.len() as u64);
         if offset != expected {
             return match end <= expected {
-                true => self.compare(offset, piece),
+                true => self.check_repeated_chunk(offset, piece),
                 false => Err(UploadError::OutOfOrder { expected }),
             };
         }
@@ -83,15 +84,15 @@ impl Upload {
         }
         let room = rustix::fs::fstatvfs(&self.file).map_err(io::Error::from)?;
         if free_bytes(&room) < RESTORE_FREE_BYTES_MIN.saturating_add(piece.len() as u64) {
-            return Err(UploadError::NoRoom);
+            return Err(UploadError::InsufficientSpace);
         }
-        // After a failure the next try overwrites what is there of it.
+        // If the write fails partway, a retry overwrites the partial data.
         self.file.write_all_at(piece, offset)?;
         self.bytes = end;
         Ok(())
     }
 
-    fn compare(&self, offset: u64, piece: &[u8]) -> Result<(), UploadError> {
+    fn check_repeated_chunk(&self, offset: u64, piece: &[u8]) -> Result<(), UploadError> {
         let mut known = vec![0; piece.len()];
         self.file.read_exact_at(&mut known, offset)?;
         match known == piece {
@@ -100,11 +101,11 @@ impl Upload {
         }
     }
 
-    /// All that was received, from its beginning.
+    /// Returns a reader over all received data.
     ///
     /// # Errors
     ///
-    /// What the operating system says.
+    /// Fails if the file cannot be rewound.
     pub(super) fn into_reader(mut self) -> io::Result<impl Read> {
         self.file.rewind()?;
         Ok(self.file.take(self.bytes))
@@ -127,31 +128,31 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_taken_in_order_and_may_be_repeated() {
+    fn chunks_are_accepted_in_order_and_may_be_repeated() {
         let mut upload = upload();
-        upload.take(0, b"abcd").expect("the first");
-        upload.take(4, b"ef").expect("the second");
-        upload.take(0, b"abcd").expect("again");
-        upload.take(2, b"cde").expect("a part that is there");
-        upload.take(6, b"g").expect("the third");
+        upload.write_chunk(0, b"abcd").expect("the first");
+        upload.write_chunk(4, b"ef").expect("the second");
+        upload.write_chunk(0, b"abcd").expect("again");
+        upload.write_chunk(2, b"cde").expect("a part that is there");
+        upload.write_chunk(6, b"g").expect("the third");
         assert_eq!(content(upload), b"abcdefg");
     }
 
     #[test]
-    fn what_does_not_fit_changes_nothing() {
+    fn a_rejected_chunk_leaves_the_upload_unchanged() {
         let mut upload = upload();
-        upload.take(0, b"abcd").expect("the first");
+        upload.write_chunk(0, b"abcd").expect("the first");
         for offset in [3, 5, u64::MAX] {
-            let refused = upload.take(offset, b"xy");
+            let refused = upload.write_chunk(offset, b"xy");
             assert!(
                 matches!(refused, Err(UploadError::OutOfOrder { expected: 4 })),
                 "{offset}: {refused:?}"
             );
         }
-        let differs = upload.take(1, b"bx");
+        let differs = upload.write_chunk(1, b"bx");
         assert!(matches!(differs, Err(UploadError::Differs)), "{differs:?}");
         upload.bytes = RESTORE_BYTES_MAX;
-        let large = upload.take(RESTORE_BYTES_MAX, b"x");
+        let large = upload.write_chunk(RESTORE_BYTES_MAX, b"x");
         assert!(matches!(large, Err(UploadError::TooLarge)), "{large:?}");
         upload.bytes = 4;
         assert_eq!(content(upload), b"abcd");

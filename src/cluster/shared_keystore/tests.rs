@@ -1,33 +1,33 @@
-//! Nodes with keystores of their own, and the answers that they give each other.
+//! Tests of keystore probes between nodes that have the same or different keystores.
 
 use std::path::Path;
 use std::sync::atomic::AtomicU32;
 
 use super::*;
-use crate::keystore::fault::FaultStore;
+use crate::keystore::fault_store::FaultStore;
 use crate::keystore::fs::FsStore;
 use crate::keystore::memory::MemoryStore;
 
-/// What another node is.
+/// Behavior of another node.
 #[derive(Clone)]
-enum Fellow {
-    Node(Arc<SharedKeyStore<Fellows>>),
-    /// Of a release that knows no probes.
+enum FakePeer {
+    Node(Arc<SharedKeyStore<FakePeers>>),
+    /// Runs a release that doesn't support probes.
     Older,
     Away,
-    /// Does not answer in time for so many questions.
-    Busy(Arc<AtomicU32>, Arc<SharedKeyStore<Fellows>>),
+    /// Times out for this many probes, and then responds.
+    Busy(Arc<AtomicU32>, Arc<SharedKeyStore<FakePeers>>),
 }
 
-/// The nodes of a cluster, by their names.
+/// The nodes of a cluster by name.
 #[derive(Clone, Default)]
-struct Fellows {
-    nodes: Arc<Mutex<Vec<(String, Fellow)>>>,
+struct FakePeers {
+    nodes: Arc<Mutex<Vec<(String, FakePeer)>>>,
     own: String,
 }
 
-impl Fellows {
-    fn nodes(&self) -> MutexGuard<'_, Vec<(String, Fellow)>> {
+impl FakePeers {
+    fn nodes(&self) -> MutexGuard<'_, Vec<(String, FakePeer)>> {
         self.nodes.lock().expect("a lock")
     }
 
@@ -38,27 +38,30 @@ impl Fellows {
             own: own.clone(),
         };
         let node = Arc::new(SharedKeyStore::new(store, members, Vec::new()));
-        self.nodes().push((own, Fellow::Node(Arc::clone(&node))));
+        self.nodes().push((own, FakePeer::Node(Arc::clone(&node))));
         node
     }
 
-    fn set(&self, at: usize, fellow: Fellow) {
+    fn set(&self, at: usize, fellow: FakePeer) {
         self.nodes()[at].1 = fellow;
     }
 }
 
-impl Members for Fellows {
-    async fn probe(&self, probe: &KeystoreProbe) -> Option<Vec<(String, KeystoreAnswer)>> {
+impl MemberProber for FakePeers {
+    async fn probe(
+        &self,
+        probe: &SharedKeystoreChallenge,
+    ) -> Option<Vec<(String, KeystoreProbeResult)>> {
         let others = self.nodes().clone().into_iter();
-        // In no order that people would expect, as the real ones.
+        // Reverse the order, because real responses aren't sorted by name either.
         let others = others.rev().filter(|(name, _)| *name != self.own);
         let asked = others.map(async |(name, fellow)| {
             let answer = match fellow {
-                Fellow::Node(node) => node.answer(probe.clone()).await,
-                Fellow::Older => KeystoreAnswer::Unknown,
-                Fellow::Away => KeystoreAnswer::Away,
-                Fellow::Busy(times, _) if take_one(&times) => KeystoreAnswer::Away,
-                Fellow::Busy(_, node) => node.answer(probe.clone()).await,
+                FakePeer::Node(node) => node.respond_to_probe(probe.clone()).await,
+                FakePeer::Older => KeystoreProbeResult::Unknown,
+                FakePeer::Away => KeystoreProbeResult::Away,
+                FakePeer::Busy(times, _) if take_one(&times) => KeystoreProbeResult::Away,
+                FakePeer::Busy(_, node) => node.respond_to_probe(probe.clone()).await,
             };
             (name, answer)
         });
@@ -94,8 +97,8 @@ fn value() -> SecretBytes {
     SecretBytes::new(b"value".to_vec())
 }
 
-async fn apart(node: &SharedKeyStore<Fellows>) -> Vec<String> {
-    match node.prove().await {
+async fn mismatching_nodes(node: &SharedKeyStore<FakePeers>) -> Vec<String> {
+    match node.verify_shared().await {
         Ok(()) => Vec::new(),
         Err(NotShared::Apart { others, .. }) => others,
         Err(NotShared::Unproven) => panic!("unproven"),
@@ -103,22 +106,28 @@ async fn apart(node: &SharedKeyStore<Fellows>) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn directories_are_told_apart_though_they_have_the_same_keys() {
+async fn different_directories_with_the_same_keys_are_distinguished() {
     let root = tempfile::tempdir().expect("a directory");
-    let fellows = Fellows::default();
+    let fellows = FakePeers::default();
     let nodes = ["a", "a", "b"].map(|path| {
         let path = root.path().join(path);
         let store = directory(&path);
         std::fs::write(path.join("key"), "the same").expect("a key");
         fellows.add(store)
     });
-    assert_eq!(apart(&nodes[0]).await, [""; 0]);
-    assert_eq!(apart(&nodes[1]).await, [""; 0]);
-    assert_eq!(apart(&nodes[2]).await, ["node1", "node2"]);
-    assert_eq!(nodes[0].members_apart().await.expect("asked"), ["node3"]);
-    let without = nodes[0].members_without_proof().await;
+    assert_eq!(mismatching_nodes(&nodes[0]).await, [""; 0]);
+    assert_eq!(mismatching_nodes(&nodes[1]).await, [""; 0]);
+    assert_eq!(mismatching_nodes(&nodes[2]).await, ["node1", "node2"]);
+    assert_eq!(
+        nodes[0]
+            .members_with_different_keystore()
+            .await
+            .expect("asked"),
+        ["node3"]
+    );
+    let without = nodes[0].unconfirmed_members().await;
     assert_eq!(without.expect("asked"), ["node3"]);
-    // Nothing is left behind.
+    // No marker file is left behind.
     let files = std::fs::read_dir(root.path().join("a")).expect("a directory");
     assert_eq!(files.count(), 1);
 
@@ -149,20 +158,20 @@ async fn directories_are_told_apart_though_they_have_the_same_keys() {
 }
 
 #[tokio::test]
-async fn directories_of_their_own_serve_nobody() {
+async fn nodes_with_separate_directories_serve_no_keys() {
     let root = tempfile::tempdir().expect("a directory");
-    let fellows = Fellows::default();
+    let fellows = FakePeers::default();
     let nodes = ["a", "b", "c"].map(|path| fellows.add(directory(&root.path().join(path))));
     for node in &nodes {
-        assert_eq!(apart(node).await.len(), 2);
+        assert_eq!(mismatching_nodes(node).await.len(), 2);
         let created = node.create(name("key"), value()).await;
         assert!(matches!(created, Err(StoreError::Unavailable { .. })));
     }
 }
 
-/// A keystore without room for a mark is known by its keys.
+/// A keystore that can't hold a marker file is identified by its keys.
 #[tokio::test]
-async fn services_are_told_apart_by_their_keys() {
+async fn keystore_services_are_distinguished_by_their_keys() {
     for (values, expected) in [
         (["1", "1", "1"], &[][..]),
         (["", "", ""], &[]),
@@ -171,17 +180,17 @@ async fn services_are_told_apart_by_their_keys() {
         (["1", "", ""], &["node2", "node3"]),
         (["1", "1", "2"], &[]),
     ] {
-        let fellows = Fellows::default();
+        let fellows = FakePeers::default();
         let first = fellows.add(memory(values[0]).await);
         fellows.add(memory(values[1]).await);
         fellows.add(memory(values[2]).await);
-        assert_eq!(apart(&first).await, expected, "{values:?}");
+        assert_eq!(mismatching_nodes(&first).await, expected, "{values:?}");
     }
 }
 
 /// Two prefixes of one service can both be empty, or have copies of the same keys.
 #[tokio::test(start_paused = true)]
-async fn a_migration_tells_services_apart_that_have_the_same_keys() {
+async fn a_migration_distinguishes_keystore_services_with_the_same_keys() {
     for count in [0, 1] {
         let stores = [MemoryStore::new(), MemoryStore::new()].map(Arc::new);
         for store in &stores {
@@ -190,118 +199,128 @@ async fn a_migration_tells_services_apart_that_have_the_same_keys() {
             }
         }
         let [shared, other] = stores;
-        let fellows = Fellows::default();
+        let fellows = FakePeers::default();
         let first = fellows.add(Arc::clone(&shared) as Arc<dyn KeyStore>);
         fellows.add(Arc::clone(&shared) as Arc<dyn KeyStore>);
         fellows.add(other);
-        let without = first.members_without_proof().await;
+        let without = first.unconfirmed_members().await;
         assert_eq!(without.expect("asked"), ["node3"], "{count}");
-        assert_eq!(first.members_apart().await.expect("asked"), ["node3"]);
+        assert_eq!(
+            first
+                .members_with_different_keystore()
+                .await
+                .expect("asked"),
+            ["node3"]
+        );
         assert_eq!(shared.entry_count(), count, "nothing is left behind");
     }
 }
 
-/// AWS and GCP may list a new key to one node and not to another.
+/// AWS and GCP may list a new key to one node but not yet to another.
 #[tokio::test]
-async fn a_listing_that_is_late_is_no_other_keystore() {
+async fn a_lagging_listing_is_not_mistaken_for_a_different_keystore() {
     for (lag, expected) in [(300, &[][..]), (0, &["node2"])] {
         let [late, other] = [FaultStore::new(), FaultStore::new()];
         other.create(name("key"), value()).await.expect("created");
         other.set_lag(Duration::from_secs(lag));
-        let fellows = Fellows::default();
+        let fellows = FakePeers::default();
         let first = fellows.add(late);
         fellows.add(other);
-        assert_eq!(apart(&first).await, expected, "{lag}");
+        assert_eq!(mismatching_nodes(&first).await, expected, "{lag}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn until_enough_have_answered_nothing_is_created_or_denied() {
-    let fellows = Fellows::default();
+async fn no_key_is_created_or_reported_missing_until_a_majority_confirms() {
+    let fellows = FakePeers::default();
     let store = memory("1").await;
     let first = fellows.add(Arc::clone(&store));
     let second = fellows.add(store);
     fellows.add(memory("").await);
-    fellows.set(1, Fellow::Away);
-    fellows.set(2, Fellow::Away);
+    fellows.set(1, FakePeer::Away);
+    fellows.set(2, FakePeer::Away);
     first.get(name("key")).await.expect("it is there");
     first.status().await.expect("it can be read");
     let absent = first.get(name("none")).await;
     assert!(matches!(absent, Err(StoreError::Unavailable { .. })));
     assert!(first.create(name("new"), value()).await.is_err());
 
-    // Who comes a moment later waits for the next attempt.
+    // A request that arrives just after a probe waits for the next one.
     tokio::time::advance(Duration::from_millis(1)).await;
-    fellows.set(1, Fellow::Node(second));
+    fellows.set(1, FakePeer::Node(second));
     first.create(name("new"), value()).await.expect("created");
     let absent = first.get(name("none")).await;
     assert!(matches!(absent, Err(StoreError::NotFound)));
-    // It stays proven without them.
-    fellows.set(1, Fellow::Away);
-    tokio::time::advance(KEYSTORE_DOUBT_PAUSE).await;
-    first.prove().await.expect("still");
+    // The verification stays valid when the other nodes become unreachable.
+    fellows.set(1, FakePeer::Away);
+    tokio::time::advance(KEYSTORE_REVERIFY_INTERVAL).await;
+    first.verify_shared().await.expect("still");
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_is_wrong_stops_no_other() {
-    let fellows = Fellows::default();
+async fn one_misconfigured_node_does_not_stop_the_others() {
+    let fellows = FakePeers::default();
     let first = fellows.add(memory("1").await);
     let wrong = fellows.add(memory("2").await);
-    // Both are new: nobody can tell which of them is right.
-    assert_eq!(apart(&first).await, ["node2"]);
-    assert_eq!(apart(&wrong).await, ["node1"]);
-    fellows.set(1, Fellow::Older);
-    tokio::time::advance(KEYSTORE_PROOF_PAUSE).await;
-    assert_eq!(apart(&first).await, [""; 0], "an older release is believed");
-    // Now one of them is known to be.
-    fellows.set(1, Fellow::Node(Arc::clone(&wrong)));
-    tokio::time::advance(KEYSTORE_DOUBT_PAUSE).await;
-    assert_eq!(apart(&first).await, [""; 0]);
-    assert_eq!(apart(&wrong).await, ["node1"]);
-    let without = first.members_without_proof().await;
+    // Neither node is verified yet, so neither can be considered right.
+    assert_eq!(mismatching_nodes(&first).await, ["node2"]);
+    assert_eq!(mismatching_nodes(&wrong).await, ["node1"]);
+    fellows.set(1, FakePeer::Older);
+    tokio::time::advance(KEYSTORE_VERIFY_INTERVAL).await;
+    assert_eq!(
+        mismatching_nodes(&first).await,
+        [""; 0],
+        "an older release is believed"
+    );
+    // The first node is verified now, and stays so.
+    fellows.set(1, FakePeer::Node(Arc::clone(&wrong)));
+    tokio::time::advance(KEYSTORE_REVERIFY_INTERVAL).await;
+    assert_eq!(mismatching_nodes(&first).await, [""; 0]);
+    assert_eq!(mismatching_nodes(&wrong).await, ["node1"]);
+    let without = first.unconfirmed_members().await;
     assert_eq!(without.expect("asked"), ["node2"]);
 }
 
-/// On a busy machine an answer may be late, and an operator would look for a fault that there is not.
+/// A busy node may respond late. Reporting that as a different keystore would be a false alarm.
 #[tokio::test(start_paused = true)]
-async fn who_is_only_busy_is_asked_again() {
-    let fellows = Fellows::default();
+async fn a_busy_node_is_probed_again() {
+    let fellows = FakePeers::default();
     let shared = memory("1").await;
     let first = fellows.add(Arc::clone(&shared));
     let second = fellows.add(shared);
     for (late, without) in [
-        (KEYSTORE_PROOF_ATTEMPTS - 1, &[][..]),
-        (KEYSTORE_PROOF_ATTEMPTS, &["node2"]),
+        (KEYSTORE_VERIFY_ATTEMPTS - 1, &[][..]),
+        (KEYSTORE_VERIFY_ATTEMPTS, &["node2"]),
     ] {
         let times = Arc::new(AtomicU32::new(late));
-        fellows.set(1, Fellow::Busy(times, Arc::clone(&second)));
-        let named = first.members_without_proof().await;
+        fellows.set(1, FakePeer::Busy(times, Arc::clone(&second)));
+        let named = first.unconfirmed_members().await;
         assert_eq!(named.expect("asked"), without, "{late}");
     }
 }
 
-/// Two of three were given another keystore: the third has not heard of it, until they ask.
+/// Two of three nodes switch to another keystore. The third finds out only when they probe it.
 #[tokio::test(start_paused = true)]
-async fn what_was_proven_ends_when_a_majority_sees_another_keystore() {
-    let fellows = Fellows::default();
+async fn a_verification_is_revoked_when_a_majority_sees_another_keystore() {
+    let fellows = FakePeers::default();
     let last = fellows.add(memory("1").await);
     let second = fellows.add(memory("1").await);
     let third = fellows.add(memory("1").await);
-    assert_eq!(apart(&last).await, [""; 0]);
+    assert_eq!(mismatching_nodes(&last).await, [""; 0]);
     for (at, node) in [(1, &second), (2, &third)] {
         let members = node.members.clone();
         let moved = SharedKeyStore::new(memory("2").await, members, Vec::new());
-        fellows.set(at, Fellow::Node(Arc::new(moved)));
+        fellows.set(at, FakePeer::Node(Arc::new(moved)));
     }
     last.get(name("key")).await.expect("not heard of yet");
-    let Fellow::Node(second) = fellows.nodes()[1].1.clone() else {
+    let FakePeer::Node(second) = fellows.nodes()[1].1.clone() else {
         panic!("a node");
     };
-    assert_eq!(apart(&second).await, [""; 0]);
-    // Time is paused: this lets the last one ask.
-    tokio::time::advance(2 * KEYSTORE_DOUBT_PAUSE).await;
+    assert_eq!(mismatching_nodes(&second).await, [""; 0]);
+    // Advance the paused clock, so that the remaining node probes again.
+    tokio::time::advance(2 * KEYSTORE_REVERIFY_INTERVAL).await;
     for _ in 0..100_000 {
-        if last.standing().is_err() {
+        if last.verification_result().is_err() {
             break;
         }
         tokio::task::yield_now().await;

@@ -1,19 +1,19 @@
-//! The form of addresses. Whether there is anybody at them is found out later, and may change.
+//! Syntax checks for addresses. They don't check reachability, which can change at run time.
 
 use std::net::Ipv6Addr;
 
-/// Tells whether `text` is `HOST:PORT`, with an IPv6 address in brackets.
+/// Returns whether `text` is `HOST:PORT`. An IPv6 address must be in brackets.
 pub(super) fn is_host_port(text: &str) -> bool {
     text.rsplit_once(':')
         .is_some_and(|(host, port)| is_host(host) && is_port(port))
 }
 
-/// Tells whether `text` is `HOST:PORT` or `:PORT`.
+/// Returns whether `text` is `HOST:PORT` or `:PORT`.
 pub(super) fn is_listen_address(text: &str) -> bool {
     is_host_port(text) || text.strip_prefix(':').is_some_and(is_port)
 }
 
-/// `https://HOST[:PORT]` without a slash at its end; `None` if `text` is something else.
+/// Returns `text` without a trailing slash if it has the form `https://HOST[:PORT]`, otherwise `None`.
 pub(super) fn https_origin(text: &str) -> Option<&str> {
     let text = text.strip_suffix('/').unwrap_or(text);
     let origin = text.strip_prefix("https://")?;

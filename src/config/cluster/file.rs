@@ -1,13 +1,13 @@
-//! The `cluster` section as it was written. Absent texts are empty; what is missing or contradictory
-//! is for [`super::resolve`] to tell.
+//! Unvalidated values of the `cluster` section. Absent strings are empty. [`super::resolve`] reports missing and
+//! conflicting settings.
 
 use crate::base::secret::SecretString;
 use crate::config::duration::GoDuration;
-use crate::config::keystore::WrappingKeyFile;
+use crate::config::keystore::RawWrappingKeyConfig;
 use crate::config::reader::Reader;
 use crate::config::section::Section;
 
-pub(in crate::config) struct ClusterFile {
+pub(in crate::config) struct RawClusterConfig {
     pub(super) name: String,
     pub(super) address: String,
     pub(super) advertise: String,
@@ -15,15 +15,16 @@ pub(in crate::config) struct ClusterFile {
     pub(super) path: String,
     pub(super) root_key_file: String,
     pub(super) root_key_value: SecretString,
-    /// Its `file` and `value`, if the section is there.
+    /// The `file` and `value` settings from the `join_secret` section, if present.
     pub(super) join_secret: Option<(String, SecretString)>,
-    /// By the names that the user gives them, in the order of the file.
-    pub(super) unseal: Vec<(String, WrappingKeyFile)>,
-    /// In the order of the file.
+    /// Services that unwrap root keys, with their user-chosen names, in file order.
+    pub(super) unseal: Vec<(String, RawWrappingKeyConfig)>,
+    /// Names and addresses of the founding members, in file order.
     pub(super) members: Vec<(String, String)>,
-    /// In the order of the file.
+    /// Address overrides, in file order. Each pairs a node's advertised address with the address to dial instead.
     pub(super) routes: Vec<(String, String)>,
-    // A zero is not the same as nothing here: it is refused, or switches something off.
+    // These are `Option`s to distinguish an absent setting from an explicit zero, which is either rejected or disables
+    // a feature.
     pub(super) heartbeat: Option<GoDuration>,
     pub(super) election: Option<GoDuration>,
     pub(super) stale_reads: Option<GoDuration>,
@@ -33,8 +34,8 @@ pub(in crate::config) struct ClusterFile {
     pub(super) rotate_keys: Option<GoDuration>,
 }
 
-impl ClusterFile {
-    /// Reads the section `cluster` of `root`, if there is one.
+impl RawClusterConfig {
+    /// Reads the `cluster` section of `root`. Returns `None` if it is absent.
     pub(in crate::config) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Option<Self> {
         let mut section = reader.subsection(root, "cluster")?;
         let (root_key_file, root_key_value, unseal) = read_root_key(reader, &mut section);
@@ -64,11 +65,11 @@ impl ClusterFile {
     }
 }
 
-type RootKeyFile = (String, SecretString, Vec<(String, WrappingKeyFile)>);
+type RawRootKeyConfig = (String, SecretString, Vec<(String, RawWrappingKeyConfig)>);
 
-fn read_root_key(reader: &mut Reader<'_>, cluster: &mut Section) -> RootKeyFile {
+fn read_root_key(reader: &mut Reader<'_>, cluster: &mut Section) -> RawRootKeyConfig {
     let Some(mut section) = reader.subsection(cluster, "root_key") else {
-        return RootKeyFile::default();
+        return RawRootKeyConfig::default();
     };
     let keys = (
         reader.string(&mut section, "file"),
@@ -92,8 +93,11 @@ fn read_join_secret(
     Some(secret)
 }
 
-/// The services that unwrap root keys.
-fn read_unseal(reader: &mut Reader<'_>, root_key: &mut Section) -> Vec<(String, WrappingKeyFile)> {
+/// Reads the services that unwrap root keys.
+fn read_unseal(
+    reader: &mut Reader<'_>,
+    root_key: &mut Section,
+) -> Vec<(String, RawWrappingKeyConfig)> {
     let Some(section) = reader.subsection(root_key, "unseal") else {
         return Vec::new();
     };
@@ -102,7 +106,7 @@ fn read_unseal(reader: &mut Reader<'_>, root_key: &mut Section) -> Vec<(String, 
     for (name, node) in section.into_entries() {
         let path = format!("{path}.{name}");
         if let Some(mut section) = reader.section(&node, &path, &path) {
-            let service = WrappingKeyFile::read(reader, &mut section);
+            let service = RawWrappingKeyConfig::read(reader, &mut section);
             reader.close(&section);
             services.push((name, service));
         }
@@ -125,7 +129,7 @@ fn read_timing(
     timing
 }
 
-/// A mapping to addresses.
+/// Reads a YAML mapping whose values are addresses.
 fn read_addresses(
     reader: &mut Reader<'_>,
     cluster: &mut Section,

@@ -1,5 +1,7 @@
-//! The texts of root keys and join secrets, out of a file or of the configuration itself. Called when a node starts, not when a
-//! configuration is parsed: others who read it need neither.
+//! Reads root keys and join secrets as text, from a file or from the configuration itself.
+//!
+//! The secrets are read when a node starts, not when the configuration is parsed, because other commands that load the
+//! configuration don't need them.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -10,38 +12,38 @@ use zeroize::Zeroizing;
 
 use crate::base::os_error;
 use crate::base::secret::SecretString;
-use crate::base::{text, typed};
-use crate::config::cluster::{KeyKind, KeyPlace, KeySource};
+use crate::base::{text, user_input};
+use crate::config::cluster::{KeySource, SharedSecretKind, SharedSecretLocation};
 use crate::config::error::ConfigError;
 
-/// Largest file with keys: a hundred of them, with a comment each.
+/// Maximum size of a key file. Enough for a hundred keys with a comment each.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 impl KeySource {
-    /// Root keys in the file at `path`.
-    pub fn root_keys_in(path: &Path) -> Self {
+    /// Returns a source that reads root keys from the file at `path`.
+    pub fn root_keys_from_file(path: &Path) -> Self {
         Self {
-            kind: KeyKind::RootKey,
-            place: KeyPlace::File(path.to_owned()),
+            kind: SharedSecretKind::RootKey,
+            place: SharedSecretLocation::File(path.to_owned()),
         }
     }
 
-    /// The keys as they are written, in their order. At least one; what they are is not checked.
-    ///
-    /// Opens the file, if it is one.
+    /// Reads the keys as text, in their configured order and without validating them. Returns at least one key.
     ///
     /// # Errors
     ///
     /// [`ConfigError::Cluster`] if there is no key, or the file cannot be read.
     pub fn read(&self) -> Result<Vec<SecretString>, ConfigError> {
         let keys = match &self.place {
-            KeyPlace::File(path) => {
+            SharedSecretLocation::File(path) => {
                 let content = read_file(path).and_then(|content| {
-                    keys_of_lines(&text::utf8(&content)).map_err(|_| "not a text file".to_owned())
+                    parse_key_lines(&text::utf8(&content)).map_err(|_| "not a text file".to_owned())
                 });
                 content.map_err(|error| self.invalid(format!("{}: {error}", path.display())))?
             }
-            KeyPlace::Value(list) => typed::parts(list.expose()).map(secret).collect(),
+            SharedSecretLocation::Value(list) => {
+                user_input::split_list(list.expose()).map(secret).collect()
+            }
         };
         match keys.is_empty() {
             true => Err(self.invalid(format!("no {} found", self.kind.name()))),
@@ -49,26 +51,30 @@ impl KeySource {
         }
     }
 
-    /// The key path of what they come from.
-    pub fn key_path(&self) -> &'static str {
+    /// Returns the path of the setting that defines this source, such as `cluster.root_key.file`.
+    pub fn setting_path(&self) -> &'static str {
         match (self.kind, &self.place) {
-            (KeyKind::RootKey, KeyPlace::File(_)) => "cluster.root_key.file",
-            (KeyKind::RootKey, KeyPlace::Value(_)) => "cluster.root_key.value",
-            (KeyKind::JoinSecret, KeyPlace::File(_)) => "cluster.join_secret.file",
-            (KeyKind::JoinSecret, KeyPlace::Value(_)) => "cluster.join_secret.value",
+            (SharedSecretKind::RootKey, SharedSecretLocation::File(_)) => "cluster.root_key.file",
+            (SharedSecretKind::RootKey, SharedSecretLocation::Value(_)) => "cluster.root_key.value",
+            (SharedSecretKind::JoinSecret, SharedSecretLocation::File(_)) => {
+                "cluster.join_secret.file"
+            }
+            (SharedSecretKind::JoinSecret, SharedSecretLocation::Value(_)) => {
+                "cluster.join_secret.value"
+            }
         }
     }
 
     fn invalid(&self, problem: String) -> ConfigError {
         ConfigError::Cluster {
-            key: self.key_path().to_owned(),
+            key: self.setting_path().to_owned(),
             problem,
         }
     }
 }
 
-impl KeyKind {
-    /// What the secret is called in messages.
+impl SharedSecretKind {
+    /// Returns a human-readable name for this kind of secret.
     pub fn name(self) -> &'static str {
         match self {
             Self::RootKey => "root key",
@@ -77,11 +83,11 @@ impl KeyKind {
     }
 }
 
-/// The content of the file, or why there is none.
+/// Reads the file at `path`, up to the size limit. The error is a message for the user.
 fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
     let words = |error: io::Error| os_error::reason(&error);
     let file = File::open(path).map_err(words)?;
-    // Reserved at once, so that growing leaves no copies behind.
+    // Allocate the full capacity now, because reallocation would leave copies of the keys in memory.
     let mut content = Zeroizing::new(Vec::with_capacity(FILE_BYTES_MAX + 1));
     file.take(FILE_BYTES_MAX as u64 + 1)
         .read_to_end(&mut content)
@@ -92,12 +98,12 @@ fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
     }
 }
 
-/// One key a line; `#` starts a comment, which may have any encoding.
-fn keys_of_lines(content: &[u8]) -> Result<Vec<SecretString>, Utf8Error> {
+/// Parses one key per line. `#` starts a comment, which may be in any encoding.
+fn parse_key_lines(content: &[u8]) -> Result<Vec<SecretString>, Utf8Error> {
     let lines = content.split(|byte| matches!(byte, b'\n' | b'\r'));
     let keys = lines.map(|line| {
         let key = line.split(|byte| *byte == b'#').next();
-        std::str::from_utf8(key.unwrap_or_default()).map(typed::meant)
+        std::str::from_utf8(key.unwrap_or_default()).map(user_input::trim_input)
     });
     let keys = keys.filter(|key| !matches!(key, Ok("")));
     keys.map(|key| key.map(secret)).collect()
@@ -119,10 +125,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_one_key_a_line() {
+    fn a_file_has_one_key_per_line() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("root.key");
-        let source = KeySource::root_keys_in(&path);
+        let source = KeySource::root_keys_from_file(&path);
         std::fs::write(&path, "# of 2026\n kes:root:v1:b # new\r\n\nkes:root:v1:a")
             .expect("written");
         let expected = ["kes:root:v1:b", "kes:root:v1:a"].map(str::to_owned);
@@ -134,7 +140,7 @@ mod tests {
         std::fs::write(&path, utf16).expect("written");
         assert_eq!(read(&source), Ok(expected.to_vec()));
 
-        // A comment in a code page of Windows.
+        // A comment in a Windows code page.
         std::fs::write(&path, b"# J\xf6rg\nkes:root:v1:b\nkes:root:v1:a\n").expect("written");
         assert_eq!(read(&source), Ok(expected.to_vec()));
 
@@ -159,10 +165,10 @@ mod tests {
     }
 
     #[test]
-    fn a_value_has_keys_between_commas() {
+    fn a_value_has_comma_separated_keys() {
         let source = |text: &str| KeySource {
-            kind: KeyKind::JoinSecret,
-            place: KeyPlace::Value(SecretString::new(text.to_owned())),
+            kind: SharedSecretKind::JoinSecret,
+            place: SharedSecretLocation::Value(SecretString::new(text.to_owned())),
         };
         let expected = ["a", "b"].map(str::to_owned);
         assert_eq!(read(&source("a, b,")), Ok(expected.to_vec()));

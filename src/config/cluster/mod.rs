@@ -1,4 +1,4 @@
-//! The `cluster` section: who this node is, how others reach it, and where it keeps what it knows.
+//! The `cluster` section: the name, addresses, data directory, root keys and timing of this node.
 
 mod address;
 mod file;
@@ -11,71 +11,71 @@ use std::time::Duration;
 use crate::base::secret::SecretString;
 use crate::config::keystore::WrappingKeyConfig;
 
-pub(super) use file::ClusterFile;
+pub(super) use file::RawClusterConfig;
 
-/// `cluster`. There is no `Debug`: it may hold a root key.
+/// Settings of the `cluster` section. Doesn't implement `Debug`, because it may hold a root key.
 pub struct ClusterConfig {
-    /// Name of this node; a valid one.
+    /// Validated name of this node.
     pub name: String,
-    /// Where to listen for other nodes, `IP:PORT` or `:PORT`; checked in full when the node starts.
+    /// Address on which to listen for other nodes, as `IP:PORT` or `:PORT`. Fully validated only when the node starts.
     pub address: String,
-    /// How other nodes reach this one, `HOST:PORT`.
+    /// Address at which other nodes reach this node, `HOST:PORT`.
     pub advertise: String,
-    /// How clients reach this node, `https://HOST[:PORT]`; for display only.
+    /// URL at which clients reach this node, `https://HOST[:PORT]`. Used only for display.
     pub api: Option<String>,
-    /// The data directory, as it was configured.
+    /// Path of the data directory, as configured.
     pub path: PathBuf,
-    /// Where the root keys come from.
+    /// Source of the root keys.
     pub root_keys: KeySource,
-    /// Where the join secrets come from, if the nodes do not know each other by the root key.
+    /// Source of the join secrets. With `None`, nodes authenticate each other with the root key.
     pub join_secrets: Option<KeySource>,
-    /// The services that unwrap those that are wrapped, by names that occur in these.
+    /// Named services that unwrap root keys. Each wrapped root key refers to its service by name.
     pub unseal: Vec<(String, WrappingKeyConfig)>,
-    /// The founding members in the order of the file: name and `HOST:PORT`. Neither names nor
-    /// addresses occur twice. Empty for a node that is going to join a cluster.
+    /// Name and `HOST:PORT` of each founding member, in file order. Names and addresses are unique. Empty for a node
+    /// that will join an existing cluster.
     pub members: Vec<(String, String)>,
-    /// Addresses of other nodes that this node must reach another way: the address that such a node
-    /// is known by, and what to dial instead, both `HOST:PORT`. None of the first occurs twice.
+    /// Address overrides for other nodes: the advertised address of a node, and the address to dial instead. Both are
+    /// `HOST:PORT`, and the advertised addresses are unique.
     pub routes: Vec<(String, String)>,
-    /// How often a leader shows that it is there.
+    /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// How long a follower waits for that, at least; at most it is twice as long. Not less than
-    /// three heartbeats.
+    /// Minimum election timeout. A follower waits up to twice as long for a heartbeat. At least three heartbeat
+    /// intervals.
     pub election: Duration,
-    /// How long keys are served without contact to a quorum; zero for not at all.
+    /// How long a node keeps serving keys after losing contact with a quorum. Zero disables stale reads.
     pub stale_reads: Duration,
-    /// Keys may migrate between the cluster and the external store, which the configuration names, too.
+    /// Whether keys may migrate between the cluster and the configured external keystore.
     pub migrate: bool,
-    /// For how long all members must have supported a feature level before it is in force; without it only an order
-    /// raises the level.
+    /// Delay before the feature level is raised automatically, counted from when all members support the new level. If
+    /// `None`, only an operator can raise it.
     pub raise_level_after: Option<Duration>,
-    /// For how many hours a deleted key can be restored; 0 if it cannot.
+    /// Number of hours for which a removed key can be restored. With 0, deletion is permanent.
     pub keep_deleted_hours: u32,
-    /// Hours after which new keys are rotated, again and again; 0 if they are not.
+    /// Interval in hours at which new keys are rotated automatically. 0 disables rotation.
     pub rotate_every_hours: u32,
 }
 
-/// Where secrets come from that all nodes of a cluster have.
+/// Source of secrets that all nodes of a cluster share.
 pub struct KeySource {
-    /// What they are for.
-    pub kind: KeyKind,
-    /// Where they are.
-    pub place: KeyPlace,
+    /// Purpose of the secrets.
+    pub kind: SharedSecretKind,
+    /// Location of the secrets.
+    pub place: SharedSecretLocation,
 }
 
-/// What a secret of all nodes is for.
+/// Purpose of a secret that all nodes share.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum KeyKind {
-    /// `cluster.root_key`: opens what is stored.
+pub enum SharedSecretKind {
+    /// `cluster.root_key`: encrypts the stored records.
     RootKey,
-    /// `cluster.join_secret`: the nodes know each other by it.
+    /// `cluster.join_secret`: authenticates the nodes to each other.
     JoinSecret,
 }
 
-/// Where secrets are.
-pub enum KeyPlace {
-    /// A file with one a line.
+/// Location of shared secrets.
+pub enum SharedSecretLocation {
+    /// A file with one secret per line.
     File(PathBuf),
-    /// In the configuration, separated by commas.
+    /// A comma-separated list in the configuration itself.
     Value(SecretString),
 }

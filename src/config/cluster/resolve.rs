@@ -1,43 +1,46 @@
-//! From what was written to what it means: a node that can tell others who it is, and find them.
+//! Validates the `cluster` section and applies its defaults.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use crate::base::limits::KEEP_DELETED_HOURS;
 use crate::base::name::is_valid_name;
 use crate::base::secret::SecretString;
 use crate::config::cluster::address::{https_origin, is_host_port, is_listen_address};
-use crate::config::cluster::{ClusterConfig, ClusterFile, KeyKind, KeyPlace, KeySource};
+use crate::config::cluster::{
+    ClusterConfig, KeySource, RawClusterConfig, SharedSecretKind, SharedSecretLocation,
+};
 use crate::config::duration::GoDuration;
 use crate::config::error::ConfigError;
-use crate::config::keystore::{WrappingKeyConfig, WrappingKeyFile};
+use crate::config::keystore::{RawWrappingKeyConfig, WrappingKeyConfig};
 
 const ADDRESS_DEFAULT: &str = "0.0.0.0:7374";
 const HEARTBEAT_DEFAULT: GoDuration = GoDuration::from_nanos(100_000_000);
 const ELECTION_DEFAULT: GoDuration = GoDuration::from_nanos(600_000_000);
 const STALE_READS_DEFAULT: GoDuration = GoDuration::from_nanos(300_000_000_000);
 
-/// A day, in which an upgrade can be taken back.
+/// Default delay before the feature level is raised: one day, during which an upgrade can still be rolled back.
 const RAISE_LEVEL_AFTER_DEFAULT: GoDuration = GoDuration::from_nanos(86_400_000_000_000);
 
-/// Thirty days.
-const KEEP_DELETED_DEFAULT: GoDuration = GoDuration::from_nanos(2_592_000_000_000_000);
+const KEEP_DELETED_DEFAULT: GoDuration =
+    GoDuration::from_nanos(KEEP_DELETED_HOURS as i64 * 3_600_000_000_000);
 
-/// More often than this, nodes do little else than to show that they are there.
+/// Minimum heartbeat interval. With a shorter one, nodes would do little besides sending heartbeats.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
 
-/// Heartbeats that must fit into the time after which a follower no longer waits: one that is lost
-/// or late must not cost a leader its place.
+/// Minimum number of heartbeat intervals in the election timeout, so that one lost or late heartbeat doesn't trigger an
+/// election.
 const HEARTBEATS_PER_ELECTION: u32 = 3;
 
 const NOT_SPECIFIED: &str = "not specified";
 const NO_HOST_PORT: &str = "is not of the form HOST:PORT";
 
-impl ClusterFile {
-    /// The section, complete and without contradiction.
+impl RawClusterConfig {
+    /// Validates the section and applies the defaults.
     ///
     /// # Errors
     ///
-    /// [`ConfigError::Cluster`] with the first key that is wrong, in the order of the documentation.
+    /// [`ConfigError::Cluster`] for the first invalid setting, in the order of the documentation.
     pub(in crate::config) fn resolve(self) -> Result<ClusterConfig, ConfigError> {
         check_name(&self.name)?;
         let address = or_default(self.address, ADDRESS_DEFAULT);
@@ -55,10 +58,14 @@ impl ClusterFile {
         if self.path.is_empty() {
             return Err(invalid("cluster.path", NOT_SPECIFIED));
         }
-        let root_keys = resolve_keys(KeyKind::RootKey, self.root_key_file, self.root_key_value)?;
+        let root_keys = resolve_keys(
+            SharedSecretKind::RootKey,
+            self.root_key_file,
+            self.root_key_value,
+        )?;
         let join_secrets = self
             .join_secret
-            .map(|(file, value)| resolve_keys(KeyKind::JoinSecret, file, value))
+            .map(|(file, value)| resolve_keys(SharedSecretKind::JoinSecret, file, value))
             .transpose()?;
         let unseal = resolve_unseal(self.unseal)?;
         let (heartbeat, election) = resolve_timing(self.heartbeat, self.election)?;
@@ -90,11 +97,11 @@ impl ClusterFile {
     }
 }
 
-/// A time in whole hours, rounded up.
+/// Converts a duration to whole hours, rounding up.
 fn hours(key: &str, time: GoDuration) -> Result<u32, ConfigError> {
     let time = duration(key, time)?;
     let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
-    // A `GoDuration` has at most 2.6 million hours.
+    // The conversion can't overflow: a `GoDuration` is at most 2.6 million hours.
     Ok(u32::try_from(seconds.div_ceil(3600)).unwrap_or(u32::MAX))
 }
 
@@ -124,7 +131,7 @@ fn check_name(name: &str) -> Result<(), ConfigError> {
     }
 }
 
-/// Names differ already, being keys of one mapping.
+/// Checks the names and addresses of the members. Names are already unique, because they are keys of one mapping.
 fn check_members(members: &[(String, String)]) -> Result<(), ConfigError> {
     let mut by_address: HashMap<String, &str> = HashMap::new();
     for (name, address) in members {
@@ -147,7 +154,8 @@ fn check_members(members: &[(String, String)]) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Whether anybody is known by these addresses is not checked: nodes join later, too.
+/// Checks the syntax of the address overrides in `routes`. They need not refer to current members, because nodes can
+/// join later.
 fn check_routes(routes: &[(String, String)]) -> Result<(), ConfigError> {
     let mut known: HashSet<String> = HashSet::new();
     for (address, dialed) in routes {
@@ -168,7 +176,7 @@ fn check_routes(routes: &[(String, String)]) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// What was given, or what the other nodes know this one by.
+/// Returns the address to advertise. Defaults to this node's address in `members` if none is configured.
 fn resolve_advertise(
     given: String,
     name: &str,
@@ -214,17 +222,17 @@ fn resolve_api(text: &str) -> Result<Option<String>, ConfigError> {
 }
 
 fn resolve_keys(
-    kind: KeyKind,
+    kind: SharedSecretKind,
     file: String,
     value: SecretString,
 ) -> Result<KeySource, ConfigError> {
     let section = match kind {
-        KeyKind::RootKey => "cluster.root_key",
-        KeyKind::JoinSecret => "cluster.join_secret",
+        SharedSecretKind::RootKey => "cluster.root_key",
+        SharedSecretKind::JoinSecret => "cluster.join_secret",
     };
     let place = match (file.is_empty(), value.expose().is_empty()) {
-        (false, true) => KeyPlace::File(file.into()),
-        (true, false) => KeyPlace::Value(value),
+        (false, true) => SharedSecretLocation::File(file.into()),
+        (true, false) => SharedSecretLocation::Value(value),
         (true, true) => return Err(invalid(section, "neither 'file' nor 'value' specified")),
         (false, false) => return Err(invalid(section, "both 'file' and 'value' specified")),
     };
@@ -232,7 +240,7 @@ fn resolve_keys(
 }
 
 fn resolve_unseal(
-    services: Vec<(String, WrappingKeyFile)>,
+    services: Vec<(String, RawWrappingKeyConfig)>,
 ) -> Result<Vec<(String, WrappingKeyConfig)>, ConfigError> {
     const KEY: &str = "cluster.root_key.unseal";
     let services = services.into_iter().map(|(name, service)| {

@@ -1,5 +1,5 @@
-//! The `keystore` section as it was written. Absent and null sections are `None`, absent texts are
-//! empty. What is missing or contradictory is for [`super::resolve`] to tell.
+//! The `keystore` section as written in the file. Missing and null sections are `None`, and missing strings are empty.
+//! [`super::resolve`] reports incomplete or contradictory settings.
 
 use std::path::PathBuf;
 
@@ -12,23 +12,23 @@ use crate::config::keystore::{
 use crate::config::reader::Reader;
 use crate::config::section::Section;
 
-/// All sections, in the order in which they are checked.
+/// The subsections of `keystore`, in the order they are validated.
 #[derive(Default)]
-pub(in crate::config) struct KeystoreFile {
+pub(in crate::config) struct RawKeystoreConfig {
     pub(in crate::config) allow_missing_keys: bool,
     pub(super) fs: Option<String>,
-    pub(super) encrypted_fs: Option<EncryptedFsFile>,
-    pub(super) vault: Option<VaultFile>,
+    pub(super) encrypted_fs: Option<RawEncryptedFsConfig>,
+    pub(super) vault: Option<RawVaultConfig>,
     pub(super) fortanix: Option<FortanixConfig>,
     pub(super) keysecure: Option<KeySecureConfig>,
     pub(super) gcp: Option<GcpConfig>,
     pub(super) aws: Option<AwsConfig>,
-    pub(super) azure: Option<AzureFile>,
+    pub(super) azure: Option<RawAzureConfig>,
     pub(super) entrust: Option<EntrustConfig>,
-    pub(super) kes: Option<KesFile>,
+    pub(super) kes: Option<RawKesConfig>,
 }
 
-pub(super) struct KesFile {
+pub(super) struct RawKesConfig {
     pub(super) endpoints: Vec<String>,
     pub(super) enclave: String,
     pub(super) api_key: SecretString,
@@ -37,20 +37,20 @@ pub(super) struct KesFile {
     pub(super) ca: Option<PathBuf>,
 }
 
-pub(super) struct EncryptedFsFile {
+pub(super) struct RawEncryptedFsConfig {
     pub(super) master_key_path: String,
     pub(super) master_key_cipher: String,
     pub(super) path: String,
 }
 
-pub(super) struct VaultFile {
+pub(super) struct RawVaultConfig {
     pub(super) endpoints: Vec<String>,
     pub(super) engine: String,
     pub(super) version: String,
     pub(super) namespace: String,
     pub(super) prefix: String,
-    pub(super) app_role: Option<AppRoleFile>,
-    pub(super) kubernetes: Option<KubernetesFile>,
+    pub(super) app_role: Option<RawAppRoleConfig>,
+    pub(super) kubernetes: Option<RawKubernetesLoginConfig>,
     pub(super) transit: Option<VaultTransit>,
     pub(super) tls_key: String,
     pub(super) tls_cert: String,
@@ -58,28 +58,28 @@ pub(super) struct VaultFile {
     pub(super) ping: GoDuration,
 }
 
-pub(super) struct AppRoleFile {
+pub(super) struct RawAppRoleConfig {
     pub(super) engine: String,
     pub(super) namespace: String,
     pub(super) id: SecretString,
     pub(super) secret: SecretString,
 }
 
-pub(super) struct KubernetesFile {
+pub(super) struct RawKubernetesLoginConfig {
     pub(super) engine: String,
     pub(super) namespace: String,
     pub(super) role: String,
     pub(super) jwt: SecretString,
 }
 
-pub(super) struct AzureFile {
+pub(super) struct RawAzureConfig {
     pub(super) endpoint: String,
     pub(super) credentials: Option<(String, String, SecretString)>,
     pub(super) managed_identity: Option<String>,
 }
 
-impl KeystoreFile {
-    /// Reads the section `keystore` of `root`.
+impl RawKeystoreConfig {
+    /// Reads the keystore section named `key` from `parent`.
     pub(in crate::config) fn read(
         reader: &mut Reader<'_>,
         parent: &mut Section,
@@ -90,7 +90,7 @@ impl KeystoreFile {
         };
         let kes = read_kes(reader, &mut stores);
         let file = Self {
-            // Of the keystore in use; one that keys come from loses none.
+            // `allow_missing_keys` only applies to the keystore in use, not to the source of a migration.
             allow_missing_keys: key == "keystore"
                 && reader.boolean(&mut stores, "allow_missing_keys"),
             kes,
@@ -111,7 +111,7 @@ impl KeystoreFile {
     }
 }
 
-/// Reads the section `key` of `parent` with `fields` and closes it.
+/// Reads a subsection using the `fields` callback, then reports any unknown settings in it.
 fn read<'r, T>(
     reader: &mut Reader<'r>,
     parent: &mut Section,
@@ -144,7 +144,7 @@ fn read_ca(reader: &mut Reader<'_>, section: &mut Section) -> Option<PathBuf> {
     .flatten()
 }
 
-/// Key and certificate of a client, and the CA certificates.
+/// Reads the paths of the client key, the client certificate and the CA certificates.
 fn read_client_tls(
     reader: &mut Reader<'_>,
     section: &mut Section,
@@ -159,24 +159,24 @@ fn read_client_tls(
     tls.unwrap_or_default()
 }
 
-/// The path, unless it is empty.
+/// Converts `path` to a `PathBuf`, or returns `None` if it is empty.
 fn optional_path(path: String) -> Option<PathBuf> {
     (!path.is_empty()).then(|| PathBuf::from(path))
 }
 
-fn read_encrypted_fs(reader: &mut Reader<'_>, section: &mut Section) -> EncryptedFsFile {
-    EncryptedFsFile {
+fn read_encrypted_fs(reader: &mut Reader<'_>, section: &mut Section) -> RawEncryptedFsConfig {
+    RawEncryptedFsConfig {
         master_key_path: reader.string(section, "masterKeyPath"),
         master_key_cipher: reader.string(section, "masterKeyCipher"),
         path: reader.string(section, "path"),
     }
 }
 
-fn read_vault(reader: &mut Reader<'_>, section: &mut Section) -> VaultFile {
+fn read_vault(reader: &mut Reader<'_>, section: &mut Section) -> RawVaultConfig {
     let ping = read(reader, section, "status", |reader, status| {
         reader.duration(status, "ping")
     });
-    VaultFile {
+    RawVaultConfig {
         engine: reader.string(section, "engine"),
         version: reader.string(section, "version"),
         prefix: reader.string(section, "prefix"),
@@ -185,24 +185,26 @@ fn read_vault(reader: &mut Reader<'_>, section: &mut Section) -> VaultFile {
     }
 }
 
-/// What a Vault is reached with, whatever for.
-fn read_vault_access(reader: &mut Reader<'_>, section: &mut Section) -> VaultFile {
+/// Reads the Vault settings that keystores and wrapping keys have in common.
+fn read_vault_access(reader: &mut Reader<'_>, section: &mut Section) -> RawVaultConfig {
     let (tls_key, tls_cert, ca) = read_client_tls(reader, section);
-    VaultFile {
+    RawVaultConfig {
         endpoints: reader.comma_separated(section, "endpoint"),
         engine: String::new(),
         version: String::new(),
         prefix: String::new(),
         ping: GoDuration::default(),
         namespace: reader.string(section, "namespace"),
-        app_role: read(reader, section, "approle", |reader, section| AppRoleFile {
-            engine: reader.string(section, "engine"),
-            namespace: reader.string(section, "namespace"),
-            id: reader.secret(section, "id"),
-            secret: reader.secret(section, "secret"),
+        app_role: read(reader, section, "approle", |reader, section| {
+            RawAppRoleConfig {
+                engine: reader.string(section, "engine"),
+                namespace: reader.string(section, "namespace"),
+                id: reader.secret(section, "id"),
+                secret: reader.secret(section, "secret"),
+            }
         }),
         kubernetes: read(reader, section, "kubernetes", |reader, section| {
-            KubernetesFile {
+            RawKubernetesLoginConfig {
                 engine: reader.string(section, "engine"),
                 namespace: reader.string(section, "namespace"),
                 role: reader.string(section, "role"),
@@ -301,8 +303,8 @@ fn read_aws_access(reader: &mut Reader<'_>, section: &mut Section) -> AwsConfig 
     }
 }
 
-fn read_azure(reader: &mut Reader<'_>, section: &mut Section) -> AzureFile {
-    AzureFile {
+fn read_azure(reader: &mut Reader<'_>, section: &mut Section) -> RawAzureConfig {
+    RawAzureConfig {
         endpoint: reader.string(section, "endpoint"),
         credentials: read(reader, section, "credentials", |reader, credentials| {
             (
@@ -335,13 +337,15 @@ fn read_entrust(reader: &mut Reader<'_>, section: &mut Section) -> EntrustConfig
     }
 }
 
-/// Another server as keystore. The original has read nothing but the types of this section since 2023: one that
-/// names no server, as in old samples, is left aside.
-fn read_kes(reader: &mut Reader<'_>, stores: &mut Section) -> Option<KesFile> {
+/// Reads the settings for using another KES server as the keystore.
+///
+/// Old sample files contain this section without an endpoint, so that case only causes a warning. MinIO KES accepts it
+/// too, and has only type-checked this section since 2023.
+fn read_kes(reader: &mut Reader<'_>, stores: &mut Section) -> Option<RawKesConfig> {
     let at = stores.peek("kes").map(|node| node.at);
     let file = read(reader, stores, "kes", |reader, section| {
         let enclave = reader.string(section, "enclave");
-        KesFile {
+        RawKesConfig {
             enclave,
             ..read_kes_access(reader, section)
         }
@@ -354,12 +358,12 @@ fn read_kes(reader: &mut Reader<'_>, stores: &mut Section) -> Option<KesFile> {
     Some(file)
 }
 
-fn read_kes_access(reader: &mut Reader<'_>, section: &mut Section) -> KesFile {
+fn read_kes_access(reader: &mut Reader<'_>, section: &mut Section) -> RawKesConfig {
     let (tls_key, tls_cert, ca) = read_client_tls(reader, section);
     let api_key = read(reader, section, "credentials", |reader, credentials| {
         reader.secret(credentials, "key")
     });
-    KesFile {
+    RawKesConfig {
         endpoints: reader.comma_separated(section, "endpoint"),
         enclave: String::new(),
         api_key: api_key.unwrap_or_default(),
@@ -369,18 +373,18 @@ fn read_kes_access(reader: &mut Reader<'_>, section: &mut Section) -> KesFile {
     }
 }
 
-/// A service that wraps root keys, as it was written. There should be one section.
-pub(in crate::config) struct WrappingKeyFile {
-    pub(super) vault: Option<VaultFile>,
+/// Settings of a service that wraps root keys, as written in the file. Exactly one field should be set.
+pub(in crate::config) struct RawWrappingKeyConfig {
+    pub(super) vault: Option<RawVaultConfig>,
     pub(super) aws: Option<AwsConfig>,
     pub(super) gcp: Option<(GcpConfig, String)>,
-    pub(super) azure: Option<(AzureFile, String)>,
-    pub(super) kes: Option<(KesFile, String)>,
+    pub(super) azure: Option<(RawAzureConfig, String)>,
+    pub(super) kes: Option<(RawKesConfig, String)>,
     pub(super) pkcs11: Option<Pkcs11Settings>,
 }
 
-impl WrappingKeyFile {
-    /// Reads the section of one service.
+impl RawWrappingKeyConfig {
+    /// Reads the settings of one wrapping service.
     pub(in crate::config) fn read(reader: &mut Reader<'_>, section: &mut Section) -> Self {
         Self {
             vault: read(reader, section, "vault", read_vault_access),

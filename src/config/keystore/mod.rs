@@ -1,6 +1,6 @@
-//! Which keystore to use, and how to reach it: one type for each section of `keystore`.
+//! Selects the keystore and describes how to connect to it. Each subsection of `keystore` has its own type.
 //!
-//! All of them parse, whether this build can connect to them or not.
+//! All subsections can be parsed, even if this build doesn't support their keystore.
 
 mod file;
 mod resolve;
@@ -10,20 +10,22 @@ use std::path::{Path, PathBuf};
 use crate::base::secret::SecretString;
 use crate::config::error::ConfigError;
 
-pub use crate::keystore::azure::{AzureConfig, AzureLogin};
+pub use crate::keystore::azure::{AzureAuthMethod, AzureConfig};
 pub use crate::keystore::entrust::EntrustConfig;
 pub use crate::keystore::fortanix::FortanixConfig;
-pub use crate::keystore::kes::{KesConfig, KesLogin};
+pub use crate::keystore::kes::{KesAuthMethod, KesConfig};
 pub use crate::keystore::keysecure::KeySecureConfig;
-pub use crate::keystore::vault::{VaultConfig, VaultLogin, VaultToken, VaultTransit};
+pub use crate::keystore::vault::{
+    KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit,
+};
 
-pub(super) use file::{KeystoreFile, WrappingKeyFile};
+pub(super) use file::{RawKeystoreConfig, RawWrappingKeyConfig};
 
-/// The one keystore that the configuration names.
+/// The configured keystore.
 pub enum KeystoreConfig {
     /// A directory with one file for each key.
     Fs(FsConfig),
-    /// A directory with one sealed file for each key.
+    /// A directory with one encrypted file for each key.
     EncryptedFs(EncryptedFsConfig),
     /// HashiCorp Vault's K/V engine.
     Vault(Box<VaultConfig>),
@@ -39,14 +41,14 @@ pub enum KeystoreConfig {
     Azure(AzureConfig),
     /// Entrust KeyControl.
     Entrust(EntrustConfig),
-    /// Another KES server, which keeps the keys to itself.
+    /// Another KES server (the central server), which performs the key operations and never reveals its keys.
     Kes(KesConfig),
-    /// The cluster itself: there is a section `cluster` and none in `keystore`.
+    /// Keys are stored in the cluster itself. Used if `cluster` is configured and `keystore` is empty.
     Cluster,
 }
 
 impl KeystoreConfig {
-    /// Where keys are, if they are files.
+    /// Returns the directory of the key files, or `None` if the keystore is not a directory.
     pub fn directory(&self) -> Option<&Path> {
         match self {
             Self::Fs(fs) => Some(&fs.path),
@@ -55,7 +57,7 @@ impl KeystoreConfig {
         }
     }
 
-    /// The section of the configuration that this is, as a key path.
+    /// Returns the path of this keystore's configuration section, such as `keystore.fs`.
     pub fn section(&self) -> &'static str {
         match self {
             Self::Fs(_) => "keystore.fs",
@@ -72,12 +74,12 @@ impl KeystoreConfig {
         }
     }
 
-    /// Tells whether this build can connect to the keystore.
+    /// Checks that this build supports the keystore.
     ///
     /// # Errors
     ///
-    /// [`ConfigError::KeystoreLeftOut`] if another build can.
-    pub fn is_available(&self) -> Result<(), ConfigError> {
+    /// [`ConfigError::KeystoreNotCompiledIn`] if the keystore needs a Cargo feature that is disabled.
+    pub fn check_supported(&self) -> Result<(), ConfigError> {
         match self {
             Self::Fs(_)
             | Self::EncryptedFs(_)
@@ -88,15 +90,15 @@ impl KeystoreConfig {
             | Self::Entrust(_)
             | Self::Kes(_)
             | Self::Cluster => Ok(()),
-            Self::Aws(_) => self.needs("aws", cfg!(feature = "aws")),
-            Self::Gcp(_) => self.needs("gcp", cfg!(feature = "gcp")),
+            Self::Aws(_) => self.require_feature("aws", cfg!(feature = "aws")),
+            Self::Gcp(_) => self.require_feature("gcp", cfg!(feature = "gcp")),
         }
     }
 
-    fn needs(&self, feature: &'static str, is_there: bool) -> Result<(), ConfigError> {
+    fn require_feature(&self, feature: &'static str, is_there: bool) -> Result<(), ConfigError> {
         match is_there {
             true => Ok(()),
-            false => Err(ConfigError::KeystoreLeftOut {
+            false => Err(ConfigError::KeystoreNotCompiledIn {
                 section: self.section(),
                 feature,
             }),
@@ -104,27 +106,27 @@ impl KeystoreConfig {
     }
 }
 
-/// A key of another service that wraps root keys.
+/// A key in an external service that is used to wrap root keys.
 #[derive(Clone)]
 pub enum WrappingKeyConfig {
-    /// `transit` of a Vault; the K/V engine does not count.
+    /// A Vault transit key, configured in `transit`. The K/V settings are unused.
     Vault(Box<VaultConfig>),
-    /// `kms_key` of AWS KMS.
+    /// An AWS KMS key, configured in `kms_key`.
     Aws(AwsConfig),
-    /// A key of GCP's Cloud KMS, with its whole name.
+    /// A GCP Cloud KMS key and its full resource name.
     Gcp(GcpConfig, String),
-    /// An RSA key of an Azure Key Vault.
+    /// An RSA key in Azure Key Vault.
     Azure(AzureConfig, String),
-    /// A key of another KES server.
+    /// A key on another KES server.
     Kes(KesConfig, String),
-    /// A key of a hardware security module.
+    /// A key in a hardware security module.
     Pkcs11(Pkcs11Settings),
 }
 
-/// `pkcs11`.
+/// Settings of the `pkcs11` section.
 #[derive(Clone)]
 pub struct Pkcs11Settings {
-    /// The library of the HSM's vendor.
+    /// Path of the HSM vendor's PKCS #11 library.
     pub module: PathBuf,
     /// Label of the token.
     pub token: String,
@@ -135,7 +137,7 @@ pub struct Pkcs11Settings {
 }
 
 impl WrappingKeyConfig {
-    /// The section that this is, below the name of the service.
+    /// Returns the name of this service's configuration subsection, such as `vault`.
     pub fn section(&self) -> &'static str {
         match self {
             Self::Vault(_) => "vault",
@@ -148,54 +150,55 @@ impl WrappingKeyConfig {
     }
 }
 
-/// `keystore.fs`.
+/// Settings of `keystore.fs`.
 pub struct FsConfig {
-    /// The directory, as it was configured.
+    /// Path of the key directory, as configured.
     pub path: PathBuf,
 }
 
-/// `keystore.encryptedfs`.
+/// Settings of `keystore.encryptedfs`.
 pub struct EncryptedFsConfig {
-    /// File with the 32 bytes of the master key.
+    /// File that contains the 32-byte master key.
     pub master_key_path: PathBuf,
-    /// `AES256` or `ChaCha20` or one of their other names; checked when the store is opened.
+    /// Cipher name: `AES256`, `ChaCha20` or an alias. It is validated when the keystore is opened.
     pub master_key_cipher: String,
-    /// The directory, as it was configured.
+    /// Path of the key directory, as configured.
     pub path: PathBuf,
 }
 
-/// `keystore.gcp.secretmanager`.
+/// Settings of `keystore.gcp.secretmanager`.
 #[derive(Clone)]
 pub struct GcpConfig {
-    /// Project.
+    /// Project ID.
     pub project_id: String,
-    /// Host, host and port, or URL of the service; empty for the public one.
+    /// Host, `host:port` or URL of the service. Empty for the public endpoint.
     pub endpoint: String,
     /// OAuth scopes; empty for the default.
     pub scopes: Vec<String>,
-    /// Service account: mail address; empty like the other three for the ambient credentials.
+    /// Email address of the service account. If all four service account fields are empty, credentials are taken from
+    /// the environment.
     pub client_email: String,
-    /// Service account: number.
+    /// Numeric ID of the service account.
     pub client_id: String,
-    /// Service account: identifier of the private key.
+    /// ID of the service account's private key.
     pub private_key_id: String,
-    /// Service account: private key in PEM. The two characters `\n` stand for a newline.
+    /// The service account's PEM-encoded private key. A literal `\n` stands for a newline.
     pub private_key: SecretString,
 }
 
-/// `keystore.aws.secretsmanager`.
+/// Settings of `keystore.aws.secretsmanager`.
 #[derive(Clone)]
 pub struct AwsConfig {
-    /// Host of the service, or its URL.
+    /// Host or URL of the service.
     pub endpoint: String,
-    /// Region.
+    /// AWS region.
     pub region: String,
     /// KMS key for new secrets; empty for the default.
     pub kms_key: String,
-    /// Static credentials: access key; empty like the other two for the ambient credentials.
+    /// Static AWS access key. If all three credential fields are empty, the default credentials provider chain is used.
     pub access_key: SecretString,
-    /// Static credentials: secret key.
+    /// Static AWS secret key.
     pub secret_key: SecretString,
-    /// Static credentials: session token.
+    /// Session token for the static credentials.
     pub session_token: SecretString,
 }

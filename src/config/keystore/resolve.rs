@@ -1,20 +1,20 @@
-//! From what was written to what it means: exactly one keystore, complete and without contradiction.
+//! Validates the `keystore` section: it must configure a single keystore with complete and consistent settings.
 
 use std::path::PathBuf;
 
 use zeroize::Zeroizing;
 
-use crate::base::typed;
+use crate::base::user_input;
 use crate::config::duration::GoDuration;
 use crate::config::error::ConfigError;
 use crate::config::keystore::file::{
-    AppRoleFile, AzureFile, EncryptedFsFile, KesFile, KeystoreFile, KubernetesFile, VaultFile,
-    WrappingKeyFile,
+    RawAppRoleConfig, RawAzureConfig, RawEncryptedFsConfig, RawKesConfig, RawKeystoreConfig,
+    RawKubernetesLoginConfig, RawVaultConfig, RawWrappingKeyConfig,
 };
 use crate::config::keystore::{
-    AwsConfig, AzureConfig, AzureLogin, EncryptedFsConfig, EntrustConfig, FortanixConfig, FsConfig,
-    GcpConfig, KesConfig, KesLogin, KeySecureConfig, KeystoreConfig, VaultConfig, VaultLogin,
-    VaultToken, VaultTransit, WrappingKeyConfig,
+    AwsConfig, AzureAuthMethod, AzureConfig, EncryptedFsConfig, EntrustConfig, FortanixConfig,
+    FsConfig, GcpConfig, KesAuthMethod, KesConfig, KeySecureConfig, KeystoreConfig,
+    KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit, WrappingKeyConfig,
 };
 use crate::crypto::api_key::ApiKey;
 
@@ -28,29 +28,30 @@ const AZURE: &str = "Azure keyvault";
 const ENTRUST: &str = "Entrust KeyControl";
 const KES: &str = "kes";
 
-impl KeystoreFile {
-    /// The one keystore; `None` if there is no section.
+impl RawKeystoreConfig {
+    /// Returns the configured keystore, or `None` if there is no subsection.
     ///
     /// # Errors
     ///
-    /// Section by section: whether it is the only one so far, then what it lacks.
+    /// Fails if there is more than one subsection, or if a subsection is invalid. Subsections are checked in order, and
+    /// the first error is returned.
     pub(in crate::config) fn resolve(self) -> Result<Option<KeystoreConfig>, ConfigError> {
         let mut chosen = None;
-        choose(&mut chosen, self.fs, resolve_fs)?;
-        choose(&mut chosen, self.encrypted_fs, resolve_encrypted_fs)?;
-        choose(&mut chosen, self.vault, resolve_vault)?;
-        choose(&mut chosen, self.fortanix, resolve_fortanix)?;
-        choose(&mut chosen, self.keysecure, resolve_keysecure)?;
-        choose(&mut chosen, self.gcp, resolve_gcp)?;
-        choose(&mut chosen, self.aws, resolve_aws)?;
-        choose(&mut chosen, self.azure, resolve_azure)?;
-        choose(&mut chosen, self.entrust, resolve_entrust)?;
-        choose(&mut chosen, self.kes, resolve_kes)?;
+        select_keystore(&mut chosen, self.fs, resolve_fs)?;
+        select_keystore(&mut chosen, self.encrypted_fs, resolve_encrypted_fs)?;
+        select_keystore(&mut chosen, self.vault, resolve_vault)?;
+        select_keystore(&mut chosen, self.fortanix, resolve_fortanix)?;
+        select_keystore(&mut chosen, self.keysecure, resolve_keysecure)?;
+        select_keystore(&mut chosen, self.gcp, resolve_gcp)?;
+        select_keystore(&mut chosen, self.aws, resolve_aws)?;
+        select_keystore(&mut chosen, self.azure, resolve_azure)?;
+        select_keystore(&mut chosen, self.entrust, resolve_entrust)?;
+        select_keystore(&mut chosen, self.kes, resolve_kes)?;
         Ok(chosen)
     }
 }
 
-fn choose<T>(
+fn select_keystore<T>(
     chosen: &mut Option<KeystoreConfig>,
     section: Option<T>,
     resolve: impl FnOnce(T) -> Result<KeystoreConfig, ConfigError>,
@@ -65,8 +66,8 @@ fn choose<T>(
     Ok(())
 }
 
-/// Fails with the first problem whose text is empty.
-fn require(store: &'static str, texts: &[(&str, &str)]) -> Result<(), ConfigError> {
+/// Checks that no required setting is empty. Each entry in `texts` holds a setting's value and its error message.
+fn require_non_empty(store: &'static str, texts: &[(&str, &str)]) -> Result<(), ConfigError> {
     for (text, problem) in texts {
         if text.is_empty() {
             return Err(invalid(store, problem));
@@ -83,12 +84,12 @@ fn invalid(store: &'static str, problem: &str) -> ConfigError {
 }
 
 fn resolve_fs(path: String) -> Result<KeystoreConfig, ConfigError> {
-    require("fs", &[(&path, "no path specified")])?;
+    require_non_empty("fs", &[(&path, "no path specified")])?;
     Ok(KeystoreConfig::Fs(FsConfig { path: path.into() }))
 }
 
-fn resolve_encrypted_fs(file: EncryptedFsFile) -> Result<KeystoreConfig, ConfigError> {
-    require(
+fn resolve_encrypted_fs(file: RawEncryptedFsConfig) -> Result<KeystoreConfig, ConfigError> {
+    require_non_empty(
         ENCRYPTED_FS,
         &[
             (&file.master_key_path, "no master key path specified"),
@@ -103,13 +104,13 @@ fn resolve_encrypted_fs(file: EncryptedFsFile) -> Result<KeystoreConfig, ConfigE
     }))
 }
 
-fn resolve_vault(file: VaultFile) -> Result<KeystoreConfig, ConfigError> {
+fn resolve_vault(file: RawVaultConfig) -> Result<KeystoreConfig, ConfigError> {
     Ok(KeystoreConfig::Vault(Box::new(vault_config(file)?)))
 }
 
-fn vault_config(file: VaultFile) -> Result<VaultConfig, ConfigError> {
+fn vault_config(file: RawVaultConfig) -> Result<VaultConfig, ConfigError> {
     let first = file.endpoints.first().map_or("", String::as_str);
-    require(VAULT, &[(first, "no endpoint specified")])?;
+    require_non_empty(VAULT, &[(first, "no endpoint specified")])?;
     let login = resolve_vault_login(file.app_role, file.kubernetes)?;
     let transit = file.transit.map(resolve_transit).transpose()?;
     let client_certificate = match (file.tls_key.as_str(), file.tls_cert.as_str()) {
@@ -143,9 +144,9 @@ fn vault_config(file: VaultFile) -> Result<VaultConfig, ConfigError> {
 }
 
 fn resolve_vault_login(
-    app_role: Option<AppRoleFile>,
-    kubernetes: Option<KubernetesFile>,
-) -> Result<VaultLogin, ConfigError> {
+    app_role: Option<RawAppRoleConfig>,
+    kubernetes: Option<RawKubernetesLoginConfig>,
+) -> Result<VaultAuthMethod, ConfigError> {
     match (app_role, kubernetes) {
         (None, None) => Err(invalid(VAULT, "no authentication method specified")),
         (Some(_), Some(_)) => Err(invalid(
@@ -154,7 +155,7 @@ fn resolve_vault_login(
         )),
         (Some(role), None) => {
             let (id, secret) = (role.id.expose(), role.secret.expose());
-            require(
+            require_non_empty(
                 VAULT,
                 &[
                     (id, "invalid approle config: no approle ID specified"),
@@ -164,14 +165,14 @@ fn resolve_vault_login(
                     ),
                 ],
             )?;
-            Ok(VaultLogin::AppRole {
+            Ok(VaultAuthMethod::AppRole {
                 engine: or_default(role.engine, "approle"),
                 namespace: role.namespace,
                 id: role.id,
                 secret: role.secret,
             })
         }
-        (None, Some(account)) => Ok(VaultLogin::Kubernetes {
+        (None, Some(account)) => Ok(VaultAuthMethod::Kubernetes {
             token: resolve_token(&account)?,
             engine: or_default(account.engine, "kubernetes"),
             namespace: account.namespace,
@@ -180,33 +181,34 @@ fn resolve_vault_login(
     }
 }
 
-/// A token with a slash is the path of a file, which must be readable from the start.
-fn resolve_token(account: &KubernetesFile) -> Result<VaultToken, ConfigError> {
+/// Resolves the `jwt` setting. A value that contains a slash is the path of a file, which must be readable at startup.
+fn resolve_token(account: &RawKubernetesLoginConfig) -> Result<KubernetesTokenSource, ConfigError> {
     let jwt = account.jwt.expose();
-    require(
+    require_non_empty(
         VAULT,
         &[(jwt, "invalid kubernetes config: no JWT specified")],
     )?;
     if !jwt.contains('/') {
-        return Ok(VaultToken::Literal(account.jwt.clone()));
+        return Ok(KubernetesTokenSource::Literal(account.jwt.clone()));
     }
     let path = PathBuf::from(jwt);
     match std::fs::read(&path).map(Zeroizing::new) {
-        Ok(_) => Ok(VaultToken::File(path)),
+        Ok(_) => Ok(KubernetesTokenSource::File(path)),
         Err(source) => Err(ConfigError::KubernetesToken { path, source }),
     }
 }
 
 fn resolve_transit(transit: VaultTransit) -> Result<VaultTransit, ConfigError> {
     let problem = "invalid transit config: no key name specified";
-    require(VAULT, &[(&transit.key, problem)])?;
+    require_non_empty(VAULT, &[(&transit.key, problem)])?;
     Ok(VaultTransit {
         engine: or_default(transit.engine, "transit"),
         key: transit.key,
     })
 }
 
-/// It has no effect: requests notice by themselves what the original's ping finds out.
+/// Validates the `status.ping` setting, which is otherwise ignored. MinIO KES pings Vault, but this server infers
+/// Vault's status from ordinary requests.
 fn check_ping(ping: GoDuration) -> Result<(), ConfigError> {
     match ping.to_std() {
         Some(_) => Ok(()),
@@ -223,7 +225,7 @@ fn or_default(text: String, default: &str) -> String {
 }
 
 fn resolve_fortanix(config: FortanixConfig) -> Result<KeystoreConfig, ConfigError> {
-    require(
+    require_non_empty(
         FORTANIX,
         &[
             (&config.endpoint, "no endpoint specified"),
@@ -234,7 +236,7 @@ fn resolve_fortanix(config: FortanixConfig) -> Result<KeystoreConfig, ConfigErro
 }
 
 fn resolve_keysecure(config: KeySecureConfig) -> Result<KeystoreConfig, ConfigError> {
-    require(
+    require_non_empty(
         KEYSECURE,
         &[
             (&config.endpoint, "no endpoint specified"),
@@ -245,12 +247,12 @@ fn resolve_keysecure(config: KeySecureConfig) -> Result<KeystoreConfig, ConfigEr
 }
 
 fn resolve_gcp(config: GcpConfig) -> Result<KeystoreConfig, ConfigError> {
-    require(GCP, &[(&config.project_id, "no project ID specified")])?;
+    require_non_empty(GCP, &[(&config.project_id, "no project ID specified")])?;
     Ok(KeystoreConfig::Gcp(config))
 }
 
 fn resolve_aws(config: AwsConfig) -> Result<KeystoreConfig, ConfigError> {
-    require(
+    require_non_empty(
         AWS,
         &[
             (&config.endpoint, "no endpoint specified"),
@@ -260,14 +262,14 @@ fn resolve_aws(config: AwsConfig) -> Result<KeystoreConfig, ConfigError> {
     Ok(KeystoreConfig::Aws(config))
 }
 
-fn resolve_azure(file: AzureFile) -> Result<KeystoreConfig, ConfigError> {
+fn resolve_azure(file: RawAzureConfig) -> Result<KeystoreConfig, ConfigError> {
     Ok(KeystoreConfig::Azure(azure_config(file)?))
 }
 
-fn azure_config(file: AzureFile) -> Result<AzureConfig, ConfigError> {
-    require(AZURE, &[(&file.endpoint, "no endpoint specified")])?;
+fn azure_config(file: RawAzureConfig) -> Result<AzureConfig, ConfigError> {
+    require_non_empty(AZURE, &[(&file.endpoint, "no endpoint specified")])?;
     let login = match (file.credentials, file.managed_identity) {
-        (None, None) => AzureLogin::Ambient,
+        (None, None) => AzureAuthMethod::Ambient,
         (Some(_), Some(_)) => {
             return Err(invalid(
                 AZURE,
@@ -275,7 +277,7 @@ fn azure_config(file: AzureFile) -> Result<AzureConfig, ConfigError> {
             ));
         }
         (Some((tenant_id, client_id, client_secret)), None) => {
-            require(
+            require_non_empty(
                 AZURE,
                 &[
                     (&tenant_id, "no tenant ID specified"),
@@ -283,15 +285,15 @@ fn azure_config(file: AzureFile) -> Result<AzureConfig, ConfigError> {
                     (client_secret.expose(), "no client secret specified"),
                 ],
             )?;
-            AzureLogin::Client {
+            AzureAuthMethod::Client {
                 tenant_id,
                 client_id,
                 client_secret,
             }
         }
         (None, Some(client_id)) => {
-            require(AZURE, &[(&client_id, "no client ID specified")])?;
-            AzureLogin::ManagedIdentity { client_id }
+            require_non_empty(AZURE, &[(&client_id, "no client ID specified")])?;
+            AzureAuthMethod::ManagedIdentity { client_id }
         }
     };
     Ok(AzureConfig {
@@ -301,7 +303,7 @@ fn azure_config(file: AzureFile) -> Result<AzureConfig, ConfigError> {
 }
 
 fn resolve_entrust(config: EntrustConfig) -> Result<KeystoreConfig, ConfigError> {
-    require(
+    require_non_empty(
         ENTRUST,
         &[
             (&config.endpoint, "no endpoint specified"),
@@ -314,11 +316,11 @@ fn resolve_entrust(config: EntrustConfig) -> Result<KeystoreConfig, ConfigError>
     Ok(KeystoreConfig::Entrust(config))
 }
 
-fn resolve_kes(file: KesFile) -> Result<KeystoreConfig, ConfigError> {
+fn resolve_kes(file: RawKesConfig) -> Result<KeystoreConfig, ConfigError> {
     Ok(KeystoreConfig::Kes(kes_config(file)?))
 }
 
-fn kes_config(file: KesFile) -> Result<KesConfig, ConfigError> {
+fn kes_config(file: RawKesConfig) -> Result<KesConfig, ConfigError> {
     if !file.enclave.is_empty() {
         return Err(invalid(
             KES,
@@ -333,12 +335,12 @@ fn kes_config(file: KesFile) -> Result<KesConfig, ConfigError> {
         ("", "", "") => return Err(invalid(KES, "no credentials specified")),
         ("", _, "") => return Err(invalid(KES, "invalid tls config: no certificate")),
         ("", "", _) => return Err(invalid(KES, "invalid tls config: no private key")),
-        ("", key, certificate) => KesLogin::Certificate {
+        ("", key, certificate) => KesAuthMethod::Certificate {
             certificate: certificate.into(),
             key: key.into(),
         },
-        (api_key, "", "") => match ApiKey::parse(typed::meant(api_key)) {
-            Ok(api_key) => KesLogin::ApiKey(api_key),
+        (api_key, "", "") => match ApiKey::parse(user_input::trim_input(api_key)) {
+            Ok(api_key) => KesAuthMethod::ApiKey(api_key),
             Err(_) => return Err(invalid(KES, "credentials.key is not an API key")),
         },
         _ => {
@@ -355,12 +357,12 @@ fn kes_config(file: KesFile) -> Result<KesConfig, ConfigError> {
     })
 }
 
-impl WrappingKeyFile {
-    /// The one service of the section `key`.
+impl RawWrappingKeyConfig {
+    /// Returns the key wrapping service that is configured in the section named `key`.
     ///
     /// # Errors
     ///
-    /// [`ConfigError::Cluster`] if there is none, or several, or it lacks something.
+    /// [`ConfigError::Cluster`] if the section doesn't have exactly one service, or if its settings are incomplete.
     pub(in crate::config) fn resolve(self, key: &str) -> Result<WrappingKeyConfig, ConfigError> {
         let below = |service: &str, error: ConfigError| match error {
             ConfigError::Keystore { problem, .. } => ConfigError::Cluster {

@@ -1,31 +1,33 @@
-//! The variables of the environment that count for traces and metrics.
+//! Reads the OpenTelemetry environment variables for traces and metrics.
 
 use crate::base::secret::SecretString;
 use crate::config::env::Lookup;
 
-/// The values that are set; an empty one counts as not set, as the standard has it.
+/// The OpenTelemetry environment variables that are set. As the specification requires, an empty variable counts as
+/// unset.
 #[derive(Default)]
 pub(super) struct Environment {
     pub(super) service: Option<String>,
     pub(super) resource: Vec<Variable>,
     pub(super) sampler: Vec<Variable>,
     pub(super) sampler_argument: Vec<Variable>,
-    /// In milliseconds.
+    /// Metric export interval in milliseconds.
     pub(super) interval: Vec<Variable>,
     pub(super) traces: ExportEnvironment,
     pub(super) metrics: ExportEnvironment,
 }
 
-/// A variable that is set, with its name. Of several for one thing the first counts.
+/// Name and value of an environment variable. If several variables control the same setting, the first valid one wins.
 pub(super) type Variable = (&'static str, SecretString);
 
-/// What was wrong with variables. They count as not set then, as the standard has it.
+/// Warnings about invalid environment variables. As the OpenTelemetry specification requires, such variables count as
+/// unset.
 #[derive(Default)]
-pub(super) struct Ignored(Vec<String>);
+pub(super) struct IgnoredVariables(Vec<String>);
 
-impl Ignored {
-    /// What the first of `variables` says that `parse` takes.
-    pub(super) fn first<T>(
+impl IgnoredVariables {
+    /// Returns the first value in `variables` that `parse` accepts. Records a warning for each rejected value.
+    pub(super) fn first_valid<T>(
         &mut self,
         variables: &[Variable],
         parse: impl Fn(&str) -> Result<T, String>,
@@ -34,9 +36,9 @@ impl Ignored {
         variables.find_map(|(name, value)| match parse(value.expose().trim()) {
             Ok(parsed) => Some(parsed),
             Err(problem) => {
-                // Never the value: it may be a password.
+                // Never log the value, which may be a password.
                 let warning = format!("{name} ignored: value {problem}");
-                // Some count for traces and for metrics.
+                // Avoid duplicates: some variables apply to both traces and metrics.
                 if !self.0.contains(&warning) {
                     self.0.push(warning);
                 }
@@ -50,13 +52,13 @@ impl Ignored {
     }
 }
 
-/// What counts for the export of traces, or of metrics.
+/// Variables that configure the export of one signal (traces or metrics).
 #[derive(Default)]
 pub(super) struct ExportEnvironment {
     pub(super) is_disabled: bool,
-    /// The full address of the receiver of traces, or of metrics.
+    /// Full URL of the receiver for this signal.
     pub(super) endpoint: Vec<Variable>,
-    /// The address of the receiver of all.
+    /// Base URL of the receiver for all signals.
     pub(super) common_endpoint: Vec<Variable>,
     pub(super) protocol: Vec<Variable>,
     pub(super) headers: Vec<Variable>,
@@ -64,8 +66,8 @@ pub(super) struct ExportEnvironment {
     pub(super) certificate: Option<String>,
 }
 
-/// The names of the variables that count for one of them alone.
-struct Names {
+/// Names of the signal-specific environment variables, for either traces or metrics.
+struct SignalVariableNames {
     exporter: &'static str,
     endpoint: &'static str,
     protocol: &'static str,
@@ -74,7 +76,7 @@ struct Names {
     certificate: &'static str,
 }
 
-const TRACES: Names = Names {
+const TRACES: SignalVariableNames = SignalVariableNames {
     exporter: "OTEL_TRACES_EXPORTER",
     endpoint: "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
     protocol: "OTEL_EXPORTER_OTLP_TRACES_PROTOCOL",
@@ -83,7 +85,7 @@ const TRACES: Names = Names {
     certificate: "OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE",
 };
 
-const METRICS: Names = Names {
+const METRICS: SignalVariableNames = SignalVariableNames {
     exporter: "OTEL_METRICS_EXPORTER",
     endpoint: "OTEL_EXPORTER_OTLP_METRICS_ENDPOINT",
     protocol: "OTEL_EXPORTER_OTLP_METRICS_PROTOCOL",
@@ -108,9 +110,9 @@ impl Environment {
 }
 
 impl ExportEnvironment {
-    fn read(env: Lookup<'_>, names: &Names) -> Self {
+    fn read(env: Lookup<'_>, names: &SignalVariableNames) -> Self {
         let exporter = get(env, names.exporter);
-        // A list; other exporters than that of OTLP are not known here.
+        // The variable lists exporters, but only OTLP is supported.
         let has_other =
             exporter.is_some_and(|list| !list.split(',').any(|one| one.trim() == "otlp"));
         let is_off = get(env, "OTEL_SDK_DISABLED");

@@ -1,11 +1,12 @@
-//! The `telemetry` section as it was written. What is wrong by itself is told here, with its line.
+//! Reads the `telemetry` section as written in the file, and reports invalid values with their line numbers. Checks
+//! that involve several settings happen later.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::environment::Environment;
-use super::resolve::{checked_endpoint, parse_protocol, parse_ratio};
-use crate::base::limits::{METRIC_EXPORT_INTERVAL_MIN, METRIC_KEYS_MAX};
+use super::resolve::{parse_endpoint, parse_protocol, parse_ratio};
+use crate::base::limits::METRIC_EXPORT_INTERVAL_MIN;
 use crate::base::secret::SecretString;
 use crate::config::env::Lookup;
 use crate::config::node::Node;
@@ -13,34 +14,37 @@ use crate::config::reader::Reader;
 use crate::config::section::Section;
 use crate::telemetry::otlp::Protocol;
 
+/// Maximum number of keys that get per-key usage metrics. Each key adds a time series.
+const METRIC_KEYS_MAX: usize = 1000;
+
 #[derive(Default)]
-pub(in crate::config) struct TelemetryFile {
+pub(in crate::config) struct RawTelemetryConfig {
     pub(super) service: String,
     pub(super) attributes: Vec<(String, String)>,
-    pub(super) traces: TracesFile,
-    pub(super) metrics: MetricsFile,
-    /// `telemetry.metrics.keys`.
+    pub(super) traces: RawTracesConfig,
+    pub(super) metrics: RawMetricsConfig,
+    /// Value of `telemetry.metrics.keys`.
     pub(in crate::config) metric_keys: usize,
     pub(super) environment: Environment,
 }
 
-/// `telemetry.traces`.
+/// Settings of `telemetry.traces`.
 #[derive(Default)]
-pub(super) struct TracesFile {
-    pub(super) export: ExportFile,
+pub(super) struct RawTracesConfig {
+    pub(super) export: RawExportConfig,
     pub(super) sampling: Option<f64>,
 }
 
-/// `telemetry.metrics`, but for `keys`.
+/// Settings of `telemetry.metrics`, except `keys`.
 #[derive(Default)]
-pub(super) struct MetricsFile {
-    pub(super) export: ExportFile,
+pub(super) struct RawMetricsConfig {
+    pub(super) export: RawExportConfig,
     pub(super) interval: Option<Duration>,
 }
 
-/// What both have. Absent texts are empty.
+/// Export settings that traces and metrics have in common. Missing strings are empty.
 #[derive(Default)]
-pub(super) struct ExportFile {
+pub(super) struct RawExportConfig {
     pub(super) endpoint: String,
     pub(super) protocol: Option<Protocol>,
     pub(super) headers: Vec<(String, SecretString)>,
@@ -51,7 +55,7 @@ pub(super) struct ExportFile {
 pub(super) const TRACES: &str = "telemetry.traces";
 pub(super) const METRICS: &str = "telemetry.metrics";
 
-impl TelemetryFile {
+impl RawTelemetryConfig {
     pub(in crate::config) fn without_section(env: Lookup<'_>) -> Self {
         Self {
             environment: Environment::read(env),
@@ -59,16 +63,16 @@ impl TelemetryFile {
         }
     }
 
-    /// Reads the section `telemetry` of `root`, if there is one.
+    /// Reads the optional `telemetry` section of `root`.
     pub(in crate::config) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
         let mut file = Self::without_section(reader.environment());
         let Some(mut section) = reader.subsection(root, "telemetry") else {
             return file;
         };
         file.service = reader.string(&mut section, "service");
-        file.attributes = read_texts(reader, &mut section, "attributes");
+        file.attributes = read_string_map(reader, &mut section, "attributes");
         if let Some(mut traces) = reader.subsection(&mut section, "traces") {
-            file.traces = TracesFile::read(reader, &mut traces);
+            file.traces = RawTracesConfig::read(reader, &mut traces);
             reader.close(&traces);
         }
         if let Some(mut metrics) = reader.subsection(&mut section, "metrics") {
@@ -77,7 +81,7 @@ impl TelemetryFile {
                 number.ok_or_else(|| format!("must be a number between 0 and {METRIC_KEYS_MAX}"))
             });
             file.metric_keys = keys.unwrap_or_default();
-            file.metrics = MetricsFile::read(reader, &mut metrics);
+            file.metrics = RawMetricsConfig::read(reader, &mut metrics);
             reader.close(&metrics);
         }
         reader.close(&section);
@@ -85,17 +89,17 @@ impl TelemetryFile {
     }
 }
 
-impl TracesFile {
+impl RawTracesConfig {
     fn read(reader: &mut Reader<'_>, section: &mut Section) -> Self {
         let sampling = read_with(reader, section, TRACES, "sampling", parse_ratio);
         Self {
-            export: ExportFile::read(reader, section, TRACES),
+            export: RawExportConfig::read(reader, section, TRACES),
             sampling,
         }
     }
 }
 
-impl MetricsFile {
+impl RawMetricsConfig {
     fn read(reader: &mut Reader<'_>, section: &mut Section) -> Self {
         let interval = read_duration(
             reader,
@@ -105,23 +109,23 @@ impl MetricsFile {
             METRIC_EXPORT_INTERVAL_MIN,
         );
         Self {
-            export: ExportFile::read(reader, section, METRICS),
+            export: RawExportConfig::read(reader, section, METRICS),
             interval,
         }
     }
 }
 
-impl ExportFile {
+impl RawExportConfig {
     fn read(reader: &mut Reader<'_>, section: &mut Section, path: &str) -> Self {
         let protocol = read_with(reader, section, path, "protocol", |text| {
             parse_protocol(text).ok_or_else(|| "is neither 'grpc' nor 'http'".to_owned())
         });
         let endpoint = read_with(reader, section, path, "endpoint", |text| {
-            checked_endpoint(text, protocol).map(|_| text.to_owned())
+            parse_endpoint(text, protocol).map(|_| text.to_owned())
         });
-        let headers = read_texts(reader, section, "headers").into_iter();
+        let headers = read_string_map(reader, section, "headers").into_iter();
         let headers = headers.map(|(name, mut value)| {
-            // As with other secrets, a line break may have come along.
+            // Strip a trailing line break, as for other secrets.
             value.truncate(value.trim_end().len());
             (name, SecretString::new(value))
         });
@@ -142,7 +146,7 @@ impl ExportFile {
     }
 }
 
-/// A duration that is at least `min`.
+/// Reads a duration, and records an error if it is less than `min`.
 fn read_duration(
     reader: &mut Reader<'_>,
     section: &mut Section,
@@ -158,12 +162,13 @@ fn read_duration(
             0 => "must be greater than 0".to_owned(),
             seconds => format!("must be at least {seconds}s"),
         };
-        reader.issue(at, format!("'{path}.{key}' {problem}"));
+        reader.record_error(at, format!("'{path}.{key}' {problem}"));
     }
     duration
 }
 
-/// A text that must mean something; `None` if it is not there, or means nothing, which is told.
+/// Reads a string and parses it with `parse`. Returns `None` if the value is missing or invalid, and records an error
+/// if it is invalid.
 fn read_with<T>(
     reader: &mut Reader<'_>,
     section: &mut Section,
@@ -178,12 +183,12 @@ fn read_with<T>(
     }
     let parsed = parse(&text);
     parsed
-        .inspect_err(|problem| reader.issue(node.at, format!("'{path}.{key}' {problem}")))
+        .inspect_err(|problem| reader.record_error(node.at, format!("'{path}.{key}' {problem}")))
         .ok()
 }
 
-/// A mapping from names to texts.
-fn read_texts(
+/// Reads a mapping from names to strings.
+fn read_string_map(
     reader: &mut Reader<'_>,
     section: &mut Section,
     key: &'static str,

@@ -1,8 +1,8 @@
-//! The `telemetry` section, and the variables that OpenTelemetry's standard defines for the same things:
+//! The `telemetry` section and the equivalent OpenTelemetry environment variables:
 //! <https://opentelemetry.io/docs/specs/otel/configuration/sdk-environment-variables/>.
 //!
-//! What the file says counts. A variable counts for what the file does not say; `OTEL_SDK_DISABLED` alone
-//! overrides it.
+//! The file takes precedence, and variables supply the settings that it omits. Only variables that disable the export,
+//! such as `OTEL_SDK_DISABLED`, override the file.
 
 mod environment;
 mod file;
@@ -15,62 +15,62 @@ use crate::base::secret::SecretString;
 use crate::telemetry::otlp::Protocol;
 use crate::telemetry::traces::Sampling;
 
-pub(super) use file::TelemetryFile;
+pub(super) use file::RawTelemetryConfig;
 
-/// `telemetry`, with what the environment adds.
+/// Settings of the `telemetry` section. Environment variables supply missing values.
 #[derive(Default)]
 pub struct TelemetryConfig {
-    /// What is traced, and where to; `None` if nothing is.
+    /// Trace export settings, or `None` if tracing is disabled.
     pub traces: Option<TracesConfig>,
-    /// Where metrics are sent to; `None` if they are not.
+    /// Metric export settings, or `None` if metrics are not exported.
     pub metrics: Option<MetricsConfig>,
-    /// The uses of so many keys are told in metrics, each with its name; 0: of none.
+    /// Number of keys that get per-key usage metrics, labelled with the key name. 0 disables these metrics.
     pub metric_keys: usize,
-    /// Variables that count as not set, because of what they say.
+    /// Warnings about variables that were ignored because their values are invalid.
     pub warnings: Vec<String>,
 }
 
-/// `telemetry.traces`.
+/// Settings of `telemetry.traces`.
 pub struct TracesConfig {
-    /// The receiver.
+    /// Where and how traces are exported.
     pub export: ExportConfig,
-    /// Which requests are recorded.
+    /// Selects the requests that are traced.
     pub sampling: Sampling,
 }
 
-/// `telemetry.metrics`.
+/// Settings of `telemetry.metrics`.
 pub struct MetricsConfig {
-    /// The receiver.
+    /// Where and how metrics are exported.
     pub export: ExportConfig,
-    /// From one export to the next.
+    /// Time between two exports.
     pub interval: Duration,
 }
 
-/// How something is exported. There is no `Debug`: headers may hold a password.
+/// Settings of an OTLP exporter. Doesn't implement `Debug` because headers may contain a password.
 pub struct ExportConfig {
-    /// URL of the receiver, for HTTP the full one.
+    /// URL of the receiver. For HTTP, it includes the path.
     pub endpoint: String,
-    /// How to speak to it.
+    /// Protocol of the receiver.
     pub protocol: Protocol,
-    /// Headers of each request to it.
+    /// Headers that are sent with each export request.
     pub headers: Vec<(String, SecretString)>,
-    /// File with the CA certificates that vouch for it; `None` for those of the system.
+    /// File with CA certificates for verifying the receiver, or `None` to use the system roots.
     pub ca: Option<PathBuf>,
-    /// Time for one export.
+    /// Timeout of one export.
     pub timeout: Duration,
-    /// Attributes of this process: `service.name`, and others.
+    /// Resource attributes that describe this process, such as `service.name`.
     pub resource: Vec<(String, String)>,
 }
 
-/// The telemetry of a server that has no configuration file: as the environment wants.
+/// Builds the telemetry settings from environment variables alone, for a server without a configuration file.
 ///
 /// # Errors
 ///
-/// [`ConfigError::Telemetry`], for which only a file can give reason.
+/// Doesn't fail in practice, because only settings from a file can cause [`ConfigError::Telemetry`].
 ///
 /// [`ConfigError::Telemetry`]: super::ConfigError::Telemetry
-pub fn telemetry_of_environment(
+pub fn telemetry_from_environment(
     env: super::env::Lookup<'_>,
 ) -> Result<TelemetryConfig, super::ConfigError> {
-    TelemetryFile::without_section(env).resolve()
+    RawTelemetryConfig::without_section(env).resolve()
 }

@@ -1,34 +1,40 @@
-//! From what was written, in the file and in the environment, to what it means.
+//! Merges and validates the telemetry settings from the configuration file and the environment.
 
 use std::time::Duration;
 
 use http::Uri;
 use percent_encoding::percent_decode_str;
 
-use super::environment::{Environment, ExportEnvironment, Ignored};
-use super::file::{self, ExportFile};
-use super::{ExportConfig, MetricsConfig, TelemetryConfig, TelemetryFile, TracesConfig};
-use crate::base::limits::{EXPORT_TIMEOUT, METRIC_EXPORT_INTERVAL, METRIC_EXPORT_INTERVAL_MIN};
+use super::environment::{Environment, ExportEnvironment, IgnoredVariables};
+use super::file::{self, RawExportConfig};
+use super::{ExportConfig, MetricsConfig, RawTelemetryConfig, TelemetryConfig, TracesConfig};
+use crate::base::limits::METRIC_EXPORT_INTERVAL_MIN;
 use crate::base::secret::SecretString;
 use crate::config::error::ConfigError;
 use crate::telemetry::otlp::Protocol;
 use crate::telemetry::traces::Sampling;
 
-/// `service.name`, if nobody gives another.
+/// Default timeout for one export of traces or metrics, as in the OpenTelemetry specification.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Default interval between metric exports, as in the OpenTelemetry specification.
+const METRIC_EXPORT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Default value of `service.name`.
 const SERVICE_DEFAULT: &str = "kes";
 
-/// The share of requests that is recorded, if nobody gives another. Recording all of them, the standard's
-/// default, would be most of the work of a node that serves from its cache.
+/// Default fraction of requests that are traced. OpenTelemetry traces all requests by default, but that would cost more
+/// than serving them from the key cache.
 const RATIO_DEFAULT: f64 = 0.01;
 
-/// The port that OTLP over gRPC has.
+/// Standard port of OTLP over gRPC.
 const GRPC_PORT: u16 = 4317;
 
-/// Traces or metrics, as one of both is written and sent.
+/// A kind of telemetry data: traces or metrics.
 struct Signal {
-    /// The section of the file.
+    /// Path of the signal's configuration section.
     section: &'static str,
-    /// Where OTLP over HTTP takes it.
+    /// URL path to which this signal is sent when using OTLP over HTTP.
     path: &'static str,
 }
 
@@ -42,24 +48,24 @@ const METRICS: Signal = Signal {
     path: "/v1/metrics",
 };
 
-/// Where an address comes from, which decides what its path means.
+/// Source of an endpoint setting. Determines how the URL's path is interpreted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {
     File,
-    /// A variable for traces, or for metrics, alone.
+    /// A variable that applies only to traces or only to metrics.
     OneSignal,
-    /// A variable for all.
+    /// A variable that applies to both traces and metrics.
     AllSignals,
 }
 
-impl TelemetryFile {
-    /// What is traced and measured, and where to.
+impl RawTelemetryConfig {
+    /// Builds the telemetry configuration from the file and the environment.
     ///
     /// # Errors
     ///
-    /// [`ConfigError::Telemetry`] names a key that needs another.
+    /// [`ConfigError::Telemetry`] if a setting of the file is inconsistent with another setting.
     pub(in crate::config) fn resolve(self) -> Result<TelemetryConfig, ConfigError> {
-        let (environment, mut ignored) = (self.environment, Ignored::default());
+        let (environment, mut ignored) = (self.environment, IgnoredVariables::default());
         let traces = self.traces.export;
         let traces = traces.resolve(&environment.traces, &TRACES, &mut ignored)?;
         let metrics = self.metrics.export;
@@ -71,13 +77,13 @@ impl TelemetryFile {
         Ok(TelemetryConfig {
             traces: match traces {
                 Some(export) => Some(TracesConfig {
-                    export: export.of(resource.clone()),
+                    export: export.with_resource(resource.clone()),
                     sampling: sampling(self.traces.sampling, &environment, &mut ignored)?,
                 }),
                 None => None,
             },
             metrics: metrics.map(|export| MetricsConfig {
-                export: export.of(resource),
+                export: export.with_resource(resource),
                 interval: interval(self.metrics.interval, &environment, &mut ignored),
             }),
             metric_keys: self.metric_keys,
@@ -87,18 +93,19 @@ impl TelemetryFile {
 }
 
 impl ExportConfig {
-    fn of(self, resource: Vec<(String, String)>) -> Self {
+    fn with_resource(self, resource: Vec<(String, String)>) -> Self {
         Self { resource, ..self }
     }
 }
 
-impl ExportFile {
-    /// How something is exported, attributes left out; `None` if it is not.
+impl RawExportConfig {
+    /// Builds the export settings for `signal`, without resource attributes. Returns `None` if the signal is not
+    /// exported.
     fn resolve(
         self,
         environment: &ExportEnvironment,
         signal: &Signal,
-        ignored: &mut Ignored,
+        ignored: &mut IgnoredVariables,
     ) -> Result<Option<ExportConfig>, ConfigError> {
         let variables = [&environment.endpoint, &environment.common_endpoint];
         let has_variable = variables.iter().any(|variables| !variables.is_empty());
@@ -106,7 +113,7 @@ impl ExportFile {
             return Ok(None);
         }
         let protocol = self.protocol.or_else(|| {
-            ignored.first(&environment.protocol, |text| {
+            ignored.first_valid(&environment.protocol, |text| {
                 let unknown = || "is neither 'grpc' nor 'http/protobuf'".to_owned();
                 parse_protocol(text).ok_or_else(unknown)
             })
@@ -114,10 +121,10 @@ impl ExportFile {
         let full = |text: &str, origin| full_endpoint(text, protocol, origin, signal);
         let found = match self.endpoint.as_str() {
             "" => {
-                let own =
-                    ignored.first(&environment.endpoint, |text| full(text, Origin::OneSignal));
+                let own = ignored
+                    .first_valid(&environment.endpoint, |text| full(text, Origin::OneSignal));
                 own.or_else(|| {
-                    ignored.first(&environment.common_endpoint, |text| {
+                    ignored.first_valid(&environment.common_endpoint, |text| {
                         full(text, Origin::AllSignals)
                     })
                 })
@@ -136,7 +143,7 @@ impl ExportFile {
             protocol,
             headers: match self.headers {
                 headers if headers.is_empty() => ignored
-                    .first(&environment.headers, parse_headers)
+                    .first_valid(&environment.headers, parse_headers)
                     .unwrap_or_default(),
                 headers => headers,
             },
@@ -147,7 +154,7 @@ impl ExportFile {
             timeout: match self.timeout {
                 Some(timeout) => timeout,
                 None => ignored
-                    .first(&environment.timeout, parse_millis)
+                    .first_valid(&environment.timeout, parse_millis)
                     .unwrap_or(EXPORT_TIMEOUT),
             },
             resource: Vec::new(),
@@ -155,7 +162,7 @@ impl ExportFile {
     }
 }
 
-/// `grpc`, or one of the words for HTTP. JSON over HTTP is not spoken.
+/// Parses `grpc`, `http` or `http/protobuf`. JSON over HTTP is not supported.
 pub(super) fn parse_protocol(text: &str) -> Option<Protocol> {
     match text {
         "grpc" => Some(Protocol::Grpc),
@@ -164,8 +171,8 @@ pub(super) fn parse_protocol(text: &str) -> Option<Protocol> {
     }
 }
 
-/// The parts of an endpoint that can be one. The problem has no part of it: it may hold a password.
-pub(super) fn checked_endpoint(text: &str, protocol: Option<Protocol>) -> Result<Uri, String> {
+/// Parses and validates an endpoint URL. The error never quotes the URL, which may contain a password.
+pub(super) fn parse_endpoint(text: &str, protocol: Option<Protocol>) -> Result<Uri, String> {
     const FORM: &str = "is not of the form http://HOST:PORT or https://HOST:PORT";
     let uri: Uri = text.parse().map_err(|_| FORM.to_owned())?;
     let authority = uri.authority().map_or("", |authority| authority.as_str());
@@ -187,7 +194,7 @@ pub(super) fn checked_endpoint(text: &str, protocol: Option<Protocol>) -> Result
     Ok(uri)
 }
 
-/// The protocol that was given, or that the port stands for.
+/// Returns the configured protocol, or infers it from the port if `given` is `None`.
 fn protocol_of(uri: &Uri, given: Option<Protocol>) -> Protocol {
     let by_port = || match uri.port_u16() {
         Some(GRPC_PORT) => Protocol::Grpc,
@@ -196,14 +203,14 @@ fn protocol_of(uri: &Uri, given: Option<Protocol>) -> Protocol {
     given.unwrap_or_else(by_port)
 }
 
-/// The address to send to, and how.
+/// Returns the full export URL and its protocol.
 fn full_endpoint(
     text: &str,
     protocol: Option<Protocol>,
     origin: Origin,
     signal: &Signal,
 ) -> Result<(String, Protocol), String> {
-    let uri = checked_endpoint(text, protocol)?;
+    let uri = parse_endpoint(text, protocol)?;
     let protocol = protocol_of(&uri, protocol);
     let base = text.trim_end_matches('/');
     let has_path = !matches!(uri.path(), "" | "/");
@@ -211,7 +218,7 @@ fn full_endpoint(
         (Protocol::Grpc, _) => base.to_owned(),
         (Protocol::Http, Origin::OneSignal) => text.to_owned(),
         (Protocol::Http, Origin::File) if has_path => text.to_owned(),
-        // Whoever wrote the whole address meant that.
+        // The URL already ends with the signal's path, so don't append it again.
         (Protocol::Http, Origin::AllSignals) if base.ends_with(signal.path) => base.to_owned(),
         (Protocol::Http, Origin::File | Origin::AllSignals) => format!("{base}{}", signal.path),
     };
@@ -219,13 +226,13 @@ fn full_endpoint(
 }
 
 fn parse_headers(text: &str) -> Result<Vec<(String, SecretString)>, String> {
-    let pairs = pairs(text)?.into_iter();
+    let pairs = parse_key_value_pairs(text)?.into_iter();
     Ok(pairs
         .map(|(name, value)| (name.to_ascii_lowercase(), SecretString::new(value)))
         .collect())
 }
 
-/// A number of milliseconds.
+/// Parses a positive number of milliseconds.
 fn parse_millis(text: &str) -> Result<Duration, String> {
     match text.parse() {
         Ok(millis @ 1..) => Ok(Duration::from_millis(millis)),
@@ -233,7 +240,11 @@ fn parse_millis(text: &str) -> Result<Duration, String> {
     }
 }
 
-fn interval(file: Option<Duration>, environment: &Environment, ignored: &mut Ignored) -> Duration {
+fn interval(
+    file: Option<Duration>,
+    environment: &Environment,
+    ignored: &mut IgnoredVariables,
+) -> Duration {
     let parse = |text: &str| {
         let interval = parse_millis(text)?;
         match interval < METRIC_EXPORT_INTERVAL_MIN {
@@ -241,18 +252,19 @@ fn interval(file: Option<Duration>, environment: &Environment, ignored: &mut Ign
             false => Ok(interval),
         }
     };
-    file.or_else(|| ignored.first(&environment.interval, parse))
+    file.or_else(|| ignored.first_valid(&environment.interval, parse))
         .unwrap_or(METRIC_EXPORT_INTERVAL)
 }
 
-/// A share of requests.
+/// Parses a sampling ratio between 0 and 1.
 pub(super) fn parse_ratio(text: &str) -> Result<f64, String> {
     let ratio = text.parse().ok();
     let ratio = ratio.filter(|ratio| (0.0..=1.0).contains(ratio));
     ratio.ok_or_else(|| "must be a number between 0 and 1".to_owned())
 }
 
-/// The share that a sampler takes, `None` for that of its argument, and whether a caller decides.
+/// Parses an OpenTelemetry sampler name. Returns the sampling ratio and whether the sampler follows the caller's
+/// decision. The ratio is `None` if `OTEL_TRACES_SAMPLER_ARG` supplies it.
 fn parse_sampler(text: &str) -> Result<(Option<f64>, bool), String> {
     Ok(match text {
         "always_on" => (Some(1.0), false),
@@ -268,18 +280,18 @@ fn parse_sampler(text: &str) -> Result<(Option<f64>, bool), String> {
 fn sampling(
     file: Option<f64>,
     environment: &Environment,
-    ignored: &mut Ignored,
+    ignored: &mut IgnoredVariables,
 ) -> Result<Sampling, ConfigError> {
     let sampler = match file {
         Some(ratio) => (Some(ratio), true),
         None => ignored
-            .first(&environment.sampler, parse_sampler)
+            .first_valid(&environment.sampler, parse_sampler)
             .unwrap_or((Some(RATIO_DEFAULT), true)),
     };
     let (ratio, follows_caller) = match sampler {
         (Some(ratio), follows_caller) => (ratio, follows_caller),
         (None, follows_caller) => {
-            let ratio = ignored.first(&environment.sampler_argument, parse_ratio);
+            let ratio = ignored.first_valid(&environment.sampler_argument, parse_ratio);
             (ratio.unwrap_or(1.0), follows_caller)
         }
     };
@@ -296,9 +308,9 @@ fn resource(
     service: String,
     attributes: Vec<(String, String)>,
     environment: &Environment,
-    ignored: &mut Ignored,
+    ignored: &mut IgnoredVariables,
 ) -> Vec<(String, String)> {
-    let resource = ignored.first(&environment.resource, pairs);
+    let resource = ignored.first_valid(&environment.resource, parse_key_value_pairs);
     let mut resource = resource.unwrap_or_default();
     let mut set = |key: String, value: String| {
         resource.retain(|(known, _)| *known != key);
@@ -317,8 +329,8 @@ fn resource(
     resource
 }
 
-/// `k=v,k=v`, percent-encoded as in W3C Baggage.
-fn pairs(text: &str) -> Result<Vec<(String, String)>, String> {
+/// Parses `k=v,k=v`. Values are percent-encoded as in W3C Baggage.
+fn parse_key_value_pairs(text: &str) -> Result<Vec<(String, String)>, String> {
     let pairs = text
         .split(',')
         .map(str::trim)

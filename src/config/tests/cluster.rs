@@ -1,12 +1,12 @@
-//! The section `cluster`: what it means, and what is wrong with it, literally.
+//! Tests of the `cluster` section, including its exact error messages.
 
 use std::path::Path;
 use std::time::Duration;
 
-use super::{FS, HEAD, error, parsed, with};
-use crate::config::{ClusterConfig, KeyPlace, KeystoreConfig};
+use super::{FS, HEAD, error, parsed, valid_file_with};
+use crate::config::{ClusterConfig, KeystoreConfig, SharedSecretLocation};
 
-/// The section as it is documented, with every key.
+/// The documented section with every key.
 const FULL: &str = "cluster:
   name: node1
   address: 10.0.0.1:7374
@@ -28,17 +28,17 @@ const FULL: &str = "cluster:
   stale_reads: 0s
 ";
 
-/// What every section needs.
-const LEAST: &str = "name: n1, path: p, root_key: {value: '${PASSWORD}'}";
+/// The settings that every `cluster` section requires.
+const REQUIRED_SETTINGS: &str = "name: n1, path: p, root_key: {value: '${PASSWORD}'}";
 
 fn cluster(yaml: &str) -> ClusterConfig {
     let config = parsed(&format!("{HEAD}{yaml}"));
     config.cluster.expect("a cluster")
 }
 
-/// The error of a section with everything that it needs, and `more`.
+/// Returns the error for a section with the required settings plus `more`.
 fn problem(more: &str) -> String {
-    problem_of(&format!("{LEAST}, {more}"))
+    problem_of(&format!("{REQUIRED_SETTINGS}, {more}"))
 }
 
 fn problem_of(section: &str) -> String {
@@ -64,7 +64,7 @@ fn the_documented_section_is_read_in_full() {
     );
     assert_eq!(cluster.path, Path::new("/var/lib/kes"));
     assert!(
-        matches!(cluster.root_keys.place, KeyPlace::File(path) if path == Path::new("/etc/kes/root.key"))
+        matches!(cluster.root_keys.place, SharedSecretLocation::File(path) if path == Path::new("/etc/kes/root.key"))
     );
     let names: Vec<&str> = cluster.members.iter().map(|(name, _)| &**name).collect();
     assert_eq!(names, ["node2", "node1", "node3"]);
@@ -83,14 +83,16 @@ fn the_documented_section_is_read_in_full() {
 }
 
 #[test]
-fn most_of_it_can_be_left_out() {
-    let cluster = cluster(&format!("cluster: {{{LEAST}, members: {{n1: 'h:1'}}}}\n"));
+fn most_cluster_settings_are_optional() {
+    let cluster = cluster(&format!(
+        "cluster: {{{REQUIRED_SETTINGS}, members: {{n1: 'h:1'}}}}\n"
+    ));
     assert_eq!(cluster.address, "0.0.0.0:7374");
     assert_eq!(cluster.advertise, "h:1");
     assert_eq!(cluster.api, None);
     assert!(cluster.routes.is_empty());
     assert!(
-        matches!(cluster.root_keys.place, KeyPlace::Value(key) if key.expose() == "geheim"),
+        matches!(cluster.root_keys.place, SharedSecretLocation::Value(key) if key.expose() == "geheim"),
         "from the environment"
     );
     assert_eq!(cluster.heartbeat, Duration::from_millis(100));
@@ -100,18 +102,22 @@ fn most_of_it_can_be_left_out() {
 
 #[test]
 fn a_node_that_joins_later_knows_only_itself() {
-    let cluster = cluster(&format!("cluster: {{{LEAST}, advertise: 'h:1'}}\n"));
+    let cluster = cluster(&format!(
+        "cluster: {{{REQUIRED_SETTINGS}, advertise: 'h:1'}}\n"
+    ));
     assert!(cluster.members.is_empty());
     assert_eq!(cluster.advertise, "h:1");
 }
 
 #[test]
-fn a_cluster_may_stand_before_another_keystore() {
-    let config = parsed(&with(&format!("cluster: {{{LEAST}, advertise: 'h:1'}}\n")));
+fn a_cluster_may_use_an_external_keystore() {
+    let config = parsed(&valid_file_with(&format!(
+        "cluster: {{{REQUIRED_SETTINGS}, advertise: 'h:1'}}\n"
+    )));
     assert!(config.cluster.is_some());
     assert!(matches!(config.keystore, KeystoreConfig::Fs(_)));
     for nothing in ["", "cluster:\n", "cluster: ~\n"] {
-        assert!(parsed(&with(nothing)).cluster.is_none());
+        assert!(parsed(&valid_file_with(nothing)).cluster.is_none());
         let missing = error(&format!("{HEAD}{nothing}"));
         assert_eq!(missing, "kesconf: no keystore specified");
     }
@@ -123,7 +129,7 @@ fn a_cluster_may_stand_before_another_keystore() {
 }
 
 #[test]
-fn what_is_missing_is_named() {
+fn missing_settings_are_reported() {
     for (section, expected) in [
         ("", "cluster.name: not specified"),
         (
@@ -165,7 +171,7 @@ fn what_is_missing_is_named() {
 }
 
 #[test]
-fn what_cannot_be_is_named() {
+fn invalid_settings_are_reported() {
     let timing = |timing: &str| problem(&format!("advertise: 'h:1', timing: {{{timing}}}"));
     assert_eq!(
         problem_of("name: a.b"),
@@ -246,7 +252,7 @@ fn what_cannot_be_is_named() {
 }
 
 #[test]
-fn types_and_unknown_keys_are_told_with_their_lines() {
+fn type_errors_and_unknown_keys_are_reported_with_line_numbers() {
     let with_cluster = |section: &str| format!("{HEAD}cluster:\n{section}");
     for (section, expected) in [
         ("  [a]\n", "line 8: cannot unmarshal !!seq into cluster"),
@@ -274,7 +280,7 @@ fn types_and_unknown_keys_are_told_with_their_lines() {
             "  timing: {heartbeat: 100}\n",
             "line 8: cannot unmarshal !!int `100` into time.Duration; write a number with a unit, such as 5m",
         ),
-        // A root key that slipped to the left.
+        // A wrongly indented root key.
         (
             "  root_key: kes:root:v1:geheim\n",
             "line 8: cannot unmarshal !!str into cluster.root_key",
@@ -298,13 +304,13 @@ fn types_and_unknown_keys_are_told_with_their_lines() {
 }
 
 #[test]
-fn keys_can_migrate_only_where_there_is_a_keystore() {
+fn migrate_requires_a_keystore_section() {
     assert_eq!(
         problem("advertise: 'h:1', migrate: true"),
         "cluster.migrate: needs the section `keystore`, to migrate to or from"
     );
     let both = parsed(&format!(
-        "{HEAD}{FS}cluster: {{{LEAST}, advertise: 'h:1', migrate: true}}\n"
+        "{HEAD}{FS}cluster: {{{REQUIRED_SETTINGS}, advertise: 'h:1', migrate: true}}\n"
     ));
     assert!(matches!(both.keystore, KeystoreConfig::Fs(_)));
     assert!(both.cluster.expect("a cluster").migrate);

@@ -1,12 +1,12 @@
-//! Every keystore's section: what it lacks, what it means, whether it is available.
+//! Tests of each keystore's section: required settings, parsed values and support in this build.
 
 use super::{HEAD, error, parsed};
 use crate::config::KeystoreConfig;
-use crate::config::keystore::{AzureLogin, VaultLogin, VaultToken};
+use crate::config::keystore::{AzureAuthMethod, KubernetesTokenSource, VaultAuthMethod};
 use crate::config::parse;
 
 #[test]
-fn each_keystore_tells_what_it_lacks() {
+fn each_keystore_reports_its_missing_settings() {
     let table = [
         ("", "no keystore specified"),
         ("fs: ", "no keystore specified"),
@@ -227,7 +227,7 @@ fn vault_is_read_in_full() {
     );
     assert_eq!(vault.client_certificate, Some(("k".into(), "c".into())));
     assert_eq!(vault.ca, Some("a".into()));
-    let VaultLogin::AppRole {
+    let VaultAuthMethod::AppRole {
         engine,
         namespace,
         id,
@@ -271,11 +271,11 @@ fn a_kubernetes_token_is_literal_or_a_file() {
     else {
         panic!("another keystore");
     };
-    let VaultLogin::Kubernetes { engine, token, .. } = vault.login else {
+    let VaultAuthMethod::Kubernetes { engine, token, .. } = vault.login else {
         panic!("another login");
     };
     assert_eq!(engine, "kubernetes");
-    assert!(matches!(token, VaultToken::Literal(token) if token.expose() == "a.b.c"));
+    assert!(matches!(token, KubernetesTokenSource::Literal(token) if token.expose() == "a.b.c"));
 
     let file = tempfile::NamedTempFile::new().expect("a file");
     let path = file.path().display();
@@ -284,10 +284,10 @@ fn a_kubernetes_token_is_literal_or_a_file() {
     )) else {
         panic!("another keystore");
     };
-    let VaultLogin::Kubernetes { token, .. } = vault.login else {
+    let VaultAuthMethod::Kubernetes { token, .. } = vault.login else {
         panic!("another login");
     };
-    assert!(matches!(token, VaultToken::File(path) if path == file.path()));
+    assert!(matches!(token, KubernetesTokenSource::File(path) if path == file.path()));
 }
 
 #[test]
@@ -295,10 +295,10 @@ fn keystores_are_available() {
     let KeystoreConfig::Azure(azure) = keystore("azure: {keyvault: {endpoint: e}}") else {
         panic!("another keystore");
     };
-    assert!(matches!(azure.login, AzureLogin::Ambient));
-    assert!(keystore("fs: {path: x}").is_available().is_ok());
+    assert!(matches!(azure.login, AzureAuthMethod::Ambient));
+    assert!(keystore("fs: {path: x}").check_supported().is_ok());
     let vault = "vault: {endpoint: e, approle: {id: i, secret: s}}";
-    assert!(keystore(vault).is_available().is_ok());
+    assert!(keystore(vault).check_supported().is_ok());
     for yaml in [
         "fortanix: {sdkms: {endpoint: e, credentials: {key: k}, tls: {ca: c}}}",
         "gemalto: {keysecure: {endpoint: e, credentials: {token: t}}}",
@@ -306,14 +306,14 @@ fn keystores_are_available() {
         "entrust: {keycontrol: {endpoint: e, vault_id: v, box_id: b, \
          credentials: {username: u, password: p}}}",
     ] {
-        assert!(keystore(yaml).is_available().is_ok(), "{yaml}");
+        assert!(keystore(yaml).check_supported().is_ok(), "{yaml}");
     }
     let encrypted = "encryptedfs: {masterKeyPath: m, masterKeyCipher: AES256, path: p}";
-    assert!(keystore(encrypted).is_available().is_ok());
+    assert!(keystore(encrypted).check_supported().is_ok());
 }
 
 #[test]
-fn a_keystore_that_was_left_out_names_the_feature() {
+fn a_keystore_missing_from_the_build_names_its_cargo_feature() {
     let stores = [
         (
             "gcp: {secretmanager: {project_id: p, scopes: ['']}}",
@@ -328,7 +328,7 @@ fn a_keystore_that_was_left_out_names_the_feature() {
     ];
     for (yaml, feature, is_there) in stores {
         let config = keystore(yaml);
-        match config.is_available() {
+        match config.check_supported() {
             Ok(()) => assert!(is_there, "{feature}"),
             Err(error) => assert_eq!(
                 error.to_string(),
@@ -341,7 +341,7 @@ fn a_keystore_that_was_left_out_names_the_feature() {
     }
 }
 
-/// The examples of the document, for the stores of which it shows whole configurations.
+/// Checks the examples in `keystores.md` that are complete keystore configurations.
 #[test]
 fn documented_configurations_are_valid() {
     let document = include_str!("../../docs/keystores.md");
@@ -354,18 +354,18 @@ fn documented_configurations_are_valid() {
         let Some(vendor) = vendors.into_iter().find(is_of) else {
             continue;
         };
-        // Those of OpenTelemetry's standard mean something without being named in a file.
+        // Leave the OpenTelemetry variables unset, because they take effect even if the file doesn't reference them.
         let env = |name: &str| (!name.starts_with("OTEL_")).then(|| "x".to_owned());
         let config = parse(format!("{HEAD}{block}").as_bytes(), &env);
         let config = config.unwrap_or_else(|error| panic!("{error}\n{block}"));
-        assert!(config.keystore.is_available().is_ok());
+        assert!(config.keystore.check_supported().is_ok());
         assert!(config.warnings.is_empty(), "{block}");
         read.push(vendor);
     }
     assert_eq!(read, ["azure", "azure", "fortanix", "gemalto", "entrust"]);
 }
 
-/// Two sections that say the same are the same store, however they are written.
+/// Two sections with the same content identify the same keystore, regardless of formatting.
 #[test]
 fn keys_migrate_from_one_keystore_to_another() {
     let config = |from: &str| {
@@ -374,7 +374,10 @@ fn keys_migrate_from_one_keystore_to_another() {
     };
     let plain = |from: &str| {
         let migrate = config(from).expect("a configuration").migrate;
-        migrate.expect("a migration").from_print.expect("a print")
+        migrate
+            .expect("a migration")
+            .from_fingerprint
+            .expect("a print")
     };
     let old = parse(
         format!("{HEAD}keystore: {{fs: {{path: 'old'}}}}\n").as_bytes(),
@@ -382,7 +385,7 @@ fn keys_migrate_from_one_keystore_to_another() {
     );
     let old = old.expect("a configuration");
     assert!(old.migrate.is_none());
-    let old = old.keystore_print.expect("a print");
+    let old = old.keystore_fingerprint.expect("a print");
     assert_eq!(plain("    fs:\n      path: old # as before\n"), old);
     assert_ne!(plain("    fs:\n      path: older\n"), old);
     for (from, problem) in [
@@ -401,9 +404,9 @@ fn keys_migrate_from_one_keystore_to_another() {
     assert!(error.to_string().contains("kes cluster migrate"), "{error}");
 }
 
-/// What says where keys are is never ignored; any other unknown key is.
+/// A misplaced section that determines where keys are stored is an error. Any other unknown key is ignored.
 #[test]
-fn a_misplaced_section_that_keys_depend_on_is_an_error() {
+fn a_misplaced_key_storage_section_is_an_error() {
     let error = |yaml: &str| {
         let parsed = parse(format!("{HEAD}{yaml}").as_bytes(), &|_| None);
         parsed.err().map(|error| error.to_string())

@@ -1,11 +1,11 @@
-//! Tests of the whole: files in, configurations or literal errors out.
+//! End-to-end tests of parsing: each file must yield a certain configuration or an exact error message.
 
 use std::time::Duration;
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::processor_time::processor_time;
+use crate::base::cpu_time::thread_cpu_time;
 
 mod cluster;
 mod keystores;
@@ -50,8 +50,8 @@ fn error(yaml: &str) -> String {
     }
 }
 
-/// A valid file with `more` at its end.
-fn with(more: &str) -> String {
+/// Returns a valid file with `more` appended.
+fn valid_file_with(more: &str) -> String {
     format!("{HEAD}{FS}{more}")
 }
 
@@ -62,7 +62,7 @@ fn fs_path(config: &Config) -> &Path {
     }
 }
 
-/// Checks a table of what follows the head, and the error.
+/// Asserts that each YAML document in `table` fails with the error next to it.
 fn assert_errors(table: &[(&str, &str)]) {
     for (yaml, expected) in table {
         assert_eq!(error(yaml), *expected, "{yaml}");
@@ -71,7 +71,7 @@ fn assert_errors(table: &[(&str, &str)]) {
 
 #[test]
 fn the_smallest_file_has_the_documented_defaults() {
-    let config = parsed(&with(""));
+    let config = parsed(&valid_file_with(""));
     assert_eq!(config.admin.as_str(), "disabled");
     assert_eq!(config.address, None);
     assert_eq!(config.tls.key, Path::new("k"));
@@ -91,7 +91,7 @@ fn the_smallest_file_has_the_documented_defaults() {
 }
 
 #[test]
-fn the_annotated_sample_means_what_it_says() {
+fn the_annotated_sample_parses_to_the_expected_values() {
     let env = |name: &str| match name {
         "KES_ADMIN_ID" => Some(IDENTITY.to_owned()),
         "KES_TLS_PASSWORD" => Some("secret".to_owned()),
@@ -144,7 +144,7 @@ fn recorded_configurations_parse() {
 }
 
 #[test]
-fn what_is_no_configuration_is_told() {
+fn a_file_that_is_not_a_configuration_is_reported() {
     let no_admin = "kesconf: invalid admin identity: no admin identity";
     assert_errors(&[
         ("", "EOF"),
@@ -190,12 +190,12 @@ fn thousands_of_policies_are_read() {
         format!("  app-{number}:\n    allow: {rules}\n    identities: [ {number:064x} ]\n")
     };
     let policies: String = (0..COUNT).map(policy).collect();
-    let config = parsed(&with(&format!("policy:\n{policies}")));
+    let config = parsed(&valid_file_with(&format!("policy:\n{policies}")));
     assert_eq!(config.policies.len(), COUNT);
 }
 
 #[test]
-fn the_version_counts_first() {
+fn the_version_is_checked_first() {
     assert_errors(&[
         (
             "version: v2\nadmin: [x]\n",
@@ -215,7 +215,7 @@ fn the_version_counts_first() {
             "edge: invalid server config version 'v2'",
         ),
     ]);
-    let rest = with("").replace("version: v1\n", "");
+    let rest = valid_file_with("").replace("version: v1\n", "");
     for version in [
         "",
         "version:\n",
@@ -225,12 +225,12 @@ fn the_version_counts_first() {
     ] {
         parsed(&format!("{version}{rest}"));
     }
-    // A value that reads `version` is not the key.
-    parsed(&format!("address: version\n{}", with("")));
+    // The word `version` as a value must not be mistaken for the `version` key.
+    parsed(&format!("address: version\n{}", valid_file_with("")));
 }
 
 #[test]
-fn variables_stand_for_whole_scalars() {
+fn variables_replace_only_whole_scalars() {
     let path = |text: &str| {
         let config = parsed(&format!("{HEAD}keystore:\n  fs:\n    path: {text}\n"));
         fs_path(&config).to_owned()
@@ -241,7 +241,7 @@ fn variables_stand_for_whole_scalars() {
     assert_eq!(path("$ID"), Path::new("$ID"));
     assert_eq!(path("${NESTED}"), Path::new(" ${ID} "));
 
-    let config = parsed(&with(
+    let config = parsed(&valid_file_with(
         "cache:\n  expiry:\n    any: ${TTL}\napi:\n  /v1/ready:\n    skip_auth: ${YES}\n  \
          /v1/status:\n    skip_auth: ${TRUE}\npolicy:\n  ${ID}:\n    allow: ['${ID}']\n    \
          identities: ['${ID}', x]\n",
@@ -254,7 +254,7 @@ fn variables_stand_for_whole_scalars() {
 }
 
 #[test]
-fn a_line_break_at_the_end_is_no_part_of_a_secret() {
+fn trailing_line_breaks_are_stripped_from_secrets() {
     for secret in ["${LINE}", "|\n          geheim", "\"geheim\\n\""] {
         let yaml = format!(
             "{HEAD}keystore:\n  aws:\n    secretsmanager:\n      endpoint: e\n      region: r\n      \
@@ -267,10 +267,10 @@ fn a_line_break_at_the_end_is_no_part_of_a_secret() {
     }
 }
 
-/// Whoever encrypted the private key may have used the same variable.
+/// A trailing line break in the password is kept, because the private key may have been encrypted with it.
 #[test]
-fn the_password_of_a_private_key_is_taken_as_it_is() {
-    let yaml = with("").replace("  cert: c\n", "  cert: c\n  password: ${LINE}\n");
+fn the_private_key_password_is_not_trimmed() {
+    let yaml = valid_file_with("").replace("  cert: c\n", "  cert: c\n  password: ${LINE}\n");
     let config = parsed(&yaml);
     let password = config.tls.password.as_ref().map(SecretString::expose);
     assert_eq!(password, Some("geheim\r\n"));
@@ -303,7 +303,7 @@ fn a_missing_variable_is_reported_alone() {
 }
 
 #[test]
-fn characters_that_look_like_others_are_named() {
+fn look_alike_characters_are_reported() {
     for (char, advice) in [
         ("\u{a0}", "U+00A0 is not a space; replace it with one"),
         (
@@ -312,7 +312,7 @@ fn characters_that_look_like_others_are_named() {
         ),
         ("\u{200b} ", "U+200B is invisible; remove it"),
     ] {
-        let yaml = with("").replace("key: ", &format!("key:{char}"));
+        let yaml = valid_file_with("").replace("key: ", &format!("key:{char}"));
         let yaml = yaml.replace("cert: c", "");
         let expected = format!("\n  line 5: the character {advice}");
         assert!(error(&yaml).ends_with(&expected), "{}", error(&yaml));
@@ -321,9 +321,9 @@ fn characters_that_look_like_others_are_named() {
 }
 
 #[test]
-fn type_errors_are_all_told() {
+fn all_type_errors_are_reported() {
     assert_eq!(
-        error(&with(
+        error(&valid_file_with(
             "address: [x]\ncache:\n  expiry:\n    any: x\n    unused: 0\n    offline: \"\"\n"
         )),
         "yaml: unmarshal errors:\n  line 10: cannot unmarshal !!seq into string\n  \
@@ -376,12 +376,12 @@ fn type_errors_are_all_told() {
     ];
     for (yaml, expected) in table {
         let expected = format!("yaml: unmarshal errors:\n  line 10: cannot unmarshal {expected}");
-        assert_eq!(error(&with(yaml)), expected, "{yaml}");
+        assert_eq!(error(&valid_file_with(yaml)), expected, "{yaml}");
     }
 }
 
 #[test]
-fn errors_do_not_show_what_may_be_a_secret() {
+fn errors_do_not_quote_possible_secrets() {
     let yaml = format!("{HEAD}keystore:\n  aws:\n    secretsmanager:\n      credentials: geheim\n");
     assert_eq!(
         error(&yaml),
@@ -393,18 +393,20 @@ fn errors_do_not_show_what_may_be_a_secret() {
 #[test]
 fn duplicate_keys_are_errors() {
     assert_eq!(
-        error(&with("tls:\n  key: x\n")),
+        error(&valid_file_with("tls:\n  key: x\n")),
         "yaml: unmarshal errors:\n  line 10: mapping key \"tls\" already defined at line 4"
     );
     assert_eq!(
-        error(&with("policy:\n  p: {}\n  q: {}\n  p: {}\nkeys: [x]\n")),
+        error(&valid_file_with(
+            "policy:\n  p: {}\n  q: {}\n  p: {}\nkeys: [x]\n"
+        )),
         "yaml: unmarshal errors:\n  line 13: mapping key \"p\" already defined at line 11\n  \
          line 14: cannot unmarshal !!str `x` into keys"
     );
 }
 
 #[test]
-fn scalars_are_their_source_text() {
+fn scalars_keep_their_source_text() {
     let config = parsed(
         "admin: {identity: 1234}\ntls: {key: 5, cert: 1.0, password: 0123, auth: 'off'}\n\
          policy: {1: {identities: [0x10, ~, true]}}\nkeystore: {fs: {path: true}}\n",
@@ -423,7 +425,7 @@ fn scalars_are_their_source_text() {
 }
 
 #[test]
-fn nothing_is_the_same_as_absent() {
+fn null_values_count_as_absent() {
     let config = parsed(&format!(
         "{HEAD}policy:\n  empty:\n  ~: {{allow: [x]}}\napi:\ncache: {{expiry: {{any: ~}}}}\n\
          log: ~\nkeys: [~]\nkeystore: {{fs: {{path: x}}, vault: , aws: {{secretsmanager: }}}}\n"
@@ -441,15 +443,17 @@ fn yaml_in_all_its_forms_is_accepted() {
                 \"keystore\": {\"fs\": {\"path\": \"/keys\"}}}";
     assert_eq!(parsed(json).admin.as_str(), "root");
     assert_eq!(
-        parsed(&format!("\u{feff}{}", with(""))).admin.as_str(),
+        parsed(&format!("\u{feff}{}", valid_file_with("")))
+            .admin
+            .as_str(),
         "disabled"
     );
     let utf16 = "\u{feff}".encode_utf16().chain(json.encode_utf16());
     let utf16: Vec<u8> = utf16.flat_map(u16::to_le_bytes).collect();
     assert!(parse(&utf16, &environment).is_ok());
-    parsed(&with("---\n\t]broken: [\n"));
+    parsed(&valid_file_with("---\n\t]broken: [\n"));
 
-    let config = parsed(&with(
+    let config = parsed(&valid_file_with(
         "x-rules: &rules\n  allow: &list [/v1/ready]\n  deny: [/v1/a]\npolicy:\n  p:\n    \
          <<: *rules\n    deny: [/v1/b]\n  q:\n    allow: *list\n    identities: [&id amy]\n  r:\n    \
          <<: [{deny: [/v1/c]}, *rules]\nkeys:\n  - name: *id\n",
@@ -479,12 +483,12 @@ fn booleans_and_durations_have_many_spellings() {
         ("OFF", false),
         ("~", false),
     ] {
-        let config = parsed(&with(&format!(
+        let config = parsed(&valid_file_with(&format!(
             "api: {{/v1/ready: {{skip_auth: {text}}}}}\n"
         )));
         assert_eq!(config.api[0].skip_auth, expected, "{text}");
     }
-    let config = parsed(&with(
+    let config = parsed(&valid_file_with(
         "cache: {expiry: {any: \"0\", unused: 1m30s, offline: +.5s}}\n",
     ));
     assert_eq!(config.cache.any, Duration::from_secs(300));
@@ -494,7 +498,7 @@ fn booleans_and_durations_have_many_spellings() {
 
 #[test]
 fn values_are_checked_in_order() {
-    let base = |more: &str| with(more);
+    let base = |more: &str| valid_file_with(more);
     let tls = |tls: &str| format!("admin: {{identity: root}}\ntls: {tls}\n{FS}");
     let no_key = "kesconf: invalid tls config: no private key";
     let no_level = |key: &str, text: &str| {
@@ -611,8 +615,8 @@ fn values_are_checked_in_order() {
 }
 
 #[test]
-fn what_has_no_effect_is_warned_of() {
-    let config = parsed(&with(
+fn settings_without_effect_cause_warnings() {
+    let config = parsed(&valid_file_with(
         "root: x\nTLS: {}\nfoo: bar\npolicy:\n  p:\n    paths: [/v1/a]\n    \
          allow: [/v1/key/*/x, /v1/key/*]\nx-mine: 1\n",
     ));
@@ -640,16 +644,16 @@ fn identities_are_read_in_any_form() {
         Ok(config) => config,
         Err(error) => panic!("{error}\n{yaml}"),
     };
-    let of_admin = |admin: &str| with("").replace("identity: disabled", admin);
+    let of_admin = |admin: &str| valid_file_with("").replace("identity: disabled", admin);
     for text in [IDENTITY, &upper, "${QUOTED}"] {
         let config = read(&of_admin(&format!("identity: {text}")));
         assert_eq!(config.admin.as_str(), IDENTITY, "{text}");
         assert!(config.warnings.is_empty(), "{:?}", config.warnings);
         let policy = format!("policy: {{p: {{identities: ['{text}']}}}}\n");
-        let config = read(&with(&policy));
+        let config = read(&valid_file_with(&policy));
         assert_eq!(config.policies[0].identities, [IDENTITY.into()], "{text}");
         let proxy = format!("  proxy: {{identities: ['{text}']}}\n{FS}");
-        let config = read(&with("").replace(FS, &proxy));
+        let config = read(&valid_file_with("").replace(FS, &proxy));
         assert_eq!(config.tls.proxy_identities, [IDENTITY.into()], "{text}");
     }
 
@@ -676,7 +680,7 @@ fn identities_are_read_in_any_form() {
     }
     let policy = format!("policy: {{p: {{identities: [amy, {}]}}}}\n", &IDENTITY[2..]);
     assert_eq!(
-        read(&with(&policy)).warnings,
+        read(&valid_file_with(&policy)).warnings,
         [
             "'policy.p.identities' has an entry that has 62 characters; write the 64 hexadecimal digits that \
           'kes identity of' prints"
@@ -685,10 +689,10 @@ fn identities_are_read_in_any_form() {
 }
 
 #[test]
-fn proxies_without_a_header_for_certificates_are_warned_of() {
+fn proxies_without_a_certificate_header_cause_a_warning() {
     let warnings = |identity: &str, header: &str| {
         let proxy = format!("  proxy: {{identities: ['{identity}'], header: {{{header}}}}}\n{FS}");
-        parsed(&with("").replace(FS, &proxy)).warnings
+        parsed(&valid_file_with("").replace(FS, &proxy)).warnings
     };
     for (header, problem) in [
         ("", "is not set"),
@@ -707,17 +711,18 @@ fn proxies_without_a_header_for_certificates_are_warned_of() {
     assert_eq!(warnings("", ""), none, "an entry that is not filled in");
 }
 
-/// What had no effect in upper case must not contradict now what had one.
+/// An uppercase identity must not conflict with the same identity in lowercase elsewhere in the file. The lowercase
+/// entry wins.
 #[test]
-fn of_two_forms_of_an_identity_the_usual_one_counts() {
+fn a_lowercase_identity_wins_over_its_uppercase_form() {
     let upper = IDENTITY.to_uppercase();
     let policies =
         format!("policy: {{p: {{identities: [{upper}]}}, q: {{identities: [{IDENTITY}]}}}}\n");
-    let config = parsed(&with(&policies));
+    let config = parsed(&valid_file_with(&policies));
     assert_eq!(config.policies[0].identities, [upper.as_str().into()]);
     assert_eq!(config.policies[1].identities, [IDENTITY.into()]);
 
-    let policy = with(&format!("policy: {{p: {{identities: [{IDENTITY}]}}}}\n"));
+    let policy = valid_file_with(&format!("policy: {{p: {{identities: [{IDENTITY}]}}}}\n"));
     let admin = format!("identity: {upper}");
     let config = parsed(&policy.replace("identity: disabled", &admin));
     assert_eq!(config.admin.as_str(), upper);
@@ -731,17 +736,24 @@ fn of_two_forms_of_an_identity_the_usual_one_counts() {
 }
 
 #[test]
-fn what_is_indented_less_than_the_beginning_is_told() {
+fn text_indented_less_than_the_first_line_is_reported() {
     let indent =
         |text: &str| -> String { text.lines().map(|line| format!("  {line}\n")).collect() };
     let warning = "ignored from here on: indented less than the beginning of the file";
-    let config = parsed(&format!("{}policy: {{p: {{}}}}\n", indent(&with(""))));
+    let config = parsed(&format!(
+        "{}policy: {{p: {{}}}}\n",
+        indent(&valid_file_with(""))
+    ));
     assert!(config.policies.is_empty());
     assert_eq!(config.warnings, [format!("line 10: {warning}")]);
     let expected = format!("no keystore specified\n  line 7: {warning}");
     let told = error(&format!("{}{FS}", indent(HEAD)));
     assert!(told.ends_with(&expected), "{told}");
-    assert!(parsed(&with("---\nfoo: bar\n")).warnings.is_empty());
+    assert!(
+        parsed(&valid_file_with("---\nfoo: bar\n"))
+            .warnings
+            .is_empty()
+    );
 }
 
 #[test]
@@ -766,7 +778,7 @@ fn files_of_older_versions_are_explained() {
 fn a_file_is_loaded() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("kes.yml");
-    std::fs::write(&path, with("")).expect("a file");
+    std::fs::write(&path, valid_file_with("")).expect("a file");
     let config = load(&path).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(config.admin.as_str(), "disabled");
 
@@ -783,19 +795,19 @@ fn a_file_is_loaded() {
 }
 
 #[test]
-fn aliases_cannot_blow_a_file_up() {
-    let started = processor_time();
-    // Policies that share a long list, and one long text many times.
+fn alias_expansion_is_bounded() {
+    let started = thread_cpu_time();
+    // Many policies that share a long list, then many aliases of one long string.
     let rules = "a, ".repeat(50_000);
     let policies: String = (0..20_000).map(|n| format!("  p{n}: *p\n")).collect();
-    let yaml = with(&format!(
+    let yaml = valid_file_with(&format!(
         "policy:\n  p: &p {{allow: [{rules}]}}\n{policies}"
     ));
     assert_eq!(error(&yaml), "yaml: document contains excessive aliasing");
 
     let text = "x".repeat(500_000);
     let aliases = "*t, ".repeat(50_000);
-    let yaml = with(&format!(
+    let yaml = valid_file_with(&format!(
         "policy:\n  p: {{allow: [&t {text}, {aliases}]}}\n"
     ));
     assert_eq!(error(&yaml), "yaml: document contains excessive aliasing");
@@ -805,13 +817,13 @@ fn aliases_cannot_blow_a_file_up() {
         let sources = format!("*m{}, ", n - 1).repeat(50);
         merges.push_str(&format!("x-{n}: &m{n} {{<<: [{sources}]}}\n"));
     }
-    let yaml = with(&format!("{merges}log: *m14\n"));
+    let yaml = valid_file_with(&format!("{merges}log: *m14\n"));
     assert_eq!(error(&yaml), "yaml: document contains excessive aliasing");
-    assert!(processor_time() - started < Duration::from_secs(60));
+    assert!(thread_cpu_time() - started < Duration::from_secs(60));
 }
 
 #[test]
-fn no_repetition_breaks_the_parser() {
+fn repeated_input_does_not_break_the_parser() {
     let starts = ["", "a: ", "a: [", "a: \"", "a: |\n "];
     let parts = [
         "[", "{", "]", "- ", "? ", "a: ", "&a ", "!a ", "*a ", "'", "\"", " ", "\n", "- a\n",
@@ -828,15 +840,15 @@ fn no_repetition_breaks_the_parser() {
 
 proptest! {
     #[test]
-    fn no_bytes_break_the_parser(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
+    fn arbitrary_bytes_do_not_break_the_parser(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
         let _ = parse(&bytes, &environment);
     }
 
     #[test]
-    fn no_text_breaks_the_parser(
+    fn arbitrary_text_does_not_break_the_parser(
         text in "([a-c]|[-:?,!&*#|>'\"%@`{}\\[\\] \n\t~]|\\$\\{ID\\}|: |\n  |- |<<: |keys|policy|tls){0,60}"
     ) {
         let _ = parse(text.as_bytes(), &environment);
-        let _ = parse(with(&text).as_bytes(), &environment);
+        let _ = parse(valid_file_with(&text).as_bytes(), &environment);
     }
 }

@@ -1,31 +1,31 @@
-//! The manual has every setting that the code reads, and no other.
+//! Checks that the manual lists exactly the settings that the code reads.
 //!
-//! Which settings there are is found out by reading documents: a section notes what it is asked for. Each key that
-//! is asked for is then given a section, to see what that is asked for.
+//! The settings are discovered by parsing documents, because `Section` records every key that the code tries to read.
+//! Each recorded key is then given a subsection, to discover the keys below it.
 
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::config::section::{ASKED, legacy_paths};
+use crate::config::section::{REQUESTED_PATHS, legacy_paths};
 
 const CONFIGURATION: &str = include_str!("../../docs/configuration.md");
 const KEYSTORES: &str = include_str!("../../docs/keystores.md");
 
-/// What can stand under a key that has more keys below it: a section, one whose keys the user chooses, a list.
+/// Possible values of a key that has nested keys: a section, a section with user-defined keys, and a list.
 const FORMS: [&str; 3] = ["{}", "{\"<name>\": {}}", "[{}]"];
 
-/// It has the settings of `keystore`, which the manual does not repeat.
+/// Path of the section that has the same settings as `keystore`. The manual doesn't repeat them.
 const SECOND_KEYSTORE: &str = "migrate.from";
 
-/// The paths that are asked for while `yaml` is read. What is wrong with it does not matter.
-fn asked(yaml: &str) -> BTreeSet<String> {
-    ASKED.set(BTreeSet::new());
+/// Returns the paths that the code tries to read while parsing `yaml`. Parse errors are ignored.
+fn requested_paths(yaml: &str) -> BTreeSet<String> {
+    REQUESTED_PATHS.set(BTreeSet::new());
     drop(parse(yaml.as_bytes(), &|_| None));
-    ASKED.take()
+    REQUESTED_PATHS.take()
 }
 
-/// The paths below `path` that are asked for if something stands there.
-fn asked_below(path: &str) -> BTreeSet<String> {
+/// Returns the paths that the code tries to read below `path` if that key is present.
+fn requested_paths_below(path: &str) -> BTreeSet<String> {
     let start = format!("{path}.");
     let documents = FORMS.iter().map(|form| {
         let keys = path.rsplit('.');
@@ -33,16 +33,16 @@ fn asked_below(path: &str) -> BTreeSet<String> {
             format!("{{\"{key}\": {value}}}")
         })
     });
-    let paths = documents.flat_map(|yaml| asked(&yaml));
+    let paths = documents.flat_map(|yaml| requested_paths(&yaml));
     paths.filter(|path| path.starts_with(&start)).collect()
 }
 
-/// All settings that the code reads.
+/// Returns all settings that the code reads.
 fn settings() -> BTreeSet<String> {
     let mut settings = BTreeSet::new();
-    let mut paths: Vec<String> = asked("{}").into_iter().collect();
+    let mut paths: Vec<String> = requested_paths("{}").into_iter().collect();
     while let Some(path) = paths.pop() {
-        let below = asked_below(&path);
+        let below = requested_paths_below(&path);
         if below.is_empty() || path == SECOND_KEYSTORE {
             settings.insert(path);
         } else {
@@ -52,9 +52,9 @@ fn settings() -> BTreeSet<String> {
     settings
 }
 
-/// The settings in the tables of `page` whose first heading begins with `setting`. If the heading has a path, they
-/// stand below that.
-fn documented(page: &str) -> BTreeSet<String> {
+/// Returns the settings documented in `page`. Only tables whose first column heading starts with `setting` are read. A
+/// path in that heading is prepended to each setting.
+fn documented_settings(page: &str) -> BTreeSet<String> {
     let mut settings = BTreeSet::new();
     let mut start: Option<String> = None;
     for line in page.lines().filter(|line| !line.starts_with("|-")) {
@@ -88,7 +88,7 @@ fn every_setting_is_in_the_manual() {
     ] {
         assert!(settings.contains(known), "{known}: {settings:?}");
     }
-    let documented = &documented(CONFIGURATION) | &documented(KEYSTORES);
+    let documented = &documented_settings(CONFIGURATION) | &documented_settings(KEYSTORES);
     let missing = &settings - &documented;
     assert!(missing.is_empty(), "not in the manual: {missing:?}");
     let unknown = &documented - &settings;
@@ -103,7 +103,7 @@ fn old_names_are_in_the_manual() {
     }
 }
 
-/// Each example is a part of a valid configuration, and all of it has an effect.
+/// Each example is part of a valid configuration and causes no warnings.
 #[test]
 fn examples_are_valid() {
     let blocks = CONFIGURATION.split("```yaml\n").skip(1);
@@ -122,7 +122,7 @@ fn examples_are_valid() {
                 yaml.push_str(required);
             }
         }
-        // Those of OpenTelemetry's standard mean something without being named in a file.
+        // Leave the OpenTelemetry variables unset, because they take effect even if the file doesn't reference them.
         let env = |name: &str| (!name.starts_with("OTEL_")).then(|| IDENTITY.to_owned());
         let config = parse(yaml.as_bytes(), &env);
         let config = config.unwrap_or_else(|error| panic!("{error}\n{yaml}"));

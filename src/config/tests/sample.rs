@@ -1,10 +1,11 @@
-//! The sample configuration of the packages: valid as it is, and with each part that is commented out.
+//! Checks that the packaged sample configuration is valid, both as shipped and with each commented-out part enabled.
 
 use super::*;
 
 const SAMPLE: &str = include_str!("../../../scripts/packages/config.yml");
 
-/// What is commented out in a paragraph: it begins with `#keystore:`, not with `# Text`.
+/// Returns the commented-out YAML of a paragraph. It starts with a line like `#keystore:`, whereas prose looks like
+/// `# Text`.
 fn commented_out(paragraph: &str) -> Option<String> {
     let lines = paragraph
         .lines()

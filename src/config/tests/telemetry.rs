@@ -1,4 +1,4 @@
-//! The section `telemetry` and the variables that fill it up.
+//! Tests of the `telemetry` section and the OpenTelemetry environment variables.
 
 use super::*;
 use crate::base::trace::RequestTrace;
@@ -10,7 +10,7 @@ fn telemetry(more: &str, variables: &[(&str, &str)]) -> Result<TelemetryConfig, 
         let found = variables.iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| (*value).to_owned())
     };
-    let parsed = parse(with(more).as_bytes(), &env);
+    let parsed = parse(valid_file_with(more).as_bytes(), &env);
     parsed
         .map(|config| config.telemetry)
         .map_err(|error| error.to_string())
@@ -20,7 +20,7 @@ fn with_variables(more: &str, variables: &[(&str, &str)]) -> Result<Option<Trace
     telemetry(more, variables).map(|telemetry| telemetry.traces)
 }
 
-fn on(more: &str, variables: &[(&str, &str)]) -> TracesConfig {
+fn enabled_traces(more: &str, variables: &[(&str, &str)]) -> TracesConfig {
     let traces = with_variables(more, variables).unwrap_or_else(|error| panic!("{error}"));
     traces.expect("traces are on")
 }
@@ -45,8 +45,8 @@ fn headers(traces: &TracesConfig) -> Vec<(&str, &str)> {
         .collect()
 }
 
-fn takes(traces: &TracesConfig) -> bool {
-    traces.sampling.takes(&RequestTrace::begin(None))
+fn is_sampled(traces: &TracesConfig) -> bool {
+    traces.sampling.should_sample(&RequestTrace::begin(None))
 }
 
 #[test]
@@ -74,8 +74,8 @@ fn without_an_endpoint_nothing_is_traced() {
 }
 
 #[test]
-fn the_file_counts_and_variables_fill_it_up() {
-    let traces = on(SECTION, &VARIABLES);
+fn the_file_takes_precedence_over_variables() {
+    let traces = enabled_traces(SECTION, &VARIABLES);
     assert_eq!(traces.export.endpoint, "https://file:4317");
     assert_eq!(traces.export.protocol, Protocol::Grpc);
     assert_eq!(traces.export.timeout, Duration::from_secs(3));
@@ -86,9 +86,9 @@ fn the_file_counts_and_variables_fill_it_up() {
         traces.export.resource,
         [resource("zone", "1"), resource("service.name", "own")]
     );
-    assert!(takes(&traces));
+    assert!(is_sampled(&traces));
 
-    let traces = on("", &VARIABLES);
+    let traces = enabled_traces("", &VARIABLES);
     assert_eq!(traces.export.endpoint, "http://all:4318/v1/traces");
     assert_eq!(traces.export.protocol, Protocol::Http);
     assert_eq!(traces.export.timeout, Duration::from_millis(2500));
@@ -98,11 +98,11 @@ fn the_file_counts_and_variables_fill_it_up() {
         traces.export.resource,
         [resource("zone", "1"), resource("service.name", "env")]
     );
-    assert!(!takes(&traces));
+    assert!(!is_sampled(&traces));
 }
 
 #[test]
-fn an_endpoint_has_the_path_that_its_protocol_takes() {
+fn the_endpoint_path_depends_on_the_protocol() {
     let traces_endpoint = "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT";
     for (variables, endpoint, protocol) in [
         (
@@ -131,14 +131,14 @@ fn an_endpoint_has_the_path_that_its_protocol_takes() {
             "http://t:1",
             Protocol::Grpc,
         ),
-        // That of all has the path of the collector, and not that of traces.
+        // The endpoint for all signals is a base URL, so the path for traces is appended.
         (
             &[("OTEL_EXPORTER_OTLP_ENDPOINT", "http://t:1/otlp")],
             "http://t:1/otlp/v1/traces",
             Protocol::Http,
         ),
     ] {
-        let traces = on("", variables);
+        let traces = enabled_traces("", variables);
         assert_eq!(
             (&*traces.export.endpoint, traces.export.protocol),
             (endpoint, protocol)
@@ -147,9 +147,9 @@ fn an_endpoint_has_the_path_that_its_protocol_takes() {
 }
 
 #[test]
-fn a_variable_that_cannot_be_is_ignored_with_a_warning() {
+fn an_invalid_variable_is_ignored_with_a_warning() {
     const ENDPOINT: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://t:4317");
-    let plain = on("", &[ENDPOINT]);
+    let plain = enabled_traces("", &[ENDPOINT]);
     for (name, value) in [
         ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "t:4317"),
         ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/json"),
@@ -176,13 +176,13 @@ fn a_variable_that_cannot_be_is_ignored_with_a_warning() {
     let argument = ("OTEL_TRACES_SAMPLER_ARG", "2");
     let telemetry = telemetry("", &[ENDPOINT, sampler, argument]).expect("valid");
     assert!(telemetry.warnings[0].starts_with("OTEL_TRACES_SAMPLER_ARG "));
-    assert!(takes(&telemetry.traces.expect("traces are on")));
+    assert!(is_sampled(&telemetry.traces.expect("traces are on")));
 }
 
 #[test]
-fn uses_of_keys_are_counted_if_that_is_wanted_and_bounded() {
+fn key_usage_metrics_are_optional_and_bounded() {
     let keys = |more: &str| {
-        let parsed = parse(with(more).as_bytes(), &|_: &str| None);
+        let parsed = parse(valid_file_with(more).as_bytes(), &|_: &str| None);
         parsed
             .map(|config| config.telemetry.metric_keys)
             .map_err(|error| error.to_string())
@@ -199,42 +199,45 @@ fn uses_of_keys_are_counted_if_that_is_wanted_and_bounded() {
     }
 }
 
-fn measured(more: &str, variables: &[(&str, &str)]) -> Option<MetricsConfig> {
+fn metrics_config(more: &str, variables: &[(&str, &str)]) -> Option<MetricsConfig> {
     let telemetry = telemetry(more, variables);
     telemetry.unwrap_or_else(|error| panic!("{error}")).metrics
 }
 
 #[test]
-fn metrics_are_exported_as_file_and_variables_say_and_traces_apart() {
+fn metric_export_is_configured_independently_of_traces() {
     const FILE: &str = "telemetry:\n  metrics:\n    endpoint: http://file:1\n    interval: 5s\n";
     const ENDPOINT: (&str, &str) = ("OTEL_EXPORTER_OTLP_METRICS_ENDPOINT", "http://m:4317");
-    let metrics = measured(FILE, &[ENDPOINT]).expect("an export");
+    let metrics = metrics_config(FILE, &[ENDPOINT]).expect("an export");
     assert_eq!(metrics.export.endpoint, "http://file:1/v1/metrics");
     assert_eq!(metrics.interval, Duration::from_secs(5));
     assert!(with_variables(FILE, &[ENDPOINT]).expect("valid").is_none());
 
     let interval = ("OTEL_METRIC_EXPORT_INTERVAL", "1500");
     let headers = ("OTEL_EXPORTER_OTLP_METRICS_HEADERS", "a=b");
-    let metrics = measured("", &[ENDPOINT, interval, headers]).expect("an export");
+    let metrics = metrics_config("", &[ENDPOINT, interval, headers]).expect("an export");
     assert_eq!(metrics.export.endpoint, "http://m:4317");
     assert_eq!(metrics.export.protocol, Protocol::Grpc);
     assert_eq!(metrics.export.headers.len(), 1);
     assert_eq!(metrics.interval, Duration::from_millis(1500));
-    let metrics = measured("", &[ENDPOINT]).expect("an export");
+    let metrics = metrics_config("", &[ENDPOINT]).expect("an export");
     assert_eq!(metrics.interval, Duration::from_secs(60));
 
-    let both = measured("", &VARIABLES).expect("an export");
+    let both = metrics_config("", &VARIABLES).expect("an export");
     assert_eq!(both.export.endpoint, "http://all:4318/v1/metrics");
-    assert_eq!(both.export.resource, on("", &VARIABLES).export.resource);
+    assert_eq!(
+        both.export.resource,
+        enabled_traces("", &VARIABLES).export.resource
+    );
     for off in [
         ("OTEL_SDK_DISABLED", "true"),
         ("OTEL_METRICS_EXPORTER", "none"),
         ("OTEL_METRICS_EXPORTER", "prometheus"),
     ] {
-        assert!(measured(FILE, &[off]).is_none(), "{off:?}");
+        assert!(metrics_config(FILE, &[off]).is_none(), "{off:?}");
     }
     let listed = ("OTEL_METRICS_EXPORTER", "prometheus, otlp");
-    assert!(measured(FILE, &[listed]).is_some());
+    assert!(metrics_config(FILE, &[listed]).is_some());
 
     for (wrong, problem) in [
         ("999", "must be at least 1000 ms"),

@@ -1,19 +1,18 @@
-//! Sealing of a backup, a stream of any length, under a root key.
+//! Encrypts a snapshot file, which is a stream of any length, with a root key.
 //!
 //! ```text
 //! backup    = header ‖ chunk 0 ‖ chunk 1 ‖ … ‖ last chunk
 //! header    = "kes-bkup" ‖ 1 ‖ root key id (8) ‖ epoch (4) ‖ cluster id (16) ‖ salt (16) ‖ prefix (7)
 //! PRK       = HKDF-Extract(salt = cluster id ‖ epoch, root key)
 //! key       = HKDF-Expand(PRK, "kes/bkp/1" ‖ salt)
-//! chunk     = AES-256-GCM ciphertext of 1 MiB, of the last at most that ‖ tag (16)
+//! chunk     = AES-256-GCM ciphertext of 1 MiB (the last may be shorter) ‖ tag (16)
 //! nonce     = prefix ‖ number of the chunk (4) ‖ 1 for the last chunk, else 0
 //! aad       = header
 //! ```
 //!
-//! Integers are big endian. This is the STREAM construction of Hoang, Reyhanitabar, Rogaway and
-//! Vizár (<https://eprint.iacr.org/2015/189>): the number in the nonce tells chunks that changed
-//! places, the mark of the last one a backup that was cut. Nothing of a chunk is given out before
-//! it is known to be authentic.
+//! Integers are big endian. This is the STREAM construction of Hoang, Reyhanitabar, Rogaway and Vizár
+//! (<https://eprint.iacr.org/2015/189>). The chunk number in the nonce detects reordering, and the last-chunk flag
+//! detects truncation. No plaintext of a chunk is returned before the chunk is authenticated.
 
 use std::io::{self, Read, Write};
 
@@ -22,7 +21,7 @@ use super::sealer::{self, Sealer};
 use super::{ClusterId, Epoch};
 use crate::base::secret::Key256;
 
-/// Fresh random bytes that sealing a backup takes: the salt, then the prefix of the nonces.
+/// Number of random bytes needed to encrypt a snapshot file: the salt, followed by the nonce prefix.
 pub const BACKUP_RANDOM_BYTES: usize = SALT_BYTES + PREFIX_BYTES;
 
 const MAGIC: [u8; 8] = *b"kes-bkup";
@@ -33,48 +32,48 @@ const HEADER_BYTES: usize = 8 + 1 + 8 + 4 + 16 + BACKUP_RANDOM_BYTES;
 const CHUNK_BYTES: usize = 1 << 20;
 const TAG_BYTES: usize = 16;
 
-/// So many bytes of the beginning of a backup, or all if there are no more, can be opened for themselves: the
-/// header, the first chunk, and one byte that tells whether that is the last.
+/// Number of bytes to read in order to decrypt a snapshot file's first chunk. This covers the header, the chunk, and
+/// one more byte to detect a following chunk. A shorter file must be read in full.
 pub const BACKUP_HEAD_BYTES: usize = HEADER_BYTES + CHUNK_BYTES + TAG_BYTES + 1;
 
-/// A backup cannot be opened.
+/// Error from decrypting a snapshot file.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// It cannot be read.
+    /// Reading the file failed.
     #[error("failed to read the snapshot: {0}")]
     Io(#[source] io::Error),
-    /// It is something else.
+    /// The input is not a snapshot file.
     #[error("not a snapshot of a cluster")]
     NotABackup,
-    /// Written by another, most likely a newer, version of this program.
+    /// The file has an unknown format version, most likely from a newer release.
     #[error("unsupported snapshot version {0}: this program supports only version {VERSION}")]
     UnknownVersion(u8),
-    /// Sealed under another root key, of another cluster or epoch, than the one to open it with.
+    /// The file was encrypted with a different root key, or for a different cluster or epoch.
     #[error("the snapshot is encrypted with another root key")]
     OtherRootKey,
-    /// Cut, changed, or put together from pieces.
+    /// The file was truncated, modified or spliced together.
     #[error("the snapshot is corrupted or incomplete")]
     NotAuthentic,
 }
 
-/// What a backup says about itself before it is opened. Authentic only once it was.
+/// Unencrypted header of a snapshot file. It is only authenticated when the file is decrypted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackupHeader {
-    /// The root key it is sealed under.
+    /// ID of the root key that encrypts the file.
     pub root_key_id: RootKeyId,
-    /// The epoch of that key in the cluster.
+    /// Epoch of the root key.
     pub epoch: Epoch,
-    /// The cluster.
+    /// ID of the cluster that wrote the file.
     pub cluster_id: ClusterId,
     random: [u8; BACKUP_RANDOM_BYTES],
 }
 
 impl BackupHeader {
-    /// Reads the header, and leaves `reader` where the chunks begin.
+    /// Reads the header and leaves `reader` at the first chunk.
     ///
     /// # Errors
     ///
-    /// [`BackupError`] unless a backup in a known version begins here.
+    /// [`BackupError`] if reading fails or the input is not a snapshot file of a known version.
     pub fn read<R: Read>(reader: &mut R) -> Result<Self, BackupError> {
         if read_array(reader)? != MAGIC {
             return Err(BackupError::NotABackup);
@@ -113,18 +112,18 @@ fn read_array<const N: usize>(reader: &mut impl Read) -> Result<[u8; N], BackupE
 }
 
 impl Sealer {
-    /// Begins a backup: what is written to the returned writer goes sealed to `output`. `random`
-    /// must be fresh.
+    /// Writes a snapshot file header to `output`, and returns a writer that encrypts the file's content. `random` must
+    /// never be reused.
     ///
     /// # Errors
     ///
-    /// That of `output`.
+    /// Fails if the header can't be written to `output`.
     pub fn seal_backup<W: Write>(
         &self,
         mut output: W,
         random: &[u8; BACKUP_RANDOM_BYTES],
     ) -> io::Result<BackupWriter<W>> {
-        let chunks = self.chunks(&BackupHeader {
+        let chunks = self.chunk_cipher(&BackupHeader {
             root_key_id: self.root_key_id(),
             epoch: self.epoch(),
             cluster_id: self.cluster_id(),
@@ -138,15 +137,14 @@ impl Sealer {
         })
     }
 
-    /// Opens a backup whose `header` was read from `input`: the returned reader gives what was
-    /// sealed.
+    /// Returns a reader that decrypts a snapshot file. `header` must already have been read from `input`.
+    ///
+    /// If the file was modified or truncated, the reader fails with an [`InvalidData`](io::ErrorKind::InvalidData)
+    /// error that wraps [`BackupError::NotAuthentic`]. The data returned before that error is authentic but incomplete.
     ///
     /// # Errors
     ///
-    /// [`BackupError::OtherRootKey`] if `header` asks for another sealer. The reader fails with
-    /// [`BackupError::NotAuthentic`] inside an error of the kind
-    /// [`InvalidData`](io::ErrorKind::InvalidData) where the backup is not what was written: what
-    /// it gave before that is authentic, but not all there was.
+    /// [`BackupError::OtherRootKey`] if `header` names a different root key, epoch or cluster.
     pub fn open_backup<R: Read>(
         &self,
         header: &BackupHeader,
@@ -158,7 +156,7 @@ impl Sealer {
         }
         Ok(BackupReader {
             input,
-            chunks: self.chunks(header),
+            chunks: self.chunk_cipher(header),
             ahead: None,
             opened: Vec::new(),
             given: 0,
@@ -166,9 +164,9 @@ impl Sealer {
         })
     }
 
-    fn chunks(&self, header: &BackupHeader) -> Chunks {
+    fn chunk_cipher(&self, header: &BackupHeader) -> ChunkCipher {
         let (salt, prefix) = header.random.split_at(SALT_BYTES);
-        Chunks {
+        ChunkCipher {
             key: self.derive(&[b"kes/bkp/1", salt]),
             prefix: prefix.to_vec(),
             next: Some(0),
@@ -177,17 +175,17 @@ impl Sealer {
     }
 }
 
-/// The chunks of one backup, one after the other.
-struct Chunks {
+/// Encrypts or decrypts the chunks of one snapshot file in sequence.
+struct ChunkCipher {
     key: Key256,
     prefix: Vec<u8>,
-    /// Number of the next chunk; `None` when there is none, be it that one failed.
+    /// Number of the next chunk. `None` after the last chunk or after a failure.
     next: Option<u32>,
     header: Vec<u8>,
 }
 
-impl Chunks {
-    /// The nonce of the next chunk, which is never given again.
+impl ChunkCipher {
+    /// Returns the nonce of the next chunk. No nonce is returned twice.
     fn nonce(&mut self, is_last: bool) -> Option<Vec<u8>> {
         let number = self.next.take()?;
         if !is_last {
@@ -203,7 +201,7 @@ impl Chunks {
         )
     }
 
-    /// Seals the next chunk in place and appends its tag; `None` if there cannot be one more.
+    /// Encrypts the next chunk in place and appends its tag. Returns `None` if no further chunk is allowed.
     fn seal(&mut self, buffer: &mut Vec<u8>, is_last: bool) -> Option<()> {
         let nonce = self.nonce(is_last)?;
         let tag = sealer::seal_in_place(&self.key, &nonce, &self.header, buffer)?;
@@ -211,7 +209,7 @@ impl Chunks {
         Some(())
     }
 
-    /// Opens the next chunk in place and removes its tag; `None` if it is not authentic.
+    /// Decrypts the next chunk in place and removes its tag. Returns `None` if the chunk is not authentic.
     fn open(&mut self, buffer: &mut Vec<u8>, is_last: bool) -> Option<()> {
         let nonce = self.nonce(is_last)?;
         let length = buffer.len().checked_sub(TAG_BYTES)?;
@@ -222,20 +220,20 @@ impl Chunks {
     }
 }
 
-/// Seals what is written to it. Without [`Self::finish`] the backup is incomplete, and does not open.
+/// Writer that encrypts a snapshot file. The caller must call [`Self::finish`], or the file can't be decrypted.
 pub struct BackupWriter<W> {
     output: W,
-    chunks: Chunks,
-    /// The part of the next chunk that is there.
+    chunks: ChunkCipher,
+    /// Buffered plaintext of the next chunk.
     buffer: Vec<u8>,
 }
 
 impl<W: Write> BackupWriter<W> {
-    /// Writes the last chunk and returns what was written to.
+    /// Writes the last chunk and returns the underlying writer.
     ///
     /// # Errors
     ///
-    /// That of the output.
+    /// Fails if writing to the output fails, or has failed before.
     pub fn finish(mut self) -> io::Result<W> {
         self.write_chunk(true)?;
         self.output.flush()?;
@@ -243,7 +241,7 @@ impl<W: Write> BackupWriter<W> {
     }
 
     fn write_chunk(&mut self, is_last: bool) -> io::Result<()> {
-        // After an error it is not known what the output holds, so no chunk may follow.
+        // After a write error the content of the output is unknown, so no further chunk may be written.
         let failed = || io::Error::other("the snapshot is too large, or an earlier write failed");
         self.chunks
             .seal(&mut self.buffer, is_last)
@@ -259,7 +257,7 @@ impl<W: Write> BackupWriter<W> {
 
 impl<W: Write> Write for BackupWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // A full buffer is kept until more comes, because it may be the last chunk.
+        // Keep a full buffer until more data arrives, because it may be the last chunk.
         if self.buffer.len() == CHUNK_BYTES && !bytes.is_empty() {
             self.write_chunk(false)?;
         }
@@ -268,7 +266,7 @@ impl<W: Write> Write for BackupWriter<W> {
         Ok(taken)
     }
 
-    /// Flushes the output. What does not fill a chunk stays here until [`Self::finish`].
+    /// Flushes the output. A partial chunk stays buffered until [`Self::finish`].
     fn flush(&mut self) -> io::Result<()> {
         self.output.flush()
     }
@@ -280,15 +278,15 @@ enum ReaderState {
     Failed,
 }
 
-/// Reads what a backup holds. Its end is the end of the backup only if it comes without an error.
+/// Reader that decrypts a snapshot file. The file is complete only if the reader reaches EOF without an error.
 pub struct BackupReader<R> {
     input: R,
-    chunks: Chunks,
-    /// The first byte of the next chunk: that there is one tells that this is not the last.
+    chunks: ChunkCipher,
+    /// First byte of the next chunk, read ahead to detect whether the current chunk is the last.
     ahead: Option<u8>,
-    /// The opened chunk.
+    /// Plaintext of the current chunk.
     opened: Vec<u8>,
-    /// How much of it was given out.
+    /// Number of bytes in `opened` that the caller has already read.
     given: usize,
     state: ReaderState,
 }
@@ -322,7 +320,7 @@ impl<R: Read> Read for BackupReader<R> {
                 ReaderState::Failed => return Err(not_authentic()),
                 ReaderState::Reading => {}
             }
-            // Until the chunk is open: after an error nothing may be read on.
+            // Assume failure until the chunk is decrypted, so that reading can't continue after an error.
             self.state = ReaderState::Failed;
             if let Err(error) = self.open_chunk() {
                 self.opened.clear();

@@ -1,4 +1,4 @@
-//! Shares of a root key: several people have one each, and so many of them together open it.
+//! Splits a root key into shares for several holders. A threshold number of shares reconstructs the key.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -6,34 +6,35 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
-use super::key_text::{KeyText, KeyTextError};
+use super::key_text::{KeyTextError, KeyTextFormat};
 use super::root_key::{RootKey, RootKeyId};
 use crate::base::redaction::KEY_SHARE_PREFIX;
 use crate::base::secret::{Key256, SecretString};
 use crate::crypto::random::RandomError;
 use crate::crypto::secret_sharing::{self, Point};
 
-/// Bytes of a share: id of the root key, number of the share, and the share.
+/// Length in bytes of the root key ID at the start of an encoded share.
 const ID_BYTES: usize = 8;
 const BYTES: usize = ID_BYTES + 1 + 32;
 
-/// Bytes by which a share is recognised.
+/// Length of the tag that identifies a share.
 const TAG_BYTES: usize = 8;
 
-const TEXT: KeyText = KeyText {
+const TEXT: KeyTextFormat = KeyTextFormat {
     prefix: KEY_SHARE_PREFIX,
     label: b"kes key share",
 };
 
-/// The text is not a share of a root key.
+/// Error from parsing a key share.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error("invalid key share: {0}")]
 pub struct KeyShareError(#[from] KeyTextError);
 
-/// One of the shares of a root key. Wiped on drop.
+/// One share of a root key. Wiped on drop.
 ///
-/// Its text is `kes:share:v1:` and base64url (RFC 4648, 5, without padding) of the id of the root key, the number of the share,
-/// the share as in draft-mcgrew-tss-03, and the first four bytes of SHA-256("kes key share" ‖ all that).
+/// The text form is `kes:share:v1:` followed by unpadded base64url (RFC 4648, 5) of the root key ID, the share number,
+/// the share value (draft-mcgrew-tss-03) and a checksum. The checksum is the first four bytes of SHA-256("kes key
+/// share" ‖ the preceding fields).
 #[derive(Clone)]
 pub struct KeyShare {
     root_key: RootKeyId,
@@ -41,18 +42,18 @@ pub struct KeyShare {
 }
 
 impl KeyShare {
-    /// Parses the text form; blanks around it are ignored.
+    /// Parses the text form, ignoring surrounding whitespace.
     ///
     /// # Errors
     ///
-    /// [`KeyShareError`] if it is none.
+    /// [`KeyShareError`] if `text` is not a valid key share.
     pub fn parse(text: &str) -> Result<Self, KeyShareError> {
         let bytes = TEXT.read::<BYTES>(text)?;
         let mut id = [0; ID_BYTES];
         id.copy_from_slice(&bytes[..ID_BYTES]);
         let values = Key256::from_slice(&bytes[ID_BYTES + 1..]);
         match (bytes[ID_BYTES], values) {
-            // At 0 the root key is.
+            // Reject share number 0, because evaluating the polynomial at 0 yields the root key itself.
             (0, _) | (_, None) => Err(KeyTextError::Length.into()),
             (at, Some(values)) => Ok(Self {
                 root_key: RootKeyId(id),
@@ -61,17 +62,17 @@ impl KeyShare {
         }
     }
 
-    /// The text form, which [`Self::parse`] reads.
+    /// Returns the text form, which [`Self::parse`] accepts.
     pub fn to_text(&self) -> SecretString {
         TEXT.write(&self.to_bytes())
     }
 
-    /// Of which root key it is a share.
+    /// Returns the ID of the root key that this share belongs to.
     pub fn root_key(&self) -> RootKeyId {
         self.root_key
     }
 
-    /// Its number among the shares of this root key; the first is 1.
+    /// Returns the share number, starting at 1.
     pub fn number(&self) -> u8 {
         self.point.at
     }
@@ -84,7 +85,7 @@ impl KeyShare {
         bytes
     }
 
-    /// Recognises the share, and says nothing about it that could be found out: 256 bits of it are random.
+    /// Returns a hash that identifies the share. The hash doesn't reveal the share, which contains 256 random bits.
     fn tag(&self) -> [u8; TAG_BYTES] {
         let mut hash = Sha256::new();
         hash.update(b"kes key share tag");
@@ -96,26 +97,27 @@ impl KeyShare {
     }
 }
 
-/// What a node knows of the shares of a root key: how many open it, and how to recognise each. Not secret.
+/// Public metadata for a root key's shares: the threshold, and an identifying tag for each share.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ShareSet {
+pub struct ShareSetMetadata {
     threshold: u8,
-    /// In the order of the shares. Never fewer than the threshold.
+    /// One tag per share, ordered by share number. There are at least `threshold` tags.
     tags: Vec<[u8; TAG_BYTES]>,
 }
 
-impl ShareSet {
-    /// How many shares open the root key.
+impl ShareSetMetadata {
+    /// Returns the number of shares needed to reconstruct the root key.
     pub fn threshold(&self) -> usize {
         self.threshold.into()
     }
 
-    /// How many shares there are.
+    /// Returns the total number of shares.
     pub fn count(&self) -> usize {
         self.tags.len()
     }
 
-    /// Whether `share` is one of them. A wrong share would give a wrong root key, and nobody could tell which was wrong.
+    /// Returns whether `share` belongs to this set. This detects a wrong share before it is combined, when it can still
+    /// be singled out.
     pub fn has(&self, share: &KeyShare) -> bool {
         let tag = usize::from(share.number())
             .checked_sub(1)
@@ -123,13 +125,13 @@ impl ShareSet {
         tag.is_some_and(|tag| bool::from(tag.ct_eq(&share.tag())))
     }
 
-    /// As `3/5=…`: what stands for this set in the text of a wrapped root key.
+    /// Formats the set as `3/5=…` for the text form of a wrapped root key.
     pub(super) fn to_text(&self) -> String {
         let tags = URL_SAFE_NO_PAD.encode(self.tags.as_flattened());
         format!("{}/{}={tags}", self.threshold, self.tags.len())
     }
 
-    /// What [`Self::to_text`] has written.
+    /// Parses the output of [`Self::to_text`]. Returns `None` if `text` is invalid.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (numbers, tags) = text.split_once('=')?;
         let (threshold, count) = numbers.split_once('/')?;
@@ -137,28 +139,30 @@ impl ShareSet {
         let tags = URL_SAFE_NO_PAD.decode(tags).ok()?;
         let (tags, rest) = tags.as_chunks();
         let fits = rest.is_empty() && tags.len() == usize::from(count);
-        (fits && is_possible(threshold, count)).then(|| Self {
+        (fits && is_valid_split(threshold, count)).then(|| Self {
             threshold,
             tags: tags.to_vec(),
         })
     }
 }
 
-/// Whether `threshold` of `count` shares can open a root key. With a threshold of 1, each of several would be the key itself.
-pub fn is_possible(threshold: u8, count: u8) -> bool {
+/// Returns whether a key can be split into `count` shares with this `threshold`. A threshold of 1 requires a single
+/// share, because each share would equal the key.
+pub fn is_valid_split(threshold: u8, count: u8) -> bool {
     threshold <= count && (threshold > 1 || (threshold, count) == (1, 1))
 }
 
-/// The shares of `key`, any `threshold` of which open it, and how a node knows them.
+/// Splits `key` into `count` shares, any `threshold` of which reconstruct it. Also returns the public description of
+/// the shares.
 ///
 /// # Errors
 ///
-/// [`RandomError`] if the operating system has no random bytes.
+/// [`RandomError`] if the system's random number generator fails.
 pub fn split(
     key: &RootKey,
     threshold: u8,
     count: u8,
-) -> Result<(ShareSet, Vec<KeyShare>), RandomError> {
+) -> Result<(ShareSetMetadata, Vec<KeyShare>), RandomError> {
     let root_key = key.id();
     let points = secret_sharing::split(key.bytes(), threshold, count)?;
     let shares: Vec<_> = points
@@ -166,10 +170,10 @@ pub fn split(
         .map(|point| KeyShare { root_key, point })
         .collect();
     let tags = shares.iter().map(KeyShare::tag).collect();
-    Ok((ShareSet { threshold, tags }, shares))
+    Ok((ShareSetMetadata { threshold, tags }, shares))
 }
 
-/// The root key that `shares` open, each of which is there once; `None` if these do not.
+/// Reconstructs the root key from distinct `shares`. Returns `None` if there are too few shares or a share is wrong.
 pub fn combine(shares: &[KeyShare]) -> Option<RootKey> {
     let id = shares.first()?.root_key;
     let points: Vec<_> = shares.iter().map(|share| share.point.clone()).collect();
@@ -186,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn any_three_of_five_open_the_key() {
+    fn any_three_of_five_shares_reconstruct_the_key() {
         let (set, shares) = split(&key(), 3, 5).expect("shares");
         assert_eq!((set.threshold(), set.count()), (3, 5));
         for [a, b, c] in [[0, 1, 2], [4, 0, 2], [3, 2, 4]] {
@@ -209,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_has_a_text_that_finds_typing_errors() {
+    fn the_checksum_of_a_share_detects_typos() {
         let share = KeyShare {
             root_key: RootKeyId([1; 8]),
             point: Point {
@@ -238,13 +242,13 @@ mod tests {
     }
 
     #[test]
-    fn a_set_is_read_as_it_is_written() {
+    fn a_share_set_round_trips_through_text() {
         let (set, _) = split(&key(), 3, 5).expect("shares");
         let text = set.to_text();
         assert!(text.starts_with("3/5="), "{text}");
-        assert_eq!(ShareSet::parse(&text), Some(set));
+        assert_eq!(ShareSetMetadata::parse(&text), Some(set));
         let tags = |count| "A".repeat(count);
-        assert!(ShareSet::parse(&format!("1/1={}", tags(11))).is_some());
+        assert!(ShareSetMetadata::parse(&format!("1/1={}", tags(11))).is_some());
         for text in [
             "3/5".to_owned(),
             "3/5=".to_owned(),
@@ -253,7 +257,7 @@ mod tests {
             format!("1/2={}", tags(22)),
             format!("2/2={}", tags(11)),
         ] {
-            assert_eq!(ShareSet::parse(&text), None, "{text}");
+            assert_eq!(ShareSetMetadata::parse(&text), None, "{text}");
         }
     }
 }

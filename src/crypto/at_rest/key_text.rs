@@ -1,5 +1,7 @@
-//! The text of a secret key: what kind it is, and base64url (RFC 4648, 5, without padding) of the key and of a sum that finds typing
-//! errors.
+//! Text encoding for secret keys.
+//!
+//! A prefix names the kind of key. It is followed by the key and a checksum in unpadded base64url (RFC 4648, 5). The
+//! checksum detects typos.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -9,36 +11,36 @@ use zeroize::Zeroizing;
 
 use crate::base::secret::SecretString;
 
-/// Bytes of the sum.
-const SUM_BYTES: usize = 4;
+/// Length of the checksum.
+const CHECKSUM_BYTES: usize = 4;
 
-/// The text is not a key of this kind. None of these tells anything of what was read.
+/// Error from parsing the text form of a key. No variant reveals any part of the input.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyTextError {
-    /// It does not begin as one.
+    /// The text doesn't start with the expected prefix.
     #[error("must begin with '{0}'")]
     Prefix(&'static str),
-    /// What follows is not base64.
+    /// The text after the prefix is not base64.
     #[error("illegal characters or length")]
     NotBase64,
-    /// Not as long as a key.
+    /// The decoded key has the wrong length.
     #[error("invalid length")]
     Length,
-    /// The checksum is another one.
+    /// The checksum doesn't match.
     #[error("checksum mismatch, the key was mistyped or truncated")]
     Checksum,
 }
 
-/// One kind of keys.
-pub(super) struct KeyText {
-    /// What the text begins with.
+/// Text format of one kind of key.
+pub(super) struct KeyTextFormat {
+    /// Prefix of the text form.
     pub(super) prefix: &'static str,
-    /// What the sum begins with: the first four bytes of SHA-256(label ‖ key).
+    /// Domain separation label for the checksum. The checksum is the first four bytes of SHA-256(label ‖ key).
     pub(super) label: &'static [u8],
 }
 
-impl KeyText {
-    /// Parses the text of `N` bytes; blanks around it are ignored.
+impl KeyTextFormat {
+    /// Parses the text form of an `N`-byte key, ignoring surrounding whitespace.
     pub(super) fn read<const N: usize>(
         &self,
         text: &str,
@@ -52,7 +54,7 @@ impl KeyText {
             .map(Zeroizing::new)
             .map_err(|_| KeyTextError::NotBase64)?;
         let (key, sum) = decoded.split_last_chunk().ok_or(KeyTextError::Length)?;
-        let sum: &[u8; SUM_BYTES] = sum;
+        let sum: &[u8; CHECKSUM_BYTES] = sum;
         let key: &[u8; N] = key.try_into().map_err(|_| KeyTextError::Length)?;
         match bool::from(self.checksum(key).ct_eq(sum)) {
             true => Ok(Zeroizing::new(*key)),
@@ -60,19 +62,19 @@ impl KeyText {
         }
     }
 
-    /// The text of `key`, which [`Self::read`] reads.
+    /// Returns the text form of `key`, which [`Self::read`] accepts.
     pub(super) fn write<const N: usize>(&self, key: &[u8; N]) -> SecretString {
-        let mut bytes = Zeroizing::new(Vec::with_capacity(N + SUM_BYTES));
+        let mut bytes = Zeroizing::new(Vec::with_capacity(N + CHECKSUM_BYTES));
         bytes.extend_from_slice(key);
         bytes.extend_from_slice(&self.checksum(key));
-        // Reserved at once: a text that grows leaves copies behind.
+        // Allocate only once, because a growing string would leave unwiped copies in memory.
         let mut text = String::with_capacity(self.prefix.len() + bytes.len() * 4 / 3 + 4);
         text.push_str(self.prefix);
         URL_SAFE_NO_PAD.encode_string(bytes.as_slice(), &mut text);
         SecretString::new(text)
     }
 
-    fn checksum(&self, key: &[u8]) -> [u8; SUM_BYTES] {
+    fn checksum(&self, key: &[u8]) -> [u8; CHECKSUM_BYTES] {
         let mut hash = Sha256::new();
         hash.update(self.label);
         hash.update(key);

@@ -1,36 +1,37 @@
-//! The key of one node, by which it gets its root key back from the others after a restart.
+//! Node keys, which let a restarted node get its root key back from the other nodes.
 //!
-//! The root key marks the public key while the node has it. So any node with the root key knows that the other had it too, and
-//! encrypts it for that node alone (HPKE, RFC 9180). Neither the mark nor the answer is of use to anybody else.
+//! While a node has the root key, it derives a *possession proof* from the root key and its own public key. After a
+//! restart, any node that holds the root key can verify this proof. That node then encrypts the root key to the
+//! restarted node's public key (HPKE, RFC 9180). The proof and the response are useless to anyone else.
 
 use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256 as HPKE;
 use rustls::crypto::hpke::{EncapsulatedSecret, Hpke as _, HpkePrivateKey, HpkePublicKey};
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
-use super::key_text::{KeyText, KeyTextError};
+use super::key_text::{KeyTextError, KeyTextFormat};
 use super::root_key::{RootKey, RootKeyId};
 use crate::base::redaction::NODE_KEY_PREFIX;
 use crate::base::secret::{Key256, SecretString};
 
-/// Bytes of either part of the key, which is also what an answer begins with.
+/// Length in bytes of a node's private key, its public key, and an HPKE encapsulated key.
 const PART_BYTES: usize = 32;
 
-const TEXT: KeyText = KeyText {
+const TEXT: KeyTextFormat = KeyTextFormat {
     prefix: NODE_KEY_PREFIX,
     label: b"kes node key",
 };
 
-/// What the answers are for.
+/// HPKE `info` string for encrypting a root key to a node.
 const PURPOSE: &[u8] = b"kes root key for a member/1";
 
-/// A node key cannot be used or made.
+/// Error from generating, parsing or using a node key.
 #[derive(thiserror::Error, Clone, PartialEq, Debug)]
 pub enum NodeKeyError {
     /// The text is not a node key.
     #[error("invalid node key: {0}")]
     Text(#[from] KeyTextError),
-    /// The library refuses.
+    /// The HPKE operation failed.
     #[error("failed to encrypt for a node: {0}")]
     Hpke(#[from] rustls::Error),
 }
@@ -42,11 +43,11 @@ pub struct NodeKey {
 }
 
 impl NodeKey {
-    /// A fresh key.
+    /// Generates a random node key.
     ///
     /// # Errors
     ///
-    /// [`NodeKeyError::Hpke`] if the library has no random bytes.
+    /// [`NodeKeyError::Hpke`] if the random number generator fails.
     pub fn generate() -> Result<Self, NodeKeyError> {
         let (public, private) = HPKE.generate_key_pair()?;
         let private = Key256::from_slice(private.secret_bytes());
@@ -61,7 +62,7 @@ impl NodeKey {
     ///
     /// # Errors
     ///
-    /// [`NodeKeyError::Text`] if it is none.
+    /// [`NodeKeyError::Text`] if `text` is not a valid node key.
     pub fn parse(text: &str) -> Result<Self, NodeKeyError> {
         let bytes = TEXT.read::<{ 2 * PART_BYTES }>(text)?;
         let (private, public) = bytes.split_at(PART_BYTES);
@@ -70,7 +71,7 @@ impl NodeKey {
         Ok(Self { private, public })
     }
 
-    /// The text form, which [`Self::parse`] reads.
+    /// Returns the text form, which [`Self::parse`] accepts.
     pub fn to_text(&self) -> SecretString {
         let mut bytes = Zeroizing::new([0; 2 * PART_BYTES]);
         bytes[..PART_BYTES].copy_from_slice(self.private.as_slice());
@@ -78,12 +79,13 @@ impl NodeKey {
         TEXT.write(&bytes)
     }
 
-    /// What others encrypt for.
+    /// Returns the public key, to which other nodes encrypt the root key.
     pub fn public(&self) -> &[u8] {
         &self.public
     }
 
-    /// The root key `id` that another node has encrypted for this one, `node`.
+    /// Decrypts the root key that another node has sent, or returns `None` if the response is invalid. `id` is the
+    /// expected root key ID, and `node` is this node's ID.
     pub fn open(&self, node: u64, id: RootKeyId, answer: &[u8]) -> Option<RootKey> {
         let (encapsulated, sealed) = answer.split_at_checked(PART_BYTES)?;
         let private = HpkePrivateKey::from(self.private.to_vec());
@@ -100,24 +102,26 @@ impl NodeKey {
     }
 }
 
-/// Proves to who has `key` that the node `node` with the key `public` has had it as well.
-pub fn mark(key: &RootKey, node: u64, public: &[u8]) -> Key256 {
+/// Computes a proof that a node has held the root key. The proof is bound to the node's ID and public key, and any
+/// holder of the root key can verify it.
+pub fn possession_proof(key: &RootKey, node: u64, public: &[u8]) -> Key256 {
     let marked = [b"kes/node/1".as_slice(), &node.to_be_bytes(), public].concat();
     key.derive(b"kes node key", &marked)
 }
 
-/// `key` for the node `node` alone, whose key is `public`; `None` if `shown` is not its mark.
+/// Encrypts the root key to another node's public key. Returns `None` if `shown` is not a valid proof that the node
+/// once held this root key.
 ///
 /// # Errors
 ///
-/// [`NodeKeyError::Hpke`] if `public` is no key.
+/// [`NodeKeyError::Hpke`] if `public` is not a valid public key.
 pub fn encrypt_for(
     key: &RootKey,
     node: u64,
     public: &[u8],
     shown: &[u8],
 ) -> Result<Option<Vec<u8>>, NodeKeyError> {
-    if !bool::from(mark(key, node, public).ct_eq(shown)) {
+    if !bool::from(possession_proof(key, node, public).ct_eq(shown)) {
         return Ok(None);
     }
     let public = HpkePublicKey(public.to_vec());
@@ -126,7 +130,7 @@ pub fn encrypt_for(
     Ok(Some([encapsulated.0, sealed].concat()))
 }
 
-/// What an answer is bound to.
+/// Returns the associated data that binds an encrypted root key to its ID and to the receiving node.
 fn context(node: u64, id: RootKeyId) -> [u8; 16] {
     let mut context = [0; 16];
     context[..8].copy_from_slice(&node.to_be_bytes());
@@ -144,7 +148,7 @@ mod tests {
         let (key, other) = (key.expect("a root key"), other.expect("a root key"));
         let node = NodeKey::generate().expect("a node key");
         let node = NodeKey::parse(node.to_text().expose()).expect("a node key");
-        let shown = mark(&key, 7, node.public());
+        let shown = possession_proof(&key, 7, node.public());
         let answer = |key: &RootKey, id, public: &[u8], shown: &Key256| {
             encrypt_for(key, id, public, shown.as_slice()).expect("an answer")
         };
@@ -152,7 +156,7 @@ mod tests {
         let opened = node.open(7, key.id(), &answered).expect("the root key");
         assert_eq!(opened.expose(), key.expose());
 
-        // Another node, its key, or another root key.
+        // The exchange must fail with a different node ID, node key or root key.
         let thief = NodeKey::generate().expect("a node key");
         assert!(answer(&key, 8, node.public(), &shown).is_none());
         assert!(answer(&key, 7, thief.public(), &shown).is_none());
@@ -166,10 +170,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused() {
+    fn invalid_node_keys_are_rejected() {
         let key = RootKey::generate().expect("a root key");
         let public = [1; 5];
-        let shown = mark(&key, 7, &public);
+        let shown = possession_proof(&key, 7, &public);
         assert!(encrypt_for(&key, 7, &public, shown.as_slice()).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Root keys: what all other keys of a cluster are derived from.
+//! Root keys, from which a cluster derives the keys that encrypt its records.
 
 use std::fmt;
 
@@ -6,28 +6,28 @@ use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-use super::key_text::{KeyText, KeyTextError};
+use super::key_text::{KeyTextError, KeyTextFormat};
 use crate::base::redaction::ROOT_KEY_PREFIX;
 use crate::base::secret::{Key256, SecretString};
 use crate::crypto::random::{self, RandomError};
 
-const TEXT: KeyText = KeyText {
+const TEXT: KeyTextFormat = KeyTextFormat {
     prefix: ROOT_KEY_PREFIX,
     label: b"kes root key",
 };
 
-/// There is no root key where one is expected.
+/// A root key is invalid or missing.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RootKeyError {
     /// The text is not a root key.
     #[error("invalid root key: {0}")]
     Text(#[from] KeyTextError),
-    /// There is none.
+    /// No root key was given.
     #[error("no root key specified")]
     Missing,
 }
 
-/// Tells root keys apart and says nothing about them: eight bytes derived one way.
+/// Identifies a root key without revealing it. The ID is derived from the key with a one-way function.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RootKeyId(pub [u8; 8]);
 
@@ -37,29 +37,29 @@ impl fmt::Display for RootKeyId {
     }
 }
 
-/// The root of a cluster's keys: 256 random bits. Wiped on drop.
+/// A random 256-bit key that encrypts all records of a cluster. Wiped on drop.
 ///
-/// Its text form is `kes:root:v1:` and base64url (RFC 4648, 5, without padding) of the key and the
-/// first four bytes of SHA-256("kes root key" ‖ key).
+/// The text form is `kes:root:v1:` followed by unpadded base64url (RFC 4648, 5) of the key and the first four bytes of
+/// SHA-256("kes root key" ‖ key).
 #[derive(Clone)]
 pub struct RootKey(Key256);
 
 impl RootKey {
-    /// A fresh key.
+    /// Generates a random root key.
     ///
     /// # Errors
     ///
-    /// [`RandomError`] if the operating system has no random bytes.
+    /// [`RandomError`] if the system's random number generator fails.
     pub fn generate() -> Result<Self, RandomError> {
         Ok(Self(Key256::new(random::array()?)))
     }
 
-    /// The key of these bytes, which must be random.
+    /// Creates a root key from `bytes`, which must be random.
     pub fn from_bytes(bytes: Key256) -> Self {
         Self(bytes)
     }
 
-    /// The key itself, for a service that wraps it.
+    /// Returns the raw key, so that an external service can wrap it.
     pub fn expose(&self) -> &[u8] {
         self.0.as_slice()
     }
@@ -68,21 +68,21 @@ impl RootKey {
         &self.0
     }
 
-    /// Parses the text form; blanks around it are ignored.
+    /// Parses the text form, ignoring surrounding whitespace.
     ///
     /// # Errors
     ///
-    /// [`RootKeyError`] if it is none.
+    /// [`RootKeyError`] if `text` is not a valid root key.
     pub fn parse(text: &str) -> Result<Self, RootKeyError> {
         Ok(Self(Key256::new(*TEXT.read(text)?)))
     }
 
-    /// The text form, which [`Self::parse`] reads.
+    /// Returns the text form, which [`Self::parse`] accepts.
     pub fn to_text(&self) -> SecretString {
         TEXT.write(&self.0)
     }
 
-    /// Which key this is.
+    /// Returns the ID of this root key.
     pub fn id(&self) -> RootKeyId {
         let derived = self.derive(b"kes root key", b"kes/id/1");
         let mut id = [0; 8];
@@ -90,8 +90,7 @@ impl RootKey {
         RootKeyId(id)
     }
 
-    /// A key for another purpose: HKDF-SHA-256 (RFC 5869) of the root key with `salt`, expanded for
-    /// `purpose`.
+    /// Derives a key for `purpose` from the root key and `salt` with HKDF-SHA-256 (RFC 5869).
     pub fn derive(&self, salt: &[u8], purpose: &[u8]) -> Key256 {
         expand(&Hkdf::new(Some(salt), self.0.as_slice()), &[purpose])
     }
@@ -101,10 +100,10 @@ impl RootKey {
     }
 }
 
-/// A 256-bit key from `prk` for the purpose that `info` names.
+/// Expands the HKDF pseudorandom key `prk` into a 256-bit key. `info` names the key's purpose.
 pub(super) fn expand(prk: &Hkdf<Sha256>, info: &[&[u8]]) -> Key256 {
     let mut okm = Zeroizing::new([0; 32]);
-    // Fails only for more than 255 blocks of output; this is one.
+    // Expansion only fails for more than 255 blocks of output, and this is one block.
     let expanded = prk.expand_multi_info(info, okm.as_mut_slice());
     debug_assert!(expanded.is_ok());
     Key256::new(*okm)
@@ -113,16 +112,17 @@ pub(super) fn expand(prk: &Hkdf<Sha256>, info: &[&[u8]]) -> Key256 {
 /// The root keys that a node was given.
 #[derive(Clone)]
 pub struct Keyring {
-    /// Never empty; the first is the preferred one.
+    /// Never empty. The first key is the preferred one.
     keys: Vec<RootKey>,
 }
 
 impl Keyring {
-    /// A keyring of `keys`, the preferred one first: it founds a cluster and vouches for the node.
+    /// Creates a keyring. The first of `keys` is the preferred key, which is used to create a cluster and to
+    /// authenticate the node.
     ///
     /// # Errors
     ///
-    /// [`RootKeyError::Missing`] if there is none.
+    /// [`RootKeyError::Missing`] if `keys` is empty.
     pub fn new(keys: Vec<RootKey>) -> Result<Self, RootKeyError> {
         match keys.is_empty() {
             true => Err(RootKeyError::Missing),
@@ -130,18 +130,18 @@ impl Keyring {
         }
     }
 
-    /// The preferred key.
+    /// Returns the preferred (first) key.
     pub fn preferred(&self) -> &RootKey {
-        // `new` lets no empty keyring pass.
+        // `new` rejects an empty keyring.
         &self.keys[0]
     }
 
-    /// The key with that id.
+    /// Returns the key with the given ID, or `None` if it is not in the keyring.
     pub fn get(&self, id: RootKeyId) -> Option<&RootKey> {
         self.keys.iter().find(|key| key.id() == id)
     }
 
-    /// All keys, the preferred one first.
+    /// Returns all keys, starting with the preferred one.
     pub fn keys(&self) -> &[RootKey] {
         &self.keys
     }

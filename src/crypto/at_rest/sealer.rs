@@ -1,4 +1,4 @@
-//! Sealing of records under a root key.
+//! Encrypts records with a root key.
 //!
 //! ```text
 //! PRK        = HKDF-Extract(salt = cluster id ‖ epoch, root key)
@@ -7,9 +7,8 @@
 //! aad        = 1 ‖ epoch ‖ cluster id ‖ length of kind (1) ‖ kind ‖ name
 //! ```
 //!
-//! Each record has a key of its own, so that no number of records wears out a nonce space
-//! (SP 800-38D, 8.3). The associated data bind a record to its place: it opens under no other name,
-//! as no other kind and in no other cluster.
+//! Each record has its own key, so the limit on random nonces per key (SP 800-38D, 8.3) is never reached. The
+//! associated data binds a record to its name, kind and cluster, so it can't be decrypted anywhere else.
 
 use aes_gcm::Aes256Gcm;
 use aes_gcm::aead::{AeadInOut, KeyInit};
@@ -21,38 +20,38 @@ use super::root_key::{RootKey, RootKeyId, expand};
 use super::{ClusterId, Epoch, OVERHEAD, epoch_of};
 use crate::base::secret::{Key256, SecretBytes};
 
-/// Fresh random bytes that sealing takes: the salt, then the nonce.
+/// Number of random bytes needed to encrypt a record: the salt, followed by the nonce.
 pub const SEAL_RANDOM_BYTES: usize = SALT_BYTES + NONCE_BYTES;
 
 const VERSION: u8 = 1;
 const SALT_BYTES: usize = 16;
 const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
-/// Version and epoch.
+/// Length in bytes of the record header, which holds the format version and the root key epoch.
 const HEAD_BYTES: usize = 5;
 
 const _: () = assert!(OVERHEAD == HEAD_BYTES + SEAL_RANDOM_BYTES + TAG_BYTES);
 
-/// A sealed record cannot be opened.
+/// Error from decrypting a record.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OpenError {
-    /// Not the form of a sealed record.
+    /// The data doesn't have the format of an encrypted record.
     #[error("not an encrypted record")]
     Malformed,
-    /// Sealed under another root key.
+    /// The record was encrypted with the root key of another epoch.
     #[error("encrypted with another root key")]
     WrongEpoch,
-    /// Changed, or moved from another place.
+    /// The record was modified, or belongs to another name, kind or cluster.
     #[error("not authentic")]
     NotAuthentic,
 }
 
-/// More than a record may have (64 GiB).
+/// The plaintext exceeds the maximum record size of 64 GiB.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error("the record is too large to be encrypted")]
 pub struct TooLarge;
 
-/// Seals and opens the records of one cluster under one of its root keys. Wiped on drop.
+/// Encrypts and decrypts the records of one cluster with one of its root keys. Wiped on drop.
 pub struct Sealer {
     root_key_id: RootKeyId,
     cluster_id: ClusterId,
@@ -61,7 +60,7 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// Prepares `root` for use as the root key `epoch` of the cluster `cluster_id`.
+    /// Creates a sealer for the given root key, cluster and root key epoch.
     pub fn new(root: &RootKey, cluster_id: ClusterId, epoch: Epoch) -> Self {
         let salt = [&cluster_id.0[..], &epoch.to_be_bytes()].concat();
         Self {
@@ -72,31 +71,31 @@ impl Sealer {
         }
     }
 
-    /// The root key under which this seals.
+    /// Returns the ID of the root key.
     pub fn root_key_id(&self) -> RootKeyId {
         self.root_key_id
     }
 
-    /// The cluster for which this seals.
+    /// Returns the ID of the cluster.
     pub fn cluster_id(&self) -> ClusterId {
         self.cluster_id
     }
 
-    /// The epoch under which this seals.
+    /// Returns the epoch of the root key.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// What only a holder of the root key can compute, and what does not help to compute it.
+    /// Returns a key check value, which can only be computed with the root key but doesn't reveal it.
     pub fn check_value(&self) -> [u8; 32] {
         *self.derive(&[b"kes/chk/1"])
     }
 
-    /// Seals `plaintext` as the record `kind`, `name`. `random` must be fresh.
+    /// Encrypts `plaintext` as the record with the given `kind` and `name`. `random` must never be reused.
     ///
     /// # Errors
     ///
-    /// [`TooLarge`] if the cipher cannot take it.
+    /// [`TooLarge`] if `plaintext` exceeds the limit of the cipher.
     pub fn seal(
         &self,
         kind: &str,
@@ -125,11 +124,12 @@ impl Sealer {
         }
     }
 
-    /// Opens what [`Self::seal`] made of the record `kind`, `name`.
+    /// Decrypts a record that [`Self::seal`] encrypted with the same `kind` and `name`.
     ///
     /// # Errors
     ///
-    /// [`OpenError`]; nothing of the plaintext is given out then.
+    /// [`OpenError`] if the record is malformed, from another epoch or not authentic. No plaintext is returned in that
+    /// case.
     pub fn open(&self, kind: &str, name: &str, sealed: &[u8]) -> Result<SecretBytes, OpenError> {
         match epoch_of(sealed) {
             None => return Err(OpenError::Malformed),
@@ -147,7 +147,7 @@ impl Sealer {
         }
     }
 
-    /// A key for the purpose that `info` names.
+    /// Derives a key for the purpose named by `info`.
     pub(super) fn derive(&self, info: &[&[u8]]) -> Key256 {
         expand(&self.prk, info)
     }
@@ -167,7 +167,7 @@ impl Sealer {
     }
 }
 
-/// Encrypts `buffer` with a key that is used once; its tag, or `None` if it is too large.
+/// Encrypts `buffer` in place with a single-use key. Returns the tag, or `None` if `buffer` is too large.
 pub(super) fn seal_in_place(
     key: &Key256,
     nonce: &[u8],
@@ -182,7 +182,7 @@ pub(super) fn seal_in_place(
     Some(tag.into())
 }
 
-/// Decrypts `buffer` if it is authentic; otherwise it is wiped.
+/// Decrypts `buffer` in place and returns whether it is authentic. Wipes `buffer` if it is not.
 pub(super) fn open_in_place(
     key: &Key256,
     nonce: &[u8],

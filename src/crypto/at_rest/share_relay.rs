@@ -1,4 +1,5 @@
-//! How nodes that wait for key shares give each other those that they have: encrypted for all nodes that have had the root key.
+//! Lets sealed nodes (nodes that wait for key shares) exchange the shares that they have received. The shares are
+//! encrypted, and only nodes that once had the root key can decrypt them.
 
 use zeroize::Zeroizing;
 
@@ -8,34 +9,35 @@ use crate::base::secret::Key256;
 use crate::crypto::cipher::{Cipher, SecretKey};
 use crate::crypto::random;
 
-/// What the ciphertexts are for.
+/// Associated data of the encrypted shares.
 const PURPOSE: &[u8] = b"kes key shares for members/1";
 
-/// A secret of all nodes that have had a root key. It opens nothing that is stored.
+/// Key that encrypts key shares in transit between nodes. It is derived from the root key, but can't decrypt stored
+/// data.
 #[derive(Clone)]
-pub struct ShareRelay(Key256);
+pub struct ShareTransportKey(Key256);
 
-impl ShareRelay {
-    /// That of `key`.
-    pub fn of(key: &RootKey) -> Self {
+impl ShareTransportKey {
+    /// Derives the relay key from the root key.
+    pub fn from_root_key(key: &RootKey) -> Self {
         Self(key.derive(b"kes share relay", b"kes/relay/1"))
     }
 
-    /// From what [`Self::expose`] gives; `None` if it has another length.
+    /// Restores a relay key from the output of [`Self::expose`]. Returns `None` if the length is wrong.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         Key256::from_slice(bytes).map(Self)
     }
 
-    /// The secret.
+    /// Returns the raw relay key.
     pub fn expose(&self) -> &[u8] {
         self.0.as_slice()
     }
 
-    /// `shares` for the other nodes; `None` if there are none, or no random bytes.
+    /// Encrypts `shares` for the other nodes. Returns `None` if `shares` is empty or the random number generator fails.
     pub fn seal(&self, shares: &[KeyShare]) -> Option<Vec<u8>> {
         let texts: Vec<_> = shares.iter().map(KeyShare::to_text).collect();
         let length = texts.iter().map(|text| text.expose().len() + 1).sum();
-        // Reserved at once: a text that grows leaves copies behind.
+        // Allocate only once, because a growing string would leave unwiped copies in memory.
         let mut all = Zeroizing::new(String::with_capacity(length));
         for text in &texts {
             all.push_str(text.expose());
@@ -46,13 +48,13 @@ impl ShareRelay {
         (!shares.is_empty()).then_some(sealed)
     }
 
-    /// The shares in what another node has sealed; none if it was no such node.
+    /// Decrypts the shares that another node has sent. Returns no shares if the message is not authentic.
     pub fn open(&self, sealed: &[u8]) -> Vec<KeyShare> {
         let Ok(texts) = self.key().open(sealed, PURPOSE) else {
             return Vec::new();
         };
         let texts = str::from_utf8(texts.expose()).unwrap_or_default();
-        // Reserved at once, as above.
+        // Allocate only once, because a growing vector would leave unwiped copies in memory.
         let mut shares = Vec::with_capacity(texts.lines().count());
         shares.extend(texts.lines().filter_map(|text| KeyShare::parse(text).ok()));
         shares
@@ -73,15 +75,15 @@ mod tests {
         let (key, other) = (RootKey::generate(), RootKey::generate());
         let (key, other) = (key.expect("a root key"), other.expect("a root key"));
         let (_, shares) = split(&key, 3, 5).expect("shares");
-        let relay = ShareRelay::of(&key);
+        let relay = ShareTransportKey::from_root_key(&key);
         let sealed = relay.seal(&shares[1..3]).expect("sealed");
-        let again = ShareRelay::from_slice(relay.expose()).expect("a secret");
-        let numbers = |relay: &ShareRelay, sealed: &[u8]| {
+        let again = ShareTransportKey::from_slice(relay.expose()).expect("a secret");
+        let numbers = |relay: &ShareTransportKey, sealed: &[u8]| {
             let opened = relay.open(sealed);
             opened.iter().map(KeyShare::number).collect::<Vec<_>>()
         };
         assert_eq!(numbers(&again, &sealed), [2, 3]);
-        assert!(numbers(&ShareRelay::of(&other), &sealed).is_empty());
+        assert!(numbers(&ShareTransportKey::from_root_key(&other), &sealed).is_empty());
         for length in 0..sealed.len() {
             assert!(numbers(&relay, &sealed[..length]).is_empty());
         }

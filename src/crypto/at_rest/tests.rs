@@ -1,4 +1,4 @@
-//! Tests of root keys and of sealed records.
+//! Tests of root keys and encrypted records.
 
 use proptest::prelude::*;
 
@@ -15,8 +15,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The formats are for ever. These bytes were computed by another program (Python's `hmac`, and
-/// AES-GCM of OpenSSL) from the description in this module.
+/// The formats must never change. The expected bytes were computed independently from this module's format description,
+/// with Python's `hmac` and OpenSSL's AES-GCM.
 #[test]
 fn formats_do_not_change() {
     let root = root(1);
@@ -39,7 +39,7 @@ fn formats_do_not_change() {
 }
 
 #[test]
-fn root_keys_are_read_as_written() {
+fn root_keys_round_trip_through_text() {
     let key = RootKey::generate().expect("random bytes");
     let text = key.to_text();
     let again = RootKey::parse(&format!("  {}\n", text.expose())).expect("a root key");
@@ -49,7 +49,7 @@ fn root_keys_are_read_as_written() {
 }
 
 #[test]
-fn what_is_no_root_key_is_named() {
+fn invalid_root_keys_are_reported() {
     let text = root(1).to_text();
     let text = text.expose();
     let error = |text: &str| RootKey::parse(text).err().expect("no root key");
@@ -88,7 +88,7 @@ fn sealed() -> Vec<u8> {
 }
 
 #[test]
-fn a_record_opens_in_its_place_only() {
+fn a_record_only_decrypts_with_its_own_name_kind_and_cluster() {
     let sealed = sealed();
     let sealer = Sealer::new(&root(1), CLUSTER, 1);
     let opened = sealer.open("key", "my-key", &sealed).expect("opened");
@@ -114,7 +114,7 @@ fn a_record_opens_in_its_place_only() {
 }
 
 #[test]
-fn every_changed_or_missing_byte_is_noticed() {
+fn any_modification_or_truncation_is_detected() {
     let sealed = sealed();
     let sealer = Sealer::new(&root(1), CLUSTER, 1);
     for at in 0..sealed.len() {
@@ -130,7 +130,7 @@ fn every_changed_or_missing_byte_is_noticed() {
 
 proptest! {
     #[test]
-    fn anything_can_be_sealed(plaintext: Vec<u8>, name: String, random: [u8; 28], epoch: u32) {
+    fn arbitrary_plaintexts_round_trip(plaintext: Vec<u8>, name: String, random: [u8; 28], epoch: u32) {
         let sealer = Sealer::new(&root(4), CLUSTER, epoch);
         let sealed = sealer.seal("key", &name, &plaintext, &random).expect("sealed");
         prop_assert_eq!(sealed.len(), plaintext.len() + OVERHEAD);
@@ -140,7 +140,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_that_is_read_panics(bytes: Vec<u8>, text: String) {
+    fn reading_arbitrary_input_never_panics(bytes: Vec<u8>, text: String) {
         let sealer = Sealer::new(&root(4), CLUSTER, 1);
         prop_assert!(sealer.open("key", "name", &bytes).is_err());
         prop_assert!(RootKey::parse(&text).is_err());

@@ -1,37 +1,38 @@
-//! A root key as it is stored if other services, or people with shares of it, open it when a node starts.
+//! Wrapped root keys. At startup, a node recovers the root key through an external service or from key shares.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use super::key_share::ShareSet;
+use super::key_share::ShareSetMetadata;
 use super::root_key::{RootKey, RootKeyId};
 use crate::base::name::is_valid_name;
 use crate::base::secret::Key256;
 
-/// What the text of a wrapped root key begins with. It says nothing about the key, and needs no protection of its own.
+/// Prefix of a wrapped root key's text form. That text doesn't reveal the key and needs no protection.
 pub const WRAPPED_KEY_PREFIX: &str = "kes:wrapped:v1:";
 
-/// The text is not a wrapped root key.
+/// Error from parsing a wrapped root key.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error(
     "invalid wrapped root key: copy the whole line that 'kes cluster root-key wrap' or 'split' has printed"
 )]
 pub struct InvalidWrappedKey;
 
-/// A root key that one of several services opens, or enough of its shares, or either.
+/// A root key that can be recovered by any one of several external services, from enough key shares, or both ways.
 ///
-/// Its text is `kes:wrapped:v1:`, the id of the root key in 16 hexadecimal digits, and for each service `:NAME=WRAPPED`:
-/// the name by which the configuration knows it, and base64url (RFC 4648, 5, without padding) of what it has made of the key.
-/// If there are shares, `:3/5=TAGS` follows: how many of how many open it, and by what each is recognised.
+/// The text form is `kes:wrapped:v1:`, the root key ID as 16 hexadecimal digits, and `:NAME=WRAPPED` for each service.
+/// `NAME` is the service's name in the configuration, and `WRAPPED` is its ciphertext in unpadded base64url (RFC 4648,
+/// 5). If the key was split, a suffix like `:3/5=TAGS` gives the threshold, the number of shares and the tags that
+/// identify them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WrappedRootKey {
     id: RootKeyId,
     copies: Vec<(String, Vec<u8>)>,
-    shares: Option<ShareSet>,
+    shares: Option<ShareSetMetadata>,
 }
 
 impl WrappedRootKey {
-    /// The root key `id` with what each service has made of it, by the name of the service.
+    /// Creates a wrapped root key with the given ID. `copies` pairs each wrapping service's name with its ciphertext.
     pub fn new(id: RootKeyId, copies: Vec<(String, Vec<u8>)>) -> Self {
         Self {
             id,
@@ -40,19 +41,19 @@ impl WrappedRootKey {
         }
     }
 
-    /// The same, which these shares open, too.
-    pub fn with_shares(self, shares: ShareSet) -> Self {
+    /// Records that the root key can also be recovered from the given set of key shares.
+    pub fn with_shares(self, shares: ShareSetMetadata) -> Self {
         Self {
             shares: Some(shares),
             ..self
         }
     }
 
-    /// Parses the text form; blanks around it are ignored.
+    /// Parses the text form, ignoring surrounding whitespace.
     ///
     /// # Errors
     ///
-    /// [`InvalidWrappedKey`] if it is none.
+    /// [`InvalidWrappedKey`] if `text` is not a valid wrapped root key.
     pub fn parse(text: &str) -> Result<Self, InvalidWrappedKey> {
         let text = text.trim().strip_prefix(WRAPPED_KEY_PREFIX);
         let mut parts = text.ok_or(InvalidWrappedKey)?.split(':');
@@ -66,10 +67,10 @@ impl WrappedRootKey {
             if shares.is_some() {
                 return Err(InvalidWrappedKey);
             }
-            // No name has a slash.
-            shares = ShareSet::parse(part);
+            // A share set can't be confused with a service, because service names have no slash.
+            shares = ShareSetMetadata::parse(part);
             if shares.is_none() {
-                copies.push(copy(part).ok_or(InvalidWrappedKey)?);
+                copies.push(parse_service_ciphertext(part).ok_or(InvalidWrappedKey)?);
             }
         }
         match copies.is_empty() && shares.is_none() {
@@ -78,7 +79,7 @@ impl WrappedRootKey {
         }
     }
 
-    /// The text form, which [`Self::parse`] reads.
+    /// Returns the text form, which [`Self::parse`] accepts.
     pub fn to_text(&self) -> String {
         let mut text = format!("{WRAPPED_KEY_PREFIX}{}", self.id);
         for (name, wrapped) in &self.copies {
@@ -90,38 +91,40 @@ impl WrappedRootKey {
         text
     }
 
-    /// Which root key this is.
+    /// Returns the ID of the root key.
     pub fn id(&self) -> RootKeyId {
         self.id
     }
 
-    /// What the service `name` has made of it.
-    pub fn copy_of(&self, name: &str) -> Option<&[u8]> {
+    /// Returns the ciphertext from the wrapping service named `name`, or `None` if that service has not wrapped the
+    /// key.
+    pub fn ciphertext_for(&self, name: &str) -> Option<&[u8]> {
         let mut copies = self.copies.iter();
         copies
             .find(|(known, _)| known == name)
             .map(|(_, wrapped)| wrapped.as_slice())
     }
 
-    /// The services that can open it.
+    /// Returns the names of the services that can unwrap the root key.
     pub fn services(&self) -> impl Iterator<Item = &str> {
         self.copies.iter().map(|(name, _)| name.as_str())
     }
 
-    /// How its shares are known, if it has any.
-    pub fn shares(&self) -> Option<&ShareSet> {
+    /// Returns the description of the key shares, or `None` if the key was not split.
+    pub fn shares(&self) -> Option<&ShareSetMetadata> {
         self.shares.as_ref()
     }
 
-    /// The root key, if that is what a service has `unwrapped`.
-    pub fn opened(&self, unwrapped: &[u8]) -> Option<RootKey> {
+    /// Checks that the bytes returned by a wrapping service are the expected root key. Returns the key, or `None` on a
+    /// mismatch.
+    pub fn verify_unwrapped(&self, unwrapped: &[u8]) -> Option<RootKey> {
         let key = RootKey::from_bytes(Key256::from_slice(unwrapped)?);
         (key.id() == self.id).then_some(key)
     }
 }
 
-/// The name of a service, and what it has made of the key.
-fn copy(part: &str) -> Option<(String, Vec<u8>)> {
+/// Parses `NAME=WRAPPED` into a service name and its ciphertext.
+fn parse_service_ciphertext(part: &str) -> Option<(String, Vec<u8>)> {
     let (name, wrapped) = part.split_once('=')?;
     let wrapped = URL_SAFE_NO_PAD.decode(wrapped).ok()?;
     (is_valid_name(name) && !wrapped.is_empty()).then(|| (name.to_owned(), wrapped))
@@ -133,7 +136,7 @@ mod tests {
     use crate::crypto::at_rest::key_share::split;
 
     #[test]
-    fn parsing_undoes_writing() {
+    fn a_wrapped_key_round_trips_through_text() {
         let key = RootKey::from_bytes(Key256::new([7; 32]));
         let copies = vec![
             ("frankfurt".to_owned(), vec![0, 1, 255]),
@@ -152,14 +155,20 @@ mod tests {
             WrappedRootKey::parse(&format!(" {text}\r\n")),
             Ok(wrapped.clone())
         );
-        assert_eq!(wrapped.copy_of("frankfurt"), Some([0, 1, 255].as_slice()));
-        assert_eq!(wrapped.copy_of("ireland"), None);
-        assert!(wrapped.opened(&[7; 32]).is_some());
-        assert!(wrapped.opened(&[8; 32]).is_none() && wrapped.opened(&[7; 31]).is_none());
+        assert_eq!(
+            wrapped.ciphertext_for("frankfurt"),
+            Some([0, 1, 255].as_slice())
+        );
+        assert_eq!(wrapped.ciphertext_for("ireland"), None);
+        assert!(wrapped.verify_unwrapped(&[7; 32]).is_some());
+        assert!(
+            wrapped.verify_unwrapped(&[8; 32]).is_none()
+                && wrapped.verify_unwrapped(&[7; 31]).is_none()
+        );
     }
 
     #[test]
-    fn shares_stand_behind_the_services() {
+    fn the_share_set_follows_the_services_in_the_text() {
         let key = RootKey::from_bytes(Key256::new([7; 32]));
         let (shares, _) = split(&key, 2, 3).expect("shares");
         for copies in [vec![], vec![("frankfurt".to_owned(), vec![1])]] {

@@ -32,7 +32,7 @@ fn from_pem(pem: &str) -> CertificateDer<'static> {
     pem::certificates(pem.as_bytes()).unwrap().remove(0)
 }
 
-/// A certificate with the first `was` in it replaced by `becomes`, of the same length.
+/// Returns `der` with the first occurrence of `was` replaced by `becomes`, which must have the same length.
 fn patched(der: &[u8], was: &[u8], becomes: &[u8]) -> Vec<u8> {
     assert_eq!(was.len(), becomes.len());
     let at = der
@@ -52,7 +52,7 @@ fn extension_oids(certificate: &X509Certificate<'_>) -> Vec<String> {
 }
 
 #[test]
-fn a_client_certificate_says_what_it_should() {
+fn a_client_certificate_has_the_expected_fields() {
     let der = client_certificate();
     let certificate = parse(&der).unwrap();
     assert_eq!(certificate.version(), X509Version::V3);
@@ -70,7 +70,7 @@ fn a_client_certificate_says_what_it_should() {
         "1.3.101.112"
     );
 
-    // KeyUsage, ExtendedKeyUsage, BasicConstraints, and no more.
+    // Only KeyUsage, ExtendedKeyUsage and BasicConstraints.
     assert_eq!(
         extension_oids(&certificate),
         ["2.5.29.15", "2.5.29.37", "2.5.29.19"]
@@ -119,7 +119,7 @@ fn serial_numbers_differ() {
 }
 
 #[test]
-fn a_server_certificate_has_the_names_asked_for() {
+fn a_server_certificate_has_the_requested_names() {
     let dns = ["localhost".to_owned(), "*.example.com".to_owned()];
     let ips = ["127.0.0.1".parse().unwrap(), "::1".parse().unwrap()];
     let der = self_signed(
@@ -157,7 +157,7 @@ fn a_server_certificate_has_the_names_asked_for() {
 }
 
 #[test]
-fn one_kind_of_name_is_enough() {
+fn a_dns_name_or_an_ip_address_is_enough() {
     let dns = ["localhost".to_owned()];
     let ips = ["127.0.0.1".parse().unwrap()];
     for (dns, ips) in [(&dns[..], &[][..]), (&[][..], &ips[..])] {
@@ -198,7 +198,7 @@ fn impossible_requests_are_refused() {
 }
 
 #[test]
-fn certificates_of_others_are_read() {
+fn certificates_from_other_tools_are_parsed() {
     let ca = from_pem(include_str!("../testdata/pem/ca-with-text.pem"));
     assert_eq!(is_ca(&ca), Ok(true));
     assert_eq!(has_dns_or_ip_san(&ca), Ok(false));
@@ -212,12 +212,12 @@ fn version_1_certificates_have_an_identity() {
     let der = from_pem(include_str!("../testdata/pem/v1.pem"));
     assert_eq!(parse(&der).unwrap().version(), X509Version::V1);
     let key = &pem::blocks(include_bytes!("../testdata/pem/ed25519-pkcs8.pem"))[0];
-    let key = pem::api_key_of_pkcs8(&key.der).unwrap();
+    let key = pem::api_key_from_pkcs8(&key.der).unwrap();
     assert_eq!(identity_of(&der), Ok(key.identity()));
     assert_eq!(is_ca(&der), Ok(false));
 }
 
-/// "Does not parse" must not pass for "is no CA".
+/// A certificate with invalid BasicConstraints must not be treated as a non-CA certificate.
 #[test]
 fn malformed_or_repeated_extensions_are_refused() {
     let der = client_certificate();
@@ -230,7 +230,7 @@ fn malformed_or_repeated_extensions_are_refused() {
         Err(CertificateError::InvalidExtension("BasicConstraints"))
     );
 
-    // The key usage becomes a second BasicConstraints.
+    // Turn the KeyUsage extension into a second BasicConstraints.
     let repeated = patched(&der, &[0x55, 0x1d, 0x0f], &[0x55, 0x1d, 0x13]);
     assert_eq!(
         is_ca(&repeated),
@@ -239,7 +239,7 @@ fn malformed_or_repeated_extensions_are_refused() {
 }
 
 #[test]
-fn what_is_no_certificate_is_refused() {
+fn malformed_certificates_are_rejected() {
     let der = client_certificate();
     assert_eq!(identity_of(b""), Err(CertificateError::Malformed));
     for length in 0..der.len() {
@@ -261,7 +261,7 @@ fn read_all(der: &[u8]) {
 
 proptest! {
     #[test]
-    fn any_bytes_are_a_certificate_or_an_error(
+    fn parsing_arbitrary_bytes_never_panics(
         bytes in proptest::collection::vec(any::<u8>(), 0..300),
     ) {
         read_all(&bytes);

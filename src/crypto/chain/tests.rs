@@ -1,4 +1,4 @@
-//! Tests of chains: one that is right, and each way to be wrong.
+//! Tests of chain verification: a valid chain, and each way in which a chain can be invalid.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::crypto::pem;
 
 const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
 
-/// A certificate, and what is needed to issue others.
+/// A certificate and the key for issuing other certificates.
 struct Authority {
     der: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
@@ -49,7 +49,7 @@ fn named(name: &str, is_ca: IsCa) -> CertificateParams {
     params
 }
 
-fn with(name: &str, change: impl Fn(&mut CertificateParams)) -> CertificateParams {
+fn params_with(name: &str, change: impl Fn(&mut CertificateParams)) -> CertificateParams {
     let mut params = named(name, CA);
     change(&mut params);
     params
@@ -63,7 +63,7 @@ fn now() -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(2_000_000_000))
 }
 
-fn reconsider(
+fn verify_rejected_with_root(
     refusal: Error,
     root: &CertificateDer<'static>,
     sent: &[&Authority],
@@ -71,14 +71,14 @@ fn reconsider(
 ) -> Result<(), Error> {
     let mut roots = RootCertStore::empty();
     roots.add(root.clone()).expect("a root");
-    let issuers = Issuers::new(&roots, &aws_lc_rs::default_provider());
+    let issuers = FallbackVerifier::new(&roots, &aws_lc_rs::default_provider());
     let sent: Vec<_> = sent.iter().map(|sent| sent.der.clone()).collect();
-    issuers.reconsider(refusal, certificate, &sent, Purpose::Client, now())
+    issuers.verify_rejected(refusal, certificate, &sent, Purpose::Client, now())
 }
 
 fn verify(root: &Authority, sent: &[&Authority], own: &Authority) -> Result<(), Error> {
     let refusal = refusal(webpki::Error::CaUsedAsEndEntity);
-    reconsider(refusal, &root.der, sent, &own.der)
+    verify_rejected_with_root(refusal, &root.der, sent, &own.der)
 }
 
 fn unknown_issuer() -> Result<(), Error> {
@@ -96,7 +96,7 @@ fn a_chain_leads_to_a_root() {
     assert_eq!(verify(&root, &[&first, &second], &own), Ok(()));
     assert_eq!(verify(&root, &[&second, &first], &own), Ok(()));
     assert_eq!(verify(&root, &[&second], &own), unknown_issuer());
-    // Names alone prove nothing.
+    // A matching name is not enough without a valid signature.
     let namesake = Authority::root(named("root", CA));
     assert_eq!(
         verify(&namesake, &[&first, &second], &own),
@@ -107,7 +107,7 @@ fn a_chain_leads_to_a_root() {
 }
 
 #[test]
-fn an_issuer_must_have_the_right_to_it() {
+fn an_issuer_must_be_allowed_to_issue_certificates() {
     let root = Authority::root(named("root", CA));
     let constraints = || {
         Some(NameConstraints {
@@ -119,28 +119,28 @@ fn an_issuer_must_have_the_right_to_it() {
         ("no CA", named("ca", IsCa::ExplicitNoCa)),
         (
             "expired",
-            with("ca", |ca| ca.not_after = date_time_ymd(2030, 1, 1)),
+            params_with("ca", |ca| ca.not_after = date_time_ymd(2030, 1, 1)),
         ),
         (
             "another use",
-            with("ca", |ca| ca.key_usages = vec![KeyUsagePurpose::CrlSign]),
+            params_with("ca", |ca| ca.key_usages = vec![KeyUsagePurpose::CrlSign]),
         ),
         (
             "another purpose",
-            with("ca", |ca| {
+            params_with("ca", |ca| {
                 ca.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
             }),
         ),
         (
             "for some names",
-            with("ca", |ca| ca.name_constraints = constraints()),
+            params_with("ca", |ca| ca.name_constraints = constraints()),
         ),
     ] {
         let ca = root.issue(params);
         let own = ca.issue(named("own", CA));
         assert_eq!(verify(&root, &[&ca], &own), unknown_issuer(), "{what}");
     }
-    let ca = root.issue(with("ca", |ca| {
+    let ca = root.issue(params_with("ca", |ca| {
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         ca.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -150,7 +150,9 @@ fn an_issuer_must_have_the_right_to_it() {
     let own = next.issue(named("own", CA));
     assert_eq!(verify(&root, &[&ca, &next], &own), unknown_issuer());
 
-    let root = Authority::root(with("root", |root| root.name_constraints = constraints()));
+    let root = Authority::root(params_with("root", |root| {
+        root.name_constraints = constraints();
+    }));
     let own = root.issue(named("own", CA));
     assert_eq!(verify(&root, &[], &own), unknown_issuer());
 }
@@ -158,14 +160,16 @@ fn an_issuer_must_have_the_right_to_it() {
 #[test]
 fn the_certificate_itself_is_checked() {
     let root = Authority::root(named("root", CA));
-    let expired = root.issue(with("own", |own| own.not_after = date_time_ymd(2030, 1, 1)));
+    let expired = root.issue(params_with("own", |own| {
+        own.not_after = date_time_ymd(2030, 1, 1);
+    }));
     assert!(matches!(
         verify(&root, &[], &expired),
         Err(Error::InvalidCertificate(
             CertificateError::ExpiredContext { .. }
         ))
     ));
-    let of_server = root.issue(with("own", |own| {
+    let of_server = root.issue(params_with("own", |own| {
         own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     }));
     assert_eq!(
@@ -175,7 +179,7 @@ fn the_certificate_itself_is_checked() {
 }
 
 #[test]
-fn other_refusals_stand() {
+fn other_webpki_rejections_are_not_overridden() {
     let root = Authority::root(named("root", CA));
     let (own, usual) = (
         root.issue(named("own", CA)),
@@ -183,21 +187,21 @@ fn other_refusals_stand() {
     );
     let revoked = || Error::from(CertificateError::Revoked);
     assert_eq!(
-        reconsider(revoked(), &root.der, &[], &own.der),
+        verify_rejected_with_root(revoked(), &root.der, &[], &own.der),
         Err(revoked())
     );
-    // Another certificate must have been meant.
+    // The certificate is not a CA, so the rejection was about another certificate and still applies.
     assert!(verify(&root, &[], &usual).is_err());
 }
 
 #[test]
-fn version_1_will_do() {
+fn version_1_certificates_are_accepted() {
     let read = |file: &[u8]| pem::certificates(file).expect("a certificate").remove(0);
     let own = read(include_bytes!("../testdata/pem/v1-issued.pem"));
     let ca = read(include_bytes!("../testdata/pem/v1-ca.pem"));
     let verify = |root: &CertificateDer<'static>| {
         let refusal = refusal(webpki::Error::UnsupportedCertVersion);
-        reconsider(refusal, root, &[], &own)
+        verify_rejected_with_root(refusal, root, &[], &own)
     };
     assert_eq!(verify(&ca), Ok(()));
     let other = Authority::root(named("CA", CA));

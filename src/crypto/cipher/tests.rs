@@ -1,4 +1,4 @@
-//! Tests of the ciphers: steps, tampering, hostile input.
+//! Tests of the ciphers: intermediate values, tampering and hostile input.
 
 use proptest::prelude::*;
 use serde_json::Value;
@@ -81,7 +81,7 @@ fn each_step_matches_its_vector() {
     ] {
         let key = counting_key(cipher, 0);
         assert_eq!(key.derive(cipher, &iv).as_slice(), hex(one_time_key));
-        // The nonce of these vectors is 20 21 …, which continues the iv 10 11 … 1f.
+        // The vectors use the IV 10 11 … 1f and the nonce 20 21 …, which form one counting sequence.
         let ciphertext = key.seal(&random, b"hello kes", b"ctx").unwrap();
         assert_eq!(ciphertext, [hex(sealed), random.to_vec()].concat());
     }
@@ -91,7 +91,7 @@ fn each_step_matches_its_vector() {
 }
 
 #[test]
-fn ciphertexts_of_the_original_open() {
+fn ciphertexts_of_minio_kes_decrypt() {
     let key = |cipher| {
         let bytes = decode("dDHbTWgo+Yh3u804SYB5OyVMy6RiLeJYBQth1f6KlEU=");
         SecretKey::new(cipher, Key256::from_slice(&bytes).unwrap())
@@ -155,7 +155,7 @@ fn legacy_ciphertexts_open_with_the_algorithm_they_name() {
         &decode(LEGACY_PACK_AES),
         &decode(LEGACY_PACK_CHACHA),
     ] {
-        // Also with a key of the other cipher: keys of before 2022 have none recorded.
+        // A key for the other cipher must also decrypt it, because keys from before 2022 don't record their cipher.
         for cipher in CIPHERS {
             let opened = zero_key(cipher).open(ciphertext, b"");
             assert!(opened.is_ok_and(|plaintext| plaintext.expose() == [0; 16]));
@@ -207,7 +207,7 @@ fn legacy_members_are_found_in_any_case() {
     );
 }
 
-/// One in 128 ciphertexts begins like a legacy one; those must open all the same.
+/// One in 128 ciphertexts starts with the same byte as a legacy ciphertext, and must still decrypt.
 #[test]
 fn ciphertexts_that_begin_like_legacy_ones_open() {
     for cipher in CIPHERS {
@@ -233,7 +233,7 @@ fn ciphertexts_that_begin_like_legacy_ones_open() {
 }
 
 #[test]
-fn a_change_of_any_bit_is_noticed() {
+fn any_flipped_bit_is_detected() {
     for cipher in CIPHERS {
         let key = counting_key(cipher, 0);
         let random = random::array().unwrap();
@@ -286,7 +286,7 @@ fn any_cipher() -> impl Strategy<Value = Cipher> {
 
 proptest! {
     #[test]
-    fn what_is_sealed_opens(
+    fn encryption_round_trips(
         cipher in any_cipher(),
         key: [u8; 32],
         random: [u8; RANDOM_BYTES],
@@ -301,7 +301,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused(
+    fn arbitrary_bytes_fail_to_decrypt(
         cipher in any_cipher(),
         first in prop_oneof![Just(vec![]), Just(vec![0x95]), Just(vec![b'{'])],
         bytes in proptest::collection::vec(any::<u8>(), 0..200),
@@ -311,7 +311,7 @@ proptest! {
     }
 
     #[test]
-    fn changed_message_pack_is_refused_or_means_the_same(
+    fn modified_message_pack_is_rejected_or_yields_the_same_plaintext(
         at in 0..115usize,
         byte: u8,
     ) {

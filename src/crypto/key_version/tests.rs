@@ -21,7 +21,7 @@ fn counting_version(cipher: Cipher, nanos: u32, created_by: &str) -> KeyVersion 
     }
 }
 
-/// The seconds of the last second of the year 9999, which the time library does not parse.
+/// The end of the year 9999, which the time library can't parse.
 const LAST_SECOND: Timestamp = Timestamp {
     seconds: 253_402_300_799,
     nanos: 999_999_999,
@@ -63,7 +63,7 @@ fn stored_keys_match_the_vectors() {
     }
 }
 
-/// The texts of the original, where it does not print zero for whatever number it found.
+/// Error messages match those of MinIO KES, except that they show the invalid number where MinIO KES always prints 0.
 #[test]
 fn errors_say_what_is_wrong() {
     let vectors = vectors::load(include_str!("../testdata/stored_keys.json"));
@@ -91,7 +91,7 @@ fn errors_say_what_is_wrong() {
 }
 
 #[test]
-fn the_current_form_is_written_to_the_byte() {
+fn the_current_form_is_encoded_byte_for_byte() {
     for (version, stored) in [
         (
             counting_version(
@@ -119,7 +119,7 @@ fn the_current_form_is_written_to_the_byte() {
 }
 
 #[test]
-fn a_key_of_the_original_works() {
+fn a_key_from_minio_kes_works() {
     let version = KeyVersion::decode(
         b"CiQKIMiHG7XrN94FuwblJJor4f7f6rbqAl7DwsLaiIoyz0D2EAESJAognLXl4yqa4cjZTcSbsU6sNnN8kP9ARWkXwa20YQZa9HgQARoMCNithK0GEID67qYDIkAzZWNmY2RmMzhmY2JlMTQxYWUyNmExMDMwZjgxZTk2Yjc1MzM2NWE0Njc2MGFlNmI1Nzg2OThhOTdjNTlmZDIy",
     )
@@ -175,7 +175,7 @@ fn malformed_legacy_keys_are_refused() {
     }
 }
 
-/// A string where an object is expected is what the parser's own message would quote.
+/// The JSON parser's error messages must not be passed on, because they can quote the input.
 #[test]
 fn errors_do_not_quote_keys() {
     let secret = "J8qmOyEV2ce2yoAC+5t0Y7CSP/hTMppL7XHpAnyc+0E=";
@@ -224,7 +224,7 @@ fn nanoseconds_are_carried_into_seconds() {
 }
 
 #[test]
-fn new_keys_are_fresh() {
+fn generated_keys_are_unique() {
     let generate = || KeyVersion::generate(Cipher::ChaCha20, Timestamp::ZERO, "me").unwrap();
     let (first, second) = (generate(), generate());
     assert!(first.key.bytes() != second.key.bytes());
@@ -240,7 +240,7 @@ fn new_keys_are_fresh() {
 
 proptest! {
     #[test]
-    fn what_is_encoded_decodes(
+    fn encoding_round_trips(
         key: [u8; 32],
         hmac: [u8; 32],
         chacha: bool,
@@ -265,13 +265,13 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_key_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = KeyVersion::decode(&bytes);
         let _ = KeyVersion::decode(base64::encode(&bytes).as_bytes());
     }
 
     #[test]
-    fn any_json_is_a_key_or_an_error(
+    fn decoding_arbitrary_json_never_panics(
         json in r#"\{("(bytes|Algorithm|created_at|x)":("[A-Za-z0-9+/=:]{0,44}"|null|[0-9]{1,3}|\[\]),?){0,4}\}?"#,
     ) {
         let _ = KeyVersion::decode(json.as_bytes());

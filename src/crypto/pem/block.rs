@@ -1,7 +1,7 @@
-//! The blocks of a PEM file (RFC 7468, with the headers of RFC 1421).
+//! Reads and writes the blocks of a PEM file (RFC 7468, with the headers of RFC 1421).
 //!
-//! As lenient as the original: whatever is not a well-formed block is text between blocks. A file
-//! is read once from start to end, however many blocks it begins and never ends.
+//! As in MinIO KES, anything that is not a well-formed block is skipped. A file is parsed in a single pass, no matter
+//! how many unterminated blocks it has.
 
 use zeroize::Zeroizing;
 
@@ -11,21 +11,21 @@ const BEGIN: &[u8] = b"-----BEGIN ";
 const END: &[u8] = b"-----END ";
 const DASHES: &[u8] = b"-----";
 
-/// Characters of a full line of base64.
+/// Length of a full line of base64.
 const COLUMNS: usize = 64;
 
 /// A PEM block.
 pub struct PemBlock {
-    /// What the block says it holds: `CERTIFICATE`, `PRIVATE KEY`.
+    /// Label of the block, such as `CERTIFICATE` or `PRIVATE KEY`.
     pub label: String,
-    /// Names and values of the headers, in their order.
+    /// Header names and values in file order.
     pub headers: Vec<(String, String)>,
-    /// The content. Wiped on drop, as it may be a private key.
+    /// Decoded content. Wiped on drop because it may be a private key.
     pub der: Zeroizing<Vec<u8>>,
 }
 
 impl PemBlock {
-    /// The value of a header; the last one if there are several.
+    /// Returns the value of the last header called `name`, or `None` if there is no such header.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers
             .iter()
@@ -34,18 +34,19 @@ impl PemBlock {
             .map(|(_, value)| value.as_str())
     }
 
-    /// Whether the label is that of a private key, of whatever kind.
+    /// Returns whether the label denotes any kind of private key.
     pub fn is_private_key(&self) -> bool {
         self.label == "PRIVATE KEY" || self.label.ends_with(" PRIVATE KEY")
     }
 }
 
-/// All blocks of a file. Text around them is skipped.
+/// Returns all blocks of a file, skipping the text around them.
 pub fn blocks(file: &[u8]) -> Vec<PemBlock> {
     read(file).0
 }
 
-/// All blocks of a file, and whether a last one has no proper end, as in a file that is only half written.
+/// Returns all PEM blocks in `file`, and whether the last block is unterminated. That happens if the file is only
+/// partially written.
 pub(super) fn read(file: &[u8]) -> (Vec<PemBlock>, bool) {
     let text = text::utf8(file);
     let mut blocks = Vec::new();
@@ -59,14 +60,14 @@ pub(super) fn read(file: &[u8]) -> (Vec<PemBlock>, bool) {
     (blocks, is_cut_off)
 }
 
-/// The first block of a file, and what follows it.
+/// Returns the first block of `pem` and the bytes after it.
 fn next(pem: &[u8]) -> Option<(PemBlock, &[u8])> {
     let mut open: Option<OpenBlock<'_>> = None;
     let mut at = 0;
     for line_with_end in pem.split_inclusive(|byte| *byte == b'\n') {
         let start = at;
         at += line_with_end.len();
-        // Blocks that were copied out of YAML are indented.
+        // Trim the line, because blocks copied from YAML are indented.
         let line = line_with_end.trim_ascii();
         if let Some(label) = label_of(line, BEGIN) {
             open = Some(OpenBlock {
@@ -91,13 +92,13 @@ fn next(pem: &[u8]) -> Option<(PemBlock, &[u8])> {
     None
 }
 
-/// The label of a line that begins or ends a block.
+/// Returns the label from a BEGIN or END line, or `None` if the line doesn't start with `marker`.
 fn label_of<'a>(line: &'a [u8], marker: &[u8]) -> Option<&'a str> {
     let label = line.strip_prefix(marker)?.strip_suffix(DASHES)?;
     std::str::from_utf8(label).ok()
 }
 
-/// A block whose end was not found yet.
+/// A block whose END line has not been read yet.
 struct OpenBlock<'a> {
     label: &'a str,
     headers: Vec<(String, String)>,
@@ -106,7 +107,7 @@ struct OpenBlock<'a> {
 }
 
 impl OpenBlock<'_> {
-    /// Takes a line that may be a header; the first that is none ends them.
+    /// Stores `line` if it is a PEM header. The first non-header line ends the header section.
     fn read_header(&mut self, line: &[u8], next_line: usize) {
         if !self.in_headers {
             return;
@@ -124,7 +125,7 @@ impl OpenBlock<'_> {
         }
     }
 
-    /// The block, given the file up to its end line; `None` if the body is not base64.
+    /// Decodes the block. `pem` is the file up to the END line. Returns `None` if the body is not base64.
     fn close(self, pem: &[u8]) -> Option<PemBlock> {
         let mut body = Zeroizing::new(pem.get(self.body_start..)?.to_vec());
         body.retain(|byte| !byte.is_ascii_whitespace());
@@ -136,9 +137,9 @@ impl OpenBlock<'_> {
     }
 }
 
-/// Writes a block; `headers` are whole lines and the empty one behind them, or nothing.
+/// Encodes a PEM block. `headers` is either empty or consists of complete lines followed by a blank line.
 ///
-/// The text is allocated once, so that a secret leaves no copy behind.
+/// Allocates the text only once, so that no copy of a secret stays in memory.
 pub(super) fn encode(label: &str, headers: &str, der: &[u8]) -> String {
     let body = Zeroizing::new(base64::encode(der));
     let lines = body.len().div_ceil(COLUMNS);

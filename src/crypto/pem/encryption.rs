@@ -1,7 +1,7 @@
-//! The encryption of private keys in PEM blocks (RFC 1423): CBC under a key that is the MD5 of the
-//! password. Obsolete, and still what operators have on disk.
+//! Legacy encryption of private keys in PEM blocks (RFC 1423): CBC with a key derived from the password by MD5. The
+//! scheme is obsolete, but operators still have such files.
 //!
-//! There is no authentication: that a password is wrong shows in the padding, most of the time.
+//! The ciphertext is not authenticated. A wrong password usually shows up as invalid padding.
 
 use aes::{Aes128, Aes192, Aes256};
 use cbc::cipher::{BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt, BlockModeEncrypt};
@@ -17,7 +17,7 @@ const SALT_BYTES: usize = 8;
 const AES_BLOCK_BYTES: usize = 16;
 const DES_BLOCK_BYTES: usize = 8;
 
-/// What a private key is encrypted with.
+/// Cipher of an encrypted private key.
 #[derive(Clone, Copy)]
 pub(super) enum Algorithm {
     Des,
@@ -56,7 +56,7 @@ impl Algorithm {
     }
 }
 
-/// Decrypts the content of a block with this `DEK-Info` header.
+/// Decrypts a PEM block's content as described by its `DEK-Info` header.
 pub(super) fn decrypt(
     dek_info: &str,
     encrypted: &[u8],
@@ -72,7 +72,7 @@ pub(super) fn decrypt(
     decrypt_with(algorithm, &key, &iv, encrypted)
 }
 
-/// Decrypts, and removes the padding.
+/// Decrypts in CBC mode and removes the padding.
 pub(super) fn decrypt_with(
     algorithm: Algorithm,
     key: &[u8],
@@ -95,7 +95,7 @@ pub(super) fn decrypt_with(
     Ok(data)
 }
 
-/// Encrypts with AES-256-CBC under a fresh IV: the `DEK-Info` header, and the content.
+/// Encrypts with AES-256-CBC and a random IV. Returns the `DEK-Info` header value and the ciphertext.
 pub(super) fn encrypt(content: &[u8], password: &[u8]) -> Result<(String, Vec<u8>), PemError> {
     let iv = random::array::<AES_BLOCK_BYTES>()?;
     let key = derive_key(password, &iv[..SALT_BYTES], Algorithm::Aes256.key_bytes());
@@ -109,8 +109,8 @@ pub(super) fn encrypt(content: &[u8], password: &[u8]) -> Result<(String, Vec<u8
     Ok((format!("AES-256-CBC,{iv}"), encrypted))
 }
 
-/// `EVP_BytesToKey` of OpenSSL with MD5 and one iteration: hashes of the hash before, the password
-/// and the salt, until they are `length` bytes.
+/// OpenSSL's `EVP_BytesToKey` with MD5 and one iteration. Repeatedly hashes the previous hash, the password and the
+/// salt until there are `length` bytes.
 fn derive_key(password: &[u8], salt: &[u8], length: usize) -> Zeroizing<Vec<u8>> {
     let mut key = Zeroizing::new(Vec::with_capacity(length + 16));
     let mut hash = Zeroizing::new(Vec::with_capacity(16));
@@ -157,7 +157,7 @@ fn encrypt_blocks<C: BlockCipherEncrypt + KeyInit>(
     Ok(())
 }
 
-/// Length without padding, of which each byte is the number of its bytes; `None` if it is not so.
+/// Returns the length of `data` without its PKCS#7 padding, or `None` if the padding is invalid.
 fn unpadded_length(data: &[u8], block_bytes: usize) -> Option<usize> {
     let last = *data.last()?;
     let padding = usize::from(last);

@@ -1,4 +1,4 @@
-//! PEM files of certificates and private keys, as the configuration and the command line name them.
+//! Reads and writes PEM files that contain certificates and private keys.
 
 mod block;
 mod encryption;
@@ -19,39 +19,39 @@ const PRIVATE_KEY: &str = "PRIVATE KEY";
 const ENCRYPTED_PRIVATE_KEY: &str = "ENCRYPTED PRIVATE KEY";
 const DEK_INFO: &str = "DEK-Info";
 
-/// A PEM file is not what it should be.
+/// Error from reading or writing a PEM file.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum PemError {
-    /// No PEM at all, or a block without its end.
+    /// The file has no PEM block, or ends in an unterminated block.
     #[error("https: no valid PEM data")]
     NoPem,
-    /// Only other blocks, with these labels.
+    /// The file contains no certificate. Holds the labels of the blocks that it does contain.
     #[error("https: no PEM-encoded certificate found, only '{}'", .0.join("', '"))]
     NoCertificate(Vec<String>),
-    /// No PEM at all, or only other blocks.
+    /// The file has no private key block.
     #[error("https: no PEM-encoded private key found")]
     NoPrivateKey,
-    /// The block of the private key holds something else.
+    /// The private key block doesn't contain a key in a known format.
     #[error("https: private key is neither PKCS#8, PKCS#1 nor SEC 1")]
     UnknownPrivateKey,
-    /// TLS does not use private keys of this kind or size here.
+    /// The type or size of the private key is not supported for TLS.
     #[error(
         "unsupported private key; use RSA with at least 2048 bits, P-256, P-384, P-521 or Ed25519"
     )]
     UnsupportedPrivateKey,
-    /// The private key is PKCS#8 with another encryption than that which OpenSSL chooses.
+    /// The PKCS#8 key uses an encryption scheme other than OpenSSL's default.
     #[error(
         "https: unsupported encryption of a PKCS#8 private key; convert it with 'openssl pkey \
          -in <file> -aes256 -out <new file>'"
     )]
     EncryptedPkcs8,
-    /// The private key is encrypted.
+    /// The private key is encrypted, but no password was given.
     #[error("https: private key is encrypted: password required")]
     PasswordRequired,
     /// The private key cannot be decrypted with this password.
     #[error("x509: decryption password incorrect")]
     IncorrectPassword,
-    /// The header that says how the private key is encrypted does not.
+    /// The `DEK-Info` header, which describes the encryption, is malformed.
     #[error("x509: malformed DEK-Info header")]
     MalformedDekInfo,
     /// The private key is encrypted with an unknown algorithm.
@@ -60,13 +60,13 @@ pub enum PemError {
     /// Part of the encrypted private key is missing.
     #[error("x509: encrypted private key is not a multiple of the block size")]
     PartialBlock,
-    /// No initialization vector.
+    /// Generating the initialization vector failed.
     #[error(transparent)]
     Random(#[from] RandomError),
 }
 
-/// The certificates of a file, in their order. Whatever else is in it does not count: many have the private key, too.
-/// The file may also be one certificate in DER, which Windows exports.
+/// Returns the certificates of a file in order. Other blocks are ignored, because many files also contain the private
+/// key. The file may also be a single DER certificate, as Windows exports it.
 ///
 /// # Errors
 ///
@@ -91,15 +91,15 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError
     }
 }
 
-/// The first private key of a file, decrypted with `password` if it is encrypted.
+/// Returns the first private key of a file, decrypted with `password` if necessary. Other blocks are ignored. The
+/// caller must wipe the key after use.
 ///
-/// Its kind (PKCS#8, PKCS#1, SEC 1) follows from its content, not from the label. Other blocks do not count.
-/// The caller wipes the key when done with it. A line break at the end of `password` may be part of it, or have come
-/// along from a file or a variable.
+/// The format (PKCS#8, PKCS#1, SEC 1) is detected from the content, not from the label. A `password` that ends in a
+/// line break is tried with and without it, because files and variables often add one.
 ///
 /// # Errors
 ///
-/// [`PemError`] if there is no such key or it cannot be decrypted.
+/// [`PemError`] if there is no private key or it can't be decrypted.
 pub fn private_key(pem: &[u8], password: Option<&str>) -> Result<PrivateKeyDer<'static>, PemError> {
     let block = private_key_block(pem)?;
     if !is_encrypted_block(&block) {
@@ -122,15 +122,15 @@ fn decrypted_key(block: &PemBlock, password: &str) -> Result<PrivateKeyDer<'stat
         None => pkcs8::decrypt(&block.der, password.as_bytes())?,
     };
     typed_private_key(&decrypted).ok_or_else(|| {
-        // One wrong password in 256 leaves what looks like padding, but hardly ever DER.
-        match der::only(der::SEQUENCE, &decrypted) {
+        // One in 256 wrong passwords yields valid padding, but almost never valid DER.
+        match der::take_only_element(der::SEQUENCE, &decrypted) {
             Some(_) => PemError::UnknownPrivateKey,
             None => PemError::IncorrectPassword,
         }
     })
 }
 
-/// Whether the private key that [`private_key`] would read needs a password.
+/// Returns whether the private key that [`private_key`] would read needs a password.
 pub fn is_encrypted(pem: &[u8]) -> bool {
     private_key_block(pem).is_ok_and(|block| is_encrypted_block(&block))
 }
@@ -139,16 +139,16 @@ fn is_encrypted_block(block: &PemBlock) -> bool {
     block.header(DEK_INFO).is_some() || block.label == ENCRYPTED_PRIVATE_KEY
 }
 
-/// The block of the first private key of a file.
+/// Returns the first private key block of a file.
 fn private_key_block(pem: &[u8]) -> Result<PemBlock, PemError> {
     let mut blocks = blocks(pem).into_iter();
     let key = blocks.find(PemBlock::is_private_key);
     key.ok_or(PemError::NoPrivateKey)
 }
 
-/// Tells the kind of a private key by what follows its version number.
+/// Detects the format of a private key from the element after its version number.
 fn typed_private_key(der: &[u8]) -> Option<PrivateKeyDer<'static>> {
-    let content = der::only(der::SEQUENCE, der)?;
+    let content = der::take_only_element(der::SEQUENCE, der)?;
     let (_version, rest) = der::take(der::INTEGER, content)?;
     match *rest.first()? {
         der::SEQUENCE => Some(PrivateKeyDer::Pkcs8(der.to_vec().into())),
@@ -158,29 +158,29 @@ fn typed_private_key(der: &[u8]) -> Option<PrivateKeyDer<'static>> {
     }
 }
 
-/// The Ed25519 key in `der`, which is PKCS#8 of version 1 or 2; `None` if it is not.
-pub fn api_key_of_pkcs8(der: &[u8]) -> Option<ApiKey> {
+/// Parses an Ed25519 key in PKCS#8 version 1 or 2. Returns `None` if `der` is anything else.
+pub fn api_key_from_pkcs8(der: &[u8]) -> Option<ApiKey> {
     ApiKey::from_pkcs8_der(der)
 }
 
-/// A certificate as PEM.
+/// Encodes a certificate as PEM.
 pub fn encode_certificate(der: &[u8]) -> String {
     block::encode(CERTIFICATE, "", der)
 }
 
-/// A private key in PKCS#8 as PEM.
+/// Encodes a PKCS#8 private key as PEM.
 pub fn encode_private_key(pkcs8: &[u8]) -> SecretString {
     SecretString::new(block::encode(PRIVATE_KEY, "", pkcs8))
 }
 
-/// A private key in PKCS#8 as PEM, encrypted with AES-256-CBC as in RFC 1423.
+/// Encodes a PKCS#8 private key as PEM, encrypted with AES-256-CBC as in RFC 1423.
 ///
-/// This is weak against guessing, the password being hashed once only, but it is what the original
-/// writes and reads.
+/// The scheme is weak against password guessing because it hashes the password only once. It is used because MinIO KES
+/// reads and writes it.
 ///
 /// # Errors
 ///
-/// [`PemError::Random`] if the operating system has no random bytes.
+/// [`PemError::Random`] if the system's random number generator fails.
 pub fn encrypt_private_key(pkcs8: &[u8], password: &str) -> Result<SecretString, PemError> {
     let (dek_info, encrypted) = encryption::encrypt(pkcs8, password.as_bytes())?;
     let headers = format!("Proc-Type: 4,ENCRYPTED\n{DEK_INFO}: {dek_info}\n\n");
@@ -191,7 +191,7 @@ pub fn encrypt_private_key(pkcs8: &[u8], password: &str) -> Result<SecretString,
     )))
 }
 
-/// The decrypted content of a block; not to be copied.
+/// Decrypted content of a PEM block. It is secret and must not be copied.
 type Decrypted = Zeroizing<Vec<u8>>;
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use super::encryption::{Algorithm, decrypt_with};
 use super::{Decrypted, PemError};
 use crate::crypto::der;
 
-/// More would take seconds, and nobody has that many.
+/// Maximum number of PBKDF2 iterations. More would take seconds and doesn't occur in practice.
 const ITERATIONS_MAX: u32 = 20_000_000;
 
 // Object identifiers in DER.
@@ -24,8 +24,8 @@ const AES128_CBC: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04\x01\x02";
 const AES192_CBC: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04\x01\x16";
 const AES256_CBC: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04\x01\x2a";
 
-/// What an `EncryptedPrivateKeyInfo` says.
-struct Encrypted<'a> {
+/// The fields of an `EncryptedPrivateKeyInfo`.
+struct EncryptedKeyInfo<'a> {
     hmac: pbkdf2::Algorithm,
     salt: &'a [u8],
     iterations: NonZeroU32,
@@ -34,7 +34,7 @@ struct Encrypted<'a> {
     content: &'a [u8],
 }
 
-/// Decrypts the content of a block `ENCRYPTED PRIVATE KEY`.
+/// Decrypts the content of an `ENCRYPTED PRIVATE KEY` block.
 pub(super) fn decrypt(der: &[u8], password: &[u8]) -> Result<Decrypted, PemError> {
     let encrypted = parse(der).ok_or(PemError::EncryptedPkcs8)?;
     let mut key = Zeroizing::new(vec![0_u8; encrypted.algorithm.key_bytes()]);
@@ -48,23 +48,29 @@ pub(super) fn decrypt(der: &[u8], password: &[u8]) -> Result<Decrypted, PemError
     decrypt_with(encrypted.algorithm, &key, encrypted.iv, encrypted.content)
 }
 
-/// `None` if it is malformed, or encrypted in another way.
-fn parse(der: &[u8]) -> Option<Encrypted<'_>> {
-    let (scheme, content) = der::take(der::SEQUENCE, der::only(der::SEQUENCE, der)?)?;
-    let scheme = der::only(der::SEQUENCE, parameters(PBES2, scheme)?)?;
+/// Parses an `EncryptedPrivateKeyInfo`. Returns `None` if it is malformed or uses an unsupported scheme.
+fn parse(der: &[u8]) -> Option<EncryptedKeyInfo<'_>> {
+    let (scheme, content) = der::take(der::SEQUENCE, der::take_only_element(der::SEQUENCE, der)?)?;
+    let scheme = der::take_only_element(der::SEQUENCE, parameters(PBES2, scheme)?)?;
     let (derivation, cipher) = der::take(der::SEQUENCE, scheme)?;
 
-    let derivation = der::only(der::SEQUENCE, parameters(PBKDF2, derivation)?)?;
+    let derivation = der::take_only_element(der::SEQUENCE, parameters(PBKDF2, derivation)?)?;
     let (salt, rest) = der::take(der::OCTET_STRING, derivation)?;
     let (iterations, rest) = der::take(der::INTEGER, rest)?;
-    // The length of the key, which may stand here, follows from the cipher.
+    // Skip the optional key length, which the cipher already determines.
     let rest = der::take(der::INTEGER, rest).map_or(rest, |(_, rest)| rest);
     let hmac = match rest {
         [] => HMAC_SHA1,
-        rest => der::take(der::OBJECT_IDENTIFIER, der::only(der::SEQUENCE, rest)?)?.0,
+        rest => {
+            der::take(
+                der::OBJECT_IDENTIFIER,
+                der::take_only_element(der::SEQUENCE, rest)?,
+            )?
+            .0
+        }
     };
 
-    let cipher = der::only(der::SEQUENCE, cipher)?;
+    let cipher = der::take_only_element(der::SEQUENCE, cipher)?;
     let (cipher, iv) = der::take(der::OBJECT_IDENTIFIER, cipher)?;
     let algorithm = match cipher {
         DES_EDE3_CBC => Algorithm::DesEde3,
@@ -73,8 +79,8 @@ fn parse(der: &[u8]) -> Option<Encrypted<'_>> {
         AES256_CBC => Algorithm::Aes256,
         _ => return None,
     };
-    let iv = der::only(der::OCTET_STRING, iv)?;
-    Some(Encrypted {
+    let iv = der::take_only_element(der::OCTET_STRING, iv)?;
+    Some(EncryptedKeyInfo {
         hmac: match hmac {
             HMAC_SHA1 => pbkdf2::PBKDF2_HMAC_SHA1,
             HMAC_SHA256 => pbkdf2::PBKDF2_HMAC_SHA256,
@@ -86,11 +92,11 @@ fn parse(der: &[u8]) -> Option<Encrypted<'_>> {
         iterations: number(iterations).filter(|number| number.get() <= ITERATIONS_MAX)?,
         algorithm,
         iv: (iv.len() == algorithm.block_bytes()).then_some(iv)?,
-        content: der::only(der::OCTET_STRING, content)?,
+        content: der::take_only_element(der::OCTET_STRING, content)?,
     })
 }
 
-/// The parameters of an `AlgorithmIdentifier`, if it is `algorithm`.
+/// Returns the parameters of an `AlgorithmIdentifier`, or `None` if its OID is not `algorithm`.
 fn parameters<'a>(algorithm: &[u8], identifier: &'a [u8]) -> Option<&'a [u8]> {
     let (found, parameters) = der::take(der::OBJECT_IDENTIFIER, identifier)?;
     (found == algorithm).then_some(parameters)

@@ -40,7 +40,7 @@ fn certificate_files_hold_certificates() {
 }
 
 #[test]
-fn what_else_is_in_a_certificate_file_does_not_count() {
+fn other_content_of_a_certificate_file_is_ignored() {
     for pem in [
         format!("{EMAIL_SAN}text"),
         format!("{EMAIL_SAN}{ED25519}"),
@@ -57,7 +57,7 @@ fn what_else_is_in_a_certificate_file_does_not_count() {
         (" \n".to_owned(), PemError::NoPem),
         ("text".to_owned(), PemError::NoPem),
         (EMAIL_SAN.replace("END", "FIN"), PemError::NoPem),
-        // A file that is half written must not take the place of a whole one.
+        // A partially written file must be rejected, so that it doesn't replace a complete one.
         (format!("{EMAIL_SAN}{half}"), PemError::NoPem),
         (ED25519.to_owned(), only("PRIVATE KEY")),
     ] {
@@ -81,7 +81,7 @@ fn the_kind_of_a_private_key_follows_from_its_content() {
 }
 
 #[test]
-fn the_first_private_key_counts() {
+fn the_first_private_key_is_used() {
     let first = key(&format!("{CA_WITH_TEXT}\n{EC_SEC1}{RSA_PKCS1}"), None);
     assert_eq!(first, key(EC_SEC1, None));
     let with_parameters = include_str!("../testdata/pem/ec-with-parameters.pem");
@@ -139,7 +139,7 @@ fn encrypted_keys_in_pkcs8_are_read() {
         include_str!("../testdata/pem/encrypted-pkcs8-des3.pem"),
     ];
     let expected = key(files[0], Some("swordfish")).unwrap();
-    assert!(api_key_of_pkcs8(expected.secret_der()).is_some());
+    assert!(api_key_from_pkcs8(expected.secret_der()).is_some());
     for pem in files {
         assert!(is_encrypted(pem.as_bytes()));
         assert_eq!(key(pem, Some("swordfish")).as_ref(), Ok(&expected));
@@ -203,7 +203,7 @@ fn keys_are_written_and_read() {
     for (pem, password) in [(&plain, None), (&encrypted, Some("swordfish"))] {
         let read = key(pem.expose(), password).unwrap();
         assert_eq!(read.secret_der(), der.expose());
-        let read = api_key_of_pkcs8(read.secret_der()).unwrap();
+        let read = api_key_from_pkcs8(read.secret_der()).unwrap();
         assert!(read.seed() == api_key.seed());
     }
     let lines: Vec<&str> = encrypted.expose().lines().collect();
@@ -219,7 +219,7 @@ fn keys_are_written_and_read() {
 }
 
 #[test]
-fn written_pem_is_that_of_openssl() {
+fn written_pem_matches_openssl() {
     let block = &blocks(ED25519.as_bytes())[0];
     assert_eq!(encode_private_key(&block.der).expose(), ED25519);
     let certificate = &certificates(EMAIL_SAN.as_bytes()).unwrap()[0];
@@ -229,7 +229,7 @@ fn written_pem_is_that_of_openssl() {
 }
 
 #[test]
-fn blocks_are_found_among_other_things() {
+fn text_around_blocks_is_skipped() {
     let file = "\
 text
 -----BEGIN A-----
@@ -274,13 +274,13 @@ fn read_all(pem: &[u8]) {
     let _ = private_key(pem, Some("swordfish"));
     let _ = is_encrypted(pem);
     for block in blocks(pem) {
-        let _ = api_key_of_pkcs8(&block.der);
+        let _ = api_key_from_pkcs8(&block.der);
     }
 }
 
 proptest! {
     #[test]
-    fn any_bytes_are_pem_or_not(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn parsing_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         read_all(&bytes);
         let label = "-----BEGIN PRIVATE KEY-----\n".as_bytes();
         read_all(&[label, &bytes, b"\n-----END PRIVATE KEY-----"].concat());
@@ -290,7 +290,7 @@ proptest! {
     }
 
     #[test]
-    fn any_lines_are_pem_or_not(
+    fn parsing_arbitrary_lines_never_panics(
         lines in proptest::collection::vec(
             "-----(BEGIN|END) (A|PRIVATE KEY|CERTIFICATE)-----|DEK-Info: .{0,40}|[A-Za-z0-9+/=]{0,20}",
             0..12,
@@ -311,7 +311,7 @@ proptest! {
     fn a_changed_encrypted_pkcs8_key_never_panics(at in 0..155usize, byte: u8) {
         let file = include_str!("../testdata/pem/encrypted-pkcs8.pem");
         let mut der = blocks(file.as_bytes()).remove(0).der;
-        // The number of iterations may be large, which takes time.
+        // Don't change the iteration count, because a large count would make the test slow.
         if !(43..47).contains(&at) {
             der[at] = byte;
         }
@@ -319,7 +319,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_encrypted_decrypts(
+    fn key_encryption_round_trips(
         content in proptest::collection::vec(any::<u8>(), 0..100),
         password in ".{1,20}",
     ) {

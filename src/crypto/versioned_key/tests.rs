@@ -13,7 +13,7 @@ fn version(cipher: Cipher) -> KeyVersion {
     KeyVersion::generate(cipher, Timestamp::ZERO, "amy").expect("random bytes")
 }
 
-/// A key whose versions from 2 on are used or not.
+/// Returns a key with one additional version per element of `later`. `true` makes that version the one that encrypts.
 fn key(later: &[bool]) -> VersionedKey {
     let mut key = VersionedKey::from(version(Cipher::Aes256));
     for (number, is_used) in (2..).zip(later) {
@@ -31,7 +31,7 @@ fn seal(key: &VersionedKey, plaintext: &[u8], context: &[u8]) -> Vec<u8> {
     key.seal(&random, plaintext, context).expect("sealed")
 }
 
-/// The vectors were computed by `cryptography` for Python.
+/// The vectors were computed with Python's `cryptography` package.
 #[test]
 fn ciphertexts_match_the_vectors() {
     let vectors = vectors::load(include_str!("../testdata/versioned_ciphertexts.json"));
@@ -70,31 +70,31 @@ fn a_key_that_was_never_rotated_encrypts_as_before() {
         key.first().key.seal(&random, b"data", b"context")
     );
     assert_eq!(ciphertext.expect("sealed")[20..], random);
-    assert_eq!(key.used_version(), 1);
+    assert_eq!(key.active_version(), 1);
 }
 
 #[test]
-fn a_version_that_is_only_added_decrypts_and_does_not_encrypt() {
+fn an_inactive_version_decrypts_but_does_not_encrypt() {
     let mut key = key(&[true]);
     let (added, before) = (version(Cipher::Aes256), key.clone());
     let mut elsewhere = key.clone();
     elsewhere.add(3, added.clone(), true);
     key.add(3, added, false);
-    assert_eq!((key.used_version(), elsewhere.used_version()), (2, 3));
+    assert_eq!((key.active_version(), elsewhere.active_version()), (2, 3));
     let ciphertext = seal(&elsewhere, b"data", b"");
-    assert!(key.has(3) && !before.has(3));
+    assert!(key.has_version(3) && !before.has_version(3));
     assert!(key.open(&ciphertext, b"").is_ok());
     assert!(before.open(&ciphertext, b"").is_err());
     assert_eq!(version_of(&seal(&key, b"data", b"")), 2);
     assert_eq!((key.highest_version(), before.highest_version()), (3, 2));
 }
 
-/// By chance, once in 2⁶⁴ ciphertexts.
+/// A random nonce looks like a version mark once in 2⁶⁴ ciphertexts.
 #[test]
-fn a_nonce_that_looks_like_a_mark_does_no_harm() {
+fn a_random_nonce_that_looks_like_a_version_mark_still_decrypts() {
     let key = key(&[true]);
     for number in [2, 3, 70_000] {
-        let random = marked(&random::array().expect("random bytes"), number);
+        let random = with_version_mark(&random::array().expect("random bytes"), number);
         let ciphertext = key.first().key.seal(&random, b"old", b"").expect("sealed");
         assert_eq!(version_of(&ciphertext), number);
         let opened = key.open(&ciphertext, b"").expect("opened");
@@ -115,7 +115,7 @@ fn the_key_of_a_version_opens_its_ciphertexts_without_the_others() {
 
 proptest! {
     #[test]
-    fn whatever_was_encrypted_can_be_decrypted_after_any_rotation(
+    fn all_ciphertexts_decrypt_after_any_rotation(
         later in prop::collection::vec(any::<bool>(), 0..8),
         plaintext: Vec<u8>,
         context: Vec<u8>,
@@ -129,12 +129,12 @@ proptest! {
             key.add(version.number, added, *is_used);
             ciphertexts.push(seal(&key, &plaintext, &context));
         }
-        prop_assert_eq!(key.used_version(), all.used_version());
+        prop_assert_eq!(key.active_version(), all.active_version());
         for ciphertext in &mut ciphertexts {
             prop_assert_eq!(ciphertext.len(), plaintext.len() + 44);
             let opened = all.open(ciphertext, &context).expect("opened");
             prop_assert_eq!(opened.expose(), plaintext.as_slice());
-            // Neither another number nor another context opens it.
+            // Decryption fails with a different context or version number.
             prop_assert!(all.open(ciphertext, &[context.as_slice(), b"x"].concat()).is_err());
             let last = ciphertext.last_mut().expect("a byte");
             *last ^= 1;
@@ -144,7 +144,7 @@ proptest! {
 }
 
 #[test]
-fn a_key_for_the_secrets_of_aws_clients_stays_one() {
+fn the_key_for_aws_client_secrets_stays_restricted() {
     let made = |created_by: &str| {
         let made = KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, created_by);
         VersionedKey::from(made.expect("random bytes"))

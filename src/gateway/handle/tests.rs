@@ -1,11 +1,15 @@
-//! Tests of the gateway: time-outs, replaced stores.
+//! Tests of the gateway: timeouts and keystore replacement.
 
-use super::StoreCall;
 use super::*;
-use crate::keystore::fault::{FaultStore, Operation};
+use crate::base::name::KeyName;
+use crate::base::secret::SecretBytes;
+use crate::gateway::StoreCall;
+use crate::keystore::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
+use crate::keystore::fault_store::{FaultStore, Operation};
+use crate::keystore::versions::StoredKey;
 
-fn gateway(store: &Arc<FaultStore>) -> Gateway {
-    Gateway::new(store.clone(), Handle::current())
+fn gateway(store: &Arc<FaultStore>) -> KeystoreHandle {
+    KeystoreHandle::new(store.clone(), Handle::current())
 }
 
 fn name(name: &str) -> KeyName<'_> {
@@ -16,16 +20,23 @@ fn value() -> SecretBytes {
     SecretBytes::new(b"value".to_vec())
 }
 
-async fn get_from_store(gateway: &Gateway) -> Result<StoredKey, StoreError> {
+async fn change(gateway: &KeystoreHandle, change: Change) -> Result<ChangeOutcome, StoreError> {
+    gateway.change(&KeyCommand::new(name("key"), change)).await
+}
+
+async fn create(gateway: &KeystoreHandle) -> Result<ChangeOutcome, StoreError> {
+    change(gateway, Change::Create(value(), KeyOrigin::Generated)).await
+}
+
+async fn get_from_store(gateway: &KeystoreHandle) -> Result<StoredKey, StoreError> {
     gateway.get_from(gateway.current(), name("key"), 1).await
 }
 
 #[tokio::test]
-async fn a_store_with_one_version_of_each_key_names_the_alternative() {
+async fn a_keystore_without_versions_suggests_an_alternative() {
     let gateway = gateway(&FaultStore::new());
-    gateway.create(name("key"), value()).await.expect("created");
-    let error = gateway
-        .rotate(name("key"), value())
+    create(&gateway).await.expect("created");
+    let error = change(&gateway, Change::Rotate(value()))
         .await
         .expect_err("an error");
     assert!(matches!(error, StoreError::Unsupported { .. }));
@@ -42,15 +53,15 @@ async fn a_store_with_one_version_of_each_key_names_the_alternative() {
 async fn calls_reach_the_store() {
     let store = FaultStore::new();
     let gateway = gateway(&store);
-    gateway.create(name("key"), value()).await.expect("created");
-    let again = gateway.create(name("key"), value()).await;
+    create(&gateway).await.expect("created");
+    let again = create(&gateway).await;
     assert!(matches!(again, Err(StoreError::Exists)));
     let stored = get_from_store(&gateway).await;
     assert!(stored.expect("a key").value == value());
     let page = gateway.list("k", None, 10).await.expect("a page");
     assert_eq!(page.names, ["key"]);
-    gateway.delete(name("key")).await.expect("deleted");
-    let again = gateway.delete(name("key")).await;
+    change(&gateway, Change::Delete).await.expect("deleted");
+    let again = change(&gateway, Change::Delete).await;
     assert!(matches!(again, Err(StoreError::NotFound)));
     gateway.probe_now().await.expect("up");
 }
@@ -61,14 +72,14 @@ async fn a_store_that_hangs_gives_an_error() {
     let gateway = gateway(&store);
     store.hold(true);
     let started = Instant::now();
-    let created = gateway.create(name("key"), value()).await;
+    let created = create(&gateway).await;
     assert_eq!(
         created.expect_err("no answer").to_string(),
         "kes: keystore unreachable: timed out after 15 s"
     );
     assert!(started.elapsed() < STORE_CALL_TIMEOUT + Duration::from_secs(1));
     let others = [
-        gateway.delete(name("key")).await.err(),
+        change(&gateway, Change::Delete).await.err(),
         gateway.list("", None, 1).await.err(),
         get_from_store(&gateway).await.err(),
         gateway.probe_now().await.err(),
@@ -79,36 +90,11 @@ async fn a_store_that_hangs_gives_an_error() {
 }
 
 #[tokio::test]
-async fn a_caller_that_goes_away_does_not_stop_a_create() {
-    let store = FaultStore::new();
-    let gateway = gateway(&store);
-    store.hold(true);
-    let caller = gateway.clone();
-    let create = tokio::spawn(async move { caller.create(name("key"), value()).await });
-    store.until_called(1).await;
-    create.abort();
-    assert!(create.await.expect_err("aborted").is_cancelled());
-    store.hold(false);
-    // The store answers in the order of the calls' release: the create is the first.
-    while gateway
-        .list("", None, 1)
-        .await
-        .expect("a page")
-        .names
-        .is_empty()
-    {
-        tokio::task::yield_now().await;
-    }
-    assert_eq!(store.calls(Operation::Create), 1);
-}
-
-#[tokio::test]
 async fn a_store_that_panics_is_an_error() {
     let store = FaultStore::new();
     let gateway = gateway(&store);
     let call = async { panic!("a bug") };
-    let health = Arc::default();
-    let run = gateway.run(StoreCall::List, health, Span::none(), call);
+    let run = gateway.read(StoreCall::List, "list", None, call);
     let result: Result<(), _> = run.await;
     assert!(matches!(
         result,
@@ -117,7 +103,7 @@ async fn a_store_that_panics_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_store_that_is_offline_fails_as_it_did_last() {
+async fn an_offline_keystore_fails_with_the_kind_of_its_last_error() {
     let store = FaultStore::new();
     let gateway = gateway(&store);
     let sealed: Result<(), _> = Err(StoreError::Unavailable {
@@ -125,7 +111,7 @@ async fn a_store_that_is_offline_fails_as_it_did_last() {
         source: "sealed".into(),
     });
     let health = gateway.health();
-    health.note(StoreCall::Status, &sealed, Duration::ZERO);
+    health.record_call(StoreCall::Status, &sealed, Duration::ZERO);
     gateway.publish_status(StoreStatus::Offline);
     let told = gateway.probe_now().await;
     assert!(matches!(told, Err(StoreError::Unavailable { .. })));
@@ -135,12 +121,12 @@ async fn a_store_that_is_offline_fails_as_it_did_last() {
 }
 
 #[tokio::test]
-async fn whether_case_is_ignored_changes_with_the_store() {
+async fn case_sensitivity_follows_the_current_keystore() {
     let gateway = gateway(&FaultStore::new());
     assert!(!gateway.ignores_case());
     gateway.replace(FaultStore::ignoring_case());
     assert!(gateway.ignores_case());
-    gateway.renew();
+    gateway.start_new_generation();
     assert!(gateway.ignores_case());
     gateway.replace(FaultStore::new());
     assert!(!gateway.ignores_case());

@@ -1,15 +1,15 @@
-//! Tests of where data is worked on.
+//! Tests that only large data is processed on another thread.
 
 use std::thread;
 
 use crate::base::limits::INLINE_BODY_BYTES_MAX;
-use crate::keys::by_size;
+use crate::keys::offload_if_large;
 
 #[tokio::test]
 async fn only_large_data_goes_to_another_thread() {
     let here = thread::current().id();
     let thread = async |bytes| {
-        let id = by_size(bytes, || thread::current().id()).await;
+        let id = offload_if_large(bytes, || thread::current().id()).await;
         id.expect("done")
     };
     assert_eq!(thread(0).await, here);

@@ -1,65 +1,66 @@
-//! Tests with a central server that keeps the keys.
+//! Tests with a central server as the keystore.
 
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::{Bench, refused};
+use super::{TestFrontEnd, refused};
 use crate::base::base64::encode;
 use crate::crypto::api_key::ApiKey;
-use crate::keys::Description;
-use crate::keystore::kes::{KesConfig, KesLogin, KesStore};
-use crate::keystore::remote::fake::{FakeAnswer, FakeRequest, FakeServer};
-use crate::keystore::remote::pki::Pki;
+use crate::keystore::kes::{KesAuthMethod, KesConfig, KesStore};
+use crate::keystore::remote::fake::{FakeRequest, FakeResponse, FakeServer};
+use crate::keystore::remote::pki::TempCertificateDirectory;
+use crate::wire::key::KeyDescription;
 
-/// A server that has `key`, and data keys that are too short for `short`.
-fn answer(request: &FakeRequest) -> FakeAnswer {
+/// Handler of a fake central server that has the key `key`. For the key `short`, it returns data keys that are too
+/// short.
+fn handle_central_request(request: &FakeRequest) -> FakeResponse {
     let segments: Vec<&str> = request.path.split('/').skip(1).collect();
     let all = |plaintext: &[u8]| -> Value {
         let [plaintext, hmac] = [plaintext, &[9; 32]].map(encode);
         json!({ "plaintext": plaintext, "ciphertext": "Y2lwaGVy", "hmac": hmac })
     };
     match segments.as_slice() {
-        ["v1", "ready"] => FakeAnswer::empty(200),
-        ["v1", "key", "create" | "import", "new"] => FakeAnswer::empty(200),
+        ["v1", "ready"] => FakeResponse::empty(200),
+        ["v1", "key", "create" | "import", "new"] => FakeResponse::empty(200),
         ["v1", "key", "create" | "import", _] => {
-            FakeAnswer::json(400, &json!({ "message": "key already exists" }))
+            FakeResponse::json(400, &json!({ "message": "key already exists" }))
         }
         ["v1", "key", "describe", "key"] => {
             let (id, by, at) = ("7", "there", "2020-02-03T04:05:06Z");
             let known = json!({
                 "id": id, "name": "key", "algorithm": "other", "created_at": at, "created_by": by
             });
-            FakeAnswer::json(200, &known)
+            FakeResponse::json(200, &known)
         }
         [
             "v1",
             "key",
             "encrypt" | "generate" | "decrypt" | "hmac",
             "key",
-        ] => FakeAnswer::json(200, &all(&[7; 32])),
-        ["v1", "key", "rotate", "key"] => FakeAnswer::json(200, &json!({ "version": 7 })),
-        ["v1", "key", "rewrap", "key"] => FakeAnswer::json(200, &all(&[])),
-        ["v1", "key", "rotate" | "rewrap", "original"] => FakeAnswer::empty(404),
-        ["v1", "key", "generate", "short"] => FakeAnswer::json(200, &all(&[7; 31])),
-        _ => FakeAnswer::json(404, &json!({ "message": "key does not exist" })),
+        ] => FakeResponse::json(200, &all(&[7; 32])),
+        ["v1", "key", "rotate", "key"] => FakeResponse::json(200, &json!({ "version": 7 })),
+        ["v1", "key", "rewrap", "key"] => FakeResponse::json(200, &all(&[])),
+        ["v1", "key", "rotate" | "rewrap", "original"] => FakeResponse::empty(404),
+        ["v1", "key", "generate", "short"] => FakeResponse::json(200, &all(&[7; 31])),
+        _ => FakeResponse::json(404, &json!({ "message": "key does not exist" })),
     }
 }
 
-async fn bench() -> (Pki, FakeServer, Bench) {
-    let pki = Pki::new();
-    let server = FakeServer::start_tls(pki.server(false), answer);
+async fn bench() -> (TempCertificateDirectory, FakeServer, TestFrontEnd) {
+    let pki = TempCertificateDirectory::new();
+    let server = FakeServer::start_tls(pki.server(false), handle_central_request);
     let store = KesStore::open(KesConfig {
         endpoints: vec![server.url()],
-        login: KesLogin::ApiKey(ApiKey::generate().expect("a key")),
+        login: KesAuthMethod::ApiKey(ApiKey::generate().expect("a key")),
         ca: Some(pki.path("ca.pem")),
     });
     let store = store.await.unwrap_or_else(|error| panic!("{error}"));
-    (pki, server, Bench::on(Arc::new(store), 10))
+    (pki, server, TestFrontEnd::with_store(Arc::new(store), 10))
 }
 
 #[tokio::test]
-async fn a_central_server_uses_its_keys_itself() {
+async fn key_operations_are_forwarded_to_the_central_server() {
     let (_pki, server, bench) = bench().await;
     let cipher = || b"cipher".to_vec();
     assert_eq!(bench.encrypt("key", b"text", b"").await, Ok(cipher()));
@@ -67,13 +68,13 @@ async fn a_central_server_uses_its_keys_itself() {
     let data_key = (vec![7; 32], cipher());
     assert_eq!(bench.generate("key", b"").await, Ok(data_key));
     assert_eq!(bench.hmac("key", b"").await, Ok([9; 32]));
-    let known = Description {
+    let known = KeyDescription {
         id: "7".to_owned(),
         name: "key".to_owned(),
         algorithm: "other".to_owned(),
         created_at: "2020-02-03T04:05:06Z".to_owned(),
         created_by: "there".to_owned(),
-        ..Description::default()
+        ..KeyDescription::default()
     };
     assert_eq!(bench.describe("key").await, Ok(known));
     assert_eq!(bench.uses("key").as_deref(), Some("4"));
@@ -86,7 +87,7 @@ async fn a_central_server_uses_its_keys_itself() {
 }
 
 #[tokio::test]
-async fn a_central_server_creates_keys_and_the_records_are_here() {
+async fn keys_are_created_on_the_central_server_and_audited_locally() {
     let (_pki, server, mut bench) = bench().await;
     assert_eq!(bench.create("new").await, Ok(()));
     let event = "secret key 'new' created, /v1/key/create/new, root";

@@ -1,27 +1,28 @@
-//! Tests of operations that change which keys there are, and of descriptions.
+//! Tests of creating, deleting and describing keys.
 
 use std::sync::Arc;
 
-use super::{Bench, name, peer, refused, stored};
+use super::{TestFrontEnd, name, peer, refused, stored};
 use crate::access::Access;
 use crate::crypto::cipher::Cipher;
-use crate::crypto::key_version::stored_by;
-use crate::keys::{Create, Description, Permission};
-use crate::keystore::fault::{FaultStore, Operation};
+use crate::crypto::key_version::encoded_test_key;
+use crate::keys::{Create, Permission};
+use crate::keystore::fault_store::{FaultStore, Operation};
 use crate::keystore::{KeyStore as _, StoreError};
+use crate::wire::key::KeyDescription;
 
 #[tokio::test]
 async fn a_key_is_created_once_and_described_as_it_is_stored() {
-    let (store, bench) = Bench::with_key().await;
+    let (store, bench) = TestFrontEnd::with_key().await;
     let key = stored(&store, "key").await;
-    let expected = Description {
+    let expected = KeyDescription {
         name: "key".to_owned(),
         algorithm: Cipher::preferred().as_str().to_owned(),
         created_at: key.created_at.to_rfc3339(),
         created_by: "root".to_owned(),
-        ..Description::default()
+        ..KeyDescription::default()
     };
-    // From the store, and from the cache.
+    // The first description comes from the keystore, the second from the cache.
     for misses in [1, 1] {
         assert_eq!(bench.describe("key").await.as_ref(), Ok(&expected));
         assert_eq!(bench.cache.misses(), misses);
@@ -45,7 +46,7 @@ async fn a_key_is_created_once_and_described_as_it_is_stored() {
 
 #[tokio::test]
 async fn an_imported_key_is_the_one_that_was_sent() {
-    let (store, mut bench) = Bench::new();
+    let (store, mut bench) = TestFrontEnd::new();
     let sent = [7; 32];
     let imported = bench.import("key", "XCHACHA20-POLY1305", &sent).await;
     assert_eq!(imported, Ok(()));
@@ -71,8 +72,8 @@ async fn an_imported_key_is_the_one_that_was_sent() {
 }
 
 #[tokio::test]
-async fn a_deleted_key_is_gone_at_once() {
-    let (store, mut bench) = Bench::with_key().await;
+async fn a_deleted_key_is_unusable_immediately() {
+    let (store, mut bench) = TestFrontEnd::with_key().await;
     bench.encrypt("key", b"", b"").await.expect("cached");
     assert_eq!(bench.delete("key").await, Ok(()));
     let event = "secret key 'key' deleted, /v1/key/delete/key, root";
@@ -98,9 +99,9 @@ async fn a_deleted_key_is_gone_at_once() {
 }
 
 #[tokio::test]
-async fn an_old_key_is_described_as_far_as_it_is_known() {
-    let (store, bench) = Bench::new();
-    let old = store.create(name("old"), stored_by("me")).await;
+async fn a_legacy_key_is_described_with_its_available_metadata() {
+    let (store, bench) = TestFrontEnd::new();
+    let old = store.create(name("old"), encoded_test_key("me")).await;
     old.expect("created");
     let known = bench.describe("old").await.expect("described");
     assert_eq!(known.algorithm, "AES256");
@@ -108,10 +109,11 @@ async fn an_old_key_is_described_as_far_as_it_is_known() {
     assert_eq!(known.created_by, "me");
 }
 
-/// The client goes away while the store is asked: the key is created, and both records tell so.
+/// If the client disconnects during the keystore call, the key is still created, and both the audit event and the audit
+/// log show that.
 #[tokio::test]
-async fn a_change_goes_on_without_its_client() {
-    let (store, mut bench) = Bench::new();
+async fn a_change_completes_after_the_client_disconnects() {
+    let (store, mut bench) = TestFrontEnd::new();
     store.hold(true);
     {
         let peer = peer("root");
@@ -120,7 +122,7 @@ async fn a_change_goes_on_without_its_client() {
         checked.expect("allowed");
         let permission = Permission::of(&request).expect("permitted");
         tokio::select! {
-            created = bench.keys.create(permission) => panic!("{created:?}"),
+            created = bench.keys.change(permission, Create) => panic!("{created:?}"),
             () = store.until_called(1) => {}
         }
     }
@@ -133,9 +135,9 @@ async fn a_change_goes_on_without_its_client() {
 }
 
 #[tokio::test]
-async fn nothing_is_changed_without_room_for_its_event() {
+async fn a_change_is_rejected_without_capacity_for_its_audit_event() {
     let store = FaultStore::new();
-    let bench = Bench::on(Arc::clone(&store) as _, 1);
+    let bench = TestFrontEnd::with_store(Arc::clone(&store) as _, 1);
     bench.create("first").await.expect("created");
     let full = refused(503, "server is overloaded");
     assert_eq!(bench.create("second").await, Err(full.clone()));
@@ -149,4 +151,41 @@ async fn nothing_is_changed_without_room_for_its_event() {
         "/v1/key/delete/first first root failed 503 sent",
     ];
     assert_eq!(bench.recorder.requests().await, requests);
+}
+
+/// The key is cached but missing from the keystore, as after a rollback of the keystore or a deletion by another
+/// server.
+#[tokio::test]
+async fn a_key_that_only_the_cache_has_is_not_replaced() {
+    let (store, bench) = TestFrontEnd::with_key().await;
+    let ciphertext = bench.encrypt("key", b"text", b"").await.expect("encrypted");
+    store.delete(name("key")).await.expect("deleted");
+    assert_eq!(
+        bench.create("key").await,
+        Err(refused(400, "key already exists"))
+    );
+    bench
+        .decrypt("key", &ciphertext, b"")
+        .await
+        .expect("the cached key");
+    assert!(store.get(name("key")).await.is_err());
+    // An explicit delete on this server drops the cached copy, although the keystore no longer has the key.
+    assert!(bench.delete("key").await.is_err());
+    bench.create("key").await.expect("created");
+}
+
+#[tokio::test]
+async fn a_key_leaves_the_cache_although_the_client_of_its_deletion_disconnects() {
+    let (store, mut bench) = TestFrontEnd::with_key().await;
+    bench.encrypt("key", b"text", b"").await.expect("encrypted");
+    store.hold(true);
+    let calls = store.total();
+    tokio::select! {
+        deleted = bench.delete("key") => panic!("{deleted:?}"),
+        () = store.until_called(calls + 1) => {}
+    }
+    store.hold(false);
+    let event = "secret key 'key' deleted, /v1/key/delete/key, root";
+    assert_eq!(bench.recorder.event().await, event);
+    assert!(bench.cache.is_empty());
 }

@@ -1,14 +1,14 @@
 //! Tests of operations that use a key.
 
-use super::{Bench, name, refused, stored};
-use crate::crypto::key_version::stored_by;
+use super::{TestFrontEnd, name, refused, stored};
+use crate::crypto::key_version::encoded_test_key;
 use crate::keystore::KeyStore as _;
 
 const NOT_AUTHENTIC: &str = "decryption failed: ciphertext is not authentic";
 
 #[tokio::test]
-async fn a_key_opens_what_it_sealed_if_the_context_is_the_same() {
-    let (_store, bench) = Bench::with_key().await;
+async fn decryption_requires_the_same_context() {
+    let (_store, bench) = TestFrontEnd::with_key().await;
     let sealed = bench.encrypt("key", b"text", b"context").await;
     let sealed = sealed.expect("encrypted");
     let opened = bench.decrypt("key", &sealed, b"context").await;
@@ -31,8 +31,8 @@ async fn a_key_opens_what_it_sealed_if_the_context_is_the_same() {
 }
 
 #[tokio::test]
-async fn a_data_key_is_another_each_time_and_bound_to_its_context() {
-    let (_store, bench) = Bench::with_key().await;
+async fn data_keys_are_unique_and_bound_to_their_context() {
+    let (_store, bench) = TestFrontEnd::with_key().await;
     let (first, sealed) = bench.generate("key", b"context").await.expect("a key");
     let (second, _) = bench.generate("key", b"context").await.expect("a key");
     assert_eq!(first.len(), 32);
@@ -53,11 +53,11 @@ async fn a_data_key_is_another_each_time_and_bound_to_its_context() {
 }
 
 #[tokio::test]
-async fn an_hmac_is_that_of_the_stored_key_and_old_keys_have_none() {
-    let (store, bench) = Bench::with_key().await;
+async fn hmacs_use_the_stored_hmac_key_and_fail_for_legacy_keys() {
+    let (store, bench) = TestFrontEnd::with_key().await;
     let key = stored(&store, "key").await.hmac.expect("an HMAC key");
     assert_eq!(bench.hmac("key", b"message").await, Ok(key.sum(b"message")));
-    let old = store.create(name("old"), stored_by("me")).await;
+    let old = store.create(name("old"), encoded_test_key("me")).await;
     old.expect("created");
     let refusal = refused(409, "key does not support HMAC");
     assert_eq!(bench.hmac("old", b"message").await, Err(refusal));
@@ -69,10 +69,10 @@ async fn an_hmac_is_that_of_the_stored_key_and_old_keys_have_none() {
     assert_eq!(bench.recorder.requests().await, requests);
 }
 
-/// Large data goes past the thread that looks into the cache, and is counted neither as hit nor as miss.
+/// Large data skips the inline cache lookup, so it counts as neither a hit nor a miss.
 #[tokio::test]
 async fn data_is_large_if_text_and_context_are_large_together() {
-    let (_store, bench) = Bench::with_key().await;
+    let (_store, bench) = TestFrontEnd::with_key().await;
     let half = vec![7; 40_000];
     let sealed = bench.encrypt("key", &half, &half).await.expect("encrypted");
     let opened = bench.decrypt("key", &sealed, &half).await;
@@ -87,8 +87,8 @@ async fn data_is_large_if_text_and_context_are_large_together() {
 }
 
 #[tokio::test]
-async fn a_cached_key_is_used_whatever_the_store_does() {
-    let (store, bench) = Bench::with_key().await;
+async fn a_cached_key_works_while_the_keystore_fails() {
+    let (store, bench) = TestFrontEnd::with_key().await;
     bench.encrypt("key", b"", b"").await.expect("encrypted");
     store.set_failing(true);
     bench.encrypt("key", b"", b"").await.expect("encrypted");

@@ -1,20 +1,20 @@
-//! Tests of what is told of failures, and to whom.
+//! Tests of how failures are reported to clients and operators.
 
-use super::{Bench, peer, refused, told};
+use super::{TestFrontEnd, client_response, peer, refused};
 use crate::access::{AuthenticationError, Failure as _, Refusal};
-use crate::audit::{Overloaded, Unwritable};
+use crate::audit::{AuditLogUnwritable, Overloaded};
 use crate::cache::LoadError;
-use crate::keys::{Encrypt, KeyError, Verb};
+use crate::gateway::StoreCall;
+use crate::keys::{Encrypt, KeyError};
 use crate::keystore::StoreError;
-use crate::keystore::kes::CentralError;
-use crate::keystore::unavailable::{CLUSTER_STORE, Outdated, not_now};
-use crate::raft::{ClusterError, Turnout};
-use crate::telemetry::error_log::tests::listening;
+use crate::keystore::unavailable::{CLUSTER_STORE, NodeOutdated, cluster_unavailable};
+use crate::raft::{ClusterError, RespondingVoterCount};
+use crate::telemetry::error_log::tests::capture_log_lines;
 use crate::telemetry::metrics::Rejection;
 
 const BROKEN: &str = "random number generator or cipher failed";
 
-/// An error; status and text for the client; the cause for the operator; what it counts as.
+/// An error, its status and message for the client, its logged cause, and its rejection reason in metrics.
 type Case = (
     KeyError,
     u16,
@@ -23,7 +23,7 @@ type Case = (
     Option<Rejection>,
 );
 
-fn store(verb: Verb, error: StoreError) -> KeyError {
+fn store(verb: StoreCall, error: StoreError) -> KeyError {
     KeyError::store(verb, error)
 }
 
@@ -51,16 +51,16 @@ fn full() -> StoreError {
 }
 
 #[test]
-fn clients_and_operators_are_told_as_documented() {
+fn errors_are_returned_and_logged_as_documented() {
     let busy = StoreError::Overloaded { store: "fs" };
     let absent = LoadError::from(StoreError::NotFound);
     let policy = Some(Rejection::Policy);
     let overload = Some(Rejection::Overload);
-    let refusal = CentralError::Refused {
+    let refusal = StoreError::RejectedByCentral {
         status: 413,
         message: "too large".to_owned(),
     };
-    let alone = Turnout {
+    let alone = RespondingVoterCount {
         answering: 1,
         voters: 3,
     };
@@ -73,7 +73,7 @@ fn clients_and_operators_are_told_as_documented() {
             policy,
         ),
         (
-            Unwritable.into(),
+            AuditLogUnwritable.into(),
             503,
             "audit log not writable",
             None,
@@ -130,63 +130,63 @@ fn clients_and_operators_are_told_as_documented() {
             None,
         ),
         (
-            store(Verb::Create, StoreError::Exists),
+            store(StoreCall::Create, StoreError::Exists),
             400,
             "key already exists",
             None,
             None,
         ),
         (
-            store(Verb::Read, deleted()),
+            store(StoreCall::Get, deleted()),
             404,
             "key does not exist",
             Some("fs: in the bin"),
             None,
         ),
         (
-            store(Verb::Delete, deleted()),
+            store(StoreCall::Delete, deleted()),
             404,
             "key does not exist",
             Some("fs: in the bin"),
             None,
         ),
         (
-            store(Verb::Create, deleted()),
+            store(StoreCall::Create, deleted()),
             502,
             "failed to create key",
             Some("fs: in the bin"),
             None,
         ),
         (
-            store(Verb::Delete, failed()),
+            store(StoreCall::Delete, failed()),
             502,
             "failed to delete key",
             Some("fs: broken"),
             None,
         ),
         (
-            store(Verb::List, failed()),
+            store(StoreCall::List, failed()),
             502,
             "failed to list keys",
             Some("fs: broken"),
             None,
         ),
         (
-            store(Verb::Read, busy),
+            store(StoreCall::Get, busy),
             503,
             "server is overloaded",
             Some("fs: too many concurrent operations"),
             overload,
         ),
         (
-            store(Verb::Create, full()),
+            store(StoreCall::Create, full()),
             503,
             "the disk of this node or of the cluster's leader is nearly full",
             Some("fs: out of disk space, writes rejected: node1"),
             None,
         ),
         (
-            store(Verb::Read, unavailable("vault")),
+            store(StoreCall::Get, unavailable("vault")),
             503,
             "key store is temporarily unavailable",
             Some("vault: sealed"),
@@ -194,8 +194,8 @@ fn clients_and_operators_are_told_as_documented() {
         ),
         (
             store(
-                Verb::Read,
-                not_now(Outdated("release 9.9.9 or newer".into())),
+                StoreCall::Get,
+                cluster_unavailable(NodeOutdated("release 9.9.9 or newer".into())),
             ),
             503,
             "this node must be updated to release 9.9.9 or newer",
@@ -203,28 +203,25 @@ fn clients_and_operators_are_told_as_documented() {
             None,
         ),
         (
-            store(Verb::Read, unavailable(CLUSTER_STORE)),
+            store(StoreCall::Get, unavailable(CLUSTER_STORE)),
             503,
             "cluster is temporarily unavailable",
             Some("cluster: sealed"),
             None,
         ),
         (
-            store(Verb::Create, not_now(ClusterError::LostQuorum(alone))),
+            store(
+                StoreCall::Create,
+                cluster_unavailable(ClusterError::LostQuorum(alone)),
+            ),
             503,
             "cluster is temporarily unavailable: no quorum: 1 of 3 members answers",
             Some("cluster: no quorum: 1 of 3 members answers"),
             None,
         ),
+        (store(StoreCall::Get, refusal), 413, "too large", None, None),
         (
-            KeyError::central(Verb::Read, refusal),
-            413,
-            "too large",
-            None,
-            None,
-        ),
-        (
-            KeyError::central(Verb::Create, StoreError::Exists.into()),
+            store(StoreCall::Create, StoreError::Exists),
             400,
             "key already exists",
             None,
@@ -232,7 +229,7 @@ fn clients_and_operators_are_told_as_documented() {
         ),
     ];
     for (error, status, text, cause, rejection) in cases {
-        assert_eq!(told(&error), refused(status, text), "{error:?}");
+        assert_eq!(client_response(&error), refused(status, text), "{error:?}");
         assert_eq!(error.status(), status, "{error:?}");
         assert_eq!(error.is_denied(), status == 403, "{error:?}");
         assert_eq!(error.rejection(), rejection, "{error:?}");
@@ -241,18 +238,18 @@ fn clients_and_operators_are_told_as_documented() {
     let several = Refusal::NotAuthenticated(AuthenticationError::SeveralCertificates);
     let error = KeyError::from(several);
     let text = "tls: received more than one client certificate";
-    assert_eq!(told(&error), refused(400, text));
+    assert_eq!(client_response(&error), refused(400, text));
     assert!(error.is_denied());
     assert_eq!(error.rejection(), Some(Rejection::Identity));
 }
 
 #[tokio::test]
-async fn operators_are_told_why_and_once_if_the_cause_is_the_same() {
-    let (_store, bench) = Bench::new();
+async fn a_repeated_failure_cause_is_logged_once() {
+    let (_store, bench) = TestFrontEnd::new();
     let peer = peer("root");
     let request = bench.receive::<Encrypt>(&peer, "key");
-    let away = || store(Verb::Read, unavailable("vault"));
-    let told = listening(|_| {
+    let away = || store(StoreCall::Get, unavailable("vault"));
+    let told = capture_log_lines(|_| {
         for error in [
             KeyError::NoHmacKey,
             KeyError::Corrupt("damaged".to_owned()),

@@ -1,11 +1,11 @@
 //! Tests of listings.
 
-use super::{Bench, name, refused};
+use super::{TestFrontEnd, name, refused};
 use crate::base::limits::LIST_RESPONSE_BYTES_MAX;
 use crate::base::secret::SecretBytes;
 use crate::keys::Listing;
 use crate::keystore::KeyStore;
-use crate::keystore::fault::Operation;
+use crate::keystore::fault_store::Operation;
 
 async fn store_all(store: &dyn KeyStore, names: &[String]) {
     for key in names {
@@ -16,7 +16,7 @@ async fn store_all(store: &dyn KeyStore, names: &[String]) {
 
 #[tokio::test]
 async fn a_listing_has_the_names_with_its_prefix() {
-    let (store, bench) = Bench::new();
+    let (store, bench) = TestFrontEnd::new();
     let names = ["a", "b-1", "b-2", "c"].map(str::to_owned);
     store_all(&*store, &names).await;
     let listing = |names: &[String]| Listing {
@@ -38,8 +38,8 @@ async fn a_listing_has_the_names_with_its_prefix() {
 
 #[tokio::test]
 async fn a_long_listing_is_continued_where_it_ended() {
-    let (store, bench) = Bench::new();
-    // With quotes and comma each name takes 80 bytes, and the last that fits fills the room.
+    let (store, bench) = TestFrontEnd::new();
+    // Each name takes 80 bytes including quotes and comma, so the names fill a response exactly.
     assert_eq!(LIST_RESPONSE_BYTES_MAX % 80, 0);
     let fit = LIST_RESPONSE_BYTES_MAX / 80;
     let names: Vec<String> = (0..fit + 2)
@@ -54,10 +54,10 @@ async fn a_long_listing_is_continued_where_it_ended() {
     assert_eq!(last.continue_at, "");
 }
 
-/// A store may have to look through all its names for each page of them.
+/// One call must be enough, because a keystore may have to scan all its names for each page.
 #[tokio::test]
-async fn an_answer_takes_one_call_of_the_store() {
-    let (store, bench) = Bench::new();
+async fn a_full_response_takes_one_keystore_call() {
+    let (store, bench) = TestFrontEnd::new();
     let names: Vec<String> = (0..50_000).map(|number| format!("k{number:05}")).collect();
     store_all(&*store, &names).await;
     let listing = bench.list("k*").await.expect("a listing");

@@ -1,6 +1,6 @@
-//! Tests of who may do what, and of what leaves a record all the same.
+//! Tests of permissions, and that denied requests are audited too.
 
-use super::{Bench, Told, peer, refused, told};
+use super::{ClientResponse, TestFrontEnd, client_response, peer, refused};
 use crate::access::Access;
 use crate::keys::{
     Create, Decrypt, Delete, Describe, Encrypt, Generate, Hmac, Import, KeyRequest, List,
@@ -11,7 +11,7 @@ const NOT_ALLOWED: &str = "not authorized: insufficient permissions";
 
 #[tokio::test]
 async fn policies_match_the_path_of_operation_and_name() {
-    let (_store, bench) = Bench::new();
+    let (_store, bench) = TestFrontEnd::new();
     bench.create("key-1").await.expect("created");
     let allowed = bench.encrypt_as("app", "key-1", b"", b"").await;
     allowed.expect("encrypted");
@@ -20,8 +20,12 @@ async fn policies_match_the_path_of_operation_and_name() {
     assert_eq!(other_key, Err(denied.clone()));
     let unknown = bench.encrypt_as("nobody", "key-1", b"", b"").await;
     assert_eq!(unknown, Err(denied.clone()));
-    let create = async |permission: Permission<'_, Create>| bench.keys.create(permission).await;
-    assert_eq!(bench.ask("app", "key-2", create).await, Err(denied));
+    let create =
+        async |permission: Permission<'_, Create>| bench.keys.change(permission, Create).await;
+    assert_eq!(
+        bench.send_request("app", "key-2", create).await,
+        Err(denied)
+    );
     let anonymous = bench.encrypt_as("", "key-1", b"", b"").await;
     let text = "tls: client certificate is required";
     assert_eq!(anonymous, Err(refused(400, text)));
@@ -36,14 +40,16 @@ async fn policies_match_the_path_of_operation_and_name() {
     assert_eq!(bench.recorder.requests().await, requests);
 }
 
-fn permitted<R: KeyRequest>(request: &crate::access::Request<'_>) -> Result<(), Told> {
+fn permitted<R: KeyRequest>(request: &crate::access::Request<'_>) -> Result<(), ClientResponse> {
     let permission = Permission::<R>::of(request);
-    permission.map(drop).map_err(|error| told(&error))
+    permission
+        .map(drop)
+        .map_err(|error| client_response(&error))
 }
 
 #[tokio::test]
 async fn a_permission_is_for_the_operation_that_was_allowed_and_no_other() {
-    let (_store, bench) = Bench::new();
+    let (_store, bench) = TestFrontEnd::new();
     let peer = peer("root");
     let mut request = bench.receive::<Encrypt>(&peer, "key");
     let not_allowed = Err(refused(403, NOT_ALLOWED));
@@ -72,8 +78,8 @@ async fn a_permission_is_for_the_operation_that_was_allowed_and_no_other() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_a_name_is_refused_after_the_policies() {
-    let (store, bench) = Bench::new();
+async fn an_invalid_name_is_rejected_after_the_policy_check() {
+    let (store, bench) = TestFrontEnd::new();
     let text = "key name 'not valid' is empty, too long or contains invalid characters";
     assert_eq!(bench.create("not valid").await, Err(refused(400, text)));
     let text = "key name '' is empty, too long or contains invalid characters";
@@ -93,9 +99,9 @@ async fn what_cannot_be_a_name_is_refused_after_the_policies() {
 }
 
 #[tokio::test]
-async fn no_success_is_told_without_its_record() {
-    let (_store, bench) = Bench::with_key().await;
-    bench.recorder.obstruct();
+async fn success_is_not_reported_without_an_audit_record() {
+    let (_store, bench) = TestFrontEnd::with_key().await;
+    bench.recorder.make_unwritable();
     let unrecorded = Err(refused(503, "audit log not writable"));
     assert_eq!(bench.create("other").await, unrecorded, "not written");
     assert_eq!(bench.create("third").await, unrecorded, "not begun");
@@ -124,7 +130,7 @@ fn every_operation_has_its_path() {
     ] {
         assert_eq!(operation.path_of("k"), path);
         let key_at = (operation != Operation::List).then(|| path.len() - 1);
-        assert_eq!(operation.key_at(path), key_at);
-        assert_eq!(operation.key_at(operation.path()), None);
+        assert_eq!(operation.key_name_offset(path), key_at);
+        assert_eq!(operation.key_name_offset(operation.path()), None);
     }
 }

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::{Bench, name, refused};
+use super::{TestFrontEnd, name, refused};
 use crate::crypto::version_mark::version_of;
 use crate::keystore::KeyStore as _;
 use crate::keystore::memory::MemoryStore;
 
-fn bench() -> (Arc<MemoryStore>, Bench) {
+fn bench() -> (Arc<MemoryStore>, TestFrontEnd) {
     let store = Arc::new(MemoryStore::new());
-    (Arc::clone(&store), Bench::on(store, 10))
+    (Arc::clone(&store), TestFrontEnd::with_store(store, 10))
 }
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn a_rotated_key_decrypts_everything_and_its_hmacs_stay() {
 }
 
 #[tokio::test]
-async fn a_description_tells_of_versions_if_there_are_several() {
+async fn a_description_lists_versions_if_there_are_several() {
     let (_store, bench) = bench();
     bench.create("key").await.expect("created");
     let before = bench.describe("key").await.expect("described");
@@ -66,12 +66,12 @@ async fn a_description_tells_of_versions_if_there_are_several() {
     assert_eq!(after.versions[1].created_by, "root");
 }
 
-/// Another process has rotated the key, which is cached here.
+/// Another process rotates a key that this server has cached.
 #[tokio::test]
 async fn large_and_small_ciphertexts_of_an_unknown_version_are_decrypted() {
     let (store, bench) = bench();
     bench.create("key").await.expect("created");
-    let other = Bench::on(Arc::clone(&store) as _, 10);
+    let other = TestFrontEnd::with_store(Arc::clone(&store) as _, 10);
     for length in [10, 100_000] {
         bench.encrypt("key", b"", b"").await.expect("cached");
         other.rotate("key").await.expect("rotated");
@@ -83,8 +83,8 @@ async fn large_and_small_ciphertexts_of_an_unknown_version_are_decrypted() {
 }
 
 #[tokio::test]
-async fn other_stores_name_the_alternative() {
-    let (_store, bench) = Bench::with_key().await;
+async fn rotation_on_a_keystore_without_versions_suggests_migration() {
+    let (_store, bench) = TestFrontEnd::with_key().await;
     let (status, text) = bench.rotate("key").await.expect_err("refused");
     assert_eq!(status, 501);
     assert!(

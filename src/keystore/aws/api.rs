@@ -1,4 +1,4 @@
-//! One signed call of the service.
+//! Sends signed requests to AWS Secrets Manager and AWS KMS.
 
 use std::sync::Arc;
 
@@ -7,40 +7,40 @@ use http::header::{CONTENT_TYPE, HeaderName};
 use reqwest::Url;
 use serde::Serialize;
 
-use super::credentials::{AwsLogIn, Credentials};
+use super::credentials::{AwsAuthenticator, Credentials};
 use super::sign::sign;
 use super::wire::{explain, hint};
 use crate::crypto::random;
 use crate::keystore::StoreError;
 use crate::keystore::remote::{
-    HttpClient, RemoteAnswer, RemoteError, Repeat, Request, Session, Token,
+    HttpClient, RemoteError, RemoteResponse, Request, RetryPolicy, Session, Token,
 };
 
-/// Short name of this store, in errors and logs.
+/// Short name of this keystore in errors and logs.
 pub(super) const STORE: &str = "aws";
 
 const TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 pub(super) const JSON: &str = "application/x-amz-json-1.1";
 
-/// What can be asked of the service.
+/// An operation of the AWS API.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Operation {
     CreateSecret,
     GetSecretValue,
     DeleteSecret,
     ListSecrets,
-    /// Of a key of KMS.
+    /// Encrypts with a KMS key.
     Encrypt,
-    /// The same.
+    /// Decrypts with a KMS key.
     Decrypt,
 }
 
-/// A service, as it calls itself.
+/// The names that identify an AWS service in requests.
 #[derive(Clone, Copy)]
 pub(super) struct Service {
-    /// In signatures.
+    /// Service name in request signatures.
     pub(super) name: &'static str,
-    /// Before the operation.
+    /// Prefix of the operation in the `X-Amz-Target` header.
     target: &'static str,
 }
 
@@ -56,23 +56,23 @@ pub(super) const KMS: Service = Service {
     target: "TrentService",
 };
 
-/// Connections and credentials.
+/// Client for one AWS service, with its connections and credentials.
 pub(super) struct Api {
     pub(super) service: Service,
     pub(super) client: Arc<HttpClient>,
-    pub(super) session: Session<AwsLogIn>,
-    /// The URL of all calls.
+    pub(super) session: Session<AwsAuthenticator>,
+    /// URL to which all requests are sent.
     pub(super) url: Url,
     pub(super) region: String,
 }
 
 impl Api {
-    /// Signs and sends `request`. Credentials that the service refuses are looked up again.
+    /// Signs and sends `request`. Looks up the credentials again if the service rejects them.
     pub(super) async fn call(
         &self,
         operation: Operation,
         request: Request,
-    ) -> Result<RemoteAnswer, RemoteError> {
+    ) -> Result<RemoteResponse, RemoteError> {
         let target = format!("{}.{operation:?}", self.service.target);
         let request = request
             .header(TARGET, &target)?
@@ -101,20 +101,21 @@ impl Api {
     }
 }
 
-/// A request with `body`. All calls are posted; those that only read may be repeated.
+/// Builds a retryable POST request with the JSON `body`. All AWS calls use POST, including reads.
 pub(super) fn request(body: &impl Serialize) -> Result<Request, StoreError> {
-    let request = Request::new(Method::POST, "/").repeat(Repeat::Always);
+    let request = Request::new(Method::POST, "/").retry_policy(RetryPolicy::Always);
     request.json(body).map_err(|error| error.into_store(STORE))
 }
 
-/// A name for a request by which the service knows its repetitions.
+/// Generates an idempotency token, which lets AWS recognize a retried request.
 pub(super) fn request_token() -> Result<String, StoreError> {
     let bytes: [u8; 16] = random::array().map_err(|error| failed(error.to_string()))?;
     Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
 }
 
-/// The error that `answer` is, with the setting to look at if there is one.
-pub(super) fn refused(answer: &RemoteAnswer, what: &str) -> StoreError {
+/// Converts an error response to a `StoreError`. The message names the setting that probably caused the error, if
+/// known.
+pub(super) fn error_from_response(answer: &RemoteResponse, what: &str) -> StoreError {
     answer
         .refused(what, |answer| {
             let said = explain(answer)?;
@@ -128,7 +129,7 @@ pub(super) fn refused(answer: &RemoteAnswer, what: &str) -> StoreError {
         .into_store(STORE)
 }
 
-/// An error for an answer that cannot be.
+/// Creates an error for an invalid response.
 pub(super) fn failed(problem: impl Into<String>) -> StoreError {
     StoreError::Failed {
         store: STORE,

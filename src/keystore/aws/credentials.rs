@@ -1,5 +1,5 @@
-//! Where the credentials come from: the configuration, or the chain of sources that all programs on AWS
-//! search: environment, web identity, the files of a user's home, the container, the machine.
+//! Looks up AWS credentials in the configuration or in the default provider chain: environment, web identity, files in
+//! the home directory, container metadata and instance metadata.
 
 use std::error::Error as _;
 use std::time::SystemTime;
@@ -15,19 +15,22 @@ use zeroize::Zeroizing;
 
 use super::StaticCredentials;
 use super::sdk_http::CredentialsHttp;
-use super::wire::{Code, code};
+use super::wire::{AwsErrorCode, code};
 use crate::base::limits::REMOTE_ATTEMPT_TIMEOUT;
 use crate::base::secret::SecretString;
-use crate::keystore::remote::{Issued, LogIn, LogInFuture, RemoteAnswer, RemoteError};
+use crate::keystore::remote::{
+    Authenticator, IssuedToken, LogInFuture, RemoteError, RemoteResponse,
+};
 
-/// What a request is signed with.
+/// Credentials for signing a request.
 pub(super) struct Credentials(StaticCredentials);
 
-/// Between the three parts of packed credentials: none of them can hold it.
+/// Separates the access key, secret key and session token when they are packed into one string. None of them can
+/// contain this character.
 const SEPARATOR: char = '\n';
 
 impl Credentials {
-    /// As one text, which is what a session keeps.
+    /// Packs the credentials into one string, because a `Session` stores a single token.
     fn pack(parts: &StaticCredentials) -> SecretString {
         let parts = [&parts.access_key, &parts.secret_key, &parts.session_token];
         let length: usize = parts.iter().map(|part| part.expose().len() + 1).sum();
@@ -39,7 +42,7 @@ impl Credentials {
         SecretString::new(packed)
     }
 
-    /// The credentials that [`Self::pack`] made a text of.
+    /// Unpacks a string that [`Self::pack`] produced.
     pub(super) fn unpack(packed: &str) -> Result<Self, RemoteError> {
         let mut parts = packed.split(SEPARATOR).map(str::to_owned);
         let mut next = || parts.next().map(SecretString::new);
@@ -57,7 +60,7 @@ impl Credentials {
         }
     }
 
-    /// For the SDK, which wipes it as well and does not show it.
+    /// Converts to the SDK's credentials type, which is also wiped on drop and redacted in output.
     pub(super) fn for_sdk(&self) -> SdkCredentials {
         let text = |secret: &SecretString| secret.expose().to_owned();
         let token = Some(text(&self.0.session_token)).filter(|token| !token.is_empty());
@@ -66,13 +69,13 @@ impl Credentials {
     }
 }
 
-/// Looks the credentials up.
-pub(super) struct AwsLogIn {
+/// Looks up AWS credentials whenever the `Session` needs to log in.
+pub(super) struct AwsAuthenticator {
     configured: Option<SecretString>,
     region: String,
 }
 
-impl AwsLogIn {
+impl AwsAuthenticator {
     pub(super) fn new(configured: Option<&StaticCredentials>, region: &str) -> Self {
         Self {
             configured: configured.map(Credentials::pack),
@@ -80,15 +83,15 @@ impl AwsLogIn {
         }
     }
 
-    async fn look_up(&self) -> Result<Issued, RemoteError> {
+    async fn look_up(&self) -> Result<IssuedToken, RemoteError> {
         if let Some(secret) = self.configured.clone() {
-            return Ok(Issued {
+            return Ok(IssuedToken {
                 secret,
                 lifetime: None,
                 renewable: false,
             });
         }
-        // Made anew each time: the sources keep what they have read.
+        // Build a new chain for each lookup, because the providers cache what they have read.
         let search = async {
             let region = Region::new(self.region.clone());
             let config = ProviderConfig::default().with_http_client(CredentialsHttp);
@@ -101,8 +104,8 @@ impl AwsLogIn {
                 .await
         };
         match timeout(REMOTE_ATTEMPT_TIMEOUT, search).await {
-            Ok(Ok(found)) => Ok(issued(&found)),
-            Ok(Err(error)) => Err(not_found(&error)),
+            Ok(Ok(found)) => Ok(to_session_token(&found)),
+            Ok(Err(error)) => Err(lookup_error(&error)),
             Err(_elapsed) => Err(RemoteError::TimedOut {
                 origin: "AWS credentials provider chain".to_owned(),
                 limit: REMOTE_ATTEMPT_TIMEOUT,
@@ -111,7 +114,7 @@ impl AwsLogIn {
     }
 }
 
-fn issued(found: &SdkCredentials) -> Issued {
+fn to_session_token(found: &SdkCredentials) -> IssuedToken {
     let secret = |text: &str| SecretString::new(text.to_owned());
     let parts = StaticCredentials {
         access_key: secret(found.access_key_id()),
@@ -119,15 +122,16 @@ fn issued(found: &SdkCredentials) -> Issued {
         session_token: secret(found.session_token().unwrap_or_default()),
     };
     let left = |expiry: SystemTime| expiry.duration_since(SystemTime::now()).unwrap_or_default();
-    Issued {
+    IssuedToken {
         secret: Credentials::pack(&parts),
         lifetime: found.expiry().map(left),
         renewable: false,
     }
 }
 
-/// The error in the words of all its causes: the outermost says only that there are no credentials.
-fn not_found(error: &CredentialsError) -> RemoteError {
+/// Converts a credentials lookup error, including its chain of causes. The outermost error only says that no
+/// credentials were found.
+fn lookup_error(error: &CredentialsError) -> RemoteError {
     let mut reason = Zeroizing::new(error.to_string());
     let mut source = error.source();
     while let Some(cause) = source {
@@ -149,13 +153,16 @@ fn not_found(error: &CredentialsError) -> RemoteError {
     }
 }
 
-impl LogIn for AwsLogIn {
+impl Authenticator for AwsAuthenticator {
     fn log_in(&self) -> LogInFuture<'_> {
         Box::pin(self.look_up())
     }
 
-    fn is_refusal(&self, answer: &RemoteAnswer) -> bool {
-        matches!(code(answer), Some(Code::Credentials | Code::Signature))
+    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
+        matches!(
+            code(answer),
+            Some(AwsErrorCode::Credentials | AwsErrorCode::Signature)
+        )
     }
 }
 
@@ -164,8 +171,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_variable_for_another_ca_is_named() {
-        let told = |reason: &str| not_found(&CredentialsError::provider_error(reason)).to_string();
+    fn an_unknown_issuer_error_suggests_ssl_cert_file() {
+        let told =
+            |reason: &str| lookup_error(&CredentialsError::provider_error(reason)).to_string();
         let text = told("invalid peer certificate: UnknownIssuer");
         assert!(text.contains("set SSL_CERT_FILE"), "{text}");
         let text = told("connection refused");

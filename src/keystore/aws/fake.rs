@@ -1,4 +1,5 @@
-//! A Secrets Manager for tests: the four operations, and the signature of every request.
+//! A fake Secrets Manager for tests. Implements the four operations that the keystore uses and verifies every
+//! signature.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,37 +11,37 @@ use sha2::{Digest as _, Sha256};
 
 use super::{AwsSettings, AwsStore, StaticCredentials};
 use crate::base::secret::SecretString;
-use crate::keystore::remote::fake::{FakeAnswer, FakeRequest, FakeServer};
+use crate::keystore::remote::fake::{FakeRequest, FakeResponse, FakeServer};
 
 pub(super) const ACCESS: &str = "AKIDEXAMPLE";
 pub(super) const SECRET: &str = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
 pub(super) const REGION: &str = "eu-central-1";
 
-/// What there is in the fake.
+/// State of the fake service.
 #[derive(Default)]
 pub(super) struct State {
-    /// Name to what `GetSecretValue` gives of it.
+    /// `GetSecretValue` responses by secret name.
     pub(super) secrets: BTreeMap<String, Value>,
     /// Names of secrets that are scheduled for deletion.
     pub(super) scheduled: Vec<String>,
-    /// Names that listings lack: they are up to five minutes late.
+    /// Secret names to omit from listings. Real listings can lag by up to five minutes.
     pub(super) unlisted: Vec<&'static str>,
-    /// How many reads do not find what is there: a secret that another node has just made.
+    /// Number of upcoming reads that miss an existing secret, as if another node had just created it.
     pub(super) unread: usize,
-    /// What listings show of each secret beside its name, in bytes.
+    /// Size in bytes of the metadata that listings include for each secret.
     pub(super) listed_bytes: usize,
-    /// How many requests for names that were deleted still meet their last secrets.
+    /// Number of upcoming requests for a deleted secret that fail because its deletion is still in progress.
     pub(super) slow_deletions: usize,
-    /// What is refused for lack of a permission.
+    /// Operations that are denied for lack of a permission.
     pub(super) forbidden: Vec<&'static str>,
-    /// Bodies of the creates.
+    /// Bodies of the `CreateSecret` requests received so far.
     pub(super) creates: Vec<Value>,
-    /// Whether a session token must be shown.
+    /// Session token that requests must carry, if any.
     pub(super) session_token: Option<&'static str>,
     deleted: Vec<String>,
 }
 
-/// A running fake.
+/// A running fake Secrets Manager.
 pub(super) struct FakeAws {
     pub(super) server: FakeServer,
     state: Arc<Mutex<State>>,
@@ -50,7 +51,7 @@ impl FakeAws {
     pub(super) fn start() -> Self {
         let state = Arc::new(Mutex::new(State::default()));
         let shared = Arc::clone(&state);
-        let server = FakeServer::start(move |request| lock(&shared).answer(request));
+        let server = FakeServer::start(move |request| lock(&shared).handle_request(request));
         Self { server, state }
     }
 
@@ -70,20 +71,20 @@ impl FakeAws {
                 session_token: secret(""),
             }),
             ca: None,
-            patience: Duration::ZERO,
+            startup_timeout: Duration::ZERO,
         }
     }
 
-    /// Without patience for what is absent.
+    /// Opens a keystore on this fake service, with the delay before rereading a missing key disabled.
     pub(super) async fn open(&self) -> AwsStore {
         let store = AwsStore::open(self.settings()).await;
         let mut store = store.unwrap_or_else(|error| panic!("{error}"));
-        store.absence_pause = Duration::ZERO;
+        store.reread_delay = Duration::ZERO;
         store
     }
 }
 
-/// Whether a request is one for `operation`.
+/// Returns a predicate that matches requests for `operation`.
 pub(super) fn is_for(operation: &'static str) -> impl Fn(&FakeRequest) -> bool + Send + Sync {
     move |request| {
         let target = request.header("x-amz-target").unwrap_or_default();
@@ -91,9 +92,9 @@ pub(super) fn is_for(operation: &'static str) -> impl Fn(&FakeRequest) -> bool +
     }
 }
 
-/// An error of the service.
-pub(super) fn error(status: u16, code: &str, message: &str) -> FakeAnswer {
-    FakeAnswer::json(status, &json!({ "__type": code, "Message": message }))
+/// Builds an error response of the service.
+pub(super) fn error(status: u16, code: &str, message: &str) -> FakeResponse {
+    FakeResponse::json(status, &json!({ "__type": code, "Message": message }))
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
@@ -101,9 +102,9 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 }
 
 impl State {
-    fn answer(&mut self, request: &FakeRequest) -> FakeAnswer {
+    fn handle_request(&mut self, request: &FakeRequest) -> FakeResponse {
         let Some(target) = request.header("x-amz-target") else {
-            return FakeAnswer::empty(404);
+            return FakeResponse::empty(404);
         };
         if request.header("x-amz-security-token") != self.session_token {
             return error(
@@ -130,18 +131,18 @@ impl State {
         }
     }
 
-    fn create(&mut self, body: &Value) -> FakeAnswer {
+    fn create(&mut self, body: &Value) -> FakeResponse {
         self.creates.push(body.clone());
         let name = body["Name"].as_str().unwrap_or_default().to_owned();
         let said = "You can't create this secret because a secret with this name is already \
                     scheduled for deletion.";
-        if let Some(refusal) = self.deletion(&name, said) {
+        if let Some(refusal) = self.being_deleted_response(&name, said) {
             return refusal;
         }
         let token = &body["ClientRequestToken"];
         assert!(token.as_str().is_some_and(|token| token.len() == 32));
         match self.secrets.get(&name) {
-            // A repetition of the create that made it.
+            // This is a retry of the request that created the secret.
             Some(secret) if secret["VersionId"] == *token => {}
             Some(_) => {
                 let said =
@@ -158,11 +159,12 @@ impl State {
                 self.secrets.insert(name.clone(), secret);
             }
         }
-        FakeAnswer::json(200, &json!({ "Name": name, "VersionId": token }))
+        FakeResponse::json(200, &json!({ "Name": name, "VersionId": token }))
     }
 
-    /// What is said in place of an answer while a secret of this name is being deleted: `said`, or something else.
-    fn deletion(&mut self, name: &str, said: &str) -> Option<FakeAnswer> {
+    /// Returns an error response if the named secret is being deleted. AWS uses two messages for this, so the fake
+    /// alternates between `said` and the other one.
+    fn being_deleted_response(&mut self, name: &str, said: &str) -> Option<FakeResponse> {
         let has = |names: &[String]| names.iter().any(|other| other == name);
         let is_slow = has(&self.deleted) && self.slow_deletions > 0;
         self.slow_deletions -= usize::from(is_slow);
@@ -174,16 +176,16 @@ impl State {
         is_being_deleted.then(|| error(400, "InvalidRequestException", said))
     }
 
-    fn get(&mut self, name: &str) -> FakeAnswer {
+    fn get(&mut self, name: &str) -> FakeResponse {
         let said = "You can't perform this operation on the secret because it was marked for \
                     deletion.";
-        if let Some(refusal) = self.deletion(name, said) {
+        if let Some(refusal) = self.being_deleted_response(name, said) {
             return refusal;
         }
         let is_late = self.unread > 0;
         self.unread -= usize::from(is_late);
         match self.secrets.get(name) {
-            Some(secret) if !is_late => FakeAnswer::json(200, secret),
+            Some(secret) if !is_late => FakeResponse::json(200, secret),
             _ => error(
                 400,
                 "ResourceNotFoundException",
@@ -192,19 +194,19 @@ impl State {
         }
     }
 
-    fn delete(&mut self, body: &Value) -> FakeAnswer {
+    fn delete(&mut self, body: &Value) -> FakeResponse {
         assert_eq!(body["ForceDeleteWithoutRecovery"], true);
         let name = body["SecretId"].as_str().unwrap_or_default().to_owned();
         self.secrets.remove(&name);
-        let answer = FakeAnswer::json(200, &json!({ "Name": name, "DeletionDate": 1.7e9 }));
+        let answer = FakeResponse::json(200, &json!({ "Name": name, "DeletionDate": 1.7e9 }));
         self.deleted.push(name);
         answer
     }
 
-    /// A page may be empty, and others follow: here the first one always is.
-    fn list(&self, body: &Value) -> FakeAnswer {
+    /// Lists secrets. The first page is always empty, because AWS may return empty pages before the last one.
+    fn list(&self, body: &Value) -> FakeResponse {
         let Some(mark) = body["NextToken"].as_str() else {
-            return FakeAnswer::json(200, &json!({ "SecretList": [], "NextToken": "0" }));
+            return FakeResponse::json(200, &json!({ "SecretList": [], "NextToken": "0" }));
         };
         let start: usize = mark.parse().expect("a mark");
         let count = body["MaxResults"]
@@ -225,12 +227,12 @@ impl State {
         if start + names.len() < listed.len() {
             page["NextToken"] = json!((start + names.len()).to_string());
         }
-        FakeAnswer::json(200, &page)
+        FakeResponse::json(200, &page)
     }
 }
 
-/// Computes the signature from what arrived, as AWS documents it.
-fn check_signature(request: &FakeRequest) -> Result<(), FakeAnswer> {
+/// Verifies a request's signature by recomputing it according to the AWS documentation.
+fn check_signature(request: &FakeRequest) -> Result<(), FakeResponse> {
     let refused = |code: &str| error(403, code, "the request signature does not match");
     let authorization = request.header("authorization").unwrap_or_default();
     let field = |name: &str| {

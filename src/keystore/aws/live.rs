@@ -1,5 +1,5 @@
-//! The store against moto, a Secrets Manager for tests: `KES_TEST_MOTO` is the path of its program.
-//! `scripts/stores.sh` gets it and asks for these tests.
+//! Tests against moto, an emulator of Secrets Manager. `KES_TEST_MOTO` is the path of its executable.
+//! `scripts/stores.sh` installs moto and runs these tests.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -10,20 +10,21 @@ use reqwest::Url;
 use serde_json::{Value, json};
 
 use super::api::JSON;
-use super::{AwsSettings, AwsStore, AwsWrappingKey, KeyStore, StaticCredentials, StoreError};
+use super::{AwsSettings, AwsStore, AwsWrappingKey, StaticCredentials, StoreError};
 use crate::base::base64;
 use crate::base::name::KeyName;
 use crate::base::polling;
 use crate::base::secret::{SecretBytes, SecretString};
 use crate::crypto::key_version::KeyVersion;
-use crate::keystore::contract::{self, Values};
+use crate::keystore::KeyStore;
+use crate::keystore::contract::{self, AcceptedValues};
 use crate::keystore::free_port::free_port;
 use crate::keystore::remote::{ClientSettings, HttpClient, Request};
 use crate::keystore::wrapping::WrappingKey as _;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const MOTO_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running moto. Stopped when dropped.
+/// A running moto server. Stopped on drop.
 struct Moto {
     server: Child,
     client: HttpClient,
@@ -31,7 +32,7 @@ struct Moto {
 }
 
 impl Moto {
-    /// A new server; `None` if none is asked for.
+    /// Starts a moto server, or returns `None` if `KES_TEST_MOTO` is not set.
     async fn start() -> Option<Self> {
         let program = std::env::var("KES_TEST_MOTO").ok();
         let program = program.filter(|program| !program.is_empty())?;
@@ -44,37 +45,43 @@ impl Moto {
             .unwrap_or_else(|error| panic!("{program}: {error}"));
         let url = format!("http://127.0.0.1:{port}");
         let address = Url::parse(&url).expect("a URL");
-        let client = HttpClient::new(ClientSettings::new("moto", vec![address]));
+        let client = HttpClient::new(ClientSettings {
+            attempt_timeout: MOTO_TIMEOUT,
+            request_timeout: MOTO_TIMEOUT,
+            ..ClientSettings::new("moto", vec![address])
+        });
         let mut moto = Self {
             server,
             client: client.expect("a client"),
             url,
         };
-        moto.until_it_answers().await;
+        moto.wait_until_ready().await;
+        // moto loads a service at its first request. On a busy machine, that takes longer than the keystore waits.
+        moto.call_secrets_manager("ListSecrets", &json!({})).await;
         Some(moto)
     }
 
-    async fn until_it_answers(&mut self) {
+    async fn wait_until_ready(&mut self) {
         let began = Instant::now();
         let root = Request::new(Method::GET, "/");
-        while self.client.ask_each(&root, |_| true).await.is_err() {
+        while self.client.probe_addresses(&root, |_| true).await.is_err() {
             let ended = self.server.try_wait().expect("a process");
             assert!(ended.is_none(), "the server ended: {ended:?}");
-            assert!(began.elapsed() < PATIENCE, "the server does not answer");
+            assert!(began.elapsed() < MOTO_TIMEOUT, "the server does not answer");
             polling::pause().await;
         }
     }
 
-    /// Forgets everything.
+    /// Deletes all state in moto.
     async fn reset(&self) {
         let request = Request::new(Method::POST, "/moto-api/reset");
         let answer = self.client.send(&request).await.expect("an answer");
         assert_eq!(answer.status, 200);
     }
 
-    /// Calls the service as somebody else.
-    async fn ask(&self, operation: &str, body: &Value) -> Value {
-        self.ask_service(
+    /// Calls Secrets Manager directly, bypassing the keystore.
+    async fn call_secrets_manager(&self, operation: &str, body: &Value) -> Value {
+        self.call_service(
             "secretsmanager",
             &format!("secretsmanager.{operation}"),
             body,
@@ -82,7 +89,7 @@ impl Moto {
         .await
     }
 
-    async fn ask_service(&self, service: &str, operation: &str, body: &Value) -> Value {
+    async fn call_service(&self, service: &str, operation: &str, body: &Value) -> Value {
         let target = http::HeaderName::from_static("x-amz-target");
         let request = Request::new(Method::POST, "/").json(body).expect("JSON");
         let request = request
@@ -115,14 +122,14 @@ impl Moto {
                 session_token: secret(""),
             }),
             ca: None,
-            patience: Duration::ZERO,
+            startup_timeout: Duration::ZERO,
         }
     }
 
     async fn open(&self) -> AwsStore {
         let mut store = AwsStore::open(self.settings()).await.expect("open");
-        // What is absent here is so at once.
-        store.absence_pause = Duration::ZERO;
+        // moto is strongly consistent, so there is no need to wait before rereading a missing key.
+        store.reread_delay = Duration::ZERO;
         store
     }
 }
@@ -143,11 +150,11 @@ fn value(text: &str) -> SecretBytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keeps_the_contract() {
+async fn passes_the_contract_tests() {
     let Some(moto) = Moto::start().await else {
         return;
     };
-    let values = Values {
+    let values = AcceptedValues {
         large: contract::LARGE,
         text_only: false,
     };
@@ -159,7 +166,7 @@ async fn keeps_the_contract() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_of_the_original_are_read_and_ours_have_its_form() {
+async fn stored_keys_are_compatible_with_minio_kes() {
     let Some(moto) = Moto::start().await else {
         return;
     };
@@ -179,10 +186,10 @@ async fn keys_of_the_original_are_read_and_ours_have_its_form() {
         let (own, as_text) = (format!("own-{number}"), format!("text-{number}"));
         let as_binary = format!("binary-{number}");
         let entry = json!({ "Name": as_text, "SecretString": text });
-        moto.ask("CreateSecret", &entry).await;
+        moto.call_secrets_manager("CreateSecret", &entry).await;
         let encoded = base64::encode(text.as_bytes());
         let entry = json!({ "Name": as_binary, "SecretBinary": encoded });
-        moto.ask("CreateSecret", &entry).await;
+        moto.call_secrets_manager("CreateSecret", &entry).await;
         for key in [&as_text, &as_binary] {
             let found = store.get(name(key)).await.expect("a value");
             assert!(found.expose() == text.as_bytes(), "{key}");
@@ -199,11 +206,11 @@ async fn keys_of_the_original_are_read_and_ours_have_its_form() {
             .await
             .expect("created");
         let raw = moto
-            .ask("GetSecretValue", &json!({ "SecretId": own }))
+            .call_secrets_manager("GetSecretValue", &json!({ "SecretId": own }))
             .await;
         assert_eq!(raw["SecretString"], text, "{own}");
         let raw = moto
-            .ask("DescribeSecret", &json!({ "SecretId": own }))
+            .call_secrets_manager("DescribeSecret", &json!({ "SecretId": own }))
             .await;
         assert_eq!(raw["KmsKeyId"], "alias/kes", "{own}");
     }
@@ -211,12 +218,12 @@ async fn keys_of_the_original_are_read_and_ours_have_its_form() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_of_kms_wraps() {
+async fn a_kms_key_wraps_and_unwraps_secrets() {
     let Some(moto) = Moto::start().await else {
         return;
     };
     let created = moto
-        .ask_service("kms", "TrentService.CreateKey", &json!({}))
+        .call_service("kms", "TrentService.CreateKey", &json!({}))
         .await;
     let id = created["KeyMetadata"]["KeyId"].as_str().expect("an id");
     let key = |id: &str| {
@@ -240,7 +247,7 @@ async fn pages_of_keys_are_listed() {
     let store = moto.open().await;
     let names: Vec<String> = (0..350).map(|number| format!("key-{number:03}")).collect();
     let began = Instant::now();
-    // One after the other: moto fails when many change what it has at the same time.
+    // Create the keys sequentially, because moto fails under concurrent writes.
     for key in &names {
         store
             .create(name(key), value("value"))
@@ -256,7 +263,7 @@ async fn pages_of_keys_are_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_scheduled_for_deletion_is_not_absent() {
+async fn a_secret_scheduled_for_deletion_is_not_reported_as_missing() {
     let Some(moto) = Moto::start().await else {
         return;
     };
@@ -266,23 +273,23 @@ async fn what_is_scheduled_for_deletion_is_not_absent() {
         .await
         .expect("created");
     let body = json!({ "SecretId": "key", "RecoveryWindowInDays": 7 });
-    moto.ask("DeleteSecret", &body).await;
+    moto.call_secrets_manager("DeleteSecret", &body).await;
     for failed in [
         store.get(name("key")).await.map(drop),
-        // moto says that it exists.
+        // moto reports that the secret exists.
         store.create(name("key"), value("again")).await,
     ] {
         let failed = failed.expect_err("an error");
         assert!(!matches!(failed, StoreError::NotFound), "{failed}");
     }
-    moto.ask("RestoreSecret", &json!({ "SecretId": "key" }))
+    moto.call_secrets_manager("RestoreSecret", &json!({ "SecretId": "key" }))
         .await;
     let restored = store.get(name("key")).await.expect("restored");
     assert_eq!(restored.expose(), b"value");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_is_gone_is_unreachable() {
+async fn a_stopped_server_is_unreachable() {
     let Some(mut moto) = Moto::start().await else {
         return;
     };

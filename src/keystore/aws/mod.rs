@@ -1,12 +1,13 @@
-//! Keys in AWS Secrets Manager.
+//! Keystore backed by AWS Secrets Manager.
 //!
-//! Stored as by the original: a secret that is named like the key, with the value as its text. What is
-//! no text is stored as binary, which the original reads as well. The current version is read.
-//! Deleting is for good, without the time in which AWS can restore a secret. It happens in the background: until it
-//! is done the name is taken.
+//! As in MinIO KES, each key is a secret with the same name, and the value is the secret's string. A value that isn't
+//! UTF-8 is stored as binary, which MinIO KES can also read. Reads return the current version.
 //!
-//! The service is spoken to directly; its SDK gives the credentials and the signatures
-//! (`src/docs/adr`).
+//! Deletion is permanent, without a recovery window. AWS deletes in the background, and the name stays taken until it
+//! has finished.
+//!
+//! This module calls the service directly. It only uses the AWS SDK for credentials and signatures (see
+//! `src/docs/adr`).
 
 mod api;
 mod credentials;
@@ -29,32 +30,41 @@ use tokio::time::{Instant, sleep};
 
 pub use wrapping_key::AwsWrappingKey;
 
-use super::remote::{CircuitView, RemoteAnswer, Repeat, Request, all_pages, settle_create, spread};
-use super::{KeyStore, Page, StoreDescription, StoreError, StoreFuture, listing, rest};
-use crate::base::limits::{AWS_LISTING_LAG, DELETION_PAUSE, REMOTE_LISTING_BYTES_MAX};
+use super::remote::{
+    HttpClient, RemoteResponse, RemoteStore, Request, RetryPolicy, all_pages,
+    resolve_uncertain_create,
+};
+use super::{KeystoreGuarantees, StoreDescription, StoreError};
+use crate::base::backoff::with_jitter;
+use crate::base::limits::{DELETION_POLL_INTERVAL, REMOTE_LISTING_BYTES_MAX};
 use crate::base::name::KeyName;
 use crate::base::secret::{SecretBytes, SecretString};
-use api::{Api, Operation, STORE, failed, refused};
-use wire::{Code, CreateSecret, DeleteSecret, GetSecretValue, ListSecrets, NewValue, SecretList};
+use api::{Api, Operation, STORE, error_from_response, failed};
+use wire::{
+    AwsErrorCode, CreateSecret, DeleteSecret, GetSecretValue, ListSecrets, NewValue, SecretList,
+};
 use wire::{SecretValue, code, explain};
 
-/// What there is to set.
+/// How long a change may take to appear in listings.
+const AWS_LISTING_LAG: Duration = Duration::from_secs(5 * 60);
+
+/// Settings for connecting to an AWS service.
 pub struct AwsSettings {
-    /// Host of the service, or its URL.
+    /// Host or URL of the service.
     pub endpoint: String,
-    /// Region.
+    /// AWS region.
     pub region: String,
     /// KMS key for new secrets; empty for the account's default.
     pub kms_key: String,
-    /// Without them the environment is searched, as AWS's own programs do.
+    /// Static credentials, or `None` to use the default AWS credentials provider chain.
     pub credentials: Option<StaticCredentials>,
-    /// File with CA certificates, in place of the system's.
+    /// File with CA certificates to trust instead of the system roots.
     pub ca: Option<PathBuf>,
-    /// How long a start waits for sources of credentials that do not answer.
-    pub patience: Duration,
+    /// How long startup waits for credential sources that don't respond.
+    pub startup_timeout: Duration,
 }
 
-/// Credentials of the configuration.
+/// Credentials from the configuration file.
 #[derive(Clone)]
 pub struct StaticCredentials {
     /// Access key.
@@ -66,29 +76,29 @@ pub struct StaticCredentials {
 }
 
 impl StaticCredentials {
-    /// Whether nothing is configured.
+    /// Returns whether all three fields are empty.
     pub fn is_empty(&self) -> bool {
         let parts = [&self.access_key, &self.secret_key, &self.session_token];
         parts.iter().all(|part| part.expose().is_empty())
     }
 }
 
-/// Secrets of one account and region.
+/// Keystore backed by the secrets of one AWS account and region.
 pub struct AwsStore {
     endpoint: String,
     kms_key: Option<String>,
     api: Api,
-    /// How long a create waits until the last secret of that name is deleted.
-    deletion_takes: Duration,
-    /// How long a key must be absent to be so for certain.
-    absence_pause: Duration,
+    /// How long creating a key waits for AWS to finish deleting a secret with the same name.
+    deletion_timeout: Duration,
+    /// Pause before a missing key is read again to confirm that it doesn't exist.
+    reread_delay: Duration,
 }
 
-/// How a `create` ended.
-enum Created {
+/// Outcome of one attempt to create a secret.
+enum CreateOutcome {
     Done,
-    /// The name belongs to a secret that is to be deleted, now or at the end of its recovery window.
-    BeingDeleted(RemoteAnswer),
+    /// The name belongs to a secret that is being deleted, now or at the end of its recovery window.
+    BeingDeleted(RemoteResponse),
 }
 
 impl AwsStore {
@@ -96,23 +106,12 @@ impl AwsStore {
         &self,
         operation: Operation,
         request: Request,
-    ) -> Result<RemoteAnswer, StoreError> {
+    ) -> Result<RemoteResponse, StoreError> {
         let answer = self.api.call(operation, request).await;
         answer.map_err(|error| error.into_store(STORE))
     }
 
-    async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
-        match self.look(name).await {
-            // What another node has just created, or created again, may not show yet.
-            Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
-                sleep(self.absence_pause).await;
-                self.look(name).await
-            }
-            answer => answer,
-        }
-    }
-
-    async fn look(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+    async fn read_secret(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let body = GetSecretValue {
             secret_id: name.as_str(),
         };
@@ -120,11 +119,11 @@ impl AwsStore {
         let answer = self.call(Operation::GetSecretValue, request).await?;
         match (answer.status, code(&answer)) {
             (200, _) => {}
-            (_, Some(Code::NotFound)) => return Err(StoreError::NotFound),
-            (_, Some(Code::InvalidRequest)) if wire::is_being_deleted(&answer) => {
-                return Err(deleted(name, &answer));
+            (_, Some(AwsErrorCode::NotFound)) => return Err(StoreError::NotFound),
+            (_, Some(AwsErrorCode::InvalidRequest)) if wire::is_being_deleted(&answer) => {
+                return Err(being_deleted_error(name, &answer));
             }
-            _ => return Err(refused(&answer, "read a key")),
+            _ => return Err(error_from_response(&answer, "read a key")),
         }
         let value: SecretValue = answer.json().map_err(|error| error.into_store(STORE))?;
         if value.name != name.as_str() {
@@ -140,24 +139,11 @@ impl AwsStore {
         })
     }
 
-    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
-        let deadline = Instant::now() + self.deletion_takes;
-        loop {
-            match self.store_once(name, &value).await? {
-                Created::Done => return Ok(()),
-                Created::BeingDeleted(_) if Instant::now() < deadline => {
-                    sleep(spread(DELETION_PAUSE, 0.5)).await;
-                }
-                Created::BeingDeleted(answer) => return Err(deleted(name, &answer)),
-            }
-        }
-    }
-
-    async fn store_once(
+    async fn try_create(
         &self,
         name: KeyName<'_>,
         value: &SecretBytes,
-    ) -> Result<Created, StoreError> {
+    ) -> Result<CreateOutcome, StoreError> {
         let token = api::request_token()?;
         let body = CreateSecret {
             name: name.as_str(),
@@ -165,93 +151,57 @@ impl AwsStore {
             kms_key_id: self.kms_key.as_deref(),
             client_request_token: &token,
         };
-        // The service refuses what exists, and takes a repetition for what it is.
-        let request = api::request(&body)?.repeat(Repeat::Always);
+        // Retrying is safe: the service rejects an existing name and recognizes a retry by its token.
+        let request = api::request(&body)?.retry_policy(RetryPolicy::Always);
         let answer = match self.api.call(Operation::CreateSecret, request).await {
             Ok(answer) => answer,
             Err(error) => {
                 let looks = error.may_have_been_done();
                 return self
-                    .settle(name, value, error.into_store(STORE), looks)
+                    .resolve_failed_create(name, value, error.into_store(STORE), looks)
                     .await;
             }
         };
         match (answer.status, code(&answer)) {
-            (200, _) => Ok(Created::Done),
-            (_, Some(Code::Exists)) => {
+            (200, _) => Ok(CreateOutcome::Done),
+            (_, Some(AwsErrorCode::Exists)) => {
                 let looks = answer.may_have_been_done;
-                self.settle(name, value, StoreError::Exists, looks).await
+                self.resolve_failed_create(name, value, StoreError::Exists, looks)
+                    .await
             }
-            (_, Some(Code::InvalidRequest)) if wire::is_being_deleted(&answer) => {
-                Ok(Created::BeingDeleted(answer))
+            (_, Some(AwsErrorCode::InvalidRequest)) if wire::is_being_deleted(&answer) => {
+                Ok(CreateOutcome::BeingDeleted(answer))
             }
             (status, _) => {
                 let looks = status >= 500 || answer.may_have_been_done;
-                let outcome = refused(&answer, "create a key");
-                self.settle(name, value, outcome, looks).await
+                let outcome = error_from_response(&answer, "create a key");
+                self.resolve_failed_create(name, value, outcome, looks)
+                    .await
             }
         }
     }
 
-    /// The end of a create that met `outcome`. If it `looks`, what is stored decides whose it was.
-    async fn settle(
+    /// Checks whether a failed create request has taken effect anyway, by comparing the stored secret with `value`. If
+    /// `looks` is `false`, skips the check and returns the original error, `outcome`.
+    async fn resolve_failed_create(
         &self,
         name: KeyName<'_>,
         value: &SecretBytes,
         outcome: StoreError,
         looks: bool,
-    ) -> Result<Created, StoreError> {
+    ) -> Result<CreateOutcome, StoreError> {
         match looks {
             false => Err(outcome),
-            true => settle_create(value.expose(), outcome, self.value(name))
+            true => resolve_uncertain_create(value.expose(), outcome, self.value(name))
                 .await
-                .map(|()| Created::Done),
+                .map(|()| CreateOutcome::Done),
         }
-    }
-
-    async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        let body = DeleteSecret {
-            secret_id: name.as_str(),
-            force_delete_without_recovery: true,
-        };
-        let request = api::request(&body)?.repeat(Repeat::Always);
-        let answer = self.call(Operation::DeleteSecret, request).await?;
-        match (answer.status, code(&answer)) {
-            (200, _) => Ok(()),
-            // The first attempt has deleted it.
-            (_, Some(Code::NotFound)) if answer.may_have_been_done => Ok(()),
-            (_, Some(Code::NotFound)) => Err(StoreError::NotFound),
-            (_, Some(Code::InvalidRequest)) if wire::is_being_deleted(&answer) => {
-                match answer.may_have_been_done {
-                    true => Ok(()),
-                    false => Err(deleted(name, &answer)),
-                }
-            }
-            _ => Err(refused(&answer, "delete a key")),
-        }
-    }
-
-    async fn names(&self) -> Result<Vec<String>, StoreError> {
-        all_pages(STORE, |mark: Option<String>| async move {
-            let request = api::request(&ListSecrets {
-                next_token: mark.as_deref(),
-                max_results: wire::PAGE_MAX,
-            })?;
-            // Each has a description, and up to 50 tags.
-            let request = request.answer_bytes_max(REMOTE_LISTING_BYTES_MAX);
-            let answer = self.call(Operation::ListSecrets, request).await?;
-            if answer.status != 200 {
-                return Err(refused(&answer, "list keys"));
-            }
-            let page: SecretList = answer.json().map_err(|error| error.into_store(STORE))?;
-            Ok(page.into_names())
-        })
-        .await
     }
 }
 
-/// The secret was deleted a moment ago, or by somebody who left it a recovery window: the service does not tell which.
-fn deleted(name: KeyName<'_>, answer: &RemoteAnswer) -> StoreError {
+/// Returns the error for a secret that is being deleted. AWS doesn't reveal whether the deletion is immediate or has a
+/// recovery window.
+fn being_deleted_error(name: KeyName<'_>, answer: &RemoteResponse) -> StoreError {
     StoreError::Deleted {
         store: STORE,
         source: format!(
@@ -264,59 +214,94 @@ fn deleted(name: KeyName<'_>, answer: &RemoteAnswer) -> StoreError {
     }
 }
 
-impl KeyStore for AwsStore {
-    fn describe(&self) -> StoreDescription {
+impl RemoteStore for AwsStore {
+    const NAME: &'static str = STORE;
+
+    fn description(&self) -> StoreDescription {
         StoreDescription {
             kind: "AWS SecretsManager",
             location: self.endpoint.clone(),
         }
     }
 
-    fn has_atomic_create(&self) -> bool {
-        true
+    fn guarantees(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            listing_lag: AWS_LISTING_LAG,
+            ..KeystoreGuarantees::STRICT
+        }
     }
 
-    fn ignores_case(&self) -> bool {
-        false
+    fn client(&self) -> &HttpClient {
+        &self.api.client
     }
 
-    fn listing_lag(&self) -> Duration {
-        AWS_LISTING_LAG
+    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
+        let deadline = Instant::now() + self.deletion_timeout;
+        loop {
+            match self.try_create(name, &value).await? {
+                CreateOutcome::Done => return Ok(()),
+                CreateOutcome::BeingDeleted(_) if Instant::now() < deadline => {
+                    sleep(with_jitter(DELETION_POLL_INTERVAL, 0.5)).await;
+                }
+                CreateOutcome::BeingDeleted(answer) => {
+                    return Err(being_deleted_error(name, &answer));
+                }
+            }
+        }
     }
 
-    fn status(&self) -> StoreFuture<'_, Duration> {
-        Box::pin(rest::reach(STORE, &self.api.client))
+    async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        match self.read_secret(name).await {
+            // Read again, because a key that another node has just created or recreated may not be visible yet.
+            Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
+                sleep(self.reread_delay).await;
+                self.read_secret(name).await
+            }
+            answer => answer,
+        }
     }
 
-    fn circuit(&self) -> Option<CircuitView> {
-        Some(self.api.client.circuit())
+    async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        let body = DeleteSecret {
+            secret_id: name.as_str(),
+            force_delete_without_recovery: true,
+        };
+        let request = api::request(&body)?.retry_policy(RetryPolicy::Always);
+        let answer = self.call(Operation::DeleteSecret, request).await?;
+        match (answer.status, code(&answer)) {
+            (200, _) => Ok(()),
+            // An earlier attempt of this request deleted the secret.
+            (_, Some(AwsErrorCode::NotFound)) if answer.may_have_been_done => Ok(()),
+            (_, Some(AwsErrorCode::NotFound)) => Err(StoreError::NotFound),
+            (_, Some(AwsErrorCode::InvalidRequest)) if wire::is_being_deleted(&answer) => {
+                match answer.may_have_been_done {
+                    true => Ok(()),
+                    false => Err(being_deleted_error(name, &answer)),
+                }
+            }
+            _ => Err(error_from_response(&answer, "delete a key")),
+        }
     }
 
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        Box::pin(self.store(name, value))
-    }
-
-    fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(self.value(name))
-    }
-
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        Box::pin(self.remove(name))
-    }
-
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        start: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, Page> {
-        Box::pin(async move { Ok(listing::page(self.names().await?, prefix, start, limit)) })
-    }
-
-    fn close(&self) -> StoreFuture<'_, ()> {
-        Box::pin(async {
-            self.api.session.close().await;
-            Ok(())
+    async fn names(&self) -> Result<Vec<String>, StoreError> {
+        all_pages(STORE, |mark: Option<String>| async move {
+            let request = api::request(&ListSecrets {
+                next_token: mark.as_deref(),
+                max_results: wire::PAGE_MAX,
+            })?;
+            // Allow a large response, because each secret has a description and up to 50 tags.
+            let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+            let answer = self.call(Operation::ListSecrets, request).await?;
+            if answer.status != 200 {
+                return Err(error_from_response(&answer, "list keys"));
+            }
+            let page: SecretList = answer.json().map_err(|error| error.into_store(STORE))?;
+            Ok(page.into_names())
         })
+        .await
+    }
+
+    async fn log_out(&self) {
+        self.api.session.close().await;
     }
 }

@@ -1,75 +1,83 @@
-//! Opens the store: what is wrong with the configuration shows now, and not at the first request.
+//! Opens the keystore, so that configuration errors show up at startup instead of at the first request.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use reqwest::Url;
 
-use super::api::{Api, Operation, SECRETS, STORE, Service, refused, request};
-use super::credentials::AwsLogIn;
-use super::wire::{Code, ListSecrets, SecretList, code, explain, status_of};
+use super::api::{Api, Operation, SECRETS, STORE, Service, error_from_response, request};
+use super::credentials::AwsAuthenticator;
+use super::wire::{AwsErrorCode, ListSecrets, SecretList, code, explain, status_of};
 use super::{AwsSettings, AwsStore};
-use crate::base::limits::{AWS_ABSENCE_PAUSE, AWS_DELETION_TIME_MAX};
+use crate::base::limits::AWS_DELETION_TIME_MAX;
 use crate::keystore::remote::{
     ClientSettings, HttpClient, RemoteError, Roots, Session, TlsOptions,
 };
 use crate::keystore::rest::{self, RestOpenError};
 
+/// Pause before a missing key is requested again, because another node may have just created it.
+const AWS_REREAD_DELAY: Duration = Duration::from_millis(500);
+
 const SECTION: &str = "keystore.aws.secretsmanager";
 
-pub(super) fn wrong(setting: &str, problem: impl ToString) -> RestOpenError {
+pub(super) fn invalid_setting(setting: &str, problem: impl ToString) -> RestOpenError {
     RestOpenError::new(SECTION, setting, problem.to_string())
 }
 
 impl AwsStore {
-    /// Looks the credentials up and checks that the service takes them. Must be called on a runtime,
-    /// which the session's background task and the connections then live on.
+    /// Looks up the credentials and checks that the service accepts them. The session's background task and the
+    /// connections run on the caller's Tokio runtime.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] names the setting.
+    /// [`RestOpenError`] with the name of the setting that is wrong.
     pub async fn open(settings: AwsSettings) -> Result<Self, RestOpenError> {
         let store = Self {
             endpoint: settings.endpoint.clone(),
             kms_key: Some(settings.kms_key.clone()).filter(|key| !key.is_empty()),
             api: Api::new(SECRETS, &settings)?,
-            deletion_takes: AWS_DELETION_TIME_MAX,
-            absence_pause: AWS_ABSENCE_PAUSE,
+            deletion_timeout: AWS_DELETION_TIME_MAX,
+            reread_delay: AWS_REREAD_DELAY,
         };
-        let reached = rest::reach(STORE, &store.api.client).await;
-        reached.map_err(|error| wrong("endpoint", error))?;
-        let credentials = store.api.session.first_token(settings.patience).await;
-        credentials.map_err(|error| wrong("credentials", error))?;
+        let reached = rest::check_reachable(STORE, &store.api.client).await;
+        reached.map_err(|error| invalid_setting("endpoint", error))?;
+        let credentials = store
+            .api
+            .session
+            .first_token(settings.startup_timeout)
+            .await;
+        credentials.map_err(|error| invalid_setting("credentials", error))?;
         store.check_credentials().await?;
         Ok(store)
     }
 
-    /// Asks for something, to see whether the credentials are good. Whether they may do it is left to
-    /// the requests: listing is not needed for all.
+    /// Sends a `ListSecrets` request to check that the credentials are valid. A missing permission is not an error,
+    /// because not every setup needs to list keys.
     async fn check_credentials(&self) -> Result<(), RestOpenError> {
         let body = ListSecrets {
             next_token: None,
             max_results: 1,
         };
-        let request = request(&body).map_err(|error| wrong("endpoint", error))?;
+        let request = request(&body).map_err(|error| invalid_setting("endpoint", error))?;
         let answer = self.api.call(Operation::ListSecrets, request).await;
         let answer = answer.map_err(|error| match &error {
-            RemoteError::Unusable(_) => wrong("credentials", error),
-            _ => wrong("endpoint", error),
+            RemoteError::Unusable(_) => invalid_setting("credentials", error),
+            _ => invalid_setting("endpoint", error),
         })?;
-        let problem = || refused(&answer, "check the credentials");
+        let problem = || error_from_response(&answer, "check the credentials");
         match (answer.status, code(&answer)) {
             (200, _) if answer.json::<SecretList>().is_ok() => Ok(()),
-            (_, Some(Code::Credentials)) => Err(wrong("credentials", problem())),
-            (_, Some(Code::Signature)) => Err(wrong("region", problem())),
-            // It is the service, whatever it says.
+            (_, Some(AwsErrorCode::Credentials)) => Err(invalid_setting("credentials", problem())),
+            (_, Some(AwsErrorCode::Signature)) => Err(invalid_setting("region", problem())),
+            // Any other AWS error at least confirms that the endpoint is the right service.
             (400..500, _) if explain(&answer).is_some() => Ok(()),
-            _ => Err(wrong("endpoint", problem())),
+            _ => Err(invalid_setting("endpoint", problem())),
         }
     }
 }
 
 impl Api {
-    /// Connections to the service, and the credentials of `settings` when they are needed. Must be called on a
+    /// Creates a client for `service`. Credentials are looked up when they are first needed. Must be called on a Tokio
     /// runtime.
     pub(super) fn new(service: Service, settings: &AwsSettings) -> Result<Self, RestOpenError> {
         let url = url(&settings.endpoint)?;
@@ -77,7 +85,7 @@ impl Api {
             let parts = [&credentials.access_key, &credentials.secret_key];
             if parts.iter().any(|part| part.expose().is_empty()) {
                 let problem = "access key and secret key must both be set";
-                return Err(wrong("credentials", problem));
+                return Err(invalid_setting("credentials", problem));
             }
         }
         let client = HttpClient::new(ClientSettings {
@@ -88,8 +96,8 @@ impl Api {
             status_of,
             ..ClientSettings::new(STORE, vec![url.clone()])
         });
-        let client = client.map_err(|error| wrong("endpoint", error))?;
-        let log_in = AwsLogIn::new(settings.credentials.as_ref(), &settings.region);
+        let client = client.map_err(|error| invalid_setting("endpoint", error))?;
+        let log_in = AwsAuthenticator::new(settings.credentials.as_ref(), &settings.region);
         Ok(Self {
             service,
             client: Arc::new(client),
@@ -100,7 +108,7 @@ impl Api {
     }
 }
 
-/// A host name means TLS; a URL means what it says.
+/// Parses the endpoint URL. The scheme defaults to HTTPS.
 fn url(endpoint: &str) -> Result<Url, RestOpenError> {
     let endpoint = endpoint.trim();
     let text = match endpoint.contains("://") {
@@ -109,17 +117,17 @@ fn url(endpoint: &str) -> Result<Url, RestOpenError> {
     };
     let url = Url::parse(&text).ok().filter(|url| {
         let is_http = matches!(url.scheme(), "http" | "https") && url.has_host();
-        // What is more than a server would not be part of the signature.
+        // Reject a path, query or user name, which the signature wouldn't cover.
         is_http && url.path() == "/" && url.query().is_none() && url.username().is_empty()
     });
-    // Not repeated if it may hold a password.
+    // Don't quote an endpoint that may contain a password.
     let shown = if text.contains('@') {
         "<redacted>"
     } else {
         endpoint
     };
     url.ok_or_else(|| {
-        wrong(
+        invalid_setting(
             "endpoint",
             format!("'{shown}' is not a valid server address"),
         )

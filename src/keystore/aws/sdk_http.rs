@@ -1,4 +1,4 @@
-//! HTTP client of the credentials provider chain of the AWS SDK: the client of all keystores, so that the program has no
+//! Lets the AWS SDK's credentials provider chain use the keystores' HTTP client, so that the program doesn't need a
 //! second HTTP stack.
 
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 use crate::base::limits::{REMOTE_ATTEMPT_TIMEOUT, REMOTE_CONNECT_TIMEOUT};
 use crate::keystore::remote::{ClientSettings, HttpClient, RemoteError, Request};
 
-/// Makes the requests of the credentials provider chain.
+/// HTTP client for the AWS credentials provider chain.
 #[derive(Debug)]
 pub(super) struct CredentialsHttp;
 
@@ -36,7 +36,7 @@ impl SdkHttpClient for CredentialsHttp {
     }
 }
 
-/// Sends each request over a connection of its own: credentials are looked up a few times a day.
+/// Sends each request over a new connection. That is enough because credentials are only looked up a few times a day.
 #[derive(Clone, Copy, Debug)]
 struct Connector {
     connect_timeout: Option<Duration>,
@@ -50,7 +50,7 @@ impl HttpConnector for Connector {
             let answer = connector.exchange(request).await;
             answer.map_err(|error| match error {
                 RemoteError::TimedOut { .. } => ConnectorError::timeout(error.into()),
-                error if error.is_of_the_way() => ConnectorError::io(error.into()),
+                error if error.is_transport_error() => ConnectorError::io(error.into()),
                 error => ConnectorError::other(error.into(), None),
             })
         })
@@ -74,7 +74,9 @@ impl Connector {
             ..ClientSettings::new("aws", vec![origin(&url)?])
         });
         let client = client.map_err(unusable)?;
-        let answer = client.ask_each(&converted(request)?, |_| true).await?;
+        let answer = client
+            .probe_addresses(&convert_sdk_request(request)?, |_| true)
+            .await?;
         let mut response = http::Response::builder().status(answer.status);
         if let Some(headers) = response.headers_mut() {
             *headers = answer.headers;
@@ -85,12 +87,12 @@ impl Connector {
     }
 }
 
-fn converted(request: http::Request<SdkBody>) -> Result<Request, RemoteError> {
+fn convert_sdk_request(request: http::Request<SdkBody>) -> Result<Request, RemoteError> {
     let (head, body) = request.into_parts();
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     let mut converted = Request::new(head.method, path);
     for (name, value) in &head.headers {
-        // Tokens are in headers, too.
+        // Treat every header as secret, because headers can contain tokens.
         converted = converted.secret_header(name.clone(), value.to_str().map_err(unusable)?)?;
     }
     let body = body.bytes().unwrap_or_default();
@@ -105,7 +107,7 @@ fn origin(url: &Url) -> Result<Url, RemoteError> {
     url.join("/").map_err(unusable)
 }
 
-/// Returns whether `url` is the metadata service of a machine or a container, which no proxy can reach.
+/// Returns whether `url` points to an instance or container metadata service, which can't be reached through a proxy.
 fn is_metadata_service(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default();
     match host.trim_matches(['[', ']']).parse() {
@@ -128,24 +130,24 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::keystore::remote::fake::{FakeAnswer, FakeRequest, FakeServer};
+    use crate::keystore::remote::fake::{FakeRequest, FakeResponse, FakeServer};
 
     const TOKEN: &str = "x-aws-ec2-metadata-token";
 
     /// Metadata service of an EC2 instance with the role `storage`.
-    fn instance(request: &FakeRequest) -> FakeAnswer {
-        let text = |text: &str| FakeAnswer {
+    fn instance(request: &FakeRequest) -> FakeResponse {
+        let text = |text: &str| FakeResponse {
             body: text.as_bytes().to_vec(),
-            ..FakeAnswer::empty(200)
+            ..FakeResponse::empty(200)
         };
         let roles = "/latest/meta-data/iam/security-credentials";
         match (&*request.method, request.path.trim_end_matches('/')) {
             ("PUT", "/latest/api/token") => {
                 text("a-token").header("x-aws-ec2-metadata-token-ttl-seconds", "21600")
             }
-            ("GET", _) if request.header(TOKEN) != Some("a-token") => FakeAnswer::empty(401),
+            ("GET", _) if request.header(TOKEN) != Some("a-token") => FakeResponse::empty(401),
             ("GET", path) if path == roles => text("storage"),
-            ("GET", path) if path == format!("{roles}/storage") => FakeAnswer::json(
+            ("GET", path) if path == format!("{roles}/storage") => FakeResponse::json(
                 200,
                 &json!({
                     "Code": "Success", "Type": "AWS-HMAC", "LastUpdated": "2026-01-01T00:00:00Z",
@@ -153,7 +155,7 @@ mod tests {
                     "Expiration": "2126-01-01T00:00:00Z",
                 }),
             ),
-            _ => FakeAnswer::empty(404),
+            _ => FakeResponse::empty(404),
         }
     }
 

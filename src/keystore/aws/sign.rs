@@ -1,4 +1,4 @@
-//! Signature version 4 of a request.
+//! Signs requests with AWS Signature Version 4.
 
 use std::time::SystemTime;
 
@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use super::credentials::Credentials;
 use crate::keystore::remote::RemoteError;
 
-/// The headers that prove `credentials` for a `POST` of `body` to `url`, a service in a region.
+/// Signs a `POST` request for the given AWS service and region, and returns the authentication headers.
 pub(super) fn sign(
     url: &Url,
     (service, region): (&str, &str),
@@ -31,7 +31,7 @@ pub(super) fn sign(
         .settings(SigningSettings::default())
         .build()
         .map_err(|error| unusable(&error))?;
-    // The body itself is not given away: what signs also logs.
+    // Pass only the hash of the body, because the signing library logs its input.
     let digest = SignableBody::Precomputed(hex(&Sha256::digest(body)));
     let headers = headers.iter().copied();
     let request = SignableRequest::new("POST", url.as_str(), headers, digest)

@@ -1,4 +1,4 @@
-//! The store against a fake service: contract, faults, credentials, odd secrets.
+//! Tests of the AWS keystore against a fake service: contract, faults, credentials and unusual secrets.
 
 mod faults;
 mod start;
@@ -6,16 +6,16 @@ mod values;
 
 use super::fake::FakeAws;
 use crate::keystore::KeyStore;
-use crate::keystore::contract::{self, Names, Values};
-use crate::keystore::faults::{create, failure, get, name};
+use crate::keystore::contract::{self, AcceptedNames, AcceptedValues};
+use crate::keystore::fault_checks::{create, failure, get, name};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keeps_the_contract() {
-    let values = Values {
+async fn passes_the_contract_tests() {
+    let values = AcceptedValues {
         large: contract::LARGE,
         text_only: false,
     };
-    contract::check_at(values, Names::All, FakeAws::start, async |aws| {
+    contract::check_remote(values, AcceptedNames::All, FakeAws::start, async |aws| {
         aws.open().await
     })
     .await;
@@ -33,13 +33,13 @@ async fn thousands_of_keys_are_listed_page_by_page() {
     let before = aws.server.count("POST /");
     let page = store.list("", None, usize::MAX).await.expect("a listing");
     assert_eq!(page.names, names);
-    let pages = 1 + 50; // the first is empty
+    let pages = 1 + 50; // the first page is empty
     assert_eq!(aws.server.count("POST /") - before, pages);
     assert_eq!(aws.server.connections(), 1, "one connection is enough");
 }
 
 #[tokio::test]
-async fn a_page_of_secrets_with_all_that_they_may_have_is_listed() {
+async fn a_page_of_secrets_with_maximum_metadata_is_listed() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     for number in 0..100 {
@@ -47,7 +47,7 @@ async fn a_page_of_secrets_with_all_that_they_may_have_is_listed() {
         let secret = serde_json::json!({ "Name": name, "SecretString": "value" });
         aws.state().secrets.insert(name, secret);
     }
-    // A description, and 50 tags.
+    // The size of a description and 50 tags.
     aws.state().listed_bytes = 2048 + 50 * (128 + 256);
     let page = store.list("", None, usize::MAX).await.expect("a listing");
     assert_eq!(page.names.len(), 100);

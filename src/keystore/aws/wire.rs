@@ -1,12 +1,12 @@
-//! What is said to the service and what it answers, as far as it is needed: AWS JSON 1.1.
+//! The subset of the Secrets Manager protocol (AWS JSON 1.1) that the keystore needs.
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::base64;
 use crate::base::secret::SecretBytes;
-use crate::keystore::remote::{RemoteAnswer, SecretText, as_base64};
+use crate::keystore::remote::{RemoteResponse, SecretText, as_base64};
 
-/// Most secrets that the service gives at a time.
+/// Maximum number of secrets that the service returns per page.
 pub(super) const PAGE_MAX: u32 = 100;
 
 #[derive(Serialize)]
@@ -20,7 +20,7 @@ pub(super) struct CreateSecret<'a> {
     pub(super) client_request_token: &'a str,
 }
 
-/// A value as it is to be stored.
+/// The value of a new secret, as a string or as binary.
 #[derive(Serialize)]
 pub(super) enum NewValue<'a> {
     #[serde(rename = "SecretString")]
@@ -59,7 +59,7 @@ pub(super) struct ListSecrets<'a> {
     pub(super) max_results: u32,
 }
 
-/// The answer to `GetSecretValue`.
+/// Response body of `GetSecretValue`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct SecretValue {
@@ -69,7 +69,8 @@ pub(super) struct SecretValue {
 }
 
 impl SecretValue {
-    /// The text, or the binary content. `None` if there is neither, or it is not base64.
+    /// Returns the secret's string or binary content. Returns `None` if it has neither, or if the binary content is not
+    /// base64.
     pub(super) fn into_bytes(self) -> Option<SecretBytes> {
         if let Some(text) = self.secret_string {
             return Some(SecretBytes::new(text.0.expose().as_bytes().to_vec()));
@@ -80,7 +81,7 @@ impl SecretValue {
     }
 }
 
-/// The answer to `ListSecrets`.
+/// Response body of `ListSecrets`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct SecretList {
@@ -95,7 +96,7 @@ struct SecretEntry {
 }
 
 impl SecretList {
-    /// Names, and the mark of the next page.
+    /// Returns the secret names and the token of the next page.
     pub(super) fn into_names(self) -> (Vec<String>, Option<String>) {
         let names = self.secret_list.into_iter().map(|entry| entry.name);
         let next = self.next_token.filter(|token| !token.is_empty());
@@ -103,18 +104,18 @@ impl SecretList {
     }
 }
 
-/// The errors of the service that mean something here.
+/// The service errors that the keystore distinguishes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Code {
+pub(super) enum AwsErrorCode {
     Exists,
     NotFound,
-    /// What was asked for is impossible in the state that the secret is in.
+    /// The request is invalid in the secret's current state.
     InvalidRequest,
-    /// The service is asked too often.
+    /// The request rate is too high.
     Throttled,
-    /// The credentials are not, or no longer, good.
+    /// The credentials are invalid or expired.
     Credentials,
-    /// The signature does not fit, which a wrong region or clock does as well.
+    /// The request signature is invalid. A wrong region or clock skew can also cause this.
     Signature,
     Permission,
     /// The KMS key cannot be used.
@@ -122,74 +123,74 @@ pub(super) enum Code {
 }
 
 #[derive(Deserialize)]
-struct Failure {
+struct AwsErrorBody {
     #[serde(rename = "__type")]
     kind: Option<String>,
     #[serde(alias = "Message")]
     message: Option<String>,
 }
 
-fn failure(answer: &RemoteAnswer) -> Option<Failure> {
-    // No JSON, no failure of the service: what is between has answered.
-    let failure: Failure = answer.json().ok()?;
+fn parse_error_body(answer: &RemoteResponse) -> Option<AwsErrorBody> {
+    // A response that isn't JSON comes from an intermediary, not from the service.
+    let failure: AwsErrorBody = answer.json().ok()?;
     let header = answer.headers.get("x-amzn-errortype");
     let kind = failure
         .kind
         .or_else(|| Some(header?.to_str().ok()?.to_owned()))?;
-    // `namespace#Code` and `Code:address` occur.
+    // The error type can have the form `namespace#Code` or `Code:address`.
     let code = kind.rsplit('#').next().unwrap_or_default();
     let code = code.split(':').next().unwrap_or_default().to_owned();
-    Some(Failure {
+    Some(AwsErrorBody {
         kind: Some(code),
         message: failure.message,
     })
 }
 
-/// What an error means; `None` for those that need not be told apart, and for whatever is not an error
-/// of the service. The status tells nothing: it is 400 for all of them, or not.
-pub(super) fn code(answer: &RemoteAnswer) -> Option<Code> {
+/// Classifies an error response by its error type, because the HTTP status is unreliable. Returns `None` for other
+/// error types and for responses that are not AWS errors.
+pub(super) fn code(answer: &RemoteResponse) -> Option<AwsErrorCode> {
     if answer.status < 400 {
         return None;
     }
-    let kind = failure(answer)?.kind?;
+    let kind = parse_error_body(answer)?.kind?;
     Some(match kind.as_str() {
-        "ResourceExistsException" => Code::Exists,
-        "ResourceNotFoundException" => Code::NotFound,
-        "InvalidRequestException" => Code::InvalidRequest,
+        "ResourceExistsException" => AwsErrorCode::Exists,
+        "ResourceNotFoundException" => AwsErrorCode::NotFound,
+        "InvalidRequestException" => AwsErrorCode::InvalidRequest,
         "ThrottlingException"
         | "Throttling"
         | "TooManyRequestsException"
         | "RequestLimitExceeded"
         | "RequestThrottled"
-        | "RequestThrottledException" => Code::Throttled,
+        | "RequestThrottledException" => AwsErrorCode::Throttled,
         "ExpiredTokenException"
         | "ExpiredToken"
         | "UnrecognizedClientException"
         | "InvalidClientTokenId"
         | "MissingAuthenticationToken"
-        | "MissingAuthenticationTokenException" => Code::Credentials,
+        | "MissingAuthenticationTokenException" => AwsErrorCode::Credentials,
         "InvalidSignatureException"
         | "SignatureDoesNotMatch"
         | "IncompleteSignature"
         | "IncompleteSignatureException"
-        | "RequestExpired" => Code::Signature,
-        "AccessDeniedException" | "AccessDenied" | "NotAuthorized" => Code::Permission,
-        "EncryptionFailure" | "DecryptionFailure" => Code::Encryption,
+        | "RequestExpired" => AwsErrorCode::Signature,
+        "AccessDeniedException" | "AccessDenied" | "NotAuthorized" => AwsErrorCode::Permission,
+        "EncryptionFailure" | "DecryptionFailure" => AwsErrorCode::Encryption,
         _ => return None,
     })
 }
 
-/// The status that an answer should have: being asked too often is a 400 at AWS.
-pub(super) fn status_of(answer: &RemoteAnswer) -> u16 {
+/// Returns the HTTP status of `answer`. Maps throttling errors, which AWS reports as 400, to 429.
+pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
     match code(answer) {
-        Some(Code::Throttled) => 429,
+        Some(AwsErrorCode::Throttled) => 429,
         _ => answer.status,
     }
 }
 
-/// Whether a secret is to be deleted, at once or at the end of its recovery window.
-pub(super) fn is_being_deleted(answer: &RemoteAnswer) -> bool {
-    let message = failure(answer).and_then(|failure| failure.message);
+/// Returns whether the error says that the secret is being deleted, now or at the end of its recovery window.
+pub(super) fn is_being_deleted(answer: &RemoteResponse) -> bool {
+    let message = parse_error_body(answer).and_then(|failure| failure.message);
     message.is_some_and(|message| {
         let message = message.to_lowercase();
         let texts = [
@@ -202,22 +203,25 @@ pub(super) fn is_being_deleted(answer: &RemoteAnswer) -> bool {
     })
 }
 
-/// Code and message of an error.
-pub(super) fn explain(answer: &RemoteAnswer) -> Option<String> {
-    let failure = failure(answer)?;
+/// Returns the code and message of an error response.
+pub(super) fn explain(answer: &RemoteResponse) -> Option<String> {
+    let failure = parse_error_body(answer)?;
     Some(match (failure.kind, failure.message) {
         (Some(kind), Some(message)) => format!("{kind}: {message}"),
         (kind, message) => kind.or(message)?,
     })
 }
 
-/// The setting below `keystore.aws.secretsmanager` that an error is about.
-pub(super) fn hint(answer: &RemoteAnswer) -> Option<&'static str> {
+/// Returns the setting under `keystore.aws.secretsmanager` that probably caused an error.
+pub(super) fn hint(answer: &RemoteResponse) -> Option<&'static str> {
     Some(match code(answer)? {
-        Code::Credentials => "credentials",
-        Code::Signature => "region, credentials and the clock of this host",
-        Code::Permission => "credentials: they lack the permission",
-        Code::Encryption => "kmskey",
-        Code::Exists | Code::NotFound | Code::InvalidRequest | Code::Throttled => return None,
+        AwsErrorCode::Credentials => "credentials",
+        AwsErrorCode::Signature => "region, credentials and the clock of this host",
+        AwsErrorCode::Permission => "credentials: they lack the permission",
+        AwsErrorCode::Encryption => "kmskey",
+        AwsErrorCode::Exists
+        | AwsErrorCode::NotFound
+        | AwsErrorCode::InvalidRequest
+        | AwsErrorCode::Throttled => return None,
     })
 }

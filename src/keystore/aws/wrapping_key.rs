@@ -1,10 +1,10 @@
-//! A key of KMS that wraps secrets of this server.
+//! Wraps this server's secrets with an AWS KMS key.
 
 use serde::{Deserialize, Serialize};
 
 use super::AwsSettings;
 use super::api::{Api, KMS, Operation, STORE, failed, request};
-use super::open::wrong;
+use super::open::invalid_setting;
 use super::wire::explain;
 use crate::base::base64;
 use crate::base::secret::SecretBytes;
@@ -13,10 +13,10 @@ use crate::keystore::rest::RestOpenError;
 use crate::keystore::wrapping::WrappingKey;
 use crate::keystore::{StoreError, StoreFuture};
 
-/// A symmetric key of KMS.
+/// A symmetric AWS KMS key.
 pub struct AwsWrappingKey {
     api: Api,
-    /// Its id, its ARN, or an alias.
+    /// Key ID, ARN or alias.
     key: String,
 }
 
@@ -37,29 +37,29 @@ struct Decrypt<'a> {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Encrypted {
+struct EncryptResponse {
     ciphertext_blob: String,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Decrypted {
+struct DecryptResponse {
     plaintext: SecretText,
 }
 
 impl AwsWrappingKey {
-    /// The key `kms_key` of `settings`, with the public address of the service if none is set. Asks nobody yet. Must be
-    /// called on a runtime.
+    /// Creates a client for the key `settings.kms_key`, using the region's public endpoint if none is set. Sends no
+    /// request yet. Must be called on a Tokio runtime.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] names the setting.
+    /// [`RestOpenError`] with the name of the setting that is wrong.
     pub fn new(mut settings: AwsSettings) -> Result<Self, RestOpenError> {
         if settings.region.is_empty() {
-            return Err(wrong("region", "not specified"));
+            return Err(invalid_setting("region", "not specified"));
         }
         if settings.kms_key.is_empty() {
-            return Err(wrong("key", "not specified"));
+            return Err(invalid_setting("key", "not specified"));
         }
         if settings.endpoint.is_empty() {
             let domain = match settings.region.starts_with("cn-") {
@@ -74,7 +74,7 @@ impl AwsWrappingKey {
         })
     }
 
-    async fn ask<T: serde::de::DeserializeOwned>(
+    async fn call_kms<T: serde::de::DeserializeOwned>(
         &self,
         operation: Operation,
         body: &impl Serialize,
@@ -97,20 +97,20 @@ impl WrappingKey for AwsWrappingKey {
                 plaintext: secret,
             };
             let what = format!("encrypt with the KMS key '{}'", self.key);
-            let reply: Encrypted = self.ask(Operation::Encrypt, &body, &what).await?;
+            let reply: EncryptResponse = self.call_kms(Operation::Encrypt, &body, &what).await?;
             let wrapped = base64::decode(reply.ciphertext_blob.as_bytes());
             wrapped.map_err(|_| failed("the response of KMS contains no ciphertext"))
         })
     }
 
-    /// What KMS has encrypted names its key.
+    /// Decrypts `wrapped` with AWS KMS. No key ID is sent, because the ciphertext identifies its key.
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes> {
         Box::pin(async move {
             let body = Decrypt {
                 ciphertext_blob: wrapped,
             };
             let what = format!("decrypt with the KMS key '{}'", self.key);
-            let reply: Decrypted = self.ask(Operation::Decrypt, &body, &what).await?;
+            let reply: DecryptResponse = self.call_kms(Operation::Decrypt, &body, &what).await?;
             let secret = base64::decode(reply.plaintext.0.expose().as_bytes());
             let secret = secret.map_err(|_| failed("the response of KMS contains no plaintext"))?;
             Ok(SecretBytes::new(secret))

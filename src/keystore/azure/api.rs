@@ -1,4 +1,4 @@
-//! Calls of Key Vault as whoever is logged in.
+//! Sends authenticated requests to Azure Key Vault.
 
 use std::sync::Arc;
 
@@ -6,36 +6,36 @@ use http::Method;
 use http::header::{AUTHORIZATION, DATE};
 use reqwest::Url;
 
-use super::login::AzureLogIn;
-use super::wire::{Item, Items, Problem, explain};
+use super::login::AzureAuthenticator;
+use super::wire::{Item, KeyVaultError, SecretListPage, explain};
 use crate::base::clock::Timestamp;
 use crate::base::limits::REMOTE_PAGES_MAX;
 use crate::base::name::KeyName;
 use crate::keystore::StoreError;
-use crate::keystore::remote::{HttpClient, RemoteAnswer, RemoteError, Request, Session, Token};
+use crate::keystore::remote::{HttpClient, RemoteError, RemoteResponse, Request, Session, Token};
 
-/// Short name of this store, in errors and logs.
+/// Short name of this keystore in errors and logs.
 pub(super) const STORE: &str = "azure";
-/// Version of the service's API, as the original's.
+/// Key Vault API version, the same as in MinIO KES.
 pub(super) const VERSION: &str = "api-version=7.5";
 
-/// Connections and session.
+/// Client for one vault, with its connections and login session.
 pub(super) struct Api {
     pub(super) vault: Url,
     pub(super) client: Arc<HttpClient>,
-    pub(super) session: Session<AzureLogIn>,
+    pub(super) session: Session<AzureAuthenticator>,
 }
 
-/// A listing as a whole.
+/// The items of all pages of a listing.
 pub(super) struct Listing {
     pub(super) items: Vec<Item>,
-    /// What the service's clock said, if it did.
+    /// Server time from the response's `Date` header, if present.
     pub(super) at: Option<Timestamp>,
 }
 
 impl Api {
-    /// Sends `request` with a token.
-    pub(super) async fn call(&self, request: Request) -> Result<RemoteAnswer, RemoteError> {
+    /// Sends `request` with a bearer token.
+    pub(super) async fn call(&self, request: Request) -> Result<RemoteResponse, RemoteError> {
         let send = |token: Arc<Token>| {
             let request = request.clone();
             async move {
@@ -47,8 +47,8 @@ impl Api {
         self.session.call(send).await
     }
 
-    /// All pages of the listing that begins at `path`. `None` if the service says that there is no
-    /// such thing.
+    /// Fetches all pages of the listing that starts at `path`. Returns `None` if the service reports that the secret
+    /// doesn't exist.
     pub(super) async fn listing(&self, path: String) -> Result<Option<Listing>, StoreError> {
         let mut listing = Listing {
             items: Vec::new(),
@@ -60,10 +60,10 @@ impl Api {
             let answer = answer.map_err(|error| error.into_store(STORE))?;
             match answer.status {
                 200 => {}
-                404 if says_absent(&answer) && listing.items.is_empty() => return Ok(None),
-                _ => return Err(refused(&answer, "list secrets")),
+                404 if is_secret_not_found(&answer) && listing.items.is_empty() => return Ok(None),
+                _ => return Err(error_from_response(&answer, "list secrets")),
             }
-            let page: Items = answer.json().map_err(|error| error.into_store(STORE))?;
+            let page: SecretListPage = answer.json().map_err(|error| error.into_store(STORE))?;
             listing.items.extend(page.value);
             listing.at = date(&answer);
             let next = page.next.filter(|next| !next.is_empty());
@@ -79,7 +79,8 @@ impl Api {
         Err(failed("the listing does not end"))
     }
 
-    /// The path of a link to the next page. It must lead to the same server: the token goes there.
+    /// Extracts the path and query from a next-page link. The link must point to the same server, because the request
+    /// carries the bearer token.
     fn path_of_link(&self, link: &str) -> Result<String, StoreError> {
         let url = Url::parse(link).ok();
         let url = url.filter(|url| url.origin() == self.vault.origin());
@@ -95,29 +96,29 @@ impl Api {
     }
 }
 
-/// The path to `segments` below the vault.
+/// Builds the request path for `segments`, including the API version.
 pub(super) fn path<'a>(segments: impl IntoIterator<Item = &'a str>) -> String {
     format!("{}?{VERSION}", Request::path_of(segments))
 }
 
-/// The path to all versions of `name`.
+/// Returns the path that lists all versions of the secret `name`.
 pub(super) fn versions_path(name: KeyName<'_>) -> String {
     path(["secrets", name.as_str(), "versions"])
 }
 
-/// Whether the service itself says that there is no such secret. A 404 of somebody else, such as a
-/// proxy, does not.
-pub(super) fn says_absent(answer: &RemoteAnswer) -> bool {
+/// Returns whether Key Vault itself reports that the secret doesn't exist. A 404 from an intermediary such as a proxy
+/// doesn't count.
+pub(super) fn is_secret_not_found(answer: &RemoteResponse) -> bool {
     answer.status == 404
-        && Problem::of(answer).is_some_and(|problem| problem.code == "SecretNotFound")
+        && KeyVaultError::of(answer).is_some_and(|problem| problem.code == "SecretNotFound")
 }
 
-fn date(answer: &RemoteAnswer) -> Option<Timestamp> {
+fn date(answer: &RemoteResponse) -> Option<Timestamp> {
     let date = answer.headers.get(DATE)?.to_str().ok()?;
     Timestamp::parse_http_date(date)
 }
 
-pub(super) fn refused(answer: &RemoteAnswer, what: &str) -> StoreError {
+pub(super) fn error_from_response(answer: &RemoteResponse, what: &str) -> StoreError {
     answer.refused(what, explain).into_store(STORE)
 }
 

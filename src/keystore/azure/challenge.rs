@@ -1,18 +1,18 @@
-//! What the vault says to whoever comes without a token: where to get one, and for what. Pure.
+//! Parses the vault's authentication challenge, which says where to get a token and for which resource. Performs no
+//! I/O.
 
 use reqwest::Url;
 
-/// Where to log in, and for what resource.
+/// The login service and the resource named in an authentication challenge.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Challenge {
-    /// Scheme and host of the log-in service.
+    /// URL of the login service.
     pub(super) authority: Option<Url>,
-    /// What the token is to be good for, without a slash at the end.
+    /// Resource to request the token for, without a trailing slash.
     pub(super) resource: String,
 }
 
-/// Hosts at which Azure's clouds log applications in. Credentials go nowhere else because a vault
-/// says so.
+/// Login hosts of the Azure clouds. Any other host in an authentication challenge is not trusted with credentials.
 const AUTHORITIES: &[&str] = &[
     "login.microsoftonline.com",
     "login.windows.net",
@@ -23,8 +23,8 @@ const AUTHORITIES: &[&str] = &[
 ];
 
 impl Challenge {
-    /// Parses the header `WWW-Authenticate` of the vault at `vault`; `None` if it is no challenge, or
-    /// one for a token that is good for others than this vault's service.
+    /// Parses the `WWW-Authenticate` header from `vault`. Returns `None` if it is not a bearer challenge, or if it
+    /// requests a token for a service other than the vault's.
     pub(super) fn parse(header: &str, vault: &Url) -> Option<Self> {
         let (scheme, rest) = header.trim().split_once(' ')?;
         if !scheme.eq_ignore_ascii_case("bearer") {
@@ -40,13 +40,13 @@ impl Challenge {
         let resource = resource.trim_end_matches("/.default").trim_end_matches('/');
         let authority = parameter(&["authorization", "authorization_uri"]);
         let authority = authority.and_then(|text| Url::parse(text).ok());
-        is_of(vault, resource).then(|| Self {
+        vault_matches_resource(vault, resource).then(|| Self {
             authority,
             resource: resource.to_owned(),
         })
     }
 
-    /// The log-in service, if it is one of Azure's.
+    /// Returns the base URL of the login service, or `None` if it is not one of Azure's known hosts.
     pub(super) fn known_authority(&self) -> Option<Url> {
         let authority = self.authority.as_ref()?;
         let host = authority.host_str()?;
@@ -59,8 +59,8 @@ impl Challenge {
     }
 }
 
-/// Whether `resource` is the service that `vault` is a part of.
-fn is_of(vault: &Url, resource: &str) -> bool {
+/// Returns whether the vault's host equals the resource's host or is a subdomain of it.
+fn vault_matches_resource(vault: &Url, resource: &str) -> bool {
     let Ok(resource) = Url::parse(resource) else {
         return false;
     };
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_is_one() {
+    fn invalid_challenges_are_rejected() {
         for header in [
             "",
             "Bearer",
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_go_to_no_unknown_host() {
+    fn credentials_are_not_sent_to_an_unknown_host() {
         for authority in [
             "https://login.evil.example/t",
             "http://login.microsoftonline.com/t",

@@ -1,48 +1,50 @@
-//! What there is to set, in the configuration and around it.
+//! Settings of the Azure keystore, from the configuration file and the environment.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::base::limits::{
-    AZURE_CREATE_SETTLES, AZURE_DELETION_TIME_MAX, AZURE_METADATA_START_TIME, AZURE_PURGE_PAUSE,
-};
+use crate::base::limits::{AZURE_CREATE_SETTLE_TIME, AZURE_DELETION_TIME_MAX, AZURE_PURGE_PAUSE};
 use crate::base::secret::SecretString;
 use crate::keystore::remote::TlsOptions;
 
-/// Section `keystore.azure.keyvault`.
+/// How long startup waits for a managed identity token. During an update, Azure's metadata service responds with HTTP
+/// 410 for up to 70 seconds.
+const AZURE_METADATA_STARTUP_TIMEOUT: Duration = Duration::from_secs(75);
+
+/// Settings of `keystore.azure.keyvault`.
 #[derive(Clone)]
 pub struct AzureConfig {
     /// URL of the vault.
     pub endpoint: String,
     /// How to log in.
-    pub login: AzureLogin,
+    pub login: AzureAuthMethod,
 }
 
 /// How to log in to Azure.
 #[derive(Clone)]
-pub enum AzureLogin {
-    /// With what the environment offers.
+pub enum AzureAuthMethod {
+    /// Use the credentials that the environment provides.
     Ambient,
-    /// As an application.
+    /// Log in as an application with a client secret.
     Client {
-        /// Tenant.
+        /// Tenant ID.
         tenant_id: String,
-        /// Application.
+        /// Client ID of the application.
         client_id: String,
-        /// Its secret.
+        /// Client secret of the application.
         client_secret: SecretString,
     },
-    /// With a managed identity.
+    /// Use a managed identity.
     ManagedIdentity {
-        /// The identity.
+        /// Client ID of the managed identity.
         client_id: String,
     },
 }
 
-/// What the process finds around it: the variables that Azure's own tools read.
+/// The environment variables that Azure's own tools read.
 #[derive(Default)]
 pub struct AzureEnvironment {
-    /// `AZURE_AUTHORITY_HOST`: where to log in, in place of the host that the vault names.
+    /// `AZURE_AUTHORITY_HOST`: overrides the login host from the vault's authentication challenge.
     pub authority_host: Option<String>,
     /// `AZURE_TENANT_ID`.
     pub tenant_id: Option<String>,
@@ -50,15 +52,15 @@ pub struct AzureEnvironment {
     pub client_id: Option<String>,
     /// `AZURE_CLIENT_SECRET`.
     pub client_secret: Option<SecretString>,
-    /// `AZURE_FEDERATED_TOKEN_FILE`: a service account's token of Kubernetes, which is replaced often.
+    /// `AZURE_FEDERATED_TOKEN_FILE`: file with a Kubernetes service account token, which is rotated often.
     pub federated_token_file: Option<PathBuf>,
-    /// `IDENTITY_ENDPOINT` and `IDENTITY_HEADER`: a managed identity of App Service and its like.
+    /// `IDENTITY_ENDPOINT` and `IDENTITY_HEADER`: the managed identity endpoint of App Service and similar platforms.
     pub identity_service: Option<(String, SecretString)>,
-    /// What else gives managed identities here, in a way that this store does not know.
+    /// Name of the hosting platform, such as Service Fabric, if its managed identity mechanism is not supported.
     pub identity_host: Option<&'static str>,
-    /// `AZURE_CLIENT_CERTIFICATE_PATH`: an application's log-in that this store does not know.
+    /// Whether `AZURE_CLIENT_CERTIFICATE_PATH` is set. Login with a certificate is not supported.
     pub has_client_certificate: bool,
-    /// `AZURE_POD_IDENTITY_AUTHORITY_HOST`: the instance metadata service, if it is elsewhere.
+    /// `AZURE_POD_IDENTITY_AUTHORITY_HOST`: overrides the address of the instance metadata service.
     pub metadata_host: Option<String>,
 }
 
@@ -86,29 +88,30 @@ impl AzureEnvironment {
     }
 }
 
-/// What is not for operators to set.
-pub(super) struct Circumstances {
+/// Internal settings that are not part of the configuration file.
+pub(super) struct AzureInternalSettings {
     pub(super) tls: TlsOptions,
     pub(super) environment: AzureEnvironment,
-    /// How long after a write nobody else's can still be as old as it: see [`AZURE_CREATE_SETTLES`].
+    /// How long to wait after a write, so that no later write can get the same creation time. See
+    /// [`AZURE_CREATE_SETTLE_TIME`].
     pub(super) settles: Duration,
-    /// How long a deletion of the service's is waited for.
-    pub(super) deletion_takes: Duration,
-    /// Pause before a deleted secret is purged again in the background.
+    /// How long to wait for the service to finish a deletion.
+    pub(super) deletion_timeout: Duration,
+    /// Pause between background attempts to purge a deleted secret.
     pub(super) purge_pause: Duration,
-    /// How long a start waits for the host to speak for its managed identity.
-    pub(super) patience: Duration,
+    /// How long startup waits for a managed identity token.
+    pub(super) startup_timeout: Duration,
 }
 
-impl Circumstances {
+impl AzureInternalSettings {
     pub(super) fn new(environment: AzureEnvironment) -> Self {
         Self {
             tls: TlsOptions::default(),
             environment,
-            settles: AZURE_CREATE_SETTLES,
-            deletion_takes: AZURE_DELETION_TIME_MAX,
+            settles: AZURE_CREATE_SETTLE_TIME,
+            deletion_timeout: AZURE_DELETION_TIME_MAX,
             purge_pause: AZURE_PURGE_PAUSE,
-            patience: AZURE_METADATA_START_TIME,
+            startup_timeout: AZURE_METADATA_STARTUP_TIMEOUT,
         }
     }
 }

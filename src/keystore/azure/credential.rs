@@ -1,5 +1,4 @@
-//! As whom to come, and what to ask the service that gives tokens. Pure, but for one file that others
-//! replace.
+//! Selects the Azure credential and builds its token request. The only I/O is reading the federated token file.
 
 use std::path::{Path, PathBuf};
 
@@ -8,91 +7,94 @@ use http::header::{CONTENT_TYPE, HeaderName};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use zeroize::Zeroizing;
 
-use super::config::{AzureEnvironment, AzureLogin};
+use super::config::{AzureAuthMethod, AzureEnvironment};
 use crate::base::os_error;
 use crate::base::secret::{self, SecretString};
-use crate::keystore::remote::{RemoteError, Repeat, Request};
+use crate::keystore::remote::{RemoteError, Request, RetryPolicy};
 
-/// The settings for the two kinds of credentials.
+/// Config setting names for the two kinds of credentials.
 const APPLICATION: &str = "credentials";
 const MANAGED: &str = "managed_identity";
 
-/// The instance metadata service of virtual machines.
+/// Base URL of the Azure VM metadata service.
 const METADATA_HOST: &str = "http://169.254.169.254";
 const METADATA: HeaderName = HeaderName::from_static("metadata");
 const IDENTITY_HEADER: HeaderName = HeaderName::from_static("x-identity-header");
 const FORM: &str = "application/x-www-form-urlencoded";
 const ASSERTION_TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 
-/// What is unreserved in a URL.
-const KEPT: &AsciiSet = &NON_ALPHANUMERIC
+/// Percent-encodes everything except the unreserved URL characters.
+const URL_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
     .remove(b'~');
 
-/// As whom to come.
+/// The identity that the keystore logs in with.
 pub(super) enum Credential {
-    /// An application.
+    /// An application registered with Azure.
     Application {
         tenant_id: String,
         client_id: String,
-        proof: Proof,
+        proof: ApplicationAuth,
     },
-    /// A managed identity, for which the host speaks.
+    /// A managed identity, whose tokens the host provides.
     Managed {
-        /// `None` for the one that the host itself has.
+        /// Client ID of the identity, or `None` for the host's own identity.
         client_id: Option<String>,
-        source: Source,
+        source: ManagedTokenSource,
     },
 }
 
-/// What proves that it is the application.
-pub(super) enum Proof {
+/// How an application authenticates.
+pub(super) enum ApplicationAuth {
     Secret(SecretString),
-    /// A token of another service, in a file.
+    /// A file with a token from another identity provider.
     Federated(PathBuf),
 }
 
-/// Who gives the tokens of managed identities.
-pub(super) enum Source {
+/// The service that issues tokens for managed identities.
+pub(super) enum ManagedTokenSource {
     /// The metadata service at this base URL.
     Metadata(String),
-    /// The service of App Service and its like, with the header that it wants to see.
+    /// The token endpoint on App Service and similar platforms. Requests must include the secret header value.
     Service { url: String, header: SecretString },
 }
 
-/// What this store cannot log in with: the setting, and what to do about it.
-type Unsupported = (&'static str, String);
+/// Error for an unsupported login method: the name of the setting and advice for the operator.
+type UnsupportedLogin = (&'static str, String);
 
 impl Credential {
-    /// The one that `login` means. What is not configured is looked for in `environment`, in the order
-    /// of Azure's own libraries: application, federated identity, managed identity.
+    /// Selects the credential for `login`. If none is configured, searches the environment in the same order as the
+    /// Azure SDKs: application, federated identity, managed identity.
     pub(super) fn resolve(
-        login: AzureLogin,
+        login: AzureAuthMethod,
         environment: &AzureEnvironment,
-    ) -> Result<Self, Unsupported> {
+    ) -> Result<Self, UnsupportedLogin> {
         match login {
-            AzureLogin::Client {
+            AzureAuthMethod::Client {
                 tenant_id,
                 client_id,
                 client_secret,
             } => Ok(Self::Application {
                 tenant_id,
                 client_id,
-                proof: Proof::Secret(client_secret),
+                proof: ApplicationAuth::Secret(client_secret),
             }),
-            AzureLogin::ManagedIdentity { client_id } => {
+            AzureAuthMethod::ManagedIdentity { client_id } => {
                 Self::managed(Some(client_id), environment)
             }
-            AzureLogin::Ambient => Self::ambient(environment),
+            AzureAuthMethod::Ambient => Self::ambient(environment),
         }
     }
 
-    fn ambient(environment: &AzureEnvironment) -> Result<Self, Unsupported> {
-        let secret = environment.client_secret.clone().map(Proof::Secret);
+    fn ambient(environment: &AzureEnvironment) -> Result<Self, UnsupportedLogin> {
+        let secret = environment
+            .client_secret
+            .clone()
+            .map(ApplicationAuth::Secret);
         let federated = environment.federated_token_file.clone();
-        let proof = secret.or_else(|| federated.map(Proof::Federated));
+        let proof = secret.or_else(|| federated.map(ApplicationAuth::Federated));
         match (
             environment.tenant_id.clone(),
             environment.client_id.clone(),
@@ -116,23 +118,23 @@ impl Credential {
     fn managed(
         client_id: Option<String>,
         environment: &AzureEnvironment,
-    ) -> Result<Self, Unsupported> {
+    ) -> Result<Self, UnsupportedLogin> {
         if let Some(host) = environment.identity_host {
             let problem =
                 format!("managed identities of {host} are not supported; set '{APPLICATION}'");
             return Err((MANAGED, problem));
         }
         let source = match environment.identity_service.clone() {
-            Some((url, header)) => Source::Service { url, header },
+            Some((url, header)) => ManagedTokenSource::Service { url, header },
             None => {
                 let host = environment.metadata_host.clone();
-                Source::Metadata(host.unwrap_or_else(|| METADATA_HOST.to_owned()))
+                ManagedTokenSource::Metadata(host.unwrap_or_else(|| METADATA_HOST.to_owned()))
             }
         };
         Ok(Self::Managed { client_id, source })
     }
 
-    /// The setting to look at if it is refused.
+    /// Returns the setting to check if this credential is rejected.
     pub(super) fn setting(&self) -> &'static str {
         match self {
             Self::Application { .. } => APPLICATION,
@@ -140,11 +142,11 @@ impl Credential {
         }
     }
 
-    /// The request for a token for `resource`.
+    /// Builds a request for an access token scoped to `resource`.
     ///
     /// # Errors
     ///
-    /// [`RemoteError::Unusable`] if the file cannot be read.
+    /// [`RemoteError::Unusable`] if the federated token file can't be read.
     pub(super) async fn request(&self, resource: &str) -> Result<Request, RemoteError> {
         match self {
             Self::Application {
@@ -159,13 +161,13 @@ impl Credential {
                 form.add("client_id", client_id);
                 form.add("scope", &scope);
                 match proof {
-                    Proof::Secret(secret) => form.add("client_secret", secret.expose()),
-                    Proof::Federated(file) => {
+                    ApplicationAuth::Secret(secret) => form.add("client_secret", secret.expose()),
+                    ApplicationAuth::Federated(file) => {
                         form.add("client_assertion_type", ASSERTION_TYPE);
-                        form.add("client_assertion", &assertion(file).await?);
+                        form.add("client_assertion", &read_federated_token(file).await?);
                     }
                 }
-                let request = Request::new(Method::POST, path).repeat(Repeat::Always);
+                let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
                 Ok(request.header(CONTENT_TYPE, FORM)?.body(form.0))
             }
             Self::Managed { client_id, source } => managed(client_id.as_deref(), source, resource),
@@ -175,27 +177,30 @@ impl Credential {
 
 fn managed(
     client_id: Option<&str>,
-    source: &Source,
+    source: &ManagedTokenSource,
     resource: &str,
 ) -> Result<Request, RemoteError> {
-    let resource = utf8_percent_encode(resource, KEPT);
+    let resource = utf8_percent_encode(resource, URL_ENCODE_SET);
     let mut query = format!("resource={resource}");
     if let Some(id) = client_id {
-        query.push_str(&format!("&client_id={}", utf8_percent_encode(id, KEPT)));
+        query.push_str(&format!(
+            "&client_id={}",
+            utf8_percent_encode(id, URL_ENCODE_SET)
+        ));
     }
     match source {
-        Source::Metadata(_) => {
+        ManagedTokenSource::Metadata(_) => {
             let path = "/metadata/identity/oauth2/token?api-version=2018-02-01";
             Request::new(Method::GET, format!("{path}&{query}")).header(METADATA, "true")
         }
-        Source::Service { header, .. } => {
+        ManagedTokenSource::Service { header, .. } => {
             let path = format!("?api-version=2019-08-01&{query}");
             Request::new(Method::GET, path).secret_header(IDENTITY_HEADER, header.expose())
         }
     }
 }
 
-/// Fields of a form, in a buffer that is wiped.
+/// A URL-encoded form body that is wiped on drop.
 #[derive(Default)]
 struct Form(Zeroizing<Vec<u8>>);
 
@@ -205,14 +210,14 @@ impl Form {
         for piece in [separator, name, "="] {
             secret::append(&mut self.0, piece.as_bytes());
         }
-        for piece in utf8_percent_encode(value, KEPT) {
+        for piece in utf8_percent_encode(value, URL_ENCODE_SET) {
             secret::append(&mut self.0, piece.as_bytes());
         }
     }
 }
 
-/// Read anew at every log-in: Kubernetes replaces the file.
-async fn assertion(file: &Path) -> Result<Zeroizing<String>, RemoteError> {
+/// Reads the federated token. Called at every login, because Kubernetes replaces the file.
+async fn read_federated_token(file: &Path) -> Result<Zeroizing<String>, RemoteError> {
     let bytes = tokio::fs::read(file).await.map(Zeroizing::new);
     let bytes =
         bytes.map_err(|error| RemoteError::Unusable(os_error::describe("open", file, &error)))?;

@@ -1,23 +1,23 @@
-//! Opens the store on an Azure Key Vault as tests play it.
+//! Test helpers that open the keystore on a fake Azure Key Vault.
 
 use std::time::Duration;
 
 use serde_json::json;
 
-use super::config::{AzureEnvironment, Circumstances};
-use super::{AzureConfig, AzureLogin, AzureStore};
+use super::config::{AzureEnvironment, AzureInternalSettings};
+use super::{AzureAuthMethod, AzureConfig, AzureStore};
 use crate::base::secret::SecretString;
-use crate::keystore::fakes::Played;
+use crate::keystore::fakes::RunningFake;
 pub(super) use crate::keystore::fakes::azure::*;
 
-/// A running fake.
-pub(super) type FakeVault = Played<State>;
+/// A running fake Key Vault.
+pub(super) type FakeVault = RunningFake<State>;
 
-impl Played<State> {
+impl RunningFake<State> {
     pub(super) fn config(&self) -> AzureConfig {
         AzureConfig {
             endpoint: self.server.url(),
-            login: AzureLogin::Client {
+            login: AzureAuthMethod::Client {
                 tenant_id: "tenant".to_owned(),
                 client_id: "client".to_owned(),
                 client_secret: SecretString::new(CLIENT_SECRET.to_owned()),
@@ -25,13 +25,13 @@ impl Played<State> {
         }
     }
 
-    /// With the log-in service and the metadata service of this fake, and without patience.
-    pub(super) fn circumstances(&self) -> Circumstances {
-        Circumstances {
+    /// Returns settings that point the login and metadata services at this fake, and keep all delays short.
+    pub(super) fn internal_settings(&self) -> AzureInternalSettings {
+        AzureInternalSettings {
             settles: Duration::ZERO,
-            deletion_takes: Duration::from_secs(5),
-            patience: Duration::ZERO,
-            ..Circumstances::new(AzureEnvironment {
+            deletion_timeout: Duration::from_secs(5),
+            startup_timeout: Duration::ZERO,
+            ..AzureInternalSettings::new(AzureEnvironment {
                 authority_host: Some(self.server.url()),
                 metadata_host: Some(self.server.url()),
                 ..AzureEnvironment::default()
@@ -40,11 +40,11 @@ impl Played<State> {
     }
 
     pub(super) async fn open(&self) -> AzureStore {
-        let opened = AzureStore::open_under(self.config(), self.circumstances()).await;
+        let opened = AzureStore::open_with_settings(self.config(), self.internal_settings()).await;
         opened.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Adds a version of `name` that was created at `created`.
+    /// Adds a version to the secret `name`, with the given creation time.
     pub(super) fn add(&self, name: &str, version: &str, created: i64, value: &str) {
         let attributes = json!({ "enabled": true, "created": created, "updated": created });
         let stored = Version {

@@ -1,4 +1,4 @@
-//! Logs in to Azure for a token that the vault takes.
+//! Logs in to Azure to get an access token for the vault.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,38 +10,38 @@ use tokio::sync::OnceCell;
 
 use super::api::{STORE, VERSION};
 use super::challenge::Challenge;
-use super::config::Circumstances;
-use super::credential::{Credential, Source};
+use super::config::AzureInternalSettings;
+use super::credential::{Credential, ManagedTokenSource};
 use super::wire::{TokenReply, explain_login};
 use crate::base::clock::Timestamp;
 use crate::keystore::remote::{
-    ClientSettings, HttpClient, Issued, LogIn, LogInFuture, RemoteAnswer, RemoteError, Request,
-    TlsOptions,
+    Authenticator, ClientSettings, HttpClient, IssuedToken, LogInFuture, RemoteError,
+    RemoteResponse, Request, TlsOptions,
 };
 
-/// How this store logs in.
-pub(super) struct AzureLogIn {
+/// Fetches Azure access tokens whenever the `Session` needs to log in.
+pub(super) struct AzureAuthenticator {
     vault: Url,
     client: Arc<HttpClient>,
     credential: Credential,
     tls: TlsOptions,
-    /// Where applications log in, if the environment says so.
+    /// Login host for applications, if `AZURE_AUTHORITY_HOST` is set.
     authority: Option<String>,
-    entrance: OnceCell<Entrance>,
+    entrance: OnceCell<TokenEndpoint>,
 }
 
-/// Where tokens are given, and for what.
-struct Entrance {
+/// HTTP client for the token service, and the Azure resource that tokens are requested for.
+struct TokenEndpoint {
     resource: String,
     tokens: HttpClient,
 }
 
-impl AzureLogIn {
+impl AzureAuthenticator {
     pub(super) fn new(
         vault: Url,
         client: Arc<HttpClient>,
         credential: Credential,
-        circumstances: &Circumstances,
+        circumstances: &AzureInternalSettings,
     ) -> Self {
         Self {
             vault,
@@ -53,16 +53,16 @@ impl AzureLogIn {
         }
     }
 
-    async fn find_entrance(&self) -> Result<Entrance, RemoteError> {
+    async fn discover_token_endpoint(&self) -> Result<TokenEndpoint, RemoteError> {
         let challenge = self.challenge().await?;
         let address = match &self.credential {
             Credential::Application { .. } => self.authority(&challenge)?,
             Credential::Managed {
-                source: Source::Metadata(host),
+                source: ManagedTokenSource::Metadata(host),
                 ..
             } => parse(host, "the address of the metadata service")?,
             Credential::Managed {
-                source: Source::Service { url, .. },
+                source: ManagedTokenSource::Service { url, .. },
                 ..
             } => parse(url, "IDENTITY_ENDPOINT")?,
         };
@@ -70,24 +70,24 @@ impl AzureLogIn {
             tls: self.tls.clone(),
             status_of: match &self.credential {
                 Credential::Managed {
-                    source: Source::Metadata(_),
+                    source: ManagedTokenSource::Metadata(_),
                     ..
                 } => status_of_metadata,
                 _ => |answer| answer.status,
             },
-            // The host speaks for its managed identities itself.
+            // Bypass the proxy for managed identities, whose tokens come from the host itself.
             uses_proxy: matches!(self.credential, Credential::Application { .. }),
             ..ClientSettings::new(STORE, vec![address])
         };
         let tokens = HttpClient::new(settings);
         let tokens = tokens.map_err(|error| RemoteError::Unusable(error.to_string()))?;
-        Ok(Entrance {
+        Ok(TokenEndpoint {
             resource: challenge.resource,
             tokens,
         })
     }
 
-    /// What the vault answers to who comes without a token.
+    /// Sends a request without a token to get the vault's authentication challenge.
     async fn challenge(&self) -> Result<Challenge, RemoteError> {
         let path = format!("/secrets?{VERSION}&maxresults=1");
         let answer = self.client.send(&Request::new(Method::GET, path)).await?;
@@ -119,10 +119,10 @@ impl AzureLogIn {
         })
     }
 
-    async fn ask(&self) -> Result<Issued, RemoteError> {
+    async fn request_token(&self) -> Result<IssuedToken, RemoteError> {
         let entrance = self
             .entrance
-            .get_or_try_init(|| self.find_entrance())
+            .get_or_try_init(|| self.discover_token_endpoint())
             .await?;
         let request = self.credential.request(&entrance.resource).await?;
         let answer = entrance.tokens.send(&request).await?;
@@ -134,7 +134,7 @@ impl AzureLogIn {
             let now = u64::try_from(Timestamp::now().seconds).ok()?;
             reply.expires_on.map(|at| at.saturating_sub(now))
         });
-        Ok(Issued {
+        Ok(IssuedToken {
             secret: reply.access_token.0,
             lifetime: lifetime.map(Duration::from_secs),
             renewable: false,
@@ -142,8 +142,9 @@ impl AzureLogIn {
     }
 }
 
-/// The status that an answer of the metadata service should have: while it is updated it says that it is not there.
-fn status_of_metadata(answer: &RemoteAnswer) -> u16 {
+/// Returns the effective HTTP status of a metadata service response. The service sends 404 and 410 while it is being
+/// updated, so both are treated as 503.
+fn status_of_metadata(answer: &RemoteResponse) -> u16 {
     match answer.status {
         404 | 410 => 503,
         status => status,
@@ -155,13 +156,13 @@ fn parse(text: &str, what: &str) -> Result<Url, RemoteError> {
     url.ok_or_else(|| RemoteError::Unusable(format!("{what} is not a URL: '{text}'")))
 }
 
-impl LogIn for AzureLogIn {
+impl Authenticator for AzureAuthenticator {
     fn log_in(&self) -> LogInFuture<'_> {
-        Box::pin(self.ask())
+        Box::pin(self.request_token())
     }
 
-    /// With 403 the vault says that the token is good and does not allow it.
-    fn is_refusal(&self, answer: &RemoteAnswer) -> bool {
+    /// Only 401 means that the token was rejected. With 403, the token is valid but lacks the permission.
+    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
         answer.status == 401
     }
 }

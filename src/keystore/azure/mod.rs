@@ -1,15 +1,15 @@
-//! Keys as secrets of an Azure Key Vault.
+//! Keystore backed by Azure Key Vault secrets.
 //!
-//! Stored as by the original: a secret named like the key, whose first version is the key. Later
-//! versions are ignored.
+//! As in MinIO KES, each key is the first version of a secret with the same name. Later versions are ignored.
 //!
-//! `create` is not atomic there: the service replaces, by adding a version. So this store looks
-//! first, writes, waits until no other write can be as old as its own (the service's clock ticks in
-//! seconds), and looks which version is the first: that one is the key, and whoever wrote another has
-//! not created it. A reader waits likewise for a key that is that young, so that it never gets one
-//! that turns out not to be the first. What remains: clocks within the service that differ by more
-//! than a second, and an original server beside this one, which looks at nothing after it has written.
-//! Within this process creates of one name wait for each other.
+//! Key Vault has no atomic create: writing to an existing secret adds a version. A create therefore checks that the
+//! secret doesn't exist, and writes it. It then waits until no other write can get the same creation time, which has a
+//! resolution of one second. The create succeeds only if its version is the oldest. Readers of a new key wait in the
+//! same way, so they never get a version that later loses the race. Within this process, creates of the same name are
+//! serialized.
+//!
+//! Two risks remain. Key Vault's internal clocks may differ by more than a second, and a MinIO KES server that shares
+//! the vault doesn't check its writes.
 
 mod api;
 mod challenge;
@@ -34,73 +34,56 @@ use std::time::Duration;
 use http::Method;
 use tokio::time::sleep;
 
-pub use config::{AzureConfig, AzureEnvironment, AzureLogin};
+pub use config::{AzureAuthMethod, AzureConfig, AzureEnvironment};
 pub use wrapping_key::AzureWrappingKey;
 
-use super::remote::{CircuitView, NameLocks, Request};
-use super::{KeyStore, Page, StoreDescription, StoreError, StoreFuture, listing, rest};
+use super::remote::{HttpClient, NameLocks, RemoteStore, Request};
+use super::{KeystoreGuarantees, StoreDescription, StoreError};
 use crate::base::clock::Timestamp;
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
-use api::{Api, STORE, failed, path, refused, says_absent, versions_path};
+use api::{Api, STORE, error_from_response, failed, is_secret_not_found, path, versions_path};
 use purges::Purges;
-use versions::{First, first, is_young, name_in, unusable};
+use versions::{FirstVersion, is_within_race_window, name_in, oldest_version, unusable_reason};
 use wire::Secret;
 
-/// In place of the short name, where a name is refused.
-const NAMES: &str = "azure: Key Vault allows letters, digits and '-' in names, and no '_'";
-/// How often a reader looks for the first version before it gives up: some seconds of waiting for a young
-/// one, and a key that is deleted and created again under its eyes.
-const LOOKS_MAX: usize = 6;
+/// Prefix of the error for an invalid key name. Explains which characters Key Vault allows.
+const INVALID_NAME_PREFIX: &str =
+    "azure: Key Vault allows letters, digits and '-' in names, and no '_'";
+/// Maximum number of attempts to read the first version of a secret. A read retries if the key is only seconds old, or
+/// is deleted and recreated during the read.
+const READ_ATTEMPTS_MAX: usize = 6;
 
-/// A key vault.
+/// Keystore backed by an Azure Key Vault.
 pub struct AzureStore {
     location: String,
     api: Arc<Api>,
     locks: NameLocks,
     settles: Duration,
-    deletion_takes: Duration,
+    deletion_timeout: Duration,
     purges: Purges,
 }
 
 impl AzureStore {
-    async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
-        for _ in 0..LOOKS_MAX {
-            let Some((first, is_young)) = self.look(name).await? else {
-                return Err(StoreError::NotFound);
-            };
-            if is_young {
-                // Not longer: the clocks of the service may differ for good.
-                sleep(Duration::from_secs(1).min(self.settles)).await;
-                continue;
-            }
-            // Otherwise it was deleted between the two requests: the listing knows.
-            if let Some(value) = self.read(name, &first).await? {
-                return Ok(value);
-            }
-        }
-        Err(StoreError::Unavailable {
-            store: STORE,
-            source: format!("the key '{name}' is being created or deleted").into(),
-        })
-    }
-
-    /// The first version of `name`, and whether another one can still come to be the first. `None` if
-    /// there is no version.
-    async fn look(&self, name: KeyName<'_>) -> Result<Option<(First, bool)>, StoreError> {
+    /// Looks up the oldest version of the secret `name`, or returns `None` if it has no versions. The flag is true if
+    /// the version is so recent that a concurrent write could still take its place.
+    async fn find_first_version(
+        &self,
+        name: KeyName<'_>,
+    ) -> Result<Option<(FirstVersion, bool)>, StoreError> {
         let listing = self.api.listing(versions_path(name)).await?;
         Ok(listing.and_then(|listing| {
-            let first = first(&listing)?;
-            let is_young = is_young(&first, listing.at, self.settles.as_secs());
+            let first = oldest_version(&listing)?;
+            let is_young = is_within_race_window(&first, listing.at, self.settles.as_secs());
             Some((first, is_young))
         }))
     }
 
-    /// The value of a version; `None` if it is not there any more.
+    /// Reads the value of a version. Returns `None` if the version no longer exists.
     async fn read(
         &self,
         name: KeyName<'_>,
-        version: &First,
+        version: &FirstVersion,
     ) -> Result<Option<SecretBytes>, StoreError> {
         let version = version.version.as_deref().unwrap_or_default();
         let path = path(["secrets", name.as_str(), version]);
@@ -108,8 +91,8 @@ impl AzureStore {
         let answer = answer.map_err(|error| error.into_store(STORE))?;
         match answer.status {
             200 => {}
-            404 if says_absent(&answer) => return Ok(None),
-            _ => return Err(refused(&answer, "read a key")),
+            404 if is_secret_not_found(&answer) => return Ok(None),
+            _ => return Err(error_from_response(&answer, "read a key")),
         }
         let secret: Secret = answer.json().map_err(|error| error.into_store(STORE))?;
         if let Some(seconds) = secret.attributes.expires {
@@ -121,12 +104,67 @@ impl AzureStore {
                  remove the expiration date of the secret"
             );
         }
-        match unusable(&secret.attributes, Timestamp::now()) {
+        match unusable_reason(&secret.attributes, Timestamp::now()) {
             Some(reason) => Err(failed(format!(
                 "the secret of the key '{name}' cannot be used: {reason}"
             ))),
             None => Ok(Some(secret.value.into_bytes())),
         }
+    }
+}
+
+/// Rejects key names that Key Vault doesn't allow.
+fn ensure_name(name: KeyName<'_>) -> Result<(), StoreError> {
+    match name.as_str().contains('_') {
+        true => Err(StoreError::InvalidName {
+            store: INVALID_NAME_PREFIX,
+        }),
+        false => Ok(()),
+    }
+}
+
+impl RemoteStore for AzureStore {
+    const NAME: &'static str = STORE;
+
+    fn description(&self) -> StoreDescription {
+        StoreDescription {
+            kind: "Azure KeyVault",
+            location: self.location.clone(),
+        }
+    }
+
+    fn guarantees(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            has_atomic_create: false,
+            ignores_case: true,
+            ..KeystoreGuarantees::STRICT
+        }
+    }
+
+    fn client(&self) -> &HttpClient {
+        &self.api.client
+    }
+
+    async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        ensure_name(name)?;
+        for _ in 0..READ_ATTEMPTS_MAX {
+            let Some((first, is_young)) = self.find_first_version(name).await? else {
+                return Err(StoreError::NotFound);
+            };
+            if is_young {
+                // Wait at most a second per attempt, because the service's clocks may differ permanently.
+                sleep(Duration::from_secs(1).min(self.settles)).await;
+                continue;
+            }
+            // If the version was deleted between the two requests, list the versions again.
+            if let Some(value) = self.read(name, &first).await? {
+                return Ok(value);
+            }
+        }
+        Err(StoreError::Unavailable {
+            store: STORE,
+            source: format!("the key '{name}' is being created or deleted").into(),
+        })
     }
 
     async fn names(&self) -> Result<Vec<String>, StoreError> {
@@ -138,75 +176,19 @@ impl AzureStore {
         });
         names.collect()
     }
-}
 
-/// Refuses names that the service refuses.
-fn ensure_name(name: KeyName<'_>) -> Result<(), StoreError> {
-    match name.as_str().contains('_') {
-        true => Err(StoreError::InvalidName { store: NAMES }),
-        false => Ok(()),
-    }
-}
-
-impl KeyStore for AzureStore {
-    fn describe(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "Azure KeyVault",
-            location: self.location.clone(),
-        }
+    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
+        ensure_name(name)?;
+        self.create_first(name, value).await
     }
 
-    fn has_atomic_create(&self) -> bool {
-        false
+    async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        ensure_name(name)?;
+        self.delete_and_purge(name).await
     }
 
-    fn ignores_case(&self) -> bool {
-        true
-    }
-
-    fn status(&self) -> StoreFuture<'_, Duration> {
-        Box::pin(rest::reach(STORE, &self.api.client))
-    }
-
-    fn circuit(&self) -> Option<CircuitView> {
-        Some(self.api.client.circuit())
-    }
-
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        Box::pin(async move {
-            ensure_name(name)?;
-            self.create_first(name, value).await
-        })
-    }
-
-    fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(async move {
-            ensure_name(name)?;
-            self.value(name).await
-        })
-    }
-
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        Box::pin(async move {
-            ensure_name(name)?;
-            self.remove(name).await
-        })
-    }
-
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        start: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, Page> {
-        Box::pin(async move { Ok(listing::page(self.names().await?, prefix, start, limit)) })
-    }
-
-    fn close(&self) -> StoreFuture<'_, ()> {
-        Box::pin(async {
-            self.purges.end();
-            self.api.session.close().await;
-            Ok(())
-        })
+    async fn log_out(&self) {
+        self.purges.abort_remaining();
+        self.api.session.close().await;
     }
 }

@@ -1,7 +1,7 @@
-//! Purges in the background what takes the service longer to delete than anybody waits.
+//! Purges secrets in the background if their deletion takes longer than a request can wait.
 //!
-//! Until it is purged the key can be recovered by whoever may do that. Only deleted secrets are purged, so that a key
-//! which is created again meanwhile is safe.
+//! Until a key is purged, anyone with the Azure permission can recover it. Only deleted secrets are purged, so a key
+//! that is recreated in the meantime is safe.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,37 +10,40 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::api::{Api, STORE};
-use super::remove::Purged;
-use crate::base::limits::{AZURE_PURGE_TIME_MAX, AZURE_PURGES_MAX};
+use super::remove::PurgeOutcome;
+use crate::base::limits::AZURE_PURGE_TIME_MAX;
 use crate::base::name::KeyName;
 use crate::keystore::StoreError;
 
-/// What is being purged. Ends when it is dropped.
+/// Maximum number of concurrent background purges.
+const AZURE_PURGES_MAX: usize = 1000;
+
+/// The background purge tasks. They are aborted on drop.
 pub(super) struct Purges {
     pause: Duration,
     tasks: Mutex<JoinSet<()>>,
 }
 
 impl Purges {
-    /// None. Each will be tried again after `pause`.
+    /// Creates an empty task set. `pause` is the delay before each purge attempt.
     pub(super) fn new(pause: Duration) -> Self {
         let tasks = Mutex::default();
         Self { pause, tasks }
     }
 
-    /// Purges the deleted secret `name`.
+    /// Starts purging the deleted secret `name` in the background.
     pub(super) fn add(&self, api: Arc<Api>, name: KeyName<'_>) {
         let mut tasks = self.tasks();
         while tasks.try_join_next().is_some() {}
         if tasks.len() >= AZURE_PURGES_MAX {
-            return not_purged(name.as_str(), &"too many purges in progress");
+            return warn_not_purged(name.as_str(), &"too many purges in progress");
         }
         let (name, pause) = (name.as_str().to_owned(), self.pause);
         tasks.spawn(async move { purge(&api, &name, pause).await });
     }
 
-    /// Leaves the rest as it is, and says so.
-    pub(super) fn end(&self) {
+    /// Aborts the remaining purges and logs a warning if there are any.
+    pub(super) fn abort_remaining(&self) {
         let mut tasks = self.tasks();
         while tasks.try_join_next().is_some() {}
         if !tasks.is_empty() {
@@ -65,18 +68,18 @@ async fn purge(api: &Api, name: &str, pause: Duration) {
         sleep(pause).await;
         let is_late = Instant::now() >= deadline;
         match api.purge(name).await {
-            Ok(Purged::Done | Purged::Absent) => return,
-            Ok(Purged::BeingDeleted) if is_late => {
-                return not_purged(name, &"Azure is still deleting the secret");
+            Ok(PurgeOutcome::Done | PurgeOutcome::Absent) => return,
+            Ok(PurgeOutcome::BeingDeleted) if is_late => {
+                return warn_not_purged(name, &"Azure is still deleting the secret");
             }
-            Ok(Purged::BeingDeleted) => {}
+            Ok(PurgeOutcome::BeingDeleted) => {}
             Err(StoreError::Unreachable { .. } | StoreError::Unavailable { .. }) if !is_late => {}
-            Err(error) => return not_purged(name, &error),
+            Err(error) => return warn_not_purged(name, &error),
         }
     }
 }
 
-fn not_purged(key: &str, reason: &dyn std::fmt::Display) {
+fn warn_not_purged(key: &str, reason: &dyn std::fmt::Display) {
     tracing::warn!(
         store = STORE,
         key,

@@ -1,4 +1,4 @@
-//! The store against a fake vault: contract, races, deletion, faults, log-ins, odd secrets.
+//! Tests of the Azure keystore against a fake vault: contract, races, deletion, faults, logins and unusual secrets.
 
 mod deletion;
 mod faults;
@@ -6,20 +6,20 @@ mod login;
 mod race;
 mod values;
 
-use super::fake::{FakeVault, LARGEST};
-use crate::keystore::contract::{self, Names, Values};
-use crate::keystore::faults::{create, failure, get, name};
+use super::fake::{FakeVault, VALUE_BYTES_MAX};
+use crate::keystore::contract::{self, AcceptedNames, AcceptedValues};
+use crate::keystore::fault_checks::{create, failure, get, name};
 use crate::keystore::{KeyStore, StoreError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keeps_the_contract() {
-    let values = Values {
-        large: LARGEST,
+async fn passes_the_contract_tests() {
+    let values = AcceptedValues {
+        large: VALUE_BYTES_MAX,
         text_only: true,
     };
-    contract::check_at(
+    contract::check_remote(
         values,
-        Names::WithoutUnderscore,
+        AcceptedNames::WithoutUnderscore,
         FakeVault::start,
         async |vault| vault.open().await,
     )
@@ -27,10 +27,10 @@ async fn keeps_the_contract() {
 }
 
 #[tokio::test]
-async fn says_what_it_is() {
+async fn reports_its_description_and_properties() {
     let vault = FakeVault::start();
     let store = vault.open().await;
-    assert!(!store.has_atomic_create());
+    assert!(!store.properties().has_atomic_create);
     let url = vault.server.url();
     assert_eq!(
         store.describe().to_string(),
@@ -40,7 +40,7 @@ async fn says_what_it_is() {
 }
 
 #[tokio::test]
-async fn names_that_the_vault_cannot_hold_are_refused_without_a_question() {
+async fn unsupported_names_are_rejected_without_a_request() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     let asked = vault.server.log().len();

@@ -1,64 +1,68 @@
-//! Which version of a secret is the key: the oldest one. Pure.
+//! Selects the oldest version of a secret, which holds the key. Does no I/O.
 //!
-//! The service has no create that fails on what exists: a second write adds a version. So the first
-//! version is the key for ever, for the original as for this store, and whoever wrote another has
-//! lost. The service's clock ticks in seconds; of versions of the same second the one that the service
-//! lists first counts, as in the original.
+//! Writing to an existing Key Vault secret doesn't fail, but adds a version. If several writers race, the first version
+//! wins. Creation times have a resolution of one second, and ties go to the version that is listed first. Both rules
+//! match MinIO KES.
 
 use super::api::Listing;
 use super::wire::Attributes;
 use crate::base::clock::Timestamp;
 
-/// The version that counts.
+/// The first version of a secret, which holds the key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct First {
-    /// `None` for the latest, if the service does not tell when versions were made.
+pub(super) struct FirstVersion {
+    /// Version ID. `None` selects the latest version, and is used if the service reports no creation times.
     pub(super) version: Option<String>,
-    /// Seconds since 1970.
+    /// Creation time in seconds since 1970.
     pub(super) created: Option<i64>,
 }
 
-/// The version of `listing` that counts; `None` if there is none at all.
-pub(super) fn first(listing: &Listing) -> Option<First> {
+/// Returns the oldest version in `listing`, or `None` if the listing is empty.
+pub(super) fn oldest_version(listing: &Listing) -> Option<FirstVersion> {
     let dated = listing.items.iter().filter_map(|item| {
         let created = item.attributes.created?;
         Some((created, version_in(&item.id)?))
     });
-    // The first of several that are equally old.
+    // On a tie, `min_by_key` returns the version that is listed first.
     let oldest = dated.min_by_key(|(created, _)| *created);
     match oldest {
-        Some((created, version)) => Some(First {
+        Some((created, version)) => Some(FirstVersion {
             version: Some(version.to_owned()),
             created: Some(created),
         }),
-        None => listing.items.first().map(|_| First {
+        None => listing.items.first().map(|_| FirstVersion {
             version: None,
             created: None,
         }),
     }
 }
 
-/// Whether another version can still come to be as old as `first`, `settles` seconds after it.
-pub(super) fn is_young(first: &First, at: Option<Timestamp>, settles: u64) -> bool {
+/// Returns whether a concurrent write could still get the same creation time as the version `first`. This is the case
+/// while the version is less than `settles` seconds old. `at` is Key Vault's current time.
+pub(super) fn is_within_race_window(
+    first: &FirstVersion,
+    at: Option<Timestamp>,
+    settles: u64,
+) -> bool {
     let settles = i64::try_from(settles).unwrap_or(i64::MAX);
     match (first.created, at) {
         (Some(created), Some(at)) => at.seconds.saturating_sub(created) < settles,
-        // A service that tells no time is not waited for.
+        // Don't wait if the service reports no times.
         (None, _) | (_, None) => false,
     }
 }
 
-/// The version in the identifier of one: `https://vault/secrets/name/version`.
+/// Extracts the version from an ID of the form `https://vault/secrets/name/version`.
 pub(super) fn version_in(id: &str) -> Option<&str> {
     parts(id)?.nth(2)
 }
 
-/// The name in the identifier of a secret: `https://vault/secrets/name`.
+/// Extracts the name from an ID of the form `https://vault/secrets/name`.
 pub(super) fn name_in(id: &str) -> Option<&str> {
     parts(id)?.nth(1)
 }
 
-/// What follows the host of `id`, if it is that of a secret.
+/// Returns the path segments of `id`, or `None` if it is not the ID of a secret.
 fn parts(id: &str) -> Option<impl Iterator<Item = &str>> {
     let (_, rest) = id.split_once("://")?;
     let (_, path) = rest.split_once('/')?;
@@ -66,8 +70,8 @@ fn parts(id: &str) -> Option<impl Iterator<Item = &str>> {
     is_secret.then(|| path.split('/').filter(|part| !part.is_empty()))
 }
 
-/// Why a secret must not be used, if it must not.
-pub(super) fn unusable(attributes: &Attributes, now: Timestamp) -> Option<&'static str> {
+/// Returns the reason why a secret must not be used, or `None` if it is usable.
+pub(super) fn unusable_reason(attributes: &Attributes, now: Timestamp) -> Option<&'static str> {
     let is_past = |at: Option<i64>| at.is_some_and(|at| at <= now.seconds);
     let is_ahead = |at: Option<i64>| at.is_some_and(|at| at > now.seconds);
     match attributes {
@@ -101,11 +105,11 @@ mod tests {
     }
 
     fn version(versions: &[(&str, Option<i64>)]) -> Option<Option<String>> {
-        first(&listing(versions)).map(|first| first.version)
+        oldest_version(&listing(versions)).map(|first| first.version)
     }
 
     #[test]
-    fn the_oldest_version_counts() {
+    fn the_oldest_version_is_selected() {
         assert_eq!(version(&[]), None);
         let oldest = version(&[("b", Some(12)), ("a", Some(11)), ("c", Some(13))]);
         assert_eq!(oldest, Some(Some("a".to_owned())));
@@ -117,20 +121,24 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_young_while_others_may_be_as_old() {
-        let first = First {
+    fn a_version_is_in_the_race_window_while_another_write_could_tie() {
+        let first = FirstVersion {
             version: None,
             created: Some(100),
         };
         let at = |seconds| Some(Timestamp { seconds, nanos: 0 });
-        assert!(is_young(&first, at(100), 2) && is_young(&first, at(101), 2));
-        assert!(!is_young(&first, at(102), 2) && !is_young(&first, None, 2));
-        // The clocks of the service need not agree.
-        assert!(is_young(&first, at(99), 2));
+        assert!(
+            is_within_race_window(&first, at(100), 2) && is_within_race_window(&first, at(101), 2)
+        );
+        assert!(
+            !is_within_race_window(&first, at(102), 2) && !is_within_race_window(&first, None, 2)
+        );
+        // The service's clocks may disagree.
+        assert!(is_within_race_window(&first, at(99), 2));
     }
 
     #[test]
-    fn identifiers_are_taken_apart() {
+    fn names_and_versions_are_extracted_from_ids() {
         assert_eq!(name_in("https://v:443/secrets/my-key"), Some("my-key"));
         assert_eq!(version_in("https://v/secrets/my-key/12ab"), Some("12ab"));
         assert_eq!(version_in("https://v/secrets/my-key/"), None);
@@ -139,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_disabled_or_out_of_time_is_unusable() {
+    fn a_secret_that_is_disabled_or_outside_its_validity_is_unusable() {
         let now = Timestamp {
             seconds: 100,
             nanos: 0,
@@ -150,10 +158,13 @@ mod tests {
             not_before,
             expires,
         };
-        assert_eq!(unusable(&of(None, None, None), now), None);
-        assert_eq!(unusable(&of(Some(true), Some(100), Some(101)), now), None);
-        assert!(unusable(&of(Some(false), None, None), now).is_some());
-        assert!(unusable(&of(None, Some(101), None), now).is_some());
-        assert!(unusable(&of(None, None, Some(100)), now).is_some());
+        assert_eq!(unusable_reason(&of(None, None, None), now), None);
+        assert_eq!(
+            unusable_reason(&of(Some(true), Some(100), Some(101)), now),
+            None
+        );
+        assert!(unusable_reason(&of(Some(false), None, None), now).is_some());
+        assert!(unusable_reason(&of(None, Some(101), None), now).is_some());
+        assert!(unusable_reason(&of(None, None, Some(100)), now).is_some());
     }
 }

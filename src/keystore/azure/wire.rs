@@ -1,16 +1,16 @@
-//! The JSON of Key Vault's secrets and of Azure's log-in.
+//! JSON messages of the Key Vault secrets API and of the Azure login service.
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::keystore::remote::{RemoteAnswer, SecretText};
+use crate::keystore::remote::{RemoteResponse, SecretText};
 
-/// A value to store.
+/// Request body for storing a secret.
 #[derive(Serialize)]
 pub(super) struct NewSecret<'a> {
     pub(super) value: &'a str,
 }
 
-/// A secret that was stored or read.
+/// Response to a request that reads a secret.
 #[derive(Deserialize)]
 pub(super) struct Secret {
     pub(super) value: SecretText,
@@ -18,13 +18,13 @@ pub(super) struct Secret {
     pub(super) attributes: Attributes,
 }
 
-/// What storing a value says: which version it has become.
+/// Response to a request that stores a secret. `id` identifies the new version.
 #[derive(Deserialize)]
-pub(super) struct Stored {
+pub(super) struct SetSecretResponse {
     pub(super) id: String,
 }
 
-/// A secret, or a version of one, in a listing.
+/// A secret or a secret version in a listing.
 #[derive(Deserialize)]
 pub(super) struct Item {
     pub(super) id: String,
@@ -32,7 +32,7 @@ pub(super) struct Item {
     pub(super) attributes: Attributes,
 }
 
-/// Times in seconds since 1970.
+/// Attributes of a secret. Times are in seconds since 1970.
 #[derive(Deserialize, Default)]
 pub(super) struct Attributes {
     pub(super) enabled: Option<bool>,
@@ -45,25 +45,26 @@ pub(super) struct Attributes {
 
 /// One page of a listing.
 #[derive(Deserialize)]
-pub(super) struct Items {
+pub(super) struct SecretListPage {
     pub(super) value: Vec<Item>,
     #[serde(rename = "nextLink", default)]
     pub(super) next: Option<String>,
 }
 
-/// What a log-in gives.
+/// Response body of a login.
 #[derive(Deserialize)]
 pub(super) struct TokenReply {
     pub(super) access_token: SecretText,
-    /// Seconds.
+    /// Lifetime of the token in seconds.
     #[serde(default, deserialize_with = "number")]
     pub(super) expires_in: Option<u64>,
-    /// Seconds since 1970.
+    /// Expiry time of the token in seconds since 1970.
     #[serde(default, deserialize_with = "number")]
     pub(super) expires_on: Option<u64>,
 }
 
-/// A number, or a text with one: the metadata service gives texts. Other texts are none.
+/// Deserializes a number that may be sent as a string, as the metadata service does. A non-numeric string yields
+/// `None`.
 fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -77,40 +78,40 @@ fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::
     })
 }
 
-/// What Key Vault says went wrong.
+/// Error object in a Key Vault response.
 #[derive(Deserialize, Default)]
 #[serde(default)]
-pub(super) struct Problem {
+pub(super) struct KeyVaultError {
     pub(super) code: String,
     pub(super) message: String,
     #[serde(rename = "innererror")]
-    pub(super) inner: Option<InnerProblem>,
+    pub(super) inner: Option<KeyVaultInnerError>,
 }
 
 #[derive(Deserialize)]
-pub(super) struct InnerProblem {
+pub(super) struct KeyVaultInnerError {
     pub(super) code: String,
 }
 
-impl Problem {
-    /// What `answer` says; `None` if it is not Key Vault's own error.
-    pub(super) fn of(answer: &RemoteAnswer) -> Option<Self> {
+impl KeyVaultError {
+    /// Parses the error in `answer`. Returns `None` if it is not a Key Vault error.
+    pub(super) fn of(answer: &RemoteResponse) -> Option<Self> {
         #[derive(Deserialize)]
         struct Body {
-            error: Problem,
+            error: KeyVaultError,
         }
         answer.json::<Body>().ok().map(|body| body.error)
     }
 
-    /// The code of the error within, which says more than its own; empty if there is none.
+    /// Returns the more specific code of the inner error, or an empty string if there is no inner error.
     pub(super) fn inner_code(&self) -> &str {
         self.inner.as_ref().map_or("", |inner| &inner.code)
     }
 }
 
-/// The vault's error, for messages.
-pub(super) fn explain(answer: &RemoteAnswer) -> Option<String> {
-    let problem = Problem::of(answer)?;
+/// Extracts a readable error message from a Key Vault response.
+pub(super) fn explain(answer: &RemoteResponse) -> Option<String> {
+    let problem = KeyVaultError::of(answer)?;
     let code = match problem.inner_code() {
         "" => problem.code.as_str(),
         inner => inner,
@@ -118,8 +119,8 @@ pub(super) fn explain(answer: &RemoteAnswer) -> Option<String> {
     Some(format!("{code}: {}", problem.message))
 }
 
-/// The log-in service's error, for messages.
-pub(super) fn explain_login(answer: &RemoteAnswer) -> Option<String> {
+/// Extracts a readable error message from a login response.
+pub(super) fn explain_login(answer: &RemoteResponse) -> Option<String> {
     #[derive(Deserialize)]
     struct Body {
         error: String,

@@ -1,4 +1,4 @@
-//! An RSA key of Key Vault that wraps secrets of this server.
+//! Wraps this server's secrets with an RSA key in Azure Key Vault.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -6,11 +6,11 @@ use http::Method;
 use serde::{Deserialize, Serialize, Serializer};
 use zeroize::Zeroizing;
 
-use super::api::{Api, STORE, failed, path, refused};
-use super::config::{AzureConfig, AzureEnvironment, Circumstances};
-use super::open::{credential, wrong};
+use super::api::{Api, STORE, error_from_response, failed, path};
+use super::config::{AzureConfig, AzureEnvironment, AzureInternalSettings};
+use super::open::{credential, invalid_setting};
 use crate::base::secret::SecretBytes;
-use crate::keystore::remote::{RemoteAnswer, Repeat, Request, SecretText};
+use crate::keystore::remote::{RemoteResponse, Request, RetryPolicy, SecretText};
 use crate::keystore::rest::RestOpenError;
 use crate::keystore::wrapping::WrappingKey;
 use crate::keystore::{StoreError, StoreFuture};
@@ -18,24 +18,24 @@ use crate::keystore::{StoreError, StoreFuture};
 /// RSA with OAEP and SHA-256.
 const ALGORITHM: &str = "RSA-OAEP-256";
 
-/// Stands between the version of the key and what it has wrapped.
+/// Separates the key version from the ciphertext in a wrapped secret.
 const SEPARATOR: u8 = b'/';
 
-/// An RSA key of a vault.
+/// An RSA key in Azure Key Vault.
 pub struct AzureWrappingKey {
     api: Api,
     key: String,
 }
 
 #[derive(Serialize)]
-struct Operation<'a> {
+struct KeyOperationRequest<'a> {
     alg: &'static str,
     #[serde(serialize_with = "as_base64url")]
     value: &'a [u8],
 }
 
 #[derive(Deserialize)]
-struct Outcome {
+struct KeyOperationResponse {
     value: SecretText,
 }
 
@@ -50,27 +50,30 @@ struct KeyId {
 }
 
 impl AzureWrappingKey {
-    /// The key `key` of the vault that `config` names. Asks nobody yet. Must be called on a runtime.
+    /// Creates a client for `key` in the vault of `config`. Sends no request yet. Must be called on a Tokio runtime.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] names the setting.
+    /// [`RestOpenError`] with the name of the setting that is wrong.
     pub fn new(
         config: AzureConfig,
         key: &str,
         environment: AzureEnvironment,
     ) -> Result<Self, RestOpenError> {
-        Self::under(config, key, &Circumstances::new(environment))
+        Self::with_settings(config, key, &AzureInternalSettings::new(environment))
     }
 
-    fn under(
+    fn with_settings(
         config: AzureConfig,
         key: &str,
-        circumstances: &Circumstances,
+        circumstances: &AzureInternalSettings,
     ) -> Result<Self, RestOpenError> {
         let is_char = |char: char| char.is_ascii_alphanumeric() || char == '-';
         if key.is_empty() || !key.chars().all(is_char) {
-            return Err(wrong("key", format!("'{key}' is not the name of a key")));
+            return Err(invalid_setting(
+                "key",
+                format!("'{key}' is not the name of a key"),
+            ));
         }
         let credential = credential(config.login, circumstances)?;
         Ok(Self {
@@ -79,16 +82,19 @@ impl AzureWrappingKey {
         })
     }
 
-    async fn call(&self, request: Request, what: &str) -> Result<RemoteAnswer, StoreError> {
+    async fn call(&self, request: Request, what: &str) -> Result<RemoteResponse, StoreError> {
         let answer = self.api.call(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
         match answer.status {
             200 => Ok(answer),
-            _ => Err(refused(&answer, &format!("{what} the key '{}'", self.key))),
+            _ => Err(error_from_response(
+                &answer,
+                &format!("{what} the key '{}'", self.key),
+            )),
         }
     }
 
-    /// The version that the vault uses now.
+    /// Fetches the current version of the key.
     async fn version(&self) -> Result<String, StoreError> {
         let request = Request::new(Method::GET, path(["keys", &self.key]));
         let answer = self.call(request, "read").await?;
@@ -104,28 +110,29 @@ impl AzureWrappingKey {
         }
     }
 
-    async fn operate(
+    async fn run_key_operation(
         &self,
         version: &str,
         action: &str,
         value: &[u8],
     ) -> Result<SecretBytes, StoreError> {
-        let body = Operation {
+        let body = KeyOperationRequest {
             alg: ALGORITHM,
             value,
         };
         let request = Request::new(Method::POST, path(["keys", &self.key, version, action]));
-        let request = request.repeat(Repeat::Always).json(&body);
+        let request = request.retry_policy(RetryPolicy::Always).json(&body);
         let request = request.map_err(|error| error.into_store(STORE))?;
         let answer = self.call(request, &format!("{action} with")).await?;
-        let outcome: Outcome = answer.json().map_err(|error| error.into_store(STORE))?;
+        let outcome: KeyOperationResponse =
+            answer.json().map_err(|error| error.into_store(STORE))?;
         let value = URL_SAFE_NO_PAD.decode(outcome.value.0.expose());
         let value = value.map_err(|_| failed("the response of the vault contains no value"))?;
         Ok(SecretBytes::new(value))
     }
 }
 
-/// Leaves no copy.
+/// Serializes `bytes` as base64url without leaving an unwiped copy in memory.
 fn as_base64url<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     let mut text = Zeroizing::new(String::with_capacity(bytes.len().div_ceil(3) * 4));
     URL_SAFE_NO_PAD.encode_string(bytes, &mut text);
@@ -135,9 +142,9 @@ fn as_base64url<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::
 impl WrappingKey for AzureWrappingKey {
     fn wrap<'a>(&'a self, secret: &'a [u8]) -> StoreFuture<'a, Vec<u8>> {
         Box::pin(async move {
-            // Only the version that has wrapped something opens it.
+            // Store the key version with the ciphertext, because only that version can unwrap it.
             let version = self.version().await?;
-            let wrapped = self.operate(&version, "wrapkey", secret).await?;
+            let wrapped = self.run_key_operation(&version, "wrapkey", secret).await?;
             let mut all = version.into_bytes();
             all.push(SEPARATOR);
             all.extend_from_slice(wrapped.expose());
@@ -151,7 +158,8 @@ impl WrappingKey for AzureWrappingKey {
             let place = wrapped.iter().position(|byte| *byte == SEPARATOR);
             let (version, wrapped) = wrapped.split_at(place.ok_or_else(unknown)?);
             let version = std::str::from_utf8(version).map_err(|_| unknown())?;
-            self.operate(version, "unwrapkey", &wrapped[1..]).await
+            self.run_key_operation(version, "unwrapkey", &wrapped[1..])
+                .await
         })
     }
 
@@ -169,12 +177,12 @@ mod tests {
     use super::*;
 
     fn key(vault: &FakeVault, name: &str) -> AzureWrappingKey {
-        let key = AzureWrappingKey::under(vault.config(), name, &vault.circumstances());
+        let key = AzureWrappingKey::with_settings(vault.config(), name, &vault.internal_settings());
         key.unwrap_or_else(|error| panic!("{error}"))
     }
 
     #[tokio::test]
-    async fn what_one_key_wraps_no_other_opens() {
+    async fn only_the_wrapping_key_can_unwrap_a_secret() {
         let vault = FakeVault::start();
         let wrapped = key(&vault, "a").wrap(b"secret").await.expect("wrapped");
         assert!(wrapped.starts_with(format!("{KEY_VERSION}/").as_bytes()));
@@ -187,11 +195,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn names_that_the_vault_cannot_hold_are_refused() {
+    async fn unsupported_key_names_are_rejected() {
         let vault = FakeVault::start();
         for name in ["", "a_b", "a/b"] {
-            let refused = AzureWrappingKey::under(vault.config(), name, &vault.circumstances());
-            let refused = refused.err().expect("refused").below("unseal.x.azure");
+            let refused =
+                AzureWrappingKey::with_settings(vault.config(), name, &vault.internal_settings());
+            let refused = refused
+                .err()
+                .expect("refused")
+                .message_for_section("unseal.x.azure");
             assert!(refused.starts_with("unseal.x.azure.key: "), "{refused}");
         }
     }

@@ -1,25 +1,27 @@
-//! Creates a key where the service can only add versions, as well as that can be done.
+//! Emulates an atomic create as far as possible. Key Vault itself can only add versions.
 
 use http::Method;
 use tokio::time::{Instant, sleep};
 
 use super::AzureStore;
 use super::api::{STORE, failed, path};
-use super::remove::{Purged, deletion_pause};
+use super::remove::{PurgeOutcome, deletion_pause};
 use super::versions::version_in;
-use super::wire::{NewSecret, Problem, Stored, explain};
+use super::wire::{KeyVaultError, NewSecret, SetSecretResponse, explain};
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
-use crate::keystore::remote::{RemoteAnswer, RemoteError, Request, settle_create};
+use crate::keystore::remote::{
+    RemoteError, RemoteResponse, RemoteStore as _, Request, resolve_uncertain_create,
+};
 use crate::keystore::{StoreError, rest};
 
-/// A write that did not end well.
-struct Unwritten {
+/// A failed write, which may still have taken effect.
+struct WriteFailure {
     error: StoreError,
     may_have_been_done: bool,
 }
 
-impl From<RemoteError> for Unwritten {
+impl From<RemoteError> for WriteFailure {
     fn from(error: RemoteError) -> Self {
         let may_have_been_done = error.may_have_been_done();
         Self {
@@ -29,7 +31,7 @@ impl From<RemoteError> for Unwritten {
     }
 }
 
-impl From<StoreError> for Unwritten {
+impl From<StoreError> for WriteFailure {
     fn from(error: StoreError) -> Self {
         Self {
             error,
@@ -47,7 +49,7 @@ impl AzureStore {
         let text = rest::text_of(STORE, &value)?;
         let written = {
             let _lock = self.locks.lock(name).await;
-            if self.look(name).await?.is_some() {
+            if self.find_first_version(name).await?.is_some() {
                 return Err(StoreError::Exists);
             }
             self.write(name, text).await
@@ -59,14 +61,16 @@ impl AzureStore {
             }
             Err(unwritten) if unwritten.may_have_been_done => {
                 sleep(self.settles).await;
-                settle_create(value.expose(), unwritten.error, self.value(name)).await
+                resolve_uncertain_create(value.expose(), unwritten.error, self.value(name)).await
             }
             Err(unwritten) => Err(unwritten.error),
         }
     }
 
-    /// Whether the `version` that was written is the first, or another with the same value: an earlier
-    /// attempt of the same request.
+    /// Checks that this create won any race with concurrent creates.
+    ///
+    /// It won if `version` is the secret's first version. It also won if the first version has the same value, because
+    /// an earlier attempt of this request must have written it.
     async fn ensure_first(
         &self,
         name: KeyName<'_>,
@@ -74,7 +78,7 @@ impl AzureStore {
         version: &str,
     ) -> Result<(), StoreError> {
         let gone = || failed(format!("the key '{name}' was deleted while being created"));
-        let (first, _) = self.look(name).await?.ok_or_else(gone)?;
+        let (first, _) = self.find_first_version(name).await?.ok_or_else(gone)?;
         if first.version.as_deref() == Some(version) {
             return Ok(());
         }
@@ -92,24 +96,25 @@ impl AzureStore {
         }
     }
 
-    /// Writes a version, and says which. A deleted secret of the same name is purged, for good.
-    async fn write(&self, name: KeyName<'_>, text: &str) -> Result<String, Unwritten> {
+    /// Writes a secret version and returns its ID. If a deleted secret occupies the name, purges that secret first.
+    async fn write(&self, name: KeyName<'_>, text: &str) -> Result<String, WriteFailure> {
         let mut earlier = false;
-        let written = self.write_patiently(name, text, &mut earlier).await;
-        written.map_err(|unwritten| Unwritten {
+        let written = self.write_with_retries(name, text, &mut earlier).await;
+        written.map_err(|unwritten| WriteFailure {
             may_have_been_done: unwritten.may_have_been_done || earlier,
             ..unwritten
         })
     }
 
-    /// The same; tells in `earlier` whether an attempt that was repeated may have been done.
-    async fn write_patiently(
+    /// Writes a version, retrying while a deleted secret occupies the name. Sets `earlier` if a retried attempt may
+    /// have taken effect.
+    async fn write_with_retries(
         &self,
         name: KeyName<'_>,
         text: &str,
         earlier: &mut bool,
-    ) -> Result<String, Unwritten> {
-        let deadline = Instant::now() + self.deletion_takes;
+    ) -> Result<String, WriteFailure> {
+        let deadline = Instant::now() + self.deletion_timeout;
         loop {
             let request = Request::new(Method::PUT, path(["secrets", name.as_str()]));
             let request = request.json(&NewSecret { value: text })?;
@@ -117,29 +122,29 @@ impl AzureStore {
             *earlier |= answer.may_have_been_done;
             match answer.status {
                 200 => return version(&answer),
-                409 if is_of_a_deletion(&answer) => {}
+                409 if is_deletion_conflict(&answer) => {}
                 _ => return Err(answer.refused("create a key", explain).into()),
             }
             if Instant::now() > deadline {
                 return Err(being_deleted(name).into());
             }
-            // Also after a purge that is done: the name gets free a moment later.
-            let _: Purged = self.api.purge(name.as_str()).await?;
+            // Pause even after a successful purge, because the name only becomes free a moment later.
+            let _: PurgeOutcome = self.api.purge(name.as_str()).await?;
             sleep(deletion_pause()).await;
         }
     }
 }
 
-fn version(answer: &RemoteAnswer) -> Result<String, Unwritten> {
-    let stored: Stored = answer.json()?;
+fn version(answer: &RemoteResponse) -> Result<String, WriteFailure> {
+    let stored: SetSecretResponse = answer.json()?;
     let version = version_in(&stored.id).map(str::to_owned);
     let nameless = "the response does not name the stored version";
     Ok(version.ok_or_else(|| RemoteError::Malformed(nameless.to_owned()))?)
 }
 
-/// Whether a secret of that name was deleted and not purged, or is on its way there.
-pub(super) fn is_of_a_deletion(answer: &RemoteAnswer) -> bool {
-    Problem::of(answer).is_some_and(|problem| {
+/// Returns whether the error says that the secret is being deleted, or is deleted but not purged.
+pub(super) fn is_deletion_conflict(answer: &RemoteResponse) -> bool {
+    KeyVaultError::of(answer).is_some_and(|problem| {
         matches!(
             problem.inner_code(),
             "ObjectIsDeletedButRecoverable" | "ObjectIsBeingDeleted"

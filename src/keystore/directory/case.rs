@@ -1,5 +1,5 @@
-//! Finds out whether a directory ignores the case of names. The file system decides that, and some (ext4, f2fs) decide it
-//! for each directory.
+//! Detects whether file names in a directory are case-insensitive. This depends on the file system. On ext4 and f2fs,
+//! it is a per-directory setting.
 
 use rustix::fd::BorrowedFd;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, openat, statat, unlinkat};
@@ -8,10 +8,10 @@ use rustix::io::Errno;
 use super::stale::temporary_name;
 use crate::base::limits::KEY_FILES_TRIED_MAX;
 
-/// Returns whether `directory` takes names that differ only in upper and lower case for the same.
+/// Returns whether file names in `directory` are case-insensitive.
 ///
-/// Looks up an existing entry in the opposite case. Only if there is none, creates a temporary file for that and removes
-/// it. A directory without entries in which no file can be created counts as case-sensitive: nothing can be there.
+/// Looks up an existing entry with the case of its name inverted. If no entry is suitable, probes with a temporary
+/// file. If that file can't be created, the directory counts as case-sensitive.
 pub(super) fn ignores_case(directory: BorrowedFd<'_>) -> Result<bool, Errno> {
     let look = |name: &str| statat(directory, name, AtFlags::SYMLINK_NOFOLLOW);
     for entry in Dir::read_from(directory)?.take(KEY_FILES_TRIED_MAX) {
@@ -29,13 +29,15 @@ pub(super) fn ignores_case(directory: BorrowedFd<'_>) -> Result<bool, Errno> {
         return Ok(false);
     };
     let answer = is_found_in_other_case(look, &name);
-    // If this fails, the file is removed as a stale one later.
+    // Ignore the error: a leftover temporary file is removed later, when it is stale.
     let _ = unlinkat(directory, &name, AtFlags::empty());
     Ok(answer.unwrap_or(false))
 }
 
-/// Returns whether `look` finds the entry `name` also under the name in the opposite case, or `None` if this entry cannot
-/// tell: its name has no letters, it has just been removed, or it has several links, which may be those two names.
+/// Returns whether the directory entry `name` can also be found with upper and lower case swapped.
+///
+/// Returns `None` if the test is inconclusive: the name has no letters, the entry was just removed, or the file has
+/// several hard links, which could be the two spellings.
 fn is_found_in_other_case(look: impl Fn(&str) -> Result<Stat, Errno>, name: &str) -> Option<bool> {
     let opposite = |char: char| match char.is_ascii_uppercase() {
         true => char.to_ascii_lowercase(),
@@ -69,7 +71,7 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         let directory = File::open(root.path()).expect("opened");
         let exact = |name: &str| statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW);
-        // What a file system does that stores names in lower case.
+        // Simulates a file system that stores names in lower case.
         let ignoring = |name: &str| exact(&name.to_ascii_lowercase());
         for (name, tells) in [("my-key", true), ("my-key2", true), ("123-4", false)] {
             assert_eq!(is_found_in_other_case(ignoring, name), None, "absent");
@@ -90,10 +92,10 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_in_the_directory() {
+    fn the_case_probe_leaves_no_file_behind() {
         let root = tempfile::tempdir().expect("a directory");
         let directory = File::open(root.path()).expect("opened");
-        // Temporary directories are on file systems of either kind.
+        // The temporary directory may or may not be case-sensitive, so only check that the results agree.
         let is_ignored = || ignores_case(directory.as_fd()).expect("an answer");
         let when_empty = is_ignored();
         assert_eq!(

@@ -1,4 +1,4 @@
-//! What can go wrong with a directory of keys.
+//! Errors of the file keystores.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,28 +8,28 @@ use rustix::io::Errno;
 use crate::base::limits::STORED_VALUE_BYTES_MAX;
 use crate::crypto::random;
 
-/// A file keystore cannot be opened.
+/// Error from opening a file keystore.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// There is something else at that path.
+    /// The path exists but is not a directory.
     #[error("{store}: '{}' is not a directory", path.display())]
     NotADirectory {
-        /// Short name of the store.
+        /// Short name of the keystore.
         store: &'static str,
         /// The configured path.
         path: PathBuf,
     },
-    /// The directory can neither be found nor created.
+    /// The directory can't be opened or created.
     #[error("{store}: failed to open directory '{}': {source}", path.display())]
     Directory {
-        /// Short name of the store.
+        /// Short name of the keystore.
         store: &'static str,
         /// The configured path.
         path: PathBuf,
-        /// What the operating system says.
+        /// The I/O error.
         source: io::Error,
     },
-    /// There is no master key file.
+    /// The master key file doesn't exist.
     #[error("master key not found: '{}'", path.display())]
     MasterKeyNotFound {
         /// The configured path.
@@ -40,10 +40,10 @@ pub enum OpenError {
     MasterKeyUnreadable {
         /// The configured path.
         path: PathBuf,
-        /// What the operating system says.
+        /// The I/O error.
         source: io::Error,
     },
-    /// The master key file has not exactly 32 bytes.
+    /// The master key file is not exactly 32 bytes long.
     #[error(
         "invalid master key size for '{cipher}': '{}' has {bytes} bytes, and 32 are needed{hint}",
         path.display()
@@ -53,59 +53,59 @@ pub enum OpenError {
         cipher: String,
         /// The configured path.
         path: PathBuf,
-        /// What the file has.
+        /// Actual size of the file.
         bytes: u64,
-        /// What to do, if that can be told.
+        /// Advice on converting the file, or empty if its format is not recognized.
         hint: &'static str,
     },
-    /// The keys were written under another master key.
+    /// The keys were encrypted with a different master key.
     #[error(
         "efs: none of the keys in '{}' can be decrypted with masterKeyPath '{}' and \
          masterKeyCipher '{cipher}'; use the master key that they were written with",
         path.display(), master_key_path.display()
     )]
     OtherMasterKey {
-        /// The directory.
+        /// Directory of the keystore.
         path: PathBuf,
-        /// The file with the master key.
+        /// Path of the master key file.
         master_key_path: PathBuf,
         /// The configured cipher.
         cipher: &'static str,
     },
-    /// The keys were written with another cipher.
+    /// The keys were encrypted with a different cipher.
     #[error(
         "efs: none of the keys in '{}' can be decrypted with masterKeyCipher '{cipher}': they were written \
          with '{written}'",
         path.display()
     )]
     OtherCipher {
-        /// The directory.
+        /// Directory of the keystore.
         path: PathBuf,
         /// The configured cipher.
         cipher: &'static str,
-        /// The right one.
+        /// The cipher that the keys were encrypted with.
         written: &'static str,
     },
-    /// The keys were written by `fs`.
+    /// The keystore is configured as `encryptedfs`, but its keys were written unencrypted by `fs`.
     #[error(
         "efs: the keys in '{}' are not encrypted: they were written with `keystore.fs`, not \
          `keystore.encryptedfs`; 'kes migrate' copies them to another directory",
         path.display()
     )]
     NotEncrypted {
-        /// The directory.
+        /// Directory of the keystore.
         path: PathBuf,
     },
-    /// The keys were written by `encryptedfs`.
+    /// The keystore is configured as `fs`, but its keys were encrypted by `encryptedfs`.
     #[error(
         "fs: the keys in '{}' are encrypted: they were written with `keystore.encryptedfs`, not `keystore.fs`",
         path.display()
     )]
     Encrypted {
-        /// The directory.
+        /// Directory of the keystore.
         path: PathBuf,
     },
-    /// No such cipher.
+    /// The configured cipher is not supported.
     #[error(
         "crypto: secret key type '{cipher}' is not supported; set \
          'keystore.encryptedfs.masterKeyCipher' to AES256 or ChaCha20"
@@ -116,17 +116,17 @@ pub enum OpenError {
     },
 }
 
-/// Why a value cannot be read or written, other than by the operating system.
+/// Error from reading or writing a key file.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::keystore) enum FileError {
-    /// The operating system failed to do something.
+    /// A file system operation failed.
     #[error("failed to {action} '{}': {source}", path.display())]
     Io {
         action: &'static str,
         path: PathBuf,
         source: io::Error,
     },
-    /// A value that was sealed otherwise, or damaged.
+    /// The file is corrupted, or was encrypted with a different master key or cipher.
     #[error(
         "key '{name}' cannot be decrypted with masterKeyPath '{}' and masterKeyCipher '{cipher}': \
          its file in '{}' is corrupted, or was written with another master key",
@@ -138,28 +138,29 @@ pub(in crate::keystore) enum FileError {
         master_key_path: PathBuf,
         cipher: &'static str,
     },
-    /// There is something else under the name of a key.
+    /// The directory entry with the key's name is not a regular file.
     #[error("'{}' is not a regular file", path.display())]
     NotAFile { path: PathBuf },
-    /// The path leads elsewhere, or the directory went with its volume.
+    /// The path no longer refers to the directory that was opened, for example because its volume was unmounted.
     #[error(
         "'{}' is not the directory that was opened; check that its volume is mounted",
         path.display()
     )]
     Replaced { path: PathBuf },
-    /// What was changed last may be undone by a power cut. Final, see [`super::sync::Syncs`].
+    /// An fsync of the directory failed, so a power failure could undo the latest changes. The error is permanent, see
+    /// [`super::sync::DirectorySyncer`].
     #[error("failed to sync directory '{}': {source}", path.display())]
     NotSynced { path: PathBuf, source: Errno },
-    /// The file system cannot make a change durable.
+    /// The file system doesn't support fsync on directories, so changes would not be durable.
     #[error(
         "the file system of '{}' cannot sync directories: changes would not be durable",
         path.display()
     )]
     CannotSync { path: PathBuf },
-    /// A value above the limit, to be written or found.
+    /// The value to write, or the file that was read, exceeds the size limit.
     #[error("value for '{}' is larger than {STORED_VALUE_BYTES_MAX} bytes", path.display())]
     TooLarge { path: PathBuf },
-    /// A temporary file cannot be named.
+    /// Generating a random name for a temporary file failed.
     #[error("failed to name a temporary file in '{}': {source}", path.display())]
     Random {
         path: PathBuf,

@@ -1,8 +1,8 @@
-//! Marks: files by which nodes learn whether they see the same directory. An old copy of a directory, or one on
-//! another disk, has the same keys and not the mark that was left a moment ago.
+//! Marker files, which nodes use to check that they all see the same directory. A copy of the directory has the same
+//! keys, but lacks a marker file that was just created.
 //!
-//! They are temporary files: invisible to listings, also to those of other programs, and removed when they are
-//! stale.
+//! Marker files are named like temporary files, so they don't appear in key listings (including those of other
+//! programs) and are removed when they are stale.
 
 use rustix::fs::{AtFlags, statat, unlinkat};
 use rustix::io::Errno;
@@ -11,19 +11,19 @@ use super::{Directory, stale};
 use crate::keystore::StoreError;
 
 impl Directory {
-    /// Leaves a mark, and tells its name; `None` where nothing can be written.
-    pub(crate) fn leave_mark(&self) -> Option<String> {
+    /// Creates a marker file and returns its name, or `None` if the file can't be written.
+    pub(crate) fn create_marker(&self) -> Option<String> {
         let mark = stale::temporary_name().ok()?;
-        let left = self.checked(|| self.write_exclusive(&mark, &[]));
+        let left = self.with_path_check(|| self.write_exclusive(&mark, &[]));
         left.is_ok().then_some(mark)
     }
 
-    /// Whether the mark is here.
-    pub(crate) fn has_mark(&self, mark: &str) -> Result<bool, StoreError> {
+    /// Returns whether the marker file `mark` exists in this directory.
+    pub(crate) fn has_marker(&self, mark: &str) -> Result<bool, StoreError> {
         if !stale::is_temporary_name(mark) {
             return Ok(false);
         }
-        self.checked(
+        self.with_path_check(
             || match statat(&self.opened, mark, AtFlags::SYMLINK_NOFOLLOW) {
                 Ok(_) => Ok(true),
                 Err(Errno::NOENT) => Ok(false),
@@ -32,8 +32,8 @@ impl Directory {
         )
     }
 
-    /// Removes a mark that was left. One that stays does no harm.
-    pub(crate) fn remove_mark(&self, mark: &str) {
+    /// Removes a marker file. Ignores errors, because a leftover marker file is harmless.
+    pub(crate) fn remove_marker(&self, mark: &str) {
         if stale::is_temporary_name(mark) {
             let _ = unlinkat(&self.opened, mark, AtFlags::empty());
         }
@@ -47,32 +47,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_found_in_the_same_directory_only() {
+    fn a_marker_is_found_only_in_the_same_directory() {
         let root = tempfile::tempdir().expect("a directory");
         let open = |name: &str| Directory::open(&root.path().join(name), "fs").expect("opened");
         let (first, same, other) = (open("a"), open("a"), open("b"));
-        let mark = first.leave_mark().expect("a mark");
-        assert!(same.has_mark(&mark).expect("known"));
-        assert!(!other.has_mark(&mark).expect("known"));
+        let mark = first.create_marker().expect("a mark");
+        assert!(same.has_marker(&mark).expect("known"));
+        assert!(!other.has_marker(&mark).expect("known"));
         assert!(same.list("", None, 9).expect("a page").names.is_empty());
-        // Nobody else can ask for files.
+        // The marker functions can't be used to probe or remove other files.
         std::fs::write(root.path().join("a/key"), "x").expect("a file");
-        assert!(!first.has_mark("key").expect("known"));
-        first.remove_mark("key");
+        assert!(!first.has_marker("key").expect("known"));
+        first.remove_marker("key");
         first.get("key").expect("still there");
-        first.remove_mark(&mark);
-        assert!(!same.has_mark(&mark).expect("known"));
+        first.remove_marker(&mark);
+        assert!(!same.has_marker(&mark).expect("known"));
     }
 
     #[test]
-    fn where_nothing_can_be_written_there_is_no_mark() {
+    fn no_marker_is_created_in_a_read_only_directory() {
         let root = tempfile::tempdir().expect("a directory");
         let directory = Directory::open(root.path(), "fs").expect("opened");
         let mode = |mode| std::fs::set_permissions(root.path(), PermissionsExt::from_mode(mode));
         mode(0o500).expect("read-only");
-        // The superuser may write there all the same.
+        // The superuser can write even to a read-only directory.
         let may_write = std::fs::write(root.path().join("x"), "").is_ok();
-        assert_eq!(directory.leave_mark().is_some(), may_write);
+        assert_eq!(directory.create_marker().is_some(), may_write);
         mode(0o700).expect("writable");
     }
 }

@@ -1,4 +1,4 @@
-//! Temporary files: their names, and those that dead processes left behind.
+//! Names temporary files, and removes those that crashed processes left behind.
 
 use std::io;
 use std::path::Path;
@@ -10,22 +10,22 @@ use rustix::io::Errno;
 
 use crate::crypto::random;
 
-/// Temporary files start with it. A key name has no dot.
+/// Prefix of temporary file names. Can't collide with a key name, because key names contain no dot.
 const TEMPORARY_PREFIX: &str = ".tmp-";
 
-/// Hex digits after [`TEMPORARY_PREFIX`].
+/// Number of hex digits after [`TEMPORARY_PREFIX`].
 const TEMPORARY_DIGITS: usize = 32;
 
-/// Older temporary files were left behind by a process that died: no write takes that long.
+/// Age after which a temporary file is assumed to be left over from a crash. No write takes this long.
 pub(super) const TEMPORARY_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// A name that no other temporary file has.
+/// Returns a unique, random name for a temporary file.
 pub(super) fn temporary_name() -> Result<String, random::RandomError> {
     let digits = u128::from_ne_bytes(random::array::<{ TEMPORARY_DIGITS / 2 }>()?);
     Ok(format!("{TEMPORARY_PREFIX}{digits:032x}"))
 }
 
-/// Removes temporary files of processes that died. `path` is the directory's, for messages.
+/// Removes temporary files that crashed processes left behind. `path` is only used in log messages.
 pub(super) fn remove_stale(directory: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
     for entry in Dir::read_from(directory)? {
         let entry = entry?;
@@ -35,7 +35,7 @@ pub(super) fn remove_stale(directory: BorrowedFd<'_>, path: &Path) -> io::Result
         if !is_temporary_name(name) || !is_stale(directory, name) {
             continue;
         }
-        // Another process may do the same at this moment.
+        // Another process may remove the same file concurrently.
         if let Err(error) = unlinkat(directory, name, AtFlags::empty())
             && error != Errno::NOENT
         {

@@ -1,7 +1,7 @@
-//! Which files were read, to notice that somebody else has removed or replaced one: another server may have the key
-//! in its cache.
+//! Detects when another process removes or replaces a key file that this server has read, and may still have cached.
 //!
-//! A file is never changed, so its inode and the time of its last write tell it from another of that name.
+//! Key files are never modified, so the inode and modification time distinguish a file from a later one with the same
+//! name.
 
 use std::collections::HashMap;
 use std::fs::Metadata;
@@ -14,9 +14,9 @@ use rustix::io::Errno;
 use super::Directory;
 use crate::base::limits::CACHED_KEYS_MAX;
 
-/// What tells a file from others.
+/// Inode and modification time, which together identify a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Stamp {
+struct FileIdentity {
     inode: u64,
     written: (i64, i64),
 }
@@ -26,18 +26,18 @@ pub(super) struct Stamps(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    files: HashMap<String, Stamp>,
-    /// Some file was not remembered.
+    files: HashMap<String, FileIdentity>,
+    /// Whether a file was read but not tracked, because the `files` map was full.
     has_missed: bool,
-    /// When the directory was changed last, as the last two looks found it. What is changed right after a look
-    /// can bear the same time.
+    /// The directory's modification time at each of the last two checks. One isn't enough, because a change right after
+    /// a check may leave the timestamp unchanged.
     changed: [Option<(i64, i64)>; 2],
 }
 
 impl Stamps {
-    /// A file was read.
-    pub(super) fn note(&self, name: &str, found: &Metadata) {
-        let stamp = Stamp {
+    /// Records that the file `name` was read.
+    pub(super) fn record_read(&self, name: &str, found: &Metadata) {
+        let stamp = FileIdentity {
             inode: found.ino(),
             written: (found.mtime(), found.mtime_nsec()),
         };
@@ -51,21 +51,21 @@ impl Stamps {
         }
     }
 
-    /// A file is removed by this server, which knows.
-    pub(super) fn forget(&self, name: &str) {
+    /// Stops tracking the file `name`. Called when this server removes the file itself.
+    pub(super) fn untrack(&self, name: &str) {
         self.state().files.remove(name);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // No operation leaves it half-changed.
+        // Ignore poisoning: no operation leaves the state inconsistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Directory {
-    /// Whether somebody else has removed or replaced a file that was read here since this was asked the last time.
-    /// As long as nobody changes the directory, that costs a look at its time alone.
-    pub(crate) fn has_lost_any(&self) -> bool {
+    /// Returns whether another process has removed or replaced a tracked key file since the last call. Costs only one
+    /// `fstat` if the directory is unchanged.
+    pub(crate) fn has_external_removals(&self) -> bool {
         let Ok(found) = fstat(&self.opened) else {
             return false;
         };
@@ -73,7 +73,7 @@ impl Directory {
             found.st_mtime,
             i64::try_from(found.st_mtime_nsec).unwrap_or_default(),
         ));
-        let files: Vec<(String, Stamp)> = {
+        let files: Vec<(String, FileIdentity)> = {
             let mut state = self.stamps.state();
             let before = state.changed;
             state.changed = [now, before[0]];
@@ -83,23 +83,23 @@ impl Directory {
             let files = state.files.iter();
             files.map(|(name, stamp)| (name.clone(), *stamp)).collect()
         };
-        let is_there = |name: &str, stamp: Stamp| match statat(&self.opened, name, AtFlags::empty())
-        {
-            Ok(found) => stamp_of(&found) == stamp,
-            Err(error) => error != Errno::NOENT,
-        };
+        let is_there =
+            |name: &str, stamp: FileIdentity| match statat(&self.opened, name, AtFlags::empty()) {
+                Ok(found) => stamp_of(&found) == stamp,
+                Err(error) => error != Errno::NOENT,
+            };
         let mut has_lost = false;
         for (name, stamp) in files {
             if !is_there(&name, stamp) {
                 let mut state = self.stamps.state();
-                // This server may have removed or read it meanwhile.
+                // This server may have removed or reread the file in the meantime.
                 if state.files.get(&name) == Some(&stamp) {
                     state.files.remove(&name);
                     has_lost = true;
                 }
             }
         }
-        // Whoever was not remembered may be lost.
+        // An untracked file can't be checked, so assume that it was removed.
         let mut state = self.stamps.state();
         if std::mem::take(&mut state.has_missed) {
             state.files.clear();
@@ -109,8 +109,8 @@ impl Directory {
     }
 }
 
-fn stamp_of(found: &Stat) -> Stamp {
-    Stamp {
+fn stamp_of(found: &Stat) -> FileIdentity {
+    FileIdentity {
         inode: found.st_ino,
         written: (
             found.st_mtime,
@@ -124,30 +124,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_remove_or_replace_is_noticed() {
+    fn files_removed_or_replaced_by_another_process_are_detected() {
         let root = tempfile::tempdir().expect("a directory");
         let open = || Directory::open(root.path(), "fs").expect("opened");
         let (ours, theirs) = (open(), open());
         ours.create("a", b"1").expect("created");
         ours.create("b", b"1").expect("created");
         ours.get("a").expect("read");
-        assert!(!ours.has_lost_any() && !ours.has_lost_any());
-        // New keys and those that were never read here do not matter.
+        assert!(!ours.has_external_removals() && !ours.has_external_removals());
+        // Changes to new keys, and to keys that this server never read, are not reported.
         theirs.create("c", b"1").expect("created");
         theirs.delete("b").expect("deleted");
-        assert!(!ours.has_lost_any());
+        assert!(!ours.has_external_removals());
         theirs.delete("a").expect("deleted");
-        assert!(ours.has_lost_any() && !ours.has_lost_any());
-        // Replaced between two looks.
+        assert!(ours.has_external_removals() && !ours.has_external_removals());
+        // The file is replaced between two checks.
         theirs.create("a", b"2").expect("created");
         ours.get("a").expect("read");
-        assert!(!ours.has_lost_any());
+        assert!(!ours.has_external_removals());
         theirs.delete("a").expect("deleted");
         theirs.create("a", b"3").expect("created");
-        assert!(ours.has_lost_any());
-        // What this server does itself it knows.
+        assert!(ours.has_external_removals());
+        // This server's own deletions are not reported.
         ours.get("a").expect("read");
         ours.delete("a").expect("deleted");
-        assert!(!ours.has_lost_any());
+        assert!(!ours.has_external_removals());
     }
 }

@@ -1,5 +1,4 @@
-//! What makes the entries of a directory durable: one fsync for all who wait, and none after one
-//! that failed.
+//! Makes directory entries durable. Concurrent callers share one fsync, and a failed fsync is never retried.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,13 +8,13 @@ use rustix::fd::AsFd;
 use rustix::fs::{Mode, OFlags, fsync};
 use rustix::io::{Errno, retry_on_intr};
 
-/// The fsyncs of one directory.
+/// Coordinates the fsync calls on one directory.
 ///
-/// An fsync that failed is not tried again: the kernel reports an error once, may have thrown away
-/// what it could not write, and says yes to the next fsync although that wrote nothing of it. From
-/// then on nobody knows which entries a power cut would undo, so every later call fails as well.
+/// A failed fsync is not retried. The kernel reports the error only once and may discard the data that it couldn't
+/// write, so the next fsync would succeed without writing that data. It is then unknown which entries would survive a
+/// power failure, so all later calls fail too.
 #[derive(Default)]
-pub(super) struct Syncs {
+pub(super) struct DirectorySyncer {
     state: Mutex<State>,
     ended: Condvar,
 }
@@ -23,17 +22,17 @@ pub(super) struct Syncs {
 #[derive(Default)]
 struct State {
     started: u64,
-    /// The number of the last one that succeeded.
+    /// Sequence number of the last successful fsync.
     completed: u64,
     is_running: bool,
     failure: Option<Errno>,
 }
 
-impl Syncs {
-    /// Makes durable what happened to the directory before this call.
+impl DirectorySyncer {
+    /// Makes all earlier changes to the directory durable.
     ///
-    /// Those who call while an fsync is under way share the next one: the one under way may have
-    /// begun before their entry was there.
+    /// Callers that arrive during an fsync wait and share the next one, because the running fsync may have started
+    /// before their change.
     pub(super) fn sync(&self, fsync: impl FnOnce() -> Result<(), Errno>) -> Result<(), Errno> {
         let mut state = self.state();
         let enough = state.started + 1;
@@ -54,7 +53,7 @@ impl Syncs {
         }
     }
 
-    /// Why one failed, if one did.
+    /// Returns the error of the failed fsync, or `None` if none has failed.
     pub(super) fn failure(&self) -> Option<Errno> {
         self.state().failure
     }
@@ -80,11 +79,11 @@ impl Syncs {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // No panic can leave it half-changed.
+        // Ignore poisoning: no panic can leave the state inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many succeeded.
+    /// Returns the number of successful fsync calls.
     #[cfg(test)]
     pub(super) fn completed(&self) -> u64 {
         self.state().completed
@@ -96,8 +95,8 @@ pub(super) fn sync_directory(directory: impl AsFd) -> Result<(), Errno> {
     retry_on_intr(|| fsync(directory.as_fd()))
 }
 
-/// Whether an fsync failed because the file system has none for directories: some that are
-/// read-only.
+/// Returns whether `error` means that the file system doesn't support fsync on directories, as with some read-only file
+/// systems.
 pub(super) fn is_unsupported(error: Errno) -> bool {
     matches!(
         error,
@@ -105,7 +104,7 @@ pub(super) fn is_unsupported(error: Errno) -> bool {
     )
 }
 
-/// The directories that get a new entry when the directory `path` is created with its parents.
+/// Returns the directories that gain an entry when `path` and its missing parents are created.
 pub(super) fn parents_to_change(path: &Path) -> Vec<PathBuf> {
     let missing = path
         .ancestors()
@@ -118,13 +117,13 @@ pub(super) fn parents_to_change(path: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Makes new entries of the directory at `path` durable, as far as that can be done from here.
+/// Fsyncs the directory at `path`, unless permissions or the file system don't allow it.
 pub(super) fn sync_parent(path: &Path) -> io::Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let synced = rustix::fs::open(path, flags, Mode::empty()).and_then(sync_directory);
     match synced {
         Ok(()) => Ok(()),
-        // To create a directory there one need not be allowed to read what else is there.
+        // A process may be allowed to create a subdirectory without being allowed to read the parent.
         Err(error) if error == Errno::ACCESS || is_unsupported(error) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -137,8 +136,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everybody_gets_an_fsync_that_began_after_the_call() {
-        let syncs = Syncs::default();
+    fn each_caller_waits_for_an_fsync_that_started_after_its_call() {
+        let syncs = DirectorySyncer::default();
         let (started, ended) = (AtomicU64::new(0), AtomicU64::new(0));
         let overlaps = AtomicU64::new(0);
         let fsync = || {
@@ -167,8 +166,8 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_final() {
-        let syncs = Syncs::default();
+    fn an_fsync_failure_is_permanent() {
+        let syncs = DirectorySyncer::default();
         syncs.sync(|| Ok(())).expect("synced");
         assert_eq!(syncs.sync(|| Err(Errno::IO)), Err(Errno::IO));
         let again = syncs.sync(|| panic!("tried again"));
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_directory_changes_those_above_it() {
+    fn creating_a_directory_changes_its_parents() {
         let root = tempfile::tempdir().expect("a directory");
         let root = root.path();
         let parents = parents_to_change(&root.join("a/b/c"));

@@ -1,4 +1,4 @@
-//! Tests of directories of keys: crash left-overs, foreign files, permissions.
+//! Tests of key directories: leftovers from crashes, unrelated files, permissions.
 
 use std::os::unix::fs::PermissionsExt;
 use std::time::SystemTime;
@@ -38,7 +38,7 @@ fn a_key_is_a_private_file_with_nothing_but_the_value() {
 }
 
 #[test]
-fn an_existing_key_stays_as_it_is() {
+fn create_does_not_overwrite_an_existing_key() {
     let (_root, directory) = directory();
     directory.create("key", b"first").expect("created");
     for _ in 0..2 {
@@ -81,7 +81,7 @@ fn clean_up_removes_only_the_file_that_was_created() {
 }
 
 #[test]
-fn what_is_not_a_key_is_neither_listed_nor_served() {
+fn unrelated_files_are_neither_listed_nor_served() {
     let (_root, directory) = directory();
     directory.create("key", b"value").expect("created");
     let temporary = directory.temporary_name().expect("a name");
@@ -125,7 +125,7 @@ fn a_temporary_file_of_a_dead_process_is_removed_at_open() {
 }
 
 #[test]
-fn a_large_file_is_an_error_and_not_cut_short() {
+fn an_oversized_file_is_an_error_and_not_truncated() {
     let (_root, directory) = directory();
     let at_limit = vec![1; STORED_VALUE_BYTES_MAX];
     directory.create("at-limit", &at_limit).expect("created");
@@ -139,7 +139,7 @@ fn a_large_file_is_an_error_and_not_cut_short() {
 }
 
 #[test]
-fn what_is_not_a_file_is_an_error_and_not_an_absent_key() {
+fn a_non_regular_file_is_an_error_and_not_a_missing_key() {
     let (_root, directory) = directory();
     std::fs::create_dir(directory.path.join("folder")).expect("a directory");
     let pipe = directory.path.join("pipe");
@@ -172,7 +172,7 @@ fn a_linked_file_is_a_key() {
 }
 
 #[test]
-fn nothing_is_absent_while_the_directory_is() {
+fn a_missing_directory_is_an_error_and_not_a_missing_key() {
     let (root, directory) = directory();
     directory.create("key", b"value").expect("created");
     assert!(matches!(directory.get("none"), Err(StoreError::NotFound)));
@@ -196,7 +196,7 @@ fn nothing_is_absent_while_the_directory_is() {
     directory.status().expect("up");
 }
 
-/// Moves the directory away and makes an empty one in its place, as an unmounted volume leaves one.
+/// Replaces the directory with an empty one, as unmounting a volume does. Returns the new path of the old directory.
 fn replace(root: &TempDir, directory: &Directory) -> PathBuf {
     let aside = root.path().join("aside");
     std::fs::rename(&directory.path, &aside).expect("renamed");
@@ -205,7 +205,7 @@ fn replace(root: &TempDir, directory: &Directory) -> PathBuf {
 }
 
 #[test]
-fn another_directory_in_its_place_is_not_an_empty_store() {
+fn a_replaced_directory_is_not_treated_as_an_empty_keystore() {
     let (root, directory) = directory();
     directory.create("key", b"value").expect("created");
     let aside = replace(&root, &directory);
@@ -224,7 +224,7 @@ fn another_directory_in_its_place_is_not_an_empty_store() {
         );
         assert_eq!(std::fs::read(aside.join("key")).expect("kept"), b"value");
         assert!(!aside.join("new").exists());
-        // The second time, with a key of that name in it.
+        // For the second iteration, put a key with the same name into the new directory.
         if !directory.path.join("key").exists() {
             assert_eq!(files(&directory), 0);
             std::fs::write(directory.path.join("key"), b"other").expect("a file");
@@ -240,17 +240,17 @@ fn another_directory_in_its_place_is_not_an_empty_store() {
 }
 
 #[test]
-fn a_directory_replaced_during_an_operation_gives_no_answer() {
+fn an_operation_fails_if_the_directory_is_replaced_during_it() {
     let (root, directory) = directory();
     let mut aside = PathBuf::new();
-    let absent = directory.checked(|| {
+    let absent = directory.with_path_check(|| {
         aside = replace(&root, &directory);
         directory.read("none")
     });
     assert!(is_unreachable(absent));
     std::fs::remove_dir(&directory.path).expect("still empty");
     std::fs::rename(&aside, &directory.path).expect("renamed");
-    let created = directory.checked(|| {
+    let created = directory.with_path_check(|| {
         replace(&root, &directory);
         directory.link_new("key", b"value")
     });
@@ -259,15 +259,15 @@ fn a_directory_replaced_during_an_operation_gives_no_answer() {
     assert_eq!(std::fs::read(aside.join("key")).expect("a key"), b"value");
 }
 
-/// From now on no sync of the directory succeeds: its descriptor is one that cannot be synced.
+/// Makes all later syncs of the directory fail, by replacing its descriptor with an `O_PATH` one.
 fn break_syncs(directory: &mut Directory) {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let opened = rustix::fs::open(&directory.path, flags, Mode::empty());
     directory.opened = File::from(opened.expect("a directory"));
 }
 
-/// A second link of the file `key`, as it has one until it is durable.
-fn mark(directory: &Directory) -> PathBuf {
+/// Adds a second hard link to the file `key`, which marks the file as not yet durable.
+fn mark_not_durable(directory: &Directory) -> PathBuf {
     let temporary = directory.temporary_name().expect("a name");
     let temporary = directory.path.join(temporary);
     std::fs::hard_link(directory.path.join("key"), &temporary).expect("linked");
@@ -275,7 +275,7 @@ fn mark(directory: &Directory) -> PathBuf {
 }
 
 #[test]
-fn a_reader_syncs_what_may_not_be_durable_and_nothing_else() {
+fn a_read_syncs_only_if_a_change_may_not_be_durable() {
     let (_root, directory) = directory();
     directory.create("key", b"value").expect("created");
     assert_eq!(directory.syncs.completed(), 1);
@@ -283,14 +283,14 @@ fn a_reader_syncs_what_may_not_be_durable_and_nothing_else() {
     assert_eq!(get(), b"value");
     assert!(matches!(directory.get("none"), Err(StoreError::NotFound)));
     assert_eq!(directory.syncs.completed(), 1, "reads are not synced");
-    // Its creator has linked it and does not have an answer yet.
-    let temporary = mark(&directory);
+    // Simulate a create that has linked the file but has not synced the directory yet.
+    let temporary = mark_not_durable(&directory);
     assert_eq!(get(), b"value");
     assert_eq!(directory.syncs.completed(), 2);
     std::fs::remove_file(temporary).expect("removed");
     assert_eq!(get(), b"value");
     assert_eq!(directory.syncs.completed(), 2);
-    // A delete is under way.
+    // Simulate a delete in progress.
     directory.deletes.fetch_add(1, Ordering::SeqCst);
     assert!(matches!(directory.get("none"), Err(StoreError::NotFound)));
     assert_eq!(directory.syncs.completed(), 3);
@@ -299,7 +299,7 @@ fn a_reader_syncs_what_may_not_be_durable_and_nothing_else() {
 }
 
 #[test]
-fn what_a_second_create_or_delete_is_told_is_durable() {
+fn a_repeated_create_or_delete_reports_only_durable_state() {
     let (_root, directory) = directory();
     std::fs::write(directory.path.join("key"), b"value").expect("a file");
     let created = directory.create("key", b"other");
@@ -314,11 +314,11 @@ fn what_a_second_create_or_delete_is_told_is_durable() {
 }
 
 #[test]
-fn nothing_is_answered_that_cannot_be_made_durable() {
+fn operations_fail_if_their_result_cannot_be_made_durable() {
     type Operation = fn(&Directory) -> Result<(), StoreError>;
     let operations: [(&str, Operation); 5] = [
         ("a reader of a new key", |it| {
-            mark(it);
+            mark_not_durable(it);
             it.get("key").map(drop)
         }),
         ("a second creator", |it| it.create("key", b"x")),
@@ -346,18 +346,18 @@ fn nothing_is_answered_that_cannot_be_made_durable() {
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_answered_until_the_store_is_opened_again() {
+fn after_a_failed_sync_operations_fail_until_the_keystore_is_reopened() {
     let (_root, mut directory) = directory();
     directory.create("old", b"value").expect("created");
     break_syncs(&mut directory);
     let error = directory.create("key", b"value").expect_err("not durable");
     assert!(matches!(error, StoreError::Unreachable { .. }));
     assert!(error.to_string().contains("failed to sync directory"));
-    // Whole, and marked as not durable.
+    // The file is complete, and its second link marks it as not durable.
     let path = directory.path.join("key");
     assert_eq!(std::fs::read(&path).expect("a file"), b"value");
     assert_eq!(std::fs::metadata(&path).expect("a file").nlink(), 2);
-    // The next one would succeed, and say nothing about what the failed one lost.
+    // Make fsync work again. A successful fsync doesn't prove that the changes before the failed one are durable.
     directory.opened = File::open(&directory.path).expect("a directory");
     for name in ["key", "old", "none"] {
         assert!(is_unreachable(directory.get(name)), "{name}");
@@ -374,7 +374,7 @@ fn after_a_failed_sync_nothing_is_answered_until_the_store_is_opened_again() {
 }
 
 #[test]
-fn a_failed_delete_is_not_told_as_done() {
+fn a_failed_delete_is_not_reported_as_successful() {
     let (_root, mut directory) = directory();
     directory.create("key", b"value").expect("created");
     break_syncs(&mut directory);
@@ -384,10 +384,10 @@ fn a_failed_delete_is_not_told_as_done() {
 }
 
 #[test]
-fn without_syncs_there_are_reads_but_no_changes() {
+fn without_fsync_support_the_directory_is_read_only() {
     let (_root, mut directory) = directory();
     directory.create("key", b"value").expect("created");
-    mark(&directory);
+    mark_not_durable(&directory);
     break_syncs(&mut directory);
     directory.is_syncable = false;
     for refused in [directory.create("new", b"x"), directory.delete("key")] {

@@ -1,4 +1,4 @@
-//! Tests of the encrypted file store.
+//! Tests of the encrypted file keystore.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::base::clock::Timestamp;
 use crate::keystore::contract;
 use crate::keystore::fs::FsStore;
 
-/// A directory with a master key of the bytes 0x64 to 0x83 in the file `mk`.
+/// Creates a directory whose file `mk` holds a master key of the bytes 0x64 to 0x83.
 fn root() -> (TempDir, PathBuf) {
     let root = tempfile::tempdir().expect("a directory");
     let master_key_path = root.path().join("mk");
@@ -49,7 +49,7 @@ async fn keeps_the_contract() {
 }
 
 #[tokio::test]
-async fn reads_what_the_original_wrote() {
+async fn reads_files_written_by_minio_kes() {
     let (root, master_key_path) = root();
     let open = |directory: &str, cipher: &str| {
         let path = root.path().join(directory);
@@ -70,7 +70,7 @@ async fn reads_what_the_original_wrote() {
 }
 
 #[tokio::test]
-async fn a_file_opens_only_unchanged_and_under_its_own_name() {
+async fn a_modified_or_renamed_file_fails_to_decrypt() {
     let (root, master_key_path) = root();
     let path = root.path().join("keys");
     let store = EncryptedFsStore::open(&path, &master_key_path, "AES256").expect("a store");
@@ -110,7 +110,7 @@ async fn a_file_opens_only_unchanged_and_under_its_own_name() {
 }
 
 #[test]
-fn an_invalid_configuration_is_named() {
+fn errors_name_the_invalid_setting() {
     let (root, master_key_path) = root();
     let path = root.path().join("keys");
     let refused = |master_key_path: &Path, cipher: &str| {
@@ -172,9 +172,10 @@ fn the_banner_names_kind_and_path() {
     assert_eq!(store.describe().to_string(), text);
 }
 
-/// With whatever else the keys cannot be read, no key is written either.
+/// A keystore that can't decrypt its existing keys must not open, so that no new key is written with the wrong
+/// settings.
 #[tokio::test]
-async fn a_master_key_that_opens_none_of_the_keys_is_refused() {
+async fn a_master_key_that_decrypts_no_key_is_rejected() {
     let (root, master_key_path) = root();
     let path = root.path().join("keys");
     let open = |master_key_path: &Path, cipher: &str| {
@@ -206,7 +207,7 @@ async fn a_master_key_that_opens_none_of_the_keys_is_refused() {
         "{text}"
     );
 
-    // One key that opens is enough: the others may be damaged.
+    // One decryptable key is enough, because the other files may be corrupted.
     std::fs::write(path.join("a"), [1; 100]).expect("a file");
     open(&master_key_path, "AES256").expect("a store");
 
@@ -216,7 +217,7 @@ async fn a_master_key_that_opens_none_of_the_keys_is_refused() {
     let sealed = EncryptedFsStore::open(&plain, &master_key_path, "AES256");
     let text = sealed.err().expect("refused").to_string();
     assert!(text.contains("are not encrypted"), "{text}");
-    // Something that is no key, and not encrypted, does not keep a server from starting.
+    // A file that is neither a key nor a ciphertext doesn't prevent the server from starting.
     std::fs::write(plain.join("a"), [b'x'; 100]).expect("a file");
     FsStore::open(&plain).expect("a store");
 }

@@ -1,15 +1,15 @@
-//! Opens the store on a KeyControl vault as tests play it.
+//! Test helpers that open the keystore on a fake KeyControl vault.
 
 use super::{EntrustConfig, EntrustStore};
 use crate::base::base64;
 use crate::base::secret::SecretString;
-use crate::keystore::fakes::Played;
+use crate::keystore::fakes::RunningFake;
 pub(super) use crate::keystore::fakes::entrust::*;
 
-/// A running fake.
-pub(super) type FakeKeyControl = Played<State>;
+/// A running fake KeyControl server.
+pub(super) type FakeKeyControl = RunningFake<State>;
 
-impl Played<State> {
+impl RunningFake<State> {
     pub(super) fn config(&self) -> EntrustConfig {
         EntrustConfig {
             endpoint: self.server.url(),
@@ -26,7 +26,7 @@ impl Played<State> {
         opened.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Puts a secret as the original does.
+    /// Stores a secret in the format of MinIO KES.
     pub(super) fn put(&self, name: &str, value: &[u8]) {
         let data = base64::encode(value);
         self.state().secrets.insert(name.to_owned(), data);

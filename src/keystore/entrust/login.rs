@@ -1,27 +1,27 @@
-//! Logs in to a vault as a user, and renews the session.
+//! Logs in to a KeyControl vault and renews the session.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
 
-use super::wire::{Grant, LogInBody, explain};
+use super::wire::{LogInBody, TokenGrant, extract_error_message};
 use super::{TOKEN, operation_path};
 use crate::base::clock::Timestamp;
 use crate::base::secret::SecretString;
 use crate::keystore::remote::{
-    HttpClient, Issued, LogIn, LogInFuture, RemoteError, Repeat, Request,
+    Authenticator, HttpClient, IssuedToken, LogInFuture, RemoteError, Request, RetryPolicy,
 };
 
-/// How this store logs in.
-pub(super) struct EntrustLogIn {
+/// Logs in to KeyControl with a username and password.
+pub(super) struct EntrustAuthenticator {
     client: Arc<HttpClient>,
     vault_id: String,
     username: String,
     password: SecretString,
 }
 
-impl EntrustLogIn {
+impl EntrustAuthenticator {
     pub(super) fn new(
         client: Arc<HttpClient>,
         vault_id: String,
@@ -36,17 +36,24 @@ impl EntrustLogIn {
         }
     }
 
-    async fn ask(&self, what: &str, request: Request) -> Result<Issued, RemoteError> {
-        let answer = self.client.send(&request.repeat(Repeat::Always)).await?;
+    async fn request_token(
+        &self,
+        what: &str,
+        request: Request,
+    ) -> Result<IssuedToken, RemoteError> {
+        let answer = self
+            .client
+            .send(&request.retry_policy(RetryPolicy::Always))
+            .await?;
         if answer.status != 200 {
-            return Err(answer.refused(what, explain));
+            return Err(answer.refused(what, extract_error_message));
         }
-        let grant: Grant = answer.json()?;
+        let grant: TokenGrant = answer.json()?;
         if grant.access_token.0.expose().is_empty() {
             let problem = format!("{what}: response contains no token");
             return Err(RemoteError::Malformed(problem));
         }
-        Ok(Issued {
+        Ok(IssuedToken {
             secret: grant.access_token.0,
             lifetime: Some(lifetime(grant.expires_at.as_deref(), Timestamp::now())),
             renewable: true,
@@ -54,14 +61,14 @@ impl EntrustLogIn {
     }
 }
 
-/// How long a token is good that expires at `expires_at`; nothing if that is not known, or over by this host's clock.
+/// Returns the remaining lifetime of a token. Zero if `expires_at` is missing, invalid or before `now`.
 fn lifetime(expires_at: Option<&str>, now: Timestamp) -> Duration {
     let expires_at = expires_at.and_then(Timestamp::parse_rfc3339);
     let seconds = expires_at.and_then(|at| u64::try_from(at.seconds - now.seconds).ok());
     Duration::from_secs(seconds.unwrap_or_default())
 }
 
-impl LogIn for EntrustLogIn {
+impl Authenticator for EntrustAuthenticator {
     fn log_in(&self) -> LogInFuture<'_> {
         Box::pin(async {
             let path = operation_path(&["Login", &self.vault_id]);
@@ -69,7 +76,7 @@ impl LogIn for EntrustLogIn {
                 username: &self.username,
                 password: self.password.expose(),
             })?;
-            self.ask("log in", request).await
+            self.request_token("log in", request).await
         })
     }
 
@@ -77,7 +84,7 @@ impl LogIn for EntrustLogIn {
         Box::pin(async {
             let request = Request::new(Method::POST, operation_path(&["Renew"]));
             let request = request.secret_header(TOKEN, token.expose())?;
-            self.ask("renew the token", request).await
+            self.request_token("renew the token", request).await
         })
     }
 }
@@ -87,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_lives_until_it_says() {
+    fn the_token_lifetime_follows_from_its_expiry_time() {
         let now = Timestamp::parse_rfc3339("2026-01-01T00:00:00Z").expect("a time");
         let of = |text| lifetime(text, now).as_secs();
         assert_eq!(of(Some("2026-01-01T00:10:00Z")), 600);

@@ -1,7 +1,7 @@
-//! Keys as secrets in a box of an Entrust KeyControl vault.
+//! Keystore backed by Entrust KeyControl. Keys are stored as secrets in a single box (secret container).
 //!
-//! Stored as by the original: a secret of the box, named like the key, whose data are the key's text,
-//! which the service takes and gives in base64. The service refuses a name that exists.
+//! The layout matches MinIO KES: each secret is named after its key, and holds the encoded key in base64. KeyControl
+//! refuses to create a name that already exists.
 
 #[cfg(test)]
 mod fake;
@@ -21,36 +21,37 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::remote::{
-    CircuitView, HttpClient, RemoteAnswer, RemoteError, Repeat, Request, Session, Token, all_pages,
+    HttpClient, RemoteError, RemoteResponse, RemoteStore, Request, RetryPolicy, Session, Token,
+    all_pages,
 };
-use super::rest::{self, Created};
-use super::{KeyStore, Page, StoreDescription, StoreError, StoreFuture, listing};
+use super::rest::{self, CreateOutcome};
+use super::{KeystoreGuarantees, StoreDescription, StoreError};
 use crate::base::base64;
 use crate::base::limits::REMOTE_LISTING_BYTES_MAX;
 use crate::base::name::KeyName;
 use crate::base::secret::{SecretBytes, SecretString};
-use login::EntrustLogIn;
-use wire::{BoxBody, ListBody, NewSecret, Secret, SecretBody, Secrets, explain};
+use login::EntrustAuthenticator;
+use wire::{BoxBody, ListBody, NewSecret, Secret, SecretBody, Secrets, extract_error_message};
 
-/// Short name of this store, in errors and logs.
+/// Short name of this keystore in errors and logs.
 const STORE: &str = "entrust";
-/// Secrets of one page of a listing.
+/// Number of secrets per listing page.
 const PAGE: u32 = 256;
 const TOKEN: HeaderName = HeaderName::from_static("x-vault-auth");
-/// What the service says of a name that is taken, to the letter.
+/// Exact error message that KeyControl returns if the name already exists.
 const EXISTS: &str = "Secret already exists";
-/// What it says of a name that is not.
+/// Exact error message that KeyControl returns if the name doesn't exist.
 const ABSENT: &str = "Secret not found";
 
-/// Section `keystore.entrust.keycontrol`.
+/// Settings of the config section `keystore.entrust.keycontrol`.
 pub struct EntrustConfig {
     /// URL of the server.
     pub endpoint: String,
-    /// Vault.
+    /// ID of the vault.
     pub vault_id: String,
-    /// Box in the vault, by name or identifier.
+    /// Name or ID of the box in the vault.
     pub box_id: String,
-    /// User.
+    /// User to log in as.
     pub username: String,
     /// The user's password.
     pub password: SecretString,
@@ -58,25 +59,26 @@ pub struct EntrustConfig {
     pub ca: Option<PathBuf>,
 }
 
-/// A box.
+/// Keystore backed by one box (secret container) in a KeyControl vault.
 pub struct EntrustStore {
     location: String,
     box_id: String,
     client: Arc<HttpClient>,
-    session: Session<EntrustLogIn>,
+    session: Session<EntrustAuthenticator>,
 }
 
 impl EntrustStore {
-    /// Calls `operation`, which may be repeated: it reads, or the service refuses the second one.
+    /// Calls `operation` with the session token. Retries are safe, because every operation is either read-only or
+    /// rejected by KeyControl when repeated.
     async fn call(
         &self,
         operation: &str,
         body: &impl Serialize,
-    ) -> Result<RemoteAnswer, RemoteError> {
+    ) -> Result<RemoteResponse, RemoteError> {
         let request = Request::new(Method::POST, operation_path(&[operation])).json(body)?;
         let request = request
-            .repeat(Repeat::Always)
-            .answer_bytes_max(REMOTE_LISTING_BYTES_MAX);
+            .retry_policy(RetryPolicy::Always)
+            .response_bytes_max(REMOTE_LISTING_BYTES_MAX);
         let send = |token: Arc<Token>| {
             let request = request.clone();
             async move {
@@ -87,48 +89,29 @@ impl EntrustStore {
         self.session.call(send).await
     }
 
-    /// The same with an error of a store for whatever is no answer.
-    async fn ask(
+    /// Calls a KeyControl API operation. Returns a `StoreError` if no response arrives.
+    async fn call_or_store_error(
         &self,
         operation: &str,
         body: &impl Serialize,
-    ) -> Result<RemoteAnswer, StoreError> {
+    ) -> Result<RemoteResponse, StoreError> {
         let answer = self.call(operation, body).await;
         answer.map_err(|error| error.into_store(STORE))
     }
 
-    /// Asks for the box: whether it is there, and whether this user may use it.
+    /// Checks that the box exists and that this user may access it.
     async fn check_box(&self) -> Result<(), RemoteError> {
         let box_id = self.box_id.as_str();
         let answer = self.call("GetBox", &BoxBody { box_id }).await?;
         match answer.status {
             200 => Ok(()),
-            _ => Err(answer.refused("look up the box", explain)),
+            _ => Err(answer.refused("look up the box", extract_error_message)),
         }
     }
 
-    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
-        let text = Zeroizing::new(base64::encode(value.expose()));
-        let secret = NewSecret {
-            box_id: &self.box_id,
-            name: name.as_str(),
-            secret_data: &text,
-            expires_at: (),
-        };
-        let answer = self.call("CreateSecret", &secret).await;
-        let told = answer.as_ref().ok().filter(|answer| answer.status == 200);
-        let told = told.and_then(|answer| answer.json::<wire::Created>().ok());
-        if let Some(end) = told.and_then(|told| told.expires_at.time()) {
-            return Err(self.take_back(name, &end).await);
-        }
-        let exists = |answer: &RemoteAnswer| says(answer, 409, EXISTS);
-        let created = Created::of(answer, 200, exists, explain);
-        let stored = self.value(name);
-        created.settle(STORE, value.expose(), stored).await
-    }
-
-    /// Removes a key that was just created, and that nobody knows of, because it could not be read from `end` on.
-    async fn take_back(&self, name: KeyName<'_>, end: &str) -> StoreError {
+    /// Deletes a newly created key that KeyControl would expire at `end`, and returns the error for the client. This is
+    /// safe because the create has not been acknowledged yet.
+    async fn roll_back_create(&self, name: KeyName<'_>, end: &str) -> StoreError {
         let problem = format!(
             "the new key '{name}' would expire at {end}; set the expiration of secrets in the box \
              '{}' to none",
@@ -155,8 +138,97 @@ impl EntrustStore {
         }
     }
 
+    async fn page(
+        &self,
+        mark: Option<String>,
+    ) -> Result<(Vec<String>, Option<String>), StoreError> {
+        let body = ListBody {
+            box_id: &self.box_id,
+            max_items: PAGE,
+            next_token: mark.as_deref(),
+        };
+        let is_silent = |answer: &RemoteResponse| answer.status == 404 && answer.body.is_empty();
+        let mut answer = self.call_or_store_error("ListSecretIds", &body).await?;
+        if is_silent(&answer) && mark.is_none() {
+            // KeyControl sends a bodyless 404 for an empty box, but a proxy may send one too. Check that the box
+            // exists, then request the listing again.
+            let checked = self.check_box().await;
+            checked.map_err(|error| error.into_store(STORE))?;
+            answer = self.call_or_store_error("ListSecretIds", &body).await?;
+            if is_silent(&answer) {
+                return Ok((Vec::new(), None));
+            }
+        }
+        if answer.status != 200 {
+            return Err(answer
+                .refused("list keys", extract_error_message)
+                .into_store(STORE));
+        }
+        let page: Secrets = answer.json().map_err(|error| error.into_store(STORE))?;
+        // Skip expired secrets, because they can't be read.
+        let live = page.secrets.into_iter().filter(|secret| !secret.expired);
+        let names = live.map(|secret| secret.name).collect();
+        Ok((names, page.next_token.filter(|token| !token.is_empty())))
+    }
+}
+
+/// Returns the URL path of an operation, with a trailing slash.
+fn operation_path(operation: &[&str]) -> String {
+    let path = ["vault", "1.0"]
+        .into_iter()
+        .chain(operation.iter().copied());
+    format!("{}/", Request::path_of(path))
+}
+
+/// Returns whether the response has `status` and exactly this error message.
+fn is_error_response(answer: &RemoteResponse, status: u16, error: &str) -> bool {
+    answer.status == status && extract_error_message(answer).is_some_and(|said| said == error)
+}
+
+impl RemoteStore for EntrustStore {
+    const NAME: &'static str = STORE;
+
+    fn description(&self) -> StoreDescription {
+        StoreDescription {
+            kind: "Entrust KeyControl",
+            location: self.location.clone(),
+        }
+    }
+
+    fn guarantees(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees::STRICT
+    }
+
+    fn client(&self) -> &HttpClient {
+        &self.client
+    }
+
+    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
+        let text = Zeroizing::new(base64::encode(value.expose()));
+        let secret = NewSecret {
+            box_id: &self.box_id,
+            name: name.as_str(),
+            secret_data: &text,
+            expires_at: (),
+        };
+        let answer = self.call("CreateSecret", &secret).await;
+        let told = answer.as_ref().ok().filter(|answer| answer.status == 200);
+        let told = told.and_then(|answer| answer.json::<wire::CreateSecretResponse>().ok());
+        if let Some(end) = told.and_then(|told| told.expires_at.time()) {
+            return Err(self.roll_back_create(name, &end).await);
+        }
+        let exists = |answer: &RemoteResponse| is_error_response(answer, 409, EXISTS);
+        let created = CreateOutcome::from_response(answer, 200, exists, extract_error_message);
+        let stored = self.value(name);
+        created
+            .into_final_result(STORE, value.expose(), stored)
+            .await
+    }
+
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
-        let answer = self.ask("CheckoutSecret", &self.secret(name)).await?;
+        let answer = self
+            .call_or_store_error("CheckoutSecret", &self.secret(name))
+            .await?;
         match answer.status {
             200 => {
                 let secret = answer.json::<Secret>();
@@ -169,127 +241,41 @@ impl EntrustStore {
                          then; remove the expiration of the secret"
                     );
                 }
-                rest::decoded(STORE, &secret.secret_data)
+                rest::decode_base64_value(STORE, &secret.secret_data)
             }
-            _ if says(&answer, 404, ABSENT) => Err(StoreError::NotFound),
-            _ => Err(answer.refused("read a key", explain).into_store(STORE)),
+            _ if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
+            _ => Err(answer
+                .refused("read a key", extract_error_message)
+                .into_store(STORE)),
         }
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        let answer = self.ask("DeleteSecret", &self.secret(name)).await?;
+        let answer = self
+            .call_or_store_error("DeleteSecret", &self.secret(name))
+            .await?;
         match answer.status {
             200 => Ok(()),
-            404 if says(&answer, 404, ABSENT) && answer.may_have_been_done => Ok(()),
-            404 if says(&answer, 404, ABSENT) => Err(StoreError::NotFound),
-            _ => Err(answer.refused("delete a key", explain).into_store(STORE)),
+            404 if is_error_response(&answer, 404, ABSENT) && answer.may_have_been_done => Ok(()),
+            404 if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
+            _ => Err(answer
+                .refused("delete a key", extract_error_message)
+                .into_store(STORE)),
         }
-    }
-
-    async fn page(
-        &self,
-        mark: Option<String>,
-    ) -> Result<(Vec<String>, Option<String>), StoreError> {
-        let body = ListBody {
-            box_id: &self.box_id,
-            max_items: PAGE,
-            next_token: mark.as_deref(),
-        };
-        let is_silent = |answer: &RemoteAnswer| answer.status == 404 && answer.body.is_empty();
-        let mut answer = self.ask("ListSecretIds", &body).await?;
-        if is_silent(&answer) && mark.is_none() {
-            // An empty box; one that is gone says so. Asked twice: somebody in between may have answered.
-            let checked = self.check_box().await;
-            checked.map_err(|error| error.into_store(STORE))?;
-            answer = self.ask("ListSecretIds", &body).await?;
-            if is_silent(&answer) {
-                return Ok((Vec::new(), None));
-            }
-        }
-        if answer.status != 200 {
-            return Err(answer.refused("list keys", explain).into_store(STORE));
-        }
-        let page: Secrets = answer.json().map_err(|error| error.into_store(STORE))?;
-        // What has expired cannot be read any more.
-        let live = page.secrets.into_iter().filter(|secret| !secret.expired);
-        let names = live.map(|secret| secret.name).collect();
-        Ok((names, page.next_token.filter(|token| !token.is_empty())))
     }
 
     async fn names(&self) -> Result<Vec<String>, StoreError> {
         all_pages(STORE, |mark| self.page(mark)).await
     }
 
-    async fn box_status(&self) -> Result<Duration, StoreError> {
+    async fn health(&self) -> Result<Duration, StoreError> {
         let began = Instant::now();
         let checked = self.check_box().await;
         checked.map_err(|error| error.into_store(STORE))?;
         Ok(began.elapsed())
     }
-}
 
-/// The path of an operation, with the slash at its end.
-fn operation_path(operation: &[&str]) -> String {
-    let path = ["vault", "1.0"]
-        .into_iter()
-        .chain(operation.iter().copied());
-    format!("{}/", Request::path_of(path))
-}
-
-/// Whether the service answers with `status` and this very error.
-fn says(answer: &RemoteAnswer, status: u16, error: &str) -> bool {
-    answer.status == status && explain(answer).is_some_and(|said| said == error)
-}
-
-impl KeyStore for EntrustStore {
-    fn describe(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "Entrust KeyControl",
-            location: self.location.clone(),
-        }
-    }
-
-    fn has_atomic_create(&self) -> bool {
-        true
-    }
-
-    fn ignores_case(&self) -> bool {
-        false
-    }
-
-    fn status(&self) -> StoreFuture<'_, Duration> {
-        Box::pin(self.box_status())
-    }
-
-    fn circuit(&self) -> Option<CircuitView> {
-        Some(self.client.circuit())
-    }
-
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        Box::pin(self.store(name, value))
-    }
-
-    fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(self.value(name))
-    }
-
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        Box::pin(self.remove(name))
-    }
-
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        start: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, Page> {
-        Box::pin(async move { Ok(listing::page(self.names().await?, prefix, start, limit)) })
-    }
-
-    fn close(&self) -> StoreFuture<'_, ()> {
-        Box::pin(async {
-            self.session.close().await;
-            Ok(())
-        })
+    async fn log_out(&self) {
+        self.session.close().await;
     }
 }

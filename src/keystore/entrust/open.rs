@@ -1,8 +1,8 @@
-//! Opens the store: wrong settings show now, and not at the first request.
+//! Opens the Entrust keystore and validates its settings, so that configuration errors surface at startup.
 
 use std::sync::Arc;
 
-use super::login::EntrustLogIn;
+use super::login::EntrustAuthenticator;
 use super::{EntrustConfig, EntrustStore, STORE};
 use crate::keystore::remote::{Roots, Session};
 use crate::keystore::rest::{self, RestOpenError};
@@ -10,16 +10,16 @@ use crate::keystore::rest::{self, RestOpenError};
 const SECTION: &str = "keystore.entrust.keycontrol";
 
 impl EntrustStore {
-    /// Logs in and looks for the box. Must be called on a runtime, which the session's background task
-    /// and the connections then live on.
+    /// Logs in and checks that the box exists. Must be called on a Tokio runtime, which then runs the connections and
+    /// the session's background task.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] names the setting.
+    /// [`RestOpenError`] if the server is unreachable or a setting is wrong. The error names the setting.
     pub async fn open(config: EntrustConfig) -> Result<Self, RestOpenError> {
         let roots = config.ca.map_or(Roots::System, Roots::SystemAnd);
         let client = Arc::new(rest::client(STORE, SECTION, &config.endpoint, roots)?);
-        let log_in = EntrustLogIn::new(
+        let log_in = EntrustAuthenticator::new(
             Arc::clone(&client),
             config.vault_id,
             config.username,
@@ -33,7 +33,7 @@ impl EntrustStore {
         };
         if let Err(error) = store.session.token().await {
             let settings = "credentials or vault_id";
-            return Err(RestOpenError::not_logged_in(SECTION, settings, &error));
+            return Err(RestOpenError::login_failed(SECTION, settings, &error));
         }
         match store.check_box().await {
             Ok(()) => Ok(store),

@@ -1,32 +1,35 @@
-//! The store against a fake KeyControl.
+//! Tests of the keystore against a fake KeyControl server.
 
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::fake::{FakeKeyControl, problem};
+use super::fake::{FakeKeyControl, error_response};
 use super::{EntrustConfig, EntrustStore};
 use crate::base::base64;
 use crate::base::secret::SecretString;
-use crate::keystore::contract::{self, Names, Values};
-use crate::keystore::faults::{self, name};
-use crate::keystore::remote::fake::{FakeAnswer, Fault};
-use crate::keystore::{KeyStore, StoreError, interchange};
+use crate::keystore::contract::{self, AcceptedNames, AcceptedValues};
+use crate::keystore::fault_checks::{self, name};
+use crate::keystore::remote::fake::{FakeResponse, Fault};
+use crate::keystore::{KeyStore, StoreError, minio_compatibility};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keeps_the_contract() {
-    let values = Values {
+    let values = AcceptedValues {
         large: contract::LARGE,
         text_only: false,
     };
-    contract::check_at(values, Names::All, FakeKeyControl::start, async |control| {
-        control.open().await
-    })
+    contract::check_remote(
+        values,
+        AcceptedNames::All,
+        FakeKeyControl::start,
+        async |control| control.open().await,
+    )
     .await;
 }
 
 #[tokio::test]
-async fn values_are_those_of_the_original() {
+async fn stored_values_match_minio_kes() {
     let control = FakeKeyControl::start();
     let store = control.open().await;
     let put = |key: &str, value: &str| control.put(key, value.as_bytes());
@@ -34,41 +37,41 @@ async fn values_are_those_of_the_original() {
         let bytes = base64::decode(control.state().secrets[key].as_bytes());
         String::from_utf8(bytes.expect("base64")).expect("a text")
     };
-    interchange::check(&store, put, stored).await;
+    minio_compatibility::check(&store, put, stored).await;
     assert_eq!(store.describe().kind, "Entrust KeyControl");
 }
 
 #[tokio::test]
-async fn faults_are_what_they_are() {
+async fn faults_are_classified_correctly() {
     let control = FakeKeyControl::start();
     let odd = [
-        FakeAnswer::empty(404),
-        problem(404, "Box not found"),
-        problem(404, "secret not found"),
-        problem(403, "Forbidden"),
-        FakeAnswer::json(200, &json!({})),
-        FakeAnswer::json(200, &json!({ "secret_data": "!", "secrets": null })),
+        FakeResponse::empty(404),
+        error_response(404, "Box not found"),
+        error_response(404, "secret not found"),
+        error_response(403, "Forbidden"),
+        FakeResponse::json(200, &json!({})),
+        FakeResponse::json(200, &json!({ "secret_data": "!", "secrets": null })),
     ];
-    faults::check(&control.server, &odd, async || control.open().await).await;
+    fault_checks::check(&control.server, &odd, async || control.open().await).await;
 }
 
 #[tokio::test]
-async fn a_server_that_is_gone_is_unreachable() {
+async fn a_stopped_server_is_unreachable() {
     let control = FakeKeyControl::start();
     let store = control.open().await;
     drop(control);
-    faults::check_gone(&store, "entrust: ").await;
+    fault_checks::check_unreachable(&store, "entrust: ").await;
 }
 
 #[tokio::test]
-async fn the_state_is_that_of_the_box() {
+async fn the_status_check_fails_if_the_box_is_missing() {
     let control = FakeKeyControl::start();
     let store = control.open().await;
     store.status().await.expect("it is there");
     control.state().has_box = false;
-    assert!(faults::failure(store.status().await).contains("Box not found"));
-    // A key in a box that is gone is not absent.
-    assert!(faults::failure(store.get(name("key")).await).contains("Box not found"));
+    assert!(fault_checks::failure(store.status().await).contains("Box not found"));
+    // If the box is missing, its keys must not be reported as not found.
+    assert!(fault_checks::failure(store.get(name("key")).await).contains("Box not found"));
 }
 
 #[tokio::test]
@@ -86,25 +89,28 @@ async fn thousands_of_keys_are_listed_page_by_page() {
 }
 
 #[tokio::test]
-async fn an_empty_box_has_no_keys_and_one_that_is_gone_is_an_error() {
+async fn an_empty_box_lists_no_keys_and_a_missing_box_is_an_error() {
     let control = FakeKeyControl::start();
     let store = control.open().await;
     let page = store.list("", None, 10).await.expect("a listing");
     assert!(page.names.is_empty());
     control.state().has_box = false;
-    assert!(faults::failure(store.list("", None, 10).await).contains("Box not found"));
+    assert!(fault_checks::failure(store.list("", None, 10).await).contains("Box not found"));
 }
 
 #[tokio::test]
-async fn keys_live_for_ever_or_are_not_created() {
+async fn a_key_that_would_expire_is_not_created() {
     let control = FakeKeyControl::start();
     let store = control.open().await;
-    faults::create(&store, "key", "value")
+    fault_checks::create(&store, "key", "value")
         .await
         .expect("created");
-    assert_eq!(faults::get(&store, "key").await.expect("a value"), "value");
+    assert_eq!(
+        fault_checks::get(&store, "key").await.expect("a value"),
+        "value"
+    );
     control.state().always_expires = true;
-    let text = faults::failure(faults::create(&store, "other", "value").await);
+    let text = fault_checks::failure(fault_checks::create(&store, "other", "value").await);
     assert!(
         text.contains("would expire at 2027-01-01T00:00:00Z"),
         "{text}"
@@ -113,7 +119,7 @@ async fn keys_live_for_ever_or_are_not_created() {
 }
 
 #[tokio::test]
-async fn wrong_settings_are_told_at_the_start_and_name_the_setting() {
+async fn startup_errors_name_the_wrong_setting() {
     let control = FakeKeyControl::start();
     let open = async |config: EntrustConfig| {
         let opened = EntrustStore::open(config).await;
@@ -150,18 +156,21 @@ async fn wrong_settings_are_told_at_the_start_and_name_the_setting() {
 }
 
 #[tokio::test]
-async fn a_token_that_is_not_good_any_more_is_replaced_once() {
+async fn a_rejected_token_is_replaced_once() {
     let control = FakeKeyControl::start();
     let store = control.open().await;
     control.put("key", b"value");
     control.state().tokens.clear();
-    assert_eq!(faults::get(&store, "key").await.expect("a value"), "value");
+    assert_eq!(
+        fault_checks::get(&store, "key").await.expect("a value"),
+        "value"
+    );
     assert_eq!(control.state().log_ins, 2);
 }
 
-/// The original gives up for good when a renewal and a log-in fail once.
+/// Unlike MinIO KES, the session must recover after both a renewal and a login have failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_session_is_renewed_and_survives_failures_of_that() {
+async fn the_session_is_renewed_and_survives_failed_renewals() {
     let control = FakeKeyControl::start();
     control.state().token_life = Duration::from_secs(3);
     let store = control.open().await;
@@ -169,7 +178,10 @@ async fn the_session_is_renewed_and_survives_failures_of_that() {
     let began = Instant::now();
     while control.state().renewals == 0 {
         assert!(began.elapsed() < Duration::from_secs(20), "no renewal");
-        assert_eq!(faults::get(&store, "key").await.expect("a value"), "value");
+        assert_eq!(
+            fault_checks::get(&store, "key").await.expect("a value"),
+            "value"
+        );
     }
     assert_eq!(control.state().log_ins, 1);
     control.state().may_renew = false;
@@ -177,16 +189,19 @@ async fn the_session_is_renewed_and_survives_failures_of_that() {
         |request: &crate::keystore::remote::fake::FakeRequest| request.path.contains("/Login/");
     control
         .server
-        .inject_for(is_login, &Fault::Answer(FakeAnswer::empty(501)), 1);
+        .inject_for(is_login, &Fault::Answer(FakeResponse::empty(501)), 1);
     while control.state().log_ins == 1 {
         assert!(began.elapsed() < Duration::from_secs(40), "no log-in");
         drop(store.get(name("key")).await);
     }
-    assert_eq!(faults::get(&store, "key").await.expect("a value"), "value");
+    assert_eq!(
+        fault_checks::get(&store, "key").await.expect("a value"),
+        "value"
+    );
 }
 
 #[tokio::test]
-async fn a_delete_is_told_by_what_was_there() {
+async fn a_retried_delete_succeeds_but_a_second_delete_is_not_found() {
     let control = FakeKeyControl::start();
     let store = control.open().await;
     control.put("key", b"value");
@@ -197,9 +212,9 @@ async fn a_delete_is_told_by_what_was_there() {
 }
 
 #[tokio::test]
-async fn the_server_is_believed_by_its_certificate_only() {
+async fn the_server_certificate_is_verified() {
     let any = FakeKeyControl::start();
-    faults::check_authorities(async |endpoint, ca| {
+    fault_checks::check_ca_verification(async |endpoint, ca| {
         let config = EntrustConfig {
             endpoint,
             ca,

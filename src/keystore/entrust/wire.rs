@@ -1,48 +1,49 @@
-//! The JSON of KeyControl.
+//! JSON request and response bodies of the KeyControl API.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::keystore::remote::{RemoteAnswer, SecretText};
+use crate::keystore::remote::{RemoteResponse, SecretText};
 
-/// What to log in with.
+/// Request body of a login.
 #[derive(Serialize)]
 pub(super) struct LogInBody<'a> {
     pub(super) username: &'a str,
     pub(super) password: &'a str,
 }
 
-/// What a log-in, or a renewal, gives.
+/// Response body of a login or token renewal.
 #[derive(Deserialize)]
-pub(super) struct Grant {
+pub(super) struct TokenGrant {
     pub(super) access_token: SecretText,
-    /// RFC 3339.
+    /// Expiry time of the token, in RFC 3339 format.
     pub(super) expires_at: Option<String>,
 }
 
-/// Which box.
+/// Request body that identifies a box.
 #[derive(Serialize)]
 pub(super) struct BoxBody<'a> {
     pub(super) box_id: &'a str,
 }
 
-/// A secret to create. The data are in base64.
+/// Request body that creates a secret. The data is in base64.
 #[derive(Serialize)]
 pub(super) struct NewSecret<'a> {
     pub(super) box_id: &'a str,
     pub(super) name: &'a str,
     pub(super) secret_data: &'a str,
-    /// Always null: for ever. Without it the box decides.
+    /// Always null, which means that the secret never expires. If the field were omitted, the box's default would
+    /// apply.
     pub(super) expires_at: (),
 }
 
-/// When a secret ends, in whatever form it is told: null or nothing for never.
+/// A secret's expiry time, kept as raw JSON. Null or absent if the secret never expires.
 #[derive(Deserialize, Default)]
 #[serde(transparent)]
-pub(super) struct End(Value);
+pub(super) struct SecretExpiry(Value);
 
-impl End {
-    /// The time, for messages.
+impl SecretExpiry {
+    /// Returns the expiry time as text for messages, or `None` if the secret never expires.
     pub(super) fn time(&self) -> Option<String> {
         match &self.0 {
             Value::Null => None,
@@ -52,29 +53,29 @@ impl End {
     }
 }
 
-/// What is told of a secret that was created.
+/// Response body of `CreateSecret`.
 #[derive(Deserialize)]
-pub(super) struct Created {
+pub(super) struct CreateSecretResponse {
     #[serde(default)]
-    pub(super) expires_at: End,
+    pub(super) expires_at: SecretExpiry,
 }
 
-/// Which secret.
+/// Request body that identifies a secret.
 #[derive(Serialize)]
 pub(super) struct SecretBody<'a> {
     pub(super) box_id: &'a str,
     pub(super) secret_id: &'a str,
 }
 
-/// A secret with its data in base64.
+/// Response body of `CheckoutSecret`. The data is in base64.
 #[derive(Deserialize)]
 pub(super) struct Secret {
     pub(super) secret_data: SecretText,
     #[serde(default)]
-    pub(super) expires_at: End,
+    pub(super) expires_at: SecretExpiry,
 }
 
-/// Which page of a listing.
+/// Request body for one page of a listing.
 #[derive(Serialize)]
 pub(super) struct ListBody<'a> {
     pub(super) box_id: &'a str,
@@ -83,26 +84,26 @@ pub(super) struct ListBody<'a> {
     pub(super) next_token: Option<&'a str>,
 }
 
-/// One page of a listing. The original reads names of fields in whatever case.
+/// One page of a listing. The aliases exist because MinIO KES matches field names case-insensitively.
 #[derive(Deserialize)]
 pub(super) struct Secrets {
     #[serde(alias = "Secrets")]
-    pub(super) secrets: Vec<Named>,
+    pub(super) secrets: Vec<ListedSecret>,
     #[serde(alias = "NextToken", alias = "Next_token")]
     pub(super) next_token: Option<String>,
 }
 
 /// A secret in a listing.
 #[derive(Deserialize)]
-pub(super) struct Named {
+pub(super) struct ListedSecret {
     #[serde(alias = "Name")]
     pub(super) name: String,
     #[serde(alias = "Expired", default)]
     pub(super) expired: bool,
 }
 
-/// What the service says went wrong.
-pub(super) fn explain(answer: &RemoteAnswer) -> Option<String> {
+/// Extracts the error message from a response, if it has one.
+pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
     #[derive(Deserialize)]
     struct Body {
         error: String,

@@ -1,5 +1,5 @@
-//! A key vault for tests, with the log-in service and the metadata service on the same server. Written
-//! from the facts about the real ones: no server of Azure's can be run here.
+//! Fake Azure Key Vault for tests, with the login and metadata services on the same server. It imitates the known
+//! behavior of the real services, which can't be run locally.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -9,15 +9,15 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::server::{FakeAnswer, FakeRequest};
-use super::{Service, Wrapped};
+use super::server::{FakeRequest, FakeResponse};
+use super::{Service, WrappedSecrets};
 
-/// The version of all keys that wrap others.
+/// Version of every wrapping key.
 pub(crate) const KEY_VERSION: &str = "0123456789abcdef0123456789abcdef";
 
 pub(crate) const CLIENT_SECRET: &str = "geheim&+";
-/// Bytes of the largest value.
-pub(crate) const LARGEST: usize = 25 << 10;
+/// Maximum size of a value in bytes.
+pub(crate) const VALUE_BYTES_MAX: usize = 25 << 10;
 
 /// One version of a secret.
 #[derive(Clone)]
@@ -26,39 +26,39 @@ pub(crate) struct Version {
     pub(crate) attributes: Value,
 }
 
-/// Versions by their random identifiers, which is the order in which they are listed.
+/// Versions of a secret, keyed by their random IDs. Listings return them in ID order.
 pub(crate) type Versions = BTreeMap<String, Version>;
 
 pub(crate) struct State {
     pub(crate) secrets: BTreeMap<String, Versions>,
     pub(crate) deleted: BTreeSet<String>,
-    /// How often a purge or a write finds the secret still being deleted.
-    pub(crate) deletion_takes: usize,
+    /// Number of purges or writes that fail with `ObjectIsBeingDeleted` after a deletion.
+    pub(crate) deletion_timeout: usize,
     pub(crate) may_purge: bool,
     pub(crate) tokens: BTreeMap<String, Instant>,
     pub(crate) token_life: Duration,
     pub(crate) log_ins: Vec<FakeRequest>,
-    /// What is sent in place of the host of a link to the next page.
+    /// Overrides the host in the `nextLink` of listings.
     pub(crate) link_host: Option<String>,
     busy: BTreeMap<String, usize>,
-    wrapped: Wrapped,
+    wrapped: WrappedSecrets,
 }
 
-pub(crate) fn problem(status: u16, code: &str, inner: Option<&str>) -> FakeAnswer {
+pub(crate) fn error_response(status: u16, code: &str, inner: Option<&str>) -> FakeResponse {
     let mut error = json!({ "code": code, "message": "a message" });
     if let Some(inner) = inner {
         error["innererror"] = json!({ "code": inner });
     }
-    FakeAnswer::json(status, &json!({ "error": error }))
+    FakeResponse::json(status, &json!({ "error": error }))
 }
 
-/// The text `name` of the body; empty if there is none.
+/// Returns the string field `name` of the request body, or an empty string if it is missing.
 fn text(request: &FakeRequest, name: &str) -> String {
     request.json()[name].as_str().unwrap_or_default().to_owned()
 }
 
-fn absent() -> FakeAnswer {
-    problem(404, "SecretNotFound", None)
+fn not_found_response() -> FakeResponse {
+    error_response(404, "SecretNotFound", None)
 }
 
 impl Default for State {
@@ -66,45 +66,46 @@ impl Default for State {
         Self {
             secrets: BTreeMap::new(),
             deleted: BTreeSet::new(),
-            deletion_takes: 0,
+            deletion_timeout: 0,
             may_purge: true,
             tokens: BTreeMap::new(),
             token_life: Duration::from_secs(3600),
             log_ins: Vec::new(),
             link_host: None,
             busy: BTreeMap::new(),
-            wrapped: Wrapped::default(),
+            wrapped: WrappedSecrets::default(),
         }
     }
 }
 
 impl Service for State {
-    fn answer(&mut self, request: &FakeRequest) -> FakeAnswer {
+    fn respond(&mut self, request: &FakeRequest) -> FakeResponse {
         let now = Timestamp::now();
         let date = now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
-        self.answer_at(request, now).header("Date", &date)
+        self.respond_at(request, now).header("Date", &date)
     }
 }
 
 impl State {
-    fn answer_at(&mut self, request: &FakeRequest, now: Timestamp) -> FakeAnswer {
+    fn respond_at(&mut self, request: &FakeRequest, now: Timestamp) -> FakeResponse {
         let host = request.header("host").unwrap_or_default();
         let base = format!("http://{host}");
         let parts: Vec<&str> = request.path.trim_matches('/').split('/').collect();
         match (request.method.as_str(), &parts[..]) {
             ("POST", ["tenant", "oauth2", "v2.0", "token"]) => return self.log_in(request, &base),
-            ("GET", ["metadata" | "msi", ..]) => return self.managed(request),
-            ("GET", [""]) => return FakeAnswer::empty(403),
+            ("GET", ["metadata" | "msi", ..]) => return self.managed_identity_login(request),
+            ("GET", [""]) => return FakeResponse::empty(403),
             _ => {}
         }
         if !self.is_authorized(request) {
             let challenge = format!(r#"Bearer authorization="{base}/tenant", resource="{base}""#);
-            return problem(401, "Unauthorized", None).header("WWW-Authenticate", &challenge);
+            return error_response(401, "Unauthorized", None)
+                .header("WWW-Authenticate", &challenge);
         }
         if request.parameter("api-version") != Some("7.5") {
-            return problem(400, "BadParameter", None);
+            return error_response(400, "BadParameter", None);
         }
-        // A path may end in a slash: the latest version.
+        // A trailing slash, which selects the latest version, was trimmed above.
         match (request.method.as_str(), &parts[..]) {
             ("GET", ["secrets"]) => self.list(request, &base),
             ("GET", ["secrets", name, "versions"]) => self.versions(request, name, &base),
@@ -115,26 +116,26 @@ impl State {
             ("DELETE", ["deletedsecrets", name]) => self.purge(name),
             ("GET", ["keys", name]) => {
                 let kid = format!("{base}/keys/{name}/{KEY_VERSION}");
-                FakeAnswer::json(200, &json!({ "key": { "kid": kid, "kty": "RSA" } }))
+                FakeResponse::json(200, &json!({ "key": { "kid": kid, "kty": "RSA" } }))
             }
             ("POST", ["keys", name, version, "wrapkey"]) => {
                 let key = format!("{name}/{version}");
                 let wrapped = self.wrapped.wrap(&key, text(request, "value"));
-                FakeAnswer::json(200, &json!({ "value": URL_SAFE_NO_PAD.encode(wrapped) }))
+                FakeResponse::json(200, &json!({ "value": URL_SAFE_NO_PAD.encode(wrapped) }))
             }
             ("POST", ["keys", name, version, "unwrapkey"]) => {
                 let wrapped = URL_SAFE_NO_PAD.decode(text(request, "value"));
                 let key = format!("{name}/{version}");
                 match self.wrapped.unwrap(&key, &wrapped.unwrap_or_default()) {
-                    Some(value) => FakeAnswer::json(200, &json!({ "value": value })),
-                    None => problem(400, "BadParameter", None),
+                    Some(value) => FakeResponse::json(200, &json!({ "value": value })),
+                    None => error_response(400, "BadParameter", None),
                 }
             }
-            _ => problem(405, "MethodNotAllowed", None),
+            _ => error_response(405, "MethodNotAllowed", None),
         }
     }
 
-    fn log_in(&mut self, request: &FakeRequest, base: &str) -> FakeAnswer {
+    fn log_in(&mut self, request: &FakeRequest, base: &str) -> FakeResponse {
         self.log_ins.push(request.clone());
         let body = String::from_utf8_lossy(&request.body).into_owned();
         let scope = format!("{base}/.default")
@@ -145,14 +146,14 @@ impl State {
             || body.ends_with("client_assertion=assertion");
         match is_good && body.contains(&format!("scope={scope}")) {
             true => self.token("expires_in", &json!(self.token_life.as_secs())),
-            false => FakeAnswer::json(
+            false => FakeResponse::json(
                 401,
                 &json!({ "error": "invalid_client", "error_description": "AADSTS7000215: Invalid client secret provided." }),
             ),
         }
     }
 
-    fn managed(&mut self, request: &FakeRequest) -> FakeAnswer {
+    fn managed_identity_login(&mut self, request: &FakeRequest) -> FakeResponse {
         self.log_ins.push(request.clone());
         let life = self.token_life.as_secs();
         let is_good = match request.path.starts_with("/msi") {
@@ -160,25 +161,25 @@ impl State {
             false => request.header("metadata") == Some("true"),
         };
         match is_good && request.parameter("client_id") != Some("unknown") {
-            // In seconds since 1970, and nothing else.
+            // This endpoint reports only `expires_on`, in seconds since the Unix epoch.
             true if request.path.starts_with("/msi") => {
                 let end = Timestamp::now().as_second().cast_unsigned() + life;
                 self.token("expires_on", &json!(end.to_string()))
             }
             true => self.token("expires_in", &json!(life.to_string())),
-            false => FakeAnswer::json(
+            false => FakeResponse::json(
                 400,
                 &json!({ "error": "invalid_request", "error_description": "Identity not found" }),
             ),
         }
     }
 
-    /// A new token; `end` in the field `name` says for how long it is good.
-    fn token(&mut self, name: &str, end: &Value) -> FakeAnswer {
+    /// Issues a token. The response has the expiry `end` in the field `name`.
+    fn token(&mut self, name: &str, end: &Value) -> FakeResponse {
         let token = format!("token-{}", self.log_ins.len());
         let good_until = Instant::now() + self.token_life;
         self.tokens.insert(token.clone(), good_until);
-        FakeAnswer::json(
+        FakeResponse::json(
             200,
             &json!({ "token_type": "Bearer", "access_token": token, name: end }),
         )
@@ -193,13 +194,13 @@ impl State {
             .is_some_and(|until| Instant::now() < *until)
     }
 
-    /// One page of `items`, 25 at most.
+    /// Responds with one page of at most 25 `items`.
     fn page(
         &self,
         request: &FakeRequest,
         items: impl Iterator<Item = Value> + Clone,
         base: &str,
-    ) -> FakeAnswer {
+    ) -> FakeResponse {
         let skip: usize = request
             .parameter("skiptoken")
             .map_or(0, |skip| skip.parse().expect("a number"));
@@ -213,15 +214,16 @@ impl State {
                 skip + 25
             )
         });
-        FakeAnswer::json(200, &json!({ "value": page, "nextLink": next }))
+        FakeResponse::json(200, &json!({ "value": page, "nextLink": next }))
     }
 
-    /// A page may be empty, and others follow: here the first one always is.
-    fn list(&self, request: &FakeRequest, base: &str) -> FakeAnswer {
+    /// Lists secrets. The first page is always empty, because the real service may return an empty page before further
+    /// pages.
+    fn list(&self, request: &FakeRequest, base: &str) -> FakeResponse {
         if request.parameter("skiptoken").is_none() {
             let host = self.link_host.as_deref().unwrap_or(base);
             let next = format!("{host}/secrets?api-version=7.5&skiptoken=0");
-            return FakeAnswer::json(200, &json!({ "value": [], "nextLink": next }));
+            return FakeResponse::json(200, &json!({ "value": [], "nextLink": next }));
         }
         let live = self
             .secrets
@@ -239,7 +241,7 @@ impl State {
             .filter(|_| !self.deleted.contains(name))
     }
 
-    fn versions(&self, request: &FakeRequest, name: &str, base: &str) -> FakeAnswer {
+    fn versions(&self, request: &FakeRequest, name: &str, base: &str) -> FakeResponse {
         let versions = self.live(name).into_iter().flatten();
         let items = versions.map(|(id, version)| {
             json!({ "id": format!("{base}/secrets/{name}/{id}"), "attributes": version.attributes })
@@ -247,7 +249,7 @@ impl State {
         self.page(request, items, base)
     }
 
-    fn read(&self, name: &str, version: Option<&str>, base: &str) -> FakeAnswer {
+    fn read(&self, name: &str, version: Option<&str>, base: &str) -> FakeResponse {
         let versions = self.live(name);
         let found = versions.and_then(|versions| match version {
             Some(version) => versions.get_key_value(version),
@@ -256,9 +258,9 @@ impl State {
                 .max_by_key(|(_, v)| v.attributes["created"].as_i64()),
         });
         let Some((id, stored)) = found else {
-            return absent();
+            return not_found_response();
         };
-        FakeAnswer::json(
+        FakeResponse::json(
             200,
             &json!({
                 "value": stored.value,
@@ -274,20 +276,20 @@ impl State {
         name: &str,
         now: Timestamp,
         base: &str,
-    ) -> FakeAnswer {
+    ) -> FakeResponse {
         if self.deleted.contains(name) {
-            return problem(409, "Conflict", Some("ObjectIsDeletedButRecoverable"));
+            return error_response(409, "Conflict", Some("ObjectIsDeletedButRecoverable"));
         }
         if self.is_busy(name) {
-            return problem(409, "Conflict", Some("ObjectIsBeingDeleted"));
+            return error_response(409, "Conflict", Some("ObjectIsBeingDeleted"));
         }
         let body = request.json();
         let value = body["value"].as_str().unwrap_or_default();
         let is_name = name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        if value.is_empty() || value.len() > LARGEST || !is_name {
-            return problem(400, "BadParameter", None);
+        if value.is_empty() || value.len() > VALUE_BYTES_MAX || !is_name {
+            return error_response(400, "BadParameter", None);
         }
         let id = format!("{:032x}", fastrand::u128(..));
         let attributes =
@@ -299,19 +301,19 @@ impl State {
         let versions = self.secrets.entry(name.to_owned()).or_default();
         versions.insert(id.clone(), version);
         let id = format!("{base}/secrets/{name}/{id}");
-        FakeAnswer::json(
+        FakeResponse::json(
             200,
             &json!({ "value": value, "id": id, "attributes": attributes }),
         )
     }
 
-    fn delete(&mut self, name: &str) -> FakeAnswer {
+    fn delete(&mut self, name: &str) -> FakeResponse {
         if self.live(name).is_none() {
-            return absent();
+            return not_found_response();
         }
         self.deleted.insert(name.to_owned());
-        self.busy.insert(name.to_owned(), self.deletion_takes);
-        FakeAnswer::json(200, &json!({ "recoveryId": "x" }))
+        self.busy.insert(name.to_owned(), self.deletion_timeout);
+        FakeResponse::json(200, &json!({ "recoveryId": "x" }))
     }
 
     fn is_busy(&mut self, name: &str) -> bool {
@@ -324,19 +326,19 @@ impl State {
         }
     }
 
-    fn purge(&mut self, name: &str) -> FakeAnswer {
+    fn purge(&mut self, name: &str) -> FakeResponse {
         if !self.deleted.contains(name) {
-            return absent();
+            return not_found_response();
         }
         if !self.may_purge {
-            return problem(403, "Forbidden", Some("ForbiddenByPolicy"));
+            return error_response(403, "Forbidden", Some("ForbiddenByPolicy"));
         }
         if self.is_busy(name) {
-            return problem(409, "Conflict", Some("ObjectIsBeingDeleted"));
+            return error_response(409, "Conflict", Some("ObjectIsBeingDeleted"));
         }
         self.deleted.remove(name);
         self.secrets.remove(name);
-        self.busy.insert(name.to_owned(), self.deletion_takes);
-        FakeAnswer::empty(204)
+        self.busy.insert(name.to_owned(), self.deletion_timeout);
+        FakeResponse::empty(204)
     }
 }

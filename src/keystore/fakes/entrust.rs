@@ -1,4 +1,4 @@
-//! A KeyControl vault for tests, written from the facts about the real one.
+//! Fake KeyControl vault for tests, which imitates the known behavior of the real service.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::Service;
-use super::server::{FakeAnswer, FakeRequest};
+use super::server::{FakeRequest, FakeResponse};
 
 pub(crate) const VAULT: &str = "e30497c1-bff7-4e42-beb1-c1d5a6df8a5f";
 pub(crate) const USER: &str = "kes";
@@ -15,10 +15,10 @@ pub(crate) const BOX: &str = "kes";
 pub(crate) const PASSWORD: &str = "streng-geheim";
 
 pub(crate) struct State {
-    /// Data by name, in base64, as they were sent.
+    /// Base64 data of each secret by name, as the client sent it.
     pub(crate) secrets: BTreeMap<String, String>,
     pub(crate) expired: Vec<String>,
-    /// Whether the box gives every secret an end.
+    /// Whether the box forces an expiry time on every secret.
     pub(crate) always_expires: bool,
     pub(crate) log_ins: usize,
     pub(crate) renewals: usize,
@@ -28,8 +28,8 @@ pub(crate) struct State {
     pub(crate) has_box: bool,
 }
 
-pub(crate) fn problem(status: u16, error: &str) -> FakeAnswer {
-    FakeAnswer::json(status, &json!({ "error": error }))
+pub(crate) fn error_response(status: u16, error: &str) -> FakeResponse {
+    FakeResponse::json(status, &json!({ "error": error }))
 }
 
 impl Default for State {
@@ -49,12 +49,12 @@ impl Default for State {
 }
 
 impl Service for State {
-    fn answer(&mut self, request: &FakeRequest) -> FakeAnswer {
+    fn respond(&mut self, request: &FakeRequest) -> FakeResponse {
         let Some(operation) = request.path.strip_prefix("/vault/1.0/") else {
-            return FakeAnswer::empty(404);
+            return FakeResponse::empty(404);
         };
         if request.method != "POST" || !operation.ends_with('/') {
-            return FakeAnswer::empty(405);
+            return FakeResponse::empty(405);
         }
         let body = request.json();
         if operation == format!("Login/{VAULT}/") {
@@ -62,7 +62,7 @@ impl Service for State {
             self.log_ins += 1;
             return match is_good {
                 true => self.token(),
-                false => problem(401, "Invalid username or password"),
+                false => error_response(401, "Invalid username or password"),
             };
         }
         let token = request.header("x-vault-auth").unwrap_or_default();
@@ -71,78 +71,78 @@ impl Service for State {
             .get(token)
             .is_none_or(|until| *until <= Instant::now())
         {
-            return problem(401, "Invalid session");
+            return error_response(401, "Invalid session");
         }
         match operation {
             "Renew/" => self.renew(),
-            _ if !self.has_box || body["box_id"] != BOX => problem(404, "Box not found"),
-            "GetBox/" => FakeAnswer::json(200, &json!({ "name": BOX })),
+            _ if !self.has_box || body["box_id"] != BOX => error_response(404, "Box not found"),
+            "GetBox/" => FakeResponse::json(200, &json!({ "name": BOX })),
             "CreateSecret/" => self.create(&body),
             "CheckoutSecret/" => self.checkout(body["secret_id"].as_str().unwrap_or_default()),
             "DeleteSecret/" => self.delete(body["secret_id"].as_str().unwrap_or_default()),
             "ListSecretIds/" => self.list(&body),
-            _ => problem(404, "no such operation"),
+            _ => error_response(404, "no such operation"),
         }
     }
 }
 
 impl State {
-    fn renew(&mut self) -> FakeAnswer {
+    fn renew(&mut self) -> FakeResponse {
         self.renewals += 1;
         match self.may_renew {
             true => self.token(),
-            false => problem(403, "not renewable"),
+            false => error_response(403, "not renewable"),
         }
     }
 
-    fn token(&mut self) -> FakeAnswer {
+    fn token(&mut self) -> FakeResponse {
         let token = format!("token-{}", self.log_ins + self.renewals);
         self.tokens
             .insert(token.clone(), Instant::now() + self.token_life);
         let life = SignedDuration::try_from(self.token_life).expect("small");
         let expires_at = Timestamp::now() + life;
-        FakeAnswer::json(
+        FakeResponse::json(
             200,
             &json!({ "access_token": token, "expires_at": expires_at.to_string() }),
         )
     }
 
-    fn create(&mut self, body: &Value) -> FakeAnswer {
+    fn create(&mut self, body: &Value) -> FakeResponse {
         let name = body["name"].as_str().unwrap_or_default().to_owned();
         if self.secrets.contains_key(&name) {
-            return problem(409, "Secret already exists");
+            return error_response(409, "Secret already exists");
         }
         let data = body["secret_data"].as_str().unwrap_or_default();
         self.secrets.insert(name.clone(), data.to_owned());
-        // The duration of secrets in the box counts unless the end is null.
+        // The box's default lifetime applies unless `expires_at` is explicitly null.
         if self.always_expires || body.get("expires_at") != Some(&Value::Null) {
             self.expired.push(name);
             let end = "2027-01-01T00:00:00Z";
-            return FakeAnswer::json(200, &json!({ "secret_id": "x", "expires_at": end }));
+            return FakeResponse::json(200, &json!({ "secret_id": "x", "expires_at": end }));
         }
-        FakeAnswer::json(200, &json!({ "secret_id": "x", "expires_at": null }))
+        FakeResponse::json(200, &json!({ "secret_id": "x", "expires_at": null }))
     }
 
-    fn checkout(&self, name: &str) -> FakeAnswer {
+    fn checkout(&self, name: &str) -> FakeResponse {
         match self.secrets.get(name) {
             Some(_) if self.expired.iter().any(|expired| expired == name) => {
-                problem(403, "Secret has expired")
+                error_response(403, "Secret has expired")
             }
-            Some(data) => FakeAnswer::json(200, &json!({ "secret_data": data })),
-            None => problem(404, "Secret not found"),
+            Some(data) => FakeResponse::json(200, &json!({ "secret_data": data })),
+            None => error_response(404, "Secret not found"),
         }
     }
 
-    fn delete(&mut self, name: &str) -> FakeAnswer {
+    fn delete(&mut self, name: &str) -> FakeResponse {
         match self.secrets.remove(name) {
-            Some(_) => FakeAnswer::json(200, &json!({})),
-            None => problem(404, "Secret not found"),
+            Some(_) => FakeResponse::json(200, &json!({})),
+            None => error_response(404, "Secret not found"),
         }
     }
 
-    fn list(&self, body: &Value) -> FakeAnswer {
+    fn list(&self, body: &Value) -> FakeResponse {
         if self.secrets.is_empty() {
-            return FakeAnswer::empty(404);
+            return FakeResponse::empty(404);
         }
         let limit = body["max_items"]
             .as_u64()
@@ -155,7 +155,7 @@ impl State {
             .iter()
             .map(|name| json!({ "name": name, "expired": self.expired.contains(name) }));
         let secrets: Vec<Value> = secrets.collect();
-        FakeAnswer::json(
+        FakeResponse::json(
             200,
             &json!({ "secrets": secrets, "next_token": names.next() }),
         )

@@ -1,24 +1,24 @@
-//! An SDKMS for tests, written from the facts about the real one.
+//! Fake Fortanix SDKMS for tests, which imitates the known behavior of the real service.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
 use super::Service;
-use super::server::{FakeAnswer, FakeRequest};
+use super::server::{FakeRequest, FakeResponse};
 
 pub(crate) const API_KEY: &str = "Z2VoZWltOmdlaGVpbQ==";
 
 pub(crate) struct State {
-    /// Objects by name, as they were sent.
+    /// Objects by name, as the client sent them.
     pub(crate) objects: BTreeMap<String, Value>,
     pub(crate) sessions: usize,
     pub(crate) api_key: &'static str,
 }
 
-/// Errors are plain texts.
-pub(crate) fn problem(status: u16, message: &str) -> FakeAnswer {
-    let mut answer = FakeAnswer::empty(status).header("Content-Type", "text/plain");
+/// Builds an error response. SDKMS returns errors as plain text.
+pub(crate) fn error_response(status: u16, message: &str) -> FakeResponse {
+    let mut answer = FakeResponse::empty(status).header("Content-Type", "text/plain");
     answer.body = message.as_bytes().to_vec();
     answer
 }
@@ -34,49 +34,49 @@ impl Default for State {
 }
 
 impl Service for State {
-    fn answer(&mut self, request: &FakeRequest) -> FakeAnswer {
+    fn respond(&mut self, request: &FakeRequest) -> FakeResponse {
         let authorization = request.header("authorization").unwrap_or_default();
         let path = request.path.trim_matches('/');
         if path.is_empty() {
-            return FakeAnswer::empty(404);
+            return FakeResponse::empty(404);
         }
         if path == "sys/v1/session/terminate" && authorization == "Bearer token" {
             self.sessions -= 1;
-            return FakeAnswer::empty(204);
+            return FakeResponse::empty(204);
         }
         if authorization != format!("Basic {}", self.api_key) {
-            return problem(401, "Invalid credentials");
+            return error_response(401, "Invalid credentials");
         }
         match (request.method.as_str(), path) {
-            ("GET", "sys/v1/health") => FakeAnswer::empty(204),
+            ("GET", "sys/v1/health") => FakeResponse::empty(204),
             ("POST", "sys/v1/session/auth") => {
                 self.sessions += 1;
-                FakeAnswer::json(200, &json!({ "access_token": "token" }))
+                FakeResponse::json(200, &json!({ "access_token": "token" }))
             }
             ("PUT", "crypto/v1/keys") => self.create(request.json()),
             ("POST", "crypto/v1/keys/export") => self.export(&request.json()),
             ("GET", "crypto/v1/keys") => self.list(request),
             ("DELETE", path) => self.delete(path.rsplit('/').next().unwrap_or_default()),
-            _ => problem(405, "no such method"),
+            _ => error_response(405, "no such method"),
         }
     }
 }
 
 impl State {
-    fn create(&mut self, object: Value) -> FakeAnswer {
+    fn create(&mut self, object: Value) -> FakeResponse {
         let name = object["name"].as_str().unwrap_or_default().to_owned();
         if self.objects.contains_key(&name) {
-            return problem(409, "sobject already exists");
+            return error_response(409, "sobject already exists");
         }
         self.objects.insert(name, object);
-        FakeAnswer::json(201, &json!({ "kid": "x" }))
+        FakeResponse::json(201, &json!({ "kid": "x" }))
     }
 
-    fn export(&self, asked: &Value) -> FakeAnswer {
+    fn export(&self, asked: &Value) -> FakeResponse {
         let name = asked["name"].as_str().unwrap_or_default();
         match self.objects.get(name) {
-            None => problem(404, "sobject does not exist"),
-            Some(object) => FakeAnswer::json(
+            None => error_response(404, "sobject does not exist"),
+            Some(object) => FakeResponse::json(
                 200,
                 &json!({
                     "kid": format!("kid-{name}"), "name": name, "enabled": object["enabled"],
@@ -86,21 +86,21 @@ impl State {
         }
     }
 
-    fn delete(&mut self, kid: &str) -> FakeAnswer {
+    fn delete(&mut self, kid: &str) -> FakeResponse {
         match self.objects.remove(kid.trim_start_matches("kid-")) {
-            Some(_) => FakeAnswer::empty(204),
-            None => problem(404, "sobject does not exist"),
+            Some(_) => FakeResponse::empty(204),
+            None => error_response(404, "sobject does not exist"),
         }
     }
 
-    /// `start` is in the page.
-    fn list(&self, request: &FakeRequest) -> FakeAnswer {
+    /// Lists one page of objects, from `start` inclusive.
+    fn list(&self, request: &FakeRequest) -> FakeResponse {
         let limit = request
             .parameter("limit")
             .and_then(|limit| limit.parse().ok());
         let start = request.parameter("start").unwrap_or_default().to_owned();
         let names = self.objects.range(start..).take(limit.expect("a limit"));
         let page: Vec<Value> = names.map(|(name, _)| json!({ "name": name })).collect();
-        FakeAnswer::json(200, &json!(page))
+        FakeResponse::json(200, &json!(page))
     }
 }

@@ -1,4 +1,4 @@
-//! A CipherTrust Manager for tests, written from the facts about the real one.
+//! Fake CipherTrust Manager for tests, which imitates the known behavior of the real service.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -6,23 +6,23 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::Service;
-use super::server::{FakeAnswer, FakeRequest};
+use super::server::{FakeRequest, FakeResponse};
 
 pub(crate) const REFRESH_TOKEN: &str = "streng-geheim";
 
 pub(crate) struct State {
-    /// Secrets by name, as they were sent.
+    /// Secrets by name, as the client sent them.
     pub(crate) secrets: BTreeMap<String, Value>,
     pub(crate) log_ins: Vec<Value>,
     pub(crate) tokens: BTreeMap<String, Instant>,
     pub(crate) token_life: Duration,
     pub(crate) may_delete: bool,
-    /// Deleted after the first page of the next listings.
+    /// Secrets to delete during listings: each listing deletes one after its first page.
     pub(crate) delete_while_listing: Vec<String>,
 }
 
-pub(crate) fn problem(status: u16, description: &str) -> FakeAnswer {
-    FakeAnswer::json(status, &json!({ "code": 1, "codeDesc": description }))
+pub(crate) fn error_response(status: u16, description: &str) -> FakeResponse {
+    FakeResponse::json(status, &json!({ "code": 1, "codeDesc": description }))
 }
 
 impl Default for State {
@@ -39,17 +39,17 @@ impl Default for State {
 }
 
 impl Service for State {
-    fn answer(&mut self, request: &FakeRequest) -> FakeAnswer {
+    fn respond(&mut self, request: &FakeRequest) -> FakeResponse {
         let parts: Vec<&str> = request.path.trim_matches('/').split('/').collect();
         match (request.method.as_str(), &parts[..]) {
-            ("GET", [""]) => return FakeAnswer::empty(302),
+            ("GET", [""]) => return FakeResponse::empty(302),
             ("POST", ["api", "v1", "auth", "tokens"]) => return self.log_in(request.json()),
             _ => {}
         }
         let token = request.header("authorization").unwrap_or_default();
         let until = self.tokens.get(token.trim_start_matches("Bearer "));
         if until.is_none_or(|until| *until <= Instant::now()) {
-            return problem(401, "NCERRUnauthorized: Unauthorized");
+            return error_response(401, "NCERRUnauthorized: Unauthorized");
         }
         let by_name = request.parameter("type") == Some("name");
         match (request.method.as_str(), &parts[3..]) {
@@ -57,53 +57,53 @@ impl Service for State {
             ("POST", ["secrets", name, "export"]) if by_name => self.export(name),
             ("DELETE", ["secrets", name]) if by_name => self.delete(name),
             ("GET", ["secrets"]) => self.list(request),
-            _ => problem(405, "no such method"),
+            _ => error_response(405, "no such method"),
         }
     }
 }
 
 impl State {
-    fn log_in(&mut self, body: Value) -> FakeAnswer {
+    fn log_in(&mut self, body: Value) -> FakeResponse {
         let is_good =
             body["grant_type"] == "refresh_token" && body["refresh_token"] == REFRESH_TOKEN;
         self.log_ins.push(body);
         if !is_good {
-            return problem(401, "NCERRInvalidCredentials: Invalid credentials");
+            return error_response(401, "NCERRInvalidCredentials: Invalid credentials");
         }
         let token = format!("jwt-{}", self.log_ins.len());
         self.tokens
             .insert(token.clone(), Instant::now() + self.token_life);
         let duration = self.token_life.as_secs();
-        FakeAnswer::json(
+        FakeResponse::json(
             200,
             &json!({ "token_type": "Bearer", "jwt": token, "duration": duration }),
         )
     }
 
-    fn create(&mut self, secret: Value) -> FakeAnswer {
+    fn create(&mut self, secret: Value) -> FakeResponse {
         let name = secret["name"].as_str().unwrap_or_default().to_owned();
         if self.secrets.contains_key(&name) {
-            return problem(409, "NCERRConflict: resource already exists");
+            return error_response(409, "NCERRConflict: resource already exists");
         }
         self.secrets.insert(name, secret);
-        FakeAnswer::json(201, &json!({ "id": "x" }))
+        FakeResponse::json(201, &json!({ "id": "x" }))
     }
 
-    fn export(&self, name: &str) -> FakeAnswer {
+    fn export(&self, name: &str) -> FakeResponse {
         match self.secrets.get(name) {
-            Some(secret) => FakeAnswer::json(200, &json!({ "material": secret["material"] })),
-            None => problem(404, "NCERRResourceNotFound: Resource not found"),
+            Some(secret) => FakeResponse::json(200, &json!({ "material": secret["material"] })),
+            None => error_response(404, "NCERRResourceNotFound: Resource not found"),
         }
     }
 
-    fn delete(&mut self, name: &str) -> FakeAnswer {
+    fn delete(&mut self, name: &str) -> FakeResponse {
         match self.may_delete && self.secrets.remove(name).is_some() {
-            true => FakeAnswer::empty(204),
-            false => problem(404, "NCERRResourceNotFound: Resource not found"),
+            true => FakeResponse::empty(204),
+            false => error_response(404, "NCERRResourceNotFound: Resource not found"),
         }
     }
 
-    fn list(&mut self, request: &FakeRequest) -> FakeAnswer {
+    fn list(&mut self, request: &FakeRequest) -> FakeResponse {
         let number = |name| request.parameter(name).and_then(|text| text.parse().ok());
         let (skip, limit): (usize, usize) = (
             number("skip").expect("a skip"),
@@ -119,6 +119,6 @@ impl State {
         {
             self.secrets.remove(&name);
         }
-        FakeAnswer::json(200, &body)
+        FakeResponse::json(200, &body)
     }
 }

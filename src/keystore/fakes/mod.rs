@@ -1,6 +1,7 @@
-//! Services of which no real server can be run here, as tests play them, written from the facts about the
-//! real ones. They know nothing of this crate: the black-box tests, which must not use it, include this
-//! folder as well.
+//! Fakes of services that can't be run locally. They imitate the known behavior of the real services.
+//!
+//! The fakes don't depend on this crate, because the black-box tests include this folder too and must not use the
+//! crate.
 
 pub(crate) mod azure;
 pub(crate) mod entrust;
@@ -11,31 +12,31 @@ pub(crate) mod server;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use self::server::{FakeAnswer, FakeRequest, FakeServer};
+use self::server::{FakeRequest, FakeResponse, FakeServer};
 
-/// What a service knows, and how it answers.
+/// State and request handler of a fake service.
 pub(crate) trait Service: Send + 'static {
-    /// Does what `request` asks for.
-    fn answer(&mut self, request: &FakeRequest) -> FakeAnswer;
+    /// Handles `request` and returns the response.
+    fn respond(&mut self, request: &FakeRequest) -> FakeResponse;
 }
 
-/// A service that is being played.
-pub(crate) struct Played<S> {
+/// A running fake service: an HTTP server and the state behind it.
+pub(crate) struct RunningFake<S> {
     pub(crate) server: FakeServer,
     state: Arc<Mutex<S>>,
 }
 
-impl<S: Service + Default> Played<S> {
-    /// A new one.
+impl<S: Service + Default> RunningFake<S> {
+    /// Starts the service over plain HTTP.
     pub(crate) fn start() -> Self {
-        Self::start_over(None)
+        Self::start_with_tls(None)
     }
 
-    /// The same, over TLS if there is a configuration for it.
-    pub(crate) fn start_over(tls: Option<rustls::ServerConfig>) -> Self {
+    /// Starts the service, over TLS if `tls` is set.
+    pub(crate) fn start_with_tls(tls: Option<rustls::ServerConfig>) -> Self {
         let state = Arc::new(Mutex::new(S::default()));
         let shared = Arc::clone(&state);
-        let handler = move |request: &FakeRequest| lock(&shared).answer(request);
+        let handler = move |request: &FakeRequest| lock(&shared).respond(request);
         let server = match tls {
             Some(tls) => FakeServer::start_tls(tls, handler),
             None => FakeServer::start(handler),
@@ -44,24 +45,25 @@ impl<S: Service + Default> Played<S> {
     }
 }
 
-impl<S> Played<S> {
-    /// What the service knows.
+impl<S> RunningFake<S> {
+    /// Locks and returns the state of the service.
     pub(crate) fn state(&self) -> MutexGuard<'_, S> {
         lock(&self.state)
     }
 }
 
-/// What the keys of a service have wrapped. It keeps the secrets itself, so that what it gives away opens nothing.
+/// Simulates key wrapping. Stores each secret with the name of its wrapping key and returns only an index, so the
+/// wrapped value reveals nothing.
 #[derive(Default)]
-pub(crate) struct Wrapped(Vec<(String, String)>);
+pub(crate) struct WrappedSecrets(Vec<(String, String)>);
 
-impl Wrapped {
+impl WrappedSecrets {
     fn wrap(&mut self, key: &str, secret: String) -> String {
         self.0.push((key.to_owned(), secret));
         format!("wrapped {}", self.0.len() - 1)
     }
 
-    /// The secret, if `key` has wrapped it.
+    /// Returns the secret behind `wrapped`, or `None` if `key` didn't wrap it.
     fn unwrap(&self, key: &str, wrapped: &[u8]) -> Option<&str> {
         let number = std::str::from_utf8(wrapped)
             .ok()?

@@ -1,5 +1,5 @@
-//! A small HTTP/1.1 server that plays a service in tests, with the faults that a network and a service
-//! can have. A store's own fake is a function from [`FakeRequest`] to [`FakeAnswer`].
+//! Small HTTP/1.1 test server that can inject network and service faults. Each fake service is a function from
+//! [`FakeRequest`] to [`FakeResponse`].
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,21 +12,21 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 
-/// One request as the server got it.
+/// A request as the server received it.
 #[derive(Clone, Debug)]
 pub(crate) struct FakeRequest {
     pub(crate) method: String,
-    /// Percent-encoded, without the query.
+    /// Percent-encoded path, without the query.
     pub(crate) path: String,
-    /// What follows the question mark.
+    /// Query string, without the question mark.
     pub(crate) query: String,
-    /// Names in lower case.
+    /// Headers, with lower-case names.
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
 }
 
 impl FakeRequest {
-    /// The header `name`, which is in lower case.
+    /// Returns the value of the header `name`, which must be in lower case.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.headers.iter();
         headers
@@ -34,12 +34,12 @@ impl FakeRequest {
             .map(|(_, value)| value.as_str())
     }
 
-    /// The body as JSON, `null` if it is none.
+    /// Parses the body as JSON. Returns `null` if it is not valid JSON.
     pub(crate) fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
-    /// The value of `name` in the query, as it is there.
+    /// Returns the value of the query parameter `name`, without percent-decoding.
     pub(crate) fn parameter(&self, name: &str) -> Option<&str> {
         let mut pairs = self
             .query
@@ -49,16 +49,16 @@ impl FakeRequest {
     }
 }
 
-/// One answer.
+/// A response of the fake server.
 #[derive(Clone, Debug)]
-pub(crate) struct FakeAnswer {
+pub(crate) struct FakeResponse {
     pub(crate) status: u16,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
 }
 
-impl FakeAnswer {
-    /// Without a body.
+impl FakeResponse {
+    /// Creates a response without a body.
     pub(crate) fn empty(status: u16) -> Self {
         Self {
             status,
@@ -67,7 +67,7 @@ impl FakeAnswer {
         }
     }
 
-    /// With a JSON body.
+    /// Creates a response with a JSON body.
     pub(crate) fn json(status: u16, body: &serde_json::Value) -> Self {
         Self {
             body: body.to_string().into_bytes(),
@@ -76,72 +76,72 @@ impl FakeAnswer {
         .header("Content-Type", "application/json")
     }
 
-    /// The same with another header.
+    /// Adds a header.
     pub(crate) fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
 }
 
-/// What happens to a request in place of its answer.
+/// A fault that the server injects instead of responding normally.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
-    /// It is not looked at, and answered with this.
-    Answer(FakeAnswer),
-    /// It is answered after this time.
+    /// Sends this response without handling the request.
+    Answer(FakeResponse),
+    /// Handles the request, and responds after this delay.
     Delay(Duration),
-    /// It is never answered, nor looked at; the connection stays open. What a client sees of a half-open
-    /// connection.
+    /// Neither handles the request nor responds, and keeps the connection open. The client sees a half-open connection.
     Hang,
-    /// It is done, and never answered.
+    /// Handles the request but never responds.
     HangAfter,
-    /// The connection is reset.
+    /// Resets the connection without handling the request.
     Reset,
-    /// It is done, then the connection is reset.
+    /// Handles the request, then resets the connection.
     ResetAfter,
-    /// It is done; half of the answer's body comes, then the connection ends.
+    /// Handles the request, sends half of the response body and closes the connection.
     Truncate,
 }
 
-type Handler = dyn Fn(&FakeRequest) -> FakeAnswer + Send + Sync;
+type Handler = dyn Fn(&FakeRequest) -> FakeResponse + Send + Sync;
 type Filter = dyn Fn(&FakeRequest) -> bool + Send + Sync;
 
 struct Script {
     faults: VecDeque<(Arc<Filter>, Fault)>,
     log: Vec<String>,
     connections: usize,
-    under_way: usize,
+    in_progress: usize,
     most_under_way: usize,
 }
 
-/// A request that is neither answered nor given up.
-struct UnderWay<'a>(&'a Mutex<Script>);
+/// Guard that counts a request as in flight.
+struct InFlightGuard<'a>(&'a Mutex<Script>);
 
-impl<'a> UnderWay<'a> {
+impl<'a> InFlightGuard<'a> {
     fn begin(script: &'a Mutex<Script>) -> Self {
         let mut locked = lock(script);
-        locked.under_way += 1;
-        locked.most_under_way = locked.most_under_way.max(locked.under_way);
+        locked.in_progress += 1;
+        locked.most_under_way = locked.most_under_way.max(locked.in_progress);
         Self(script)
     }
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        lock(self.0).under_way -= 1;
+        lock(self.0).in_progress -= 1;
     }
 }
 
-/// The addresses of the servers that ended last: whoever still asks there must find nobody, not another test's server.
-static ENDED: Mutex<VecDeque<TcpSocket>> = Mutex::new(VecDeque::new());
+/// Sockets that reserve the ports of recently stopped servers, so that a late client can't reach another test's server
+/// there.
+static STOPPED_SERVER_SOCKETS: Mutex<VecDeque<TcpSocket>> = Mutex::new(VecDeque::new());
 
-/// How many are held. Each takes a file descriptor.
-const ENDED_MAX: usize = 64;
+/// Maximum number of sockets in `STOPPED_SERVER_SOCKETS`. Each uses a file descriptor.
+const STOPPED_SERVER_SOCKETS_MAX: usize = 64;
 
-/// A running server. Stops, and ends its connections, when dropped.
+/// A running fake server. Dropping it stops the server and closes its connections.
 pub(crate) struct FakeServer {
     address: SocketAddr,
-    /// Keeps the address, if this server has chosen it.
+    /// Socket that reserves the address, if this server chose the address itself.
     held: Option<TcpSocket>,
     scheme: &'static str,
     script: Arc<Mutex<Script>>,
@@ -149,38 +149,38 @@ pub(crate) struct FakeServer {
 }
 
 impl FakeServer {
-    /// A server on a free port of this host that answers with `handler`.
+    /// Starts a server on a free local port that responds with `handler`.
     pub(crate) fn start(
-        handler: impl Fn(&FakeRequest) -> FakeAnswer + Send + Sync + 'static,
+        handler: impl Fn(&FakeRequest) -> FakeResponse + Send + Sync + 'static,
     ) -> Self {
-        Self::start_anywhere(None, Arc::new(handler))
+        Self::start_on_free_port(None, Arc::new(handler))
     }
 
-    /// The same over TLS.
+    /// Starts a TLS server on a free local port that responds with `handler`.
     pub(crate) fn start_tls(
         tls: rustls::ServerConfig,
-        handler: impl Fn(&FakeRequest) -> FakeAnswer + Send + Sync + 'static,
+        handler: impl Fn(&FakeRequest) -> FakeResponse + Send + Sync + 'static,
     ) -> Self {
         let tls = TlsAcceptor::from(Arc::new(tls));
-        Self::start_anywhere(Some(tls), Arc::new(handler))
+        Self::start_on_free_port(Some(tls), Arc::new(handler))
     }
 
-    fn start_anywhere(tls: Option<TlsAcceptor>, handler: Arc<Handler>) -> Self {
-        let (held, address) = Self::hold_address();
+    fn start_on_free_port(tls: Option<TlsAcceptor>, handler: Arc<Handler>) -> Self {
+        let (held, address) = Self::reserve_address();
         let mut server = Self::start_at(address, tls, handler);
         server.held = Some(held);
         server
     }
 
-    /// An address for [`Self::start_at`]. Until the socket is dropped nobody else gets it, also while no server
-    /// listens there.
-    pub(crate) fn hold_address() -> (TcpSocket, SocketAddr) {
+    /// Reserves an address for [`Self::start_at`]. Until the socket is dropped, the port is not assigned to another
+    /// test, even while no server listens on it.
+    pub(crate) fn reserve_address() -> (TcpSocket, SocketAddr) {
         let socket = bind((Ipv4Addr::LOCALHOST, 0).into());
         let address = socket.local_addr().expect("an address");
         (socket, address)
     }
 
-    /// The same on a given address, such as that of a server that was dropped.
+    /// Starts a server on `address`, such as the address of a stopped server.
     pub(crate) fn start_at(
         address: SocketAddr,
         tls: Option<TlsAcceptor>,
@@ -192,7 +192,7 @@ impl FakeServer {
             faults: VecDeque::new(),
             log: Vec::new(),
             connections: 0,
-            under_way: 0,
+            in_progress: 0,
             most_under_way: 0,
         }));
         let scheme = if tls.is_some() { "https" } else { "http" };
@@ -206,22 +206,22 @@ impl FakeServer {
         }
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Its URL, without a slash at the end.
+    /// Returns the base URL, without a trailing slash.
     pub(crate) fn url(&self) -> String {
         format!("{}://localhost:{}", self.scheme, self.address.port())
     }
 
-    /// Lets the next `times` requests meet `fault`, after those that were injected before.
+    /// Queues `fault` for the next `times` requests, after any faults that are already queued.
     pub(crate) fn inject(&self, fault: &Fault, times: usize) {
         self.inject_for(|_| true, fault, times);
     }
 
-    /// The same for requests that `filter` selects.
+    /// Queues `fault` for the next `times` requests that match `filter`.
     pub(crate) fn inject_for(
         &self,
         filter: impl Fn(&FakeRequest) -> bool + Send + Sync + 'static,
@@ -233,17 +233,17 @@ impl FakeServer {
         lock(&self.script).faults.extend(faults);
     }
 
-    /// Forgets the faults that have not happened.
-    pub(crate) fn heal(&self) {
+    /// Clears the queued faults.
+    pub(crate) fn clear_faults(&self) {
         lock(&self.script).faults.clear();
     }
 
-    /// Method, path and query of all requests so far, in their order.
+    /// Returns the method, path and query of all requests so far, in order of arrival.
     pub(crate) fn log(&self) -> Vec<String> {
         lock(&self.script).log.clone()
     }
 
-    /// How many requests start with `start`, as in [`Self::log`].
+    /// Returns the number of entries in [`Self::log`] that begin with `start`.
     pub(crate) fn count(&self, start: &str) -> usize {
         let script = lock(&self.script);
         script
@@ -253,12 +253,12 @@ impl FakeServer {
             .count()
     }
 
-    /// How many requests were under way at a time, at most.
-    pub(crate) fn most_under_way(&self) -> usize {
+    /// Returns the peak number of concurrent requests.
+    pub(crate) fn peak_in_flight(&self) -> usize {
         lock(&self.script).most_under_way
     }
 
-    /// How many connections were accepted.
+    /// Returns the number of accepted connections.
     pub(crate) fn connections(&self) -> usize {
         lock(&self.script).connections
     }
@@ -267,15 +267,17 @@ impl FakeServer {
 impl Drop for FakeServer {
     fn drop(&mut self) {
         self.acceptor.abort();
-        let mut ended = ENDED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ended = STOPPED_SERVER_SOCKETS
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         ended.extend(self.held.take());
-        if ended.len() > ENDED_MAX {
+        if ended.len() > STOPPED_SERVER_SOCKETS_MAX {
             ended.pop_front();
         }
     }
 }
 
-/// A socket that does not listen yet. Until one does, others of its kind can have the same address.
+/// Binds a socket without listening. With `SO_REUSEADDR`, several such sockets can share an address until one listens.
 fn bind(address: SocketAddr) -> TcpSocket {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.set_reuseaddr(true).expect("reusable");
@@ -293,7 +295,7 @@ async fn accept(
     handler: Arc<Handler>,
     script: Arc<Mutex<Script>>,
 ) {
-    // Ends its tasks when it is dropped itself.
+    // Dropping the set aborts all connection tasks.
     let mut connections = JoinSet::new();
     while let Ok((socket, _)) = listener.accept().await {
         lock(&script).connections += 1;
@@ -313,7 +315,7 @@ async fn accept(
 
 /// A connection that can be reset.
 trait Resettable {
-    /// Makes the end of the connection, which follows, a reset.
+    /// Makes the next close of the connection send a TCP reset.
     fn reset(&self) -> io::Result<()>;
 }
 
@@ -373,11 +375,11 @@ async fn serve<S: AsyncRead + AsyncWrite + Resettable + Unpin>(
 ) -> io::Result<()> {
     let mut unread = Vec::new();
     while let Some(request) = read_request(&mut stream, &mut unread).await? {
-        let under_way = UnderWay::begin(script);
+        let in_progress = InFlightGuard::begin(script);
         let fault = next_fault(script, &request);
         match fault {
             Some(Fault::Answer(answer)) => {
-                drop(under_way);
+                drop(in_progress);
                 write(&mut stream, &answer, usize::MAX).await?;
                 continue;
             }
@@ -396,8 +398,8 @@ async fn serve<S: AsyncRead + AsyncWrite + Resettable + Unpin>(
             Some(Fault::Delay(time)) => tokio::time::sleep(time).await,
             _ => {}
         }
-        // Before the client can see the answer, and send the next request.
-        drop(under_way);
+        // Stop counting the request before the client can see the response and send the next one.
+        drop(in_progress);
         write(&mut stream, &answer, usize::MAX).await?;
     }
     Ok(())
@@ -418,7 +420,7 @@ fn next_fault(script: &Mutex<Script>, request: &FakeRequest) -> Option<Fault> {
     script.faults.remove(at).map(|(_, fault)| fault)
 }
 
-/// The next request; `None` if there is none any more.
+/// Reads the next request. Returns `None` if the client closed the connection.
 async fn read_request(
     stream: &mut (impl AsyncRead + Unpin),
     unread: &mut Vec<u8>,
@@ -464,7 +466,7 @@ async fn read_request(
 /// Writes `answer`, with no more than `body_max` bytes of its body.
 async fn write(
     stream: &mut (impl AsyncWrite + Unpin),
-    answer: &FakeAnswer,
+    answer: &FakeResponse,
     body_max: usize,
 ) -> io::Result<()> {
     let mut bytes = format!("HTTP/1.1 {} Fake\r\n", answer.status).into_bytes();

@@ -1,17 +1,17 @@
-//! Opens the store on an SDKMS as tests play it.
+//! Test helpers that open the keystore on a fake SDKMS.
 
 use serde_json::json;
 
 use super::{FortanixConfig, FortanixStore};
 use crate::base::base64;
 use crate::base::secret::SecretString;
-use crate::keystore::fakes::Played;
+use crate::keystore::fakes::RunningFake;
 pub(super) use crate::keystore::fakes::fortanix::*;
 
-/// A running fake.
-pub(super) type FakeSdkms = Played<State>;
+/// A running fake SDKMS server.
+pub(super) type FakeSdkms = RunningFake<State>;
 
-impl Played<State> {
+impl RunningFake<State> {
     pub(super) fn config(&self) -> FortanixConfig {
         FortanixConfig {
             endpoint: format!("{}/", self.server.url()),
@@ -26,7 +26,7 @@ impl Played<State> {
         opened.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Puts an object as the original does.
+    /// Stores an object in the format of MinIO KES.
     pub(super) fn put(&self, name: &str, value: &[u8]) {
         let object = json!({
             "obj_type": "OPAQUE", "name": name, "key_ops": ["EXPORT", "APPMANAGEABLE"],

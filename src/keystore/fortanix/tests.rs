@@ -1,30 +1,33 @@
-//! The store against a fake SDKMS.
+//! Tests of the keystore against a fake SDKMS.
 
 use serde_json::json;
 
-use super::fake::{API_KEY, FakeSdkms, problem};
+use super::fake::{API_KEY, FakeSdkms, error_response};
 use super::{FortanixConfig, FortanixStore};
 use crate::base::base64;
 use crate::base::secret::SecretString;
-use crate::keystore::contract::{self, Names, Values};
-use crate::keystore::faults::{self, name};
-use crate::keystore::remote::fake::{FakeAnswer, FakeServer, Fault};
-use crate::keystore::{KeyStore, StoreError, interchange};
+use crate::keystore::contract::{self, AcceptedNames, AcceptedValues};
+use crate::keystore::fault_checks::{self, name};
+use crate::keystore::remote::fake::{FakeResponse, FakeServer, Fault};
+use crate::keystore::{KeyStore, StoreError, minio_compatibility};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keeps_the_contract() {
-    let values = Values {
+    let values = AcceptedValues {
         large: contract::LARGE,
         text_only: false,
     };
-    contract::check_at(values, Names::All, FakeSdkms::start, async |sdkms| {
-        sdkms.open().await
-    })
+    contract::check_remote(
+        values,
+        AcceptedNames::All,
+        FakeSdkms::start,
+        async |sdkms| sdkms.open().await,
+    )
     .await;
 }
 
 #[tokio::test]
-async fn values_are_those_of_the_original() {
+async fn stored_values_match_minio_kes() {
     let sdkms = FakeSdkms::start();
     let store = sdkms.open().await;
     let put = |key: &str, value: &str| sdkms.put(key, value.as_bytes());
@@ -33,11 +36,11 @@ async fn values_are_those_of_the_original() {
         let bytes = base64::decode(object["value"].as_str().expect("a text").as_bytes());
         String::from_utf8(bytes.expect("base64")).expect("a text")
     };
-    interchange::check(&store, put, stored).await;
+    minio_compatibility::check(&store, put, stored).await;
 }
 
 #[tokio::test]
-async fn objects_are_those_of_the_original() {
+async fn created_objects_match_minio_kes() {
     let sdkms = FakeSdkms::start();
     let config = FortanixConfig {
         group_id: "group".to_owned(),
@@ -45,7 +48,7 @@ async fn objects_are_those_of_the_original() {
     };
     let store = FortanixStore::open(config).await;
     let store = store.unwrap_or_else(|error| panic!("{error}"));
-    faults::create(&store, "key", "CiQKIA==")
+    fault_checks::create(&store, "key", "CiQKIA==")
         .await
         .expect("created");
     assert_eq!(
@@ -55,7 +58,7 @@ async fn objects_are_those_of_the_original() {
             "key_ops": ["EXPORT", "APPMANAGEABLE"], "value": "Q2lRS0lBPT0=",
         })
     );
-    faults::create(&sdkms.open().await, "other", "v")
+    fault_checks::create(&sdkms.open().await, "other", "v")
         .await
         .expect("created");
     assert!(sdkms.state().objects["other"].get("group_id").is_none());
@@ -63,34 +66,34 @@ async fn objects_are_those_of_the_original() {
 }
 
 #[tokio::test]
-async fn faults_are_what_they_are() {
+async fn faults_are_classified_correctly() {
     let sdkms = FakeSdkms::start();
     let odd = [
-        FakeAnswer::empty(404),
-        problem(404, "not found"),
-        problem(404, "sobject does not exist."),
-        FakeAnswer::json(404, &json!({ "message": "no such route" })),
-        problem(409, "conflict"),
-        FakeAnswer::json(200, &json!({})),
-        FakeAnswer::json(200, &json!({ "value": "!", "enabled": true, "kid": "k" })),
-        problem(403, "forbidden"),
+        FakeResponse::empty(404),
+        error_response(404, "not found"),
+        error_response(404, "sobject does not exist."),
+        FakeResponse::json(404, &json!({ "message": "no such route" })),
+        error_response(409, "conflict"),
+        FakeResponse::json(200, &json!({})),
+        FakeResponse::json(200, &json!({ "value": "!", "enabled": true, "kid": "k" })),
+        error_response(403, "forbidden"),
     ];
-    faults::check(&sdkms.server, &odd, async || sdkms.open().await).await;
+    fault_checks::check(&sdkms.server, &odd, async || sdkms.open().await).await;
 }
 
 #[tokio::test]
-async fn a_server_that_is_gone_is_unreachable() {
+async fn a_stopped_server_is_unreachable() {
     let sdkms = FakeSdkms::start();
     let store = sdkms.open().await;
     drop(sdkms);
-    faults::check_gone(&store, "fortanix: ").await;
+    fault_checks::check_unreachable(&store, "fortanix: ").await;
 }
 
 #[tokio::test]
-async fn the_message_may_be_json() {
+async fn an_error_message_may_be_json() {
     let sdkms = FakeSdkms::start();
     let store = sdkms.open().await;
-    let answer = FakeAnswer::json(404, &json!({ "message": "sobject does not exist" }));
+    let answer = FakeResponse::json(404, &json!({ "message": "sobject does not exist" }));
     sdkms.server.inject(&Fault::Answer(answer), 1);
     assert!(matches!(
         store.get(name("key")).await,
@@ -104,7 +107,7 @@ async fn a_disabled_object_is_an_error_and_can_be_deleted() {
     let store = sdkms.open().await;
     sdkms.put("key", b"value");
     sdkms.state().objects.get_mut("key").expect("an object")["enabled"] = json!(false);
-    let text = faults::failure(store.get(name("key")).await);
+    let text = fault_checks::failure(store.get(name("key")).await);
     assert!(
         text.contains("'key'") && text.contains("disabled"),
         "{text}"
@@ -121,37 +124,37 @@ async fn thousands_of_keys_are_listed_page_by_page() {
     let store = sdkms.open().await;
     let page = store.list("", None, usize::MAX).await.expect("a listing");
     assert_eq!(page.names.len(), 5000);
-    // Each page but the first begins with the last name of the one before.
+    // Each page after the first repeats the last name of the previous page.
     assert_eq!(sdkms.server.count("GET /crypto/v1/keys?"), 51);
 }
 
-/// What made the original ask for ever.
+/// Unlike in MinIO KES, a listing that makes no progress must not loop forever.
 #[tokio::test]
-async fn a_listing_that_stays_where_it_is_ends() {
+async fn a_listing_that_makes_no_progress_terminates() {
     let sdkms = FakeSdkms::start();
     let store = sdkms.open().await;
     let same: Vec<_> = (0..100)
         .map(|n| json!({ "name": format!("key-{n:02}") }))
         .collect();
-    let answer = Fault::Answer(FakeAnswer::json(200, &json!(same)));
+    let answer = Fault::Answer(FakeResponse::json(200, &json!(same)));
     sdkms.server.inject(&answer, 100);
-    faults::failure(store.list("", None, 10).await);
+    fault_checks::failure(store.list("", None, 10).await);
     assert!(sdkms.server.count("GET /crypto/v1/keys?") < 5);
 }
 
-/// There may be keys behind them.
+/// More keys may follow a full page of unnamed objects.
 #[tokio::test]
 async fn a_page_without_names_does_not_end_a_listing() {
     let sdkms = FakeSdkms::start();
     let store = sdkms.open().await;
-    let nameless = FakeAnswer::json(200, &json!(vec![json!({ "kid": "k" }); 100]));
+    let nameless = FakeResponse::json(200, &json!(vec![json!({ "kid": "k" }); 100]));
     sdkms.server.inject(&Fault::Answer(nameless), 1);
-    let text = faults::failure(store.list("", None, 10).await);
+    let text = fault_checks::failure(store.list("", None, 10).await);
     assert!(text.contains("objects without a name"), "{text}");
 }
 
 #[tokio::test]
-async fn wrong_settings_are_told_at_the_start_and_name_the_setting() {
+async fn startup_errors_name_the_wrong_setting() {
     let sdkms = FakeSdkms::start();
     let open = async |config: FortanixConfig| {
         let opened = FortanixStore::open(config).await;
@@ -170,7 +173,7 @@ async fn wrong_settings_are_told_at_the_start_and_name_the_setting() {
         text.contains("Invalid credentials") && !text.contains("falsch"),
         "{text}"
     );
-    let other = FakeServer::start(|_| FakeAnswer::empty(404));
+    let other = FakeServer::start(|_| FakeResponse::empty(404));
     for endpoint in [
         other.url(),
         "nonsense".to_owned(),
@@ -189,30 +192,33 @@ async fn wrong_settings_are_told_at_the_start_and_name_the_setting() {
 }
 
 #[tokio::test]
-async fn the_session_of_the_start_is_ended() {
+async fn the_session_of_the_startup_check_is_terminated() {
     let sdkms = FakeSdkms::start();
     sdkms.open().await;
     assert_eq!(sdkms.server.count("POST /sys/v1/session/"), 2);
     assert_eq!(sdkms.state().sessions, 0);
 }
 
-/// There is no session to renew: the key itself is refused, and good again later.
+/// There is no session to renew: the API key itself is rejected, and accepted again later.
 #[tokio::test]
-async fn a_key_that_is_refused_is_a_failure_and_not_an_absence() {
+async fn a_rejected_api_key_is_an_error_and_not_a_missing_key() {
     let sdkms = FakeSdkms::start();
     let store = sdkms.open().await;
     sdkms.put("key", b"value");
     sdkms.state().api_key = "another";
-    let text = faults::failure(store.get(name("key")).await);
+    let text = fault_checks::failure(store.get(name("key")).await);
     assert!(text.contains("401") && !text.contains(API_KEY), "{text}");
     sdkms.state().api_key = API_KEY;
-    assert_eq!(faults::get(&store, "key").await.expect("a value"), "value");
+    assert_eq!(
+        fault_checks::get(&store, "key").await.expect("a value"),
+        "value"
+    );
 }
 
 #[tokio::test]
-async fn the_server_is_believed_by_its_certificate_only() {
+async fn the_server_certificate_is_verified() {
     let any = FakeSdkms::start();
-    faults::check_authorities(async |endpoint, ca| {
+    fault_checks::check_ca_verification(async |endpoint, ca| {
         let config = FortanixConfig {
             endpoint,
             ca,

@@ -1,10 +1,10 @@
-//! The JSON of SDKMS.
+//! JSON request and response bodies of the SDKMS API.
 
 use serde::{Deserialize, Serialize};
 
-use crate::keystore::remote::{RemoteAnswer, SecretText};
+use crate::keystore::remote::{RemoteResponse, SecretText};
 
-/// An object to create.
+/// Request body that creates an object.
 #[derive(Serialize)]
 pub(super) struct NewObject<'a> {
     obj_type: &'static str,
@@ -17,7 +17,7 @@ pub(super) struct NewObject<'a> {
 }
 
 impl<'a> NewObject<'a> {
-    /// `value` is in base64.
+    /// Builds the request for an opaque, exportable object. `value` must be in base64.
     pub(super) fn new(name: &'a str, group_id: &'a str, value: &'a str) -> Self {
         Self {
             obj_type: "OPAQUE",
@@ -30,15 +30,15 @@ impl<'a> NewObject<'a> {
     }
 }
 
-/// Which object.
+/// Request body that identifies an object by name.
 #[derive(Serialize)]
 pub(super) struct ByName<'a> {
     pub(super) name: &'a str,
 }
 
-/// An object with its value, in base64.
+/// Response body of an export. The value is in base64.
 #[derive(Deserialize)]
-pub(super) struct Exported {
+pub(super) struct ExportResponse {
     pub(super) value: SecretText,
     pub(super) enabled: bool,
     pub(super) kid: String,
@@ -50,14 +50,14 @@ pub(super) struct Object {
     pub(super) name: Option<String>,
 }
 
-/// A session, which is only made to see whether the API key is good.
+/// Response body of a login. The session is only created to verify the API key.
 #[derive(Deserialize)]
-pub(super) struct ShortSession {
+pub(super) struct LoginResponse {
     pub(super) access_token: SecretText,
 }
 
-/// What the service says went wrong: a field of JSON, or the text as it is.
-pub(super) fn explain(answer: &RemoteAnswer) -> Option<String> {
+/// Extracts the error message from a response: the JSON field `message`, or else the body as text.
+pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
     #[derive(Deserialize)]
     struct Body {
         message: String,

@@ -1,31 +1,31 @@
-//! One call of the service as whoever is logged in.
+//! Sends authenticated requests to a GCP API.
 
 use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, HeaderName};
 use zeroize::Zeroizing;
 
-use super::login::GcpLogIn;
-use super::wire::{Status, explain, status};
+use super::login::GcpAuthenticator;
+use super::wire::{Status, extract_error_message, status};
 use crate::keystore::StoreError;
-use crate::keystore::remote::{HttpClient, RemoteAnswer, RemoteError, Request, Session, Token};
+use crate::keystore::remote::{HttpClient, RemoteError, RemoteResponse, Request, Session, Token};
 
-/// Short name of this store, in errors and logs.
+/// Short name of this keystore in errors and logs.
 pub(super) const STORE: &str = "gcp";
 
 const QUOTA_PROJECT: HeaderName = HeaderName::from_static("x-goog-user-project");
 
-/// Connections and session.
+/// HTTP client and login session for a GCP API.
 pub(super) struct Api {
     pub(super) client: Arc<HttpClient>,
-    pub(super) session: Session<GcpLogIn>,
-    /// The project that calls count for, if it is another than that of the credentials.
+    pub(super) session: Session<GcpAuthenticator>,
+    /// Project to charge for quota and billing, if it differs from the project of the credentials.
     pub(super) quota_project: Option<String>,
 }
 
 impl Api {
-    /// Sends `request` with a token.
-    pub(super) async fn call(&self, request: Request) -> Result<RemoteAnswer, RemoteError> {
+    /// Sends `request` with the session's access token.
+    pub(super) async fn call(&self, request: Request) -> Result<RemoteResponse, RemoteError> {
         let request = match &self.quota_project {
             Some(project) => request.header(QUOTA_PROJECT, project)?,
             None => request,
@@ -41,17 +41,18 @@ impl Api {
     }
 }
 
-/// `request` of whoever has `token`.
+/// Adds `token` to `request` as a bearer token.
 pub(super) fn with_token(request: Request, token: &str) -> Result<Request, RemoteError> {
     let bearer = Zeroizing::new(format!("Bearer {token}"));
     request.secret_header(AUTHORIZATION, &bearer)
 }
 
-/// The error that `answer` is, with the setting to look at if there is one.
-pub(super) fn refused(answer: &RemoteAnswer, what: &str) -> StoreError {
+/// Converts an error response into a `StoreError`. For authentication and permission errors, the message names the
+/// setting to check.
+pub(super) fn refused(answer: &RemoteResponse, what: &str) -> StoreError {
     answer
         .refused(what, |answer| {
-            let said = explain(answer)?;
+            let said = extract_error_message(answer)?;
             let settings = match status(answer)? {
                 Status::Unauthenticated => "credentials",
                 Status::PermissionDenied => "project_id and the permissions of the credentials",
@@ -64,7 +65,7 @@ pub(super) fn refused(answer: &RemoteAnswer, what: &str) -> StoreError {
         .into_store(STORE)
 }
 
-/// An error for an answer that cannot be.
+/// Builds the error for an invalid response.
 pub(super) fn failed(problem: impl Into<String>) -> StoreError {
     StoreError::Failed {
         store: STORE,

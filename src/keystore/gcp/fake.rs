@@ -1,17 +1,17 @@
-//! Opens the store on a Secret Manager of GCP as tests play it.
+//! Test helpers that open the keystore on a fake GCP Secret Manager.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{AmbientCredentials, GcpSettings, GcpStore};
-use crate::keystore::fakes::Played;
+use crate::keystore::fakes::RunningFake;
 pub(super) use crate::keystore::fakes::gcp::*;
 
-/// A running fake.
-pub(super) type FakeGcp = Played<State>;
+/// A running fake GCP server.
+pub(super) type FakeGcp = RunningFake<State>;
 
-impl Played<State> {
-    /// With the metadata server of this fake.
+impl RunningFake<State> {
+    /// Returns settings that use this fake as both API endpoint and metadata server.
     pub(super) fn settings(&self) -> GcpSettings {
         GcpSettings {
             project_id: PROJECT.to_owned(),
@@ -22,7 +22,7 @@ impl Played<State> {
                 file: None,
                 user_file: Some(PathBuf::from("/nonexistent/adc.json")),
                 metadata_host: Some(self.server.address().to_string()),
-                patience: Duration::ZERO,
+                startup_timeout: Duration::ZERO,
             },
         }
     }

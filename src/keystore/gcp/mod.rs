@@ -1,11 +1,11 @@
-//! Keys in GCP Secret Manager.
+//! Keystore that stores keys in GCP Secret Manager, using the REST API (see `src/docs/adr`).
 //!
-//! Stored as by the original: a secret that is named like the key, with the value as the payload of its
-//! version 1, which is the one that is read. Spoken to over REST (`src/docs/adr`).
+//! The layout matches MinIO KES: each key is a secret with the key's name, and its value is the payload of version 1.
+//! Other versions are never read.
 //!
-//! A create takes two steps: it makes the secret, which only one can, and adds the version. What has
-//! failed in between leaves a secret without a version: it counts as absent, and a later create
-//! completes it. Whoever adds version 1 has created the key; whoever adds another has not.
+//! A create has two steps: it creates the secret, which only one client can do, and then adds the version. A failure
+//! between the steps leaves a secret without a version. Such a key counts as not found, and a later create completes
+//! it. Only the create that adds version 1 succeeds.
 
 mod api;
 #[cfg(test)]
@@ -25,82 +25,88 @@ use http::Method;
 pub use wrapping_key::GcpWrappingKey;
 
 use super::remote::{
-    CircuitView, RemoteAnswer, RemoteError, Repeat, Request, all_pages, settle_create,
+    HttpClient, RemoteError, RemoteResponse, RemoteStore, Request, RetryPolicy, all_pages,
+    resolve_uncertain_create,
 };
-use super::{KeyStore, Page, StoreDescription, StoreError, StoreFuture, listing, rest};
-use crate::base::limits::{GCP_LISTING_LAG, REMOTE_LISTING_BYTES_MAX};
+use super::{KeystoreGuarantees, StoreDescription, StoreError};
+use crate::base::limits::REMOTE_LISTING_BYTES_MAX;
 use crate::base::name::KeyName;
 use crate::base::secret::{SecretBytes, SecretString};
 use api::{Api, STORE, failed, refused};
 use wire::status;
-use wire::{AccessedVersion, AddedVersion, NewPayload, NewSecret, SecretAge, SecretList, Status};
+use wire::{
+    AccessedVersion, AddedVersion, NewPayload, NewSecret, SecretCreationTime, SecretList, Status,
+};
 
-/// What there is to set.
+/// Assumed maximum delay until a change appears in listings. GCP usually takes minutes and guarantees no limit.
+const GCP_LISTING_LAG: Duration = Duration::from_secs(10 * 60);
+
+/// Settings of the GCP keystore.
 pub struct GcpSettings {
-    /// Project.
+    /// ID of the GCP project.
     pub project_id: String,
-    /// Address of the service; empty for the public one.
+    /// Address of the API. Empty selects the public endpoint.
     pub endpoint: String,
-    /// OAuth scopes; empty for the default.
+    /// OAuth scopes. Empty selects the default scope.
     pub scopes: Vec<String>,
-    /// Without it the default credentials of the environment are used.
+    /// Service account to log in as. If `None`, Application Default Credentials are used.
     pub service_account: Option<ServiceAccount>,
-    /// Where these are.
+    /// Locations of the Application Default Credentials.
     pub ambient: AmbientCredentials,
 }
 
-/// A service account.
+/// Credentials of a GCP service account.
 #[derive(Clone)]
 pub struct ServiceAccount {
-    /// Mail address.
+    /// Email address of the service account.
     pub client_email: String,
-    /// Number.
+    /// Numeric ID of the service account.
     pub client_id: String,
     /// Identifier of the private key.
     pub private_key_id: String,
-    /// Private key in PEM. The two characters `\n` stand for a newline.
+    /// PEM-encoded private key. A literal `\n` is treated as a newline.
     pub private_key: SecretString,
 }
 
 impl ServiceAccount {
-    /// Whether nothing is configured.
+    /// Returns whether all fields are empty.
     pub fn is_empty(&self) -> bool {
         let texts = [&self.client_email, &self.client_id, &self.private_key_id];
         texts.iter().all(|text| text.is_empty()) && self.private_key.expose().is_empty()
     }
 }
 
-/// Where Application Default Credentials are looked for, in this order.
+/// Locations of Application Default Credentials, in search order.
 #[derive(Clone, Default)]
 pub struct AmbientCredentials {
     /// The file that `GOOGLE_APPLICATION_CREDENTIALS` names.
     pub file: Option<PathBuf>,
-    /// The file that `gcloud` writes; used if it exists.
+    /// The file that `gcloud` writes. Only used if it exists.
     pub user_file: Option<PathBuf>,
-    /// Host of the metadata server, if it is not the usual one.
+    /// Host of the metadata server. `None` selects the default host.
     pub metadata_host: Option<String>,
-    /// How long a start waits for that server: it may begin to answer later than a new pod.
-    pub patience: Duration,
+    /// How long startup waits for the metadata server, which may not be ready yet in a new pod.
+    pub startup_timeout: Duration,
 }
 
-/// Secrets of one project.
+/// Keystore backed by the secrets of one GCP project.
 pub struct GcpStore {
     project: String,
     api: Api,
 }
 
-/// Age from which a secret without a version is one that a failed create has left. A create that is
-/// under way takes no longer than its requests may.
+/// Age after which a secret with no version is assumed to be left over from a failed create. A create that is still
+/// running would have timed out by then.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
-/// Most secrets of a page. The service allows more.
+/// Number of secrets per listing page. GCP allows more.
 const PAGE_MAX: u32 = 1000;
 
-/// What is asked of them: each may have 16 KiB of annotations.
-const LISTED: &str = "secrets.name,nextPageToken";
+/// Field mask for listings. It omits the annotations, which can take 16 KiB per secret.
+const LIST_FIELD_MASK: &str = "secrets.name,nextPageToken";
 
 impl GcpStore {
-    async fn call(&self, request: Request) -> Result<RemoteAnswer, StoreError> {
+    async fn call(&self, request: Request) -> Result<RemoteResponse, StoreError> {
         let answer = self.api.call(request).await;
         answer.map_err(|error| error.into_store(STORE))
     }
@@ -111,6 +117,125 @@ impl GcpStore {
 
     fn secret(&self, name: KeyName<'_>) -> String {
         Request::path_of(["v1", "projects", &self.project, "secrets", name.as_str()])
+    }
+
+    /// Returns whether a secret with no version is old enough to be left over from a failed create. The age is measured
+    /// by GCP's clock.
+    async fn is_abandoned(&self, name: KeyName<'_>) -> bool {
+        let request = Request::new(Method::GET, self.secret(name));
+        let Ok(answer) = self.call(request).await else {
+            return false;
+        };
+        let age = answer.json::<SecretCreationTime>().ok();
+        let age = age.and_then(|secret| secret.age_at(&answer));
+        answer.status == 200 && age.is_some_and(|age| age >= ABANDONED_AFTER)
+    }
+
+    /// Adds version 1 to an empty secret. `is_new` is true if the current request created the secret.
+    async fn add_first_version(
+        &self,
+        name: KeyName<'_>,
+        value: &SecretBytes,
+        is_new: bool,
+    ) -> Result<(), StoreError> {
+        let path = format!("{}:addVersion", self.secret(name));
+        // The request is safe to retry: a duplicate adds a second version, and only the first is read.
+        let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
+        let request = request.json(&NewPayload::of(value.expose()));
+        let request = request.map_err(|error| error.into_store(STORE))?;
+        let answer = match self.api.call(request).await {
+            Ok(answer) => answer,
+            Err(error) => return self.resolve_add_version(name, value, error).await,
+        };
+        match answer.json::<AddedVersion>() {
+            Ok(added) if answer.status == 200 && added.is_first() => Ok(()),
+            // Version 1 was added by another client, or by an earlier attempt of this request.
+            _ if answer.status == 200 => {
+                resolve_uncertain_create(value.expose(), StoreError::Exists, self.value(name)).await
+            }
+            _ if answer.status >= 500 || answer.may_have_been_done => {
+                let error = answer.refused("create a key", wire::extract_error_message);
+                self.resolve_add_version(name, value, error).await
+            }
+            _ => {
+                if is_new {
+                    self.roll_back_create(name).await;
+                }
+                Err(refused(&answer, "create a key"))
+            }
+        }
+    }
+
+    /// Reads the key back to determine whether a failed `addVersion` call took effect anyway.
+    async fn resolve_add_version(
+        &self,
+        name: KeyName<'_>,
+        value: &SecretBytes,
+        error: RemoteError,
+    ) -> Result<(), StoreError> {
+        let outcome = error.into_store(STORE);
+        resolve_uncertain_create(value.expose(), outcome, self.value(name)).await
+    }
+
+    /// Deletes the newly created secret if it still has no version. If the deletion fails, a later create adds the
+    /// missing version.
+    async fn roll_back_create(&self, name: KeyName<'_>) {
+        if matches!(self.value(name).await, Err(StoreError::NotFound)) {
+            let removed = self.remove(name).await;
+            if let Err(error) = removed {
+                tracing::warn!(
+                    store = STORE,
+                    key = %name,
+                    %error,
+                    "left behind a secret without a version"
+                );
+            }
+        }
+    }
+}
+
+impl RemoteStore for GcpStore {
+    const NAME: &'static str = STORE;
+
+    fn description(&self) -> StoreDescription {
+        StoreDescription {
+            kind: "GCP SecretManager",
+            location: format!("Project={}", self.project),
+        }
+    }
+
+    fn guarantees(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            listing_lag: GCP_LISTING_LAG,
+            ..KeystoreGuarantees::STRICT
+        }
+    }
+
+    fn client(&self) -> &HttpClient {
+        &self.api.client
+    }
+
+    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
+        let path = format!("{}?secretId={name}", self.secrets());
+        let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
+        let request = request.json(&NewSecret::default());
+        let answer = self
+            .call(request.map_err(|error| error.into_store(STORE))?)
+            .await?;
+        match (answer.status, status(&answer)) {
+            (200, _) => self.add_first_version(name, &value, true).await,
+            (_, Some(Status::AlreadyExists)) => {
+                // An earlier attempt of this request may have created the secret and lost the response.
+                let is_own = answer.may_have_been_done;
+                match self.value(name).await {
+                    Err(StoreError::NotFound) if is_own || self.is_abandoned(name).await => {
+                        self.add_first_version(name, &value, false).await
+                    }
+                    _ => Err(StoreError::Exists),
+                }
+            }
+            _ => Err(refused(&answer, "create a key")),
+        }
     }
 
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
@@ -138,109 +263,12 @@ impl GcpStore {
         })
     }
 
-    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
-        let path = format!("{}?secretId={name}", self.secrets());
-        let request = Request::new(Method::POST, path).repeat(Repeat::Always);
-        let request = request.json(&NewSecret::default());
-        let answer = self
-            .call(request.map_err(|error| error.into_store(STORE))?)
-            .await?;
-        match (answer.status, status(&answer)) {
-            (200, _) => self.add_first_version(name, &value, true).await,
-            (_, Some(Status::AlreadyExists)) => {
-                // It may be this create that has made it, without an answer.
-                let is_own = answer.may_have_been_done;
-                match self.value(name).await {
-                    Err(StoreError::NotFound) if is_own || self.is_abandoned(name).await => {
-                        self.add_first_version(name, &value, false).await
-                    }
-                    _ => Err(StoreError::Exists),
-                }
-            }
-            _ => Err(refused(&answer, "create a key")),
-        }
-    }
-
-    /// Whether the secret, which has no version, is old enough not to get one any more. Both times are
-    /// the service's.
-    async fn is_abandoned(&self, name: KeyName<'_>) -> bool {
-        let request = Request::new(Method::GET, self.secret(name));
-        let Ok(answer) = self.call(request).await else {
-            return false;
-        };
-        let age = answer.json::<SecretAge>().ok();
-        let age = age.and_then(|secret| secret.age_at(&answer));
-        answer.status == 200 && age.is_some_and(|age| age >= ABANDONED_AFTER)
-    }
-
-    /// Adds the version of a secret that has none. `is_new` if this create has made the secret.
-    async fn add_first_version(
-        &self,
-        name: KeyName<'_>,
-        value: &SecretBytes,
-        is_new: bool,
-    ) -> Result<(), StoreError> {
-        let path = format!("{}:addVersion", self.secret(name));
-        // Twice adds two, of which only the first counts.
-        let request = Request::new(Method::POST, path).repeat(Repeat::Always);
-        let request = request.json(&NewPayload::of(value.expose()));
-        let request = request.map_err(|error| error.into_store(STORE))?;
-        let answer = match self.api.call(request).await {
-            Ok(answer) => answer,
-            Err(error) => return self.settle(name, value, error).await,
-        };
-        match answer.json::<AddedVersion>() {
-            Ok(added) if answer.status == 200 && added.is_first() => Ok(()),
-            // Another was first, or an earlier attempt of this one.
-            _ if answer.status == 200 => {
-                settle_create(value.expose(), StoreError::Exists, self.value(name)).await
-            }
-            _ if answer.status >= 500 || answer.may_have_been_done => {
-                let error = answer.refused("create a key", wire::explain);
-                self.settle(name, value, error).await
-            }
-            _ => {
-                if is_new {
-                    self.take_back(name).await;
-                }
-                Err(refused(&answer, "create a key"))
-            }
-        }
-    }
-
-    /// Looks what became of a version whose addition ended with `error`.
-    async fn settle(
-        &self,
-        name: KeyName<'_>,
-        value: &SecretBytes,
-        error: RemoteError,
-    ) -> Result<(), StoreError> {
-        let outcome = error.into_store(STORE);
-        settle_create(value.expose(), outcome, self.value(name)).await
-    }
-
-    /// Removes the secret that this create has just made, and that did not get a version. If that
-    /// fails, a later create completes it.
-    async fn take_back(&self, name: KeyName<'_>) {
-        if matches!(self.value(name).await, Err(StoreError::NotFound)) {
-            let removed = self.remove(name).await;
-            if let Err(error) = removed {
-                tracing::warn!(
-                    store = STORE,
-                    key = %name,
-                    %error,
-                    "left behind a secret without a version"
-                );
-            }
-        }
-    }
-
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let request = Request::new(Method::DELETE, self.secret(name));
         let answer = self.call(request).await?;
         match (answer.status, status(&answer)) {
             (200, _) => Ok(()),
-            // The first attempt has deleted it.
+            // An earlier attempt of this request deleted the secret.
             (_, Some(Status::NotFound)) if answer.may_have_been_done => Ok(()),
             (_, Some(Status::NotFound)) => Err(StoreError::NotFound),
             _ => Err(refused(&answer, "delete a key")),
@@ -252,9 +280,9 @@ impl GcpStore {
             let mark = mark.as_deref().unwrap_or_default();
             let mark =
                 percent_encoding::utf8_percent_encode(mark, percent_encoding::NON_ALPHANUMERIC);
-            let page = format!("pageSize={PAGE_MAX}&pageToken={mark}&fields={LISTED}");
+            let page = format!("pageSize={PAGE_MAX}&pageToken={mark}&fields={LIST_FIELD_MASK}");
             let request = Request::new(Method::GET, format!("{}?{page}", self.secrets()));
-            let request = request.answer_bytes_max(REMOTE_LISTING_BYTES_MAX);
+            let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
             let answer = self.call(request).await?;
             if answer.status != 200 {
                 return Err(refused(&answer, "list keys"));
@@ -265,61 +293,8 @@ impl GcpStore {
         })
         .await
     }
-}
 
-impl KeyStore for GcpStore {
-    fn describe(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "GCP SecretManager",
-            location: format!("Project={}", self.project),
-        }
-    }
-
-    fn has_atomic_create(&self) -> bool {
-        true
-    }
-
-    fn ignores_case(&self) -> bool {
-        false
-    }
-
-    fn listing_lag(&self) -> Duration {
-        GCP_LISTING_LAG
-    }
-
-    fn status(&self) -> StoreFuture<'_, Duration> {
-        Box::pin(rest::reach(STORE, &self.api.client))
-    }
-
-    fn circuit(&self) -> Option<CircuitView> {
-        Some(self.api.client.circuit())
-    }
-
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        Box::pin(self.store(name, value))
-    }
-
-    fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(self.value(name))
-    }
-
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        Box::pin(self.remove(name))
-    }
-
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        start: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, Page> {
-        Box::pin(async move { Ok(listing::page(self.names().await?, prefix, start, limit)) })
-    }
-
-    fn close(&self) -> StoreFuture<'_, ()> {
-        Box::pin(async {
-            self.api.session.close().await;
-            Ok(())
-        })
+    async fn log_out(&self) {
+        self.api.session.close().await;
     }
 }

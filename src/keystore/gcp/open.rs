@@ -1,4 +1,4 @@
-//! Opens the store: what is wrong with the configuration shows now, and not at the first request.
+//! Opens the GCP keystore and validates its settings, so that configuration errors surface at startup.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,55 +7,55 @@ use http::Method;
 use reqwest::Url;
 
 use super::api::{Api, STORE, refused};
-use super::login::GcpLogIn;
-use super::wire::{SecretList, Status, explain, status};
+use super::login::GcpAuthenticator;
+use super::wire::{SecretList, Status, extract_error_message, status};
 use super::{GcpSettings, GcpStore};
 use crate::keystore::remote::{ClientSettings, HttpClient, Request, Session};
 use crate::keystore::rest::{self, RestOpenError};
 
-/// The public address of the service.
-const PUBLIC: &str = "https://secretmanager.googleapis.com";
+/// Public endpoint of Secret Manager.
+const PUBLIC_ENDPOINT: &str = "https://secretmanager.googleapis.com";
 
 const SECTION: &str = "keystore.gcp.secretmanager";
 
-pub(super) fn wrong(setting: &str, problem: impl ToString) -> RestOpenError {
+pub(super) fn setting_error(setting: &str, problem: impl ToString) -> RestOpenError {
     RestOpenError::new(SECTION, setting, problem.to_string())
 }
 
 impl GcpStore {
-    /// Logs in and checks that the service takes the credentials. Must be called on a runtime, which
-    /// the session's background task and the connections then live on.
+    /// Logs in and checks that GCP accepts the credentials. Must be called on a Tokio runtime, which then runs the
+    /// connections and the session's background task.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] names the setting.
+    /// [`RestOpenError`] if GCP is unreachable or a setting is wrong. The error names the setting.
     pub async fn open(settings: GcpSettings) -> Result<Self, RestOpenError> {
-        let (api, patience) = Api::new(PUBLIC, &settings)?;
+        let (api, startup_timeout) = Api::new(PUBLIC_ENDPOINT, &settings)?;
         let store = Self {
             project: settings.project_id,
             api,
         };
-        let reached = rest::reach(STORE, &store.api.client).await;
-        reached.map_err(|error| wrong("endpoint", error))?;
-        let token = store.api.session.first_token(patience).await;
-        token.map_err(|error| wrong("credentials", error))?;
+        let reached = rest::check_reachable(STORE, &store.api.client).await;
+        reached.map_err(|error| setting_error("endpoint", error))?;
+        let token = store.api.session.first_token(startup_timeout).await;
+        token.map_err(|error| setting_error("credentials", error))?;
         store.check_credentials().await?;
         Ok(store)
     }
 
-    /// Asks for something, to see whether credentials and project are good. Whether they may do it is
-    /// left to the requests: listing is not needed for all.
+    /// Lists one secret to verify the credentials and the project. A missing list permission is only logged, because
+    /// not every deployment needs it.
     async fn check_credentials(&self) -> Result<(), RestOpenError> {
         let path = format!("{}?pageSize=1", self.secrets());
         let answer = self.api.call(Request::new(Method::GET, path)).await;
-        let answer = answer.map_err(|error| wrong("endpoint", error))?;
+        let answer = answer.map_err(|error| setting_error("endpoint", error))?;
         let problem = || refused(&answer, "check the credentials");
         match (answer.status, status(&answer)) {
             (200, _) if answer.json::<SecretList>().is_ok() => Ok(()),
-            (_, Some(Status::Unauthenticated)) => Err(wrong("credentials", problem())),
-            (_, Some(Status::NotFound)) => Err(wrong("project_id", problem())),
+            (_, Some(Status::Unauthenticated)) => Err(setting_error("credentials", problem())),
+            (_, Some(Status::NotFound)) => Err(setting_error("project_id", problem())),
             (_, Some(Status::PermissionDenied)) => {
-                // A project that is another's and a right that is missing look the same.
+                // GCP responds the same way for a wrong project and for a missing permission.
                 tracing::warn!(
                     store = STORE,
                     error = %problem(),
@@ -64,25 +64,28 @@ impl GcpStore {
                 Ok(())
             }
             (429, _) => Ok(()),
-            (400..500, _) if explain(&answer).is_some() => Err(wrong("project_id", problem())),
-            _ => Err(wrong("endpoint", problem())),
+            (400..500, _) if extract_error_message(&answer).is_some() => {
+                Err(setting_error("project_id", problem()))
+            }
+            _ => Err(setting_error("endpoint", problem())),
         }
     }
 }
 
 impl Api {
-    /// Connections to the service at the endpoint of `settings`, or at its `public` address, and how long a start waits for
-    /// a log-in. Must be called on a runtime.
+    /// Creates a client for the configured endpoint, which defaults to `public`. Also returns how long startup should
+    /// wait for the first login. Must be called on a Tokio runtime.
     pub(super) fn new(
         public: &str,
         settings: &GcpSettings,
     ) -> Result<(Self, Duration), RestOpenError> {
         let url = url(public, &settings.endpoint)?;
         let client = HttpClient::new(ClientSettings::new(STORE, vec![url]));
-        let client = client.map_err(|error| wrong("endpoint", error))?;
-        let log_in = GcpLogIn::new(settings).map_err(|error| wrong("credentials", error))?;
-        let patience = match log_in.asks_metadata_server() {
-            true => settings.ambient.patience,
+        let client = client.map_err(|error| setting_error("endpoint", error))?;
+        let log_in =
+            GcpAuthenticator::new(settings).map_err(|error| setting_error("credentials", error))?;
+        let startup_timeout = match log_in.uses_metadata_server() {
+            true => settings.ambient.startup_timeout,
             false => Duration::ZERO,
         };
         let api = Self {
@@ -90,11 +93,11 @@ impl Api {
             client: Arc::new(client),
             session: Session::new(STORE, log_in),
         };
-        Ok((api, patience))
+        Ok((api, startup_timeout))
     }
 }
 
-/// A host name means TLS; a URL means what it says.
+/// Parses `endpoint` as a URL. A bare host name implies HTTPS, and an empty string selects the default URL `public`.
 fn url(public: &str, endpoint: &str) -> Result<Url, RestOpenError> {
     let endpoint = endpoint.trim();
     let text = match endpoint {
@@ -106,14 +109,14 @@ fn url(public: &str, endpoint: &str) -> Result<Url, RestOpenError> {
         let is_http = matches!(url.scheme(), "http" | "https") && url.has_host();
         is_http && url.query().is_none() && url.username().is_empty()
     });
-    // Not repeated if it may hold a password.
+    // Don't show an endpoint that may contain a password.
     let shown = if text.contains('@') {
         "<redacted>"
     } else {
         endpoint
     };
     url.ok_or_else(|| {
-        wrong(
+        setting_error(
             "endpoint",
             format!("'{shown}' is not a valid server address"),
         )

@@ -1,4 +1,4 @@
-//! The store against a fake service: contract, faults, tokens, odd secrets.
+//! Tests of the keystore against a fake GCP: contract, faults, tokens, unusual secrets.
 
 mod credentials;
 mod faults;
@@ -7,16 +7,16 @@ mod values;
 
 use super::fake::FakeGcp;
 use crate::keystore::KeyStore;
-use crate::keystore::contract::{self, Names, Values};
-use crate::keystore::faults::{create, failure, get, name};
+use crate::keystore::contract::{self, AcceptedNames, AcceptedValues};
+use crate::keystore::fault_checks::{create, failure, get, name};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keeps_the_contract() {
-    let values = Values {
+    let values = AcceptedValues {
         large: contract::LARGE,
         text_only: false,
     };
-    contract::check_at(values, Names::All, FakeGcp::start, async |gcp| {
+    contract::check_remote(values, AcceptedNames::All, FakeGcp::start, async |gcp| {
         gcp.open().await
     })
     .await;
@@ -33,7 +33,7 @@ async fn thousands_of_keys_are_listed_page_by_page() {
     let before = gcp.server.count("GET /v1/");
     let page = store.list("", None, usize::MAX).await.expect("a listing");
     assert_eq!(page.names, names);
-    let pages = 1 + 5; // the first is empty
+    let pages = 1 + 5; // The first page is empty.
     assert_eq!(gcp.server.count("GET /v1/") - before, pages);
 }
 

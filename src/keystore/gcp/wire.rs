@@ -1,4 +1,4 @@
-//! What is said to the service and what it answers, as far as it is needed: JSON over REST.
+//! JSON request and response bodies of the Secret Manager REST API, limited to the fields in use.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::base::base64;
 use crate::base::clock::Timestamp;
 use crate::base::secret::SecretBytes;
-use crate::keystore::remote::{RemoteAnswer, SecretText, as_base64};
+use crate::keystore::remote::{RemoteResponse, SecretText, as_base64};
 
-/// A secret to make: Google chooses where its copies are.
+/// Request body that creates a secret with automatic replication.
 #[derive(Serialize, Default)]
 pub(super) struct NewSecret {
     replication: Replication,
@@ -23,7 +23,7 @@ struct Replication {
 #[derive(Serialize, Default)]
 struct Automatic {}
 
-/// A version to add.
+/// Request body of `addVersion`.
 #[derive(Serialize)]
 pub(super) struct NewPayload<'a> {
     payload: NewData<'a>,
@@ -43,7 +43,7 @@ impl<'a> NewPayload<'a> {
     }
 }
 
-/// The answer to `addVersion`.
+/// Response body of `addVersion`.
 #[derive(Deserialize)]
 pub(super) struct AddedVersion {
     name: String,
@@ -55,7 +55,7 @@ impl AddedVersion {
     }
 }
 
-/// The answer to `access`.
+/// Response body of `access`.
 #[derive(Deserialize)]
 pub(super) struct AccessedVersion {
     pub(super) name: String,
@@ -68,7 +68,7 @@ struct Payload {
 }
 
 impl AccessedVersion {
-    /// The content. `None` if there is none, or it is not base64.
+    /// Returns the payload, or `None` if it is missing or not valid base64.
     pub(super) fn into_bytes(self) -> Option<SecretBytes> {
         let data = self.payload.data?;
         let bytes = base64::decode(data.0.expose().as_bytes()).ok()?;
@@ -76,16 +76,17 @@ impl AccessedVersion {
     }
 }
 
-/// A secret, as to its age.
+/// The creation time from a secret's metadata.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct SecretAge {
+pub(super) struct SecretCreationTime {
     create_time: String,
 }
 
-impl SecretAge {
-    /// How old the secret was when the service gave `answer`, by its clock.
-    pub(super) fn age_at(&self, answer: &RemoteAnswer) -> Option<Duration> {
+impl SecretCreationTime {
+    /// Returns the secret's age, using the response's `Date` header as the current time. Returns `None` if either
+    /// timestamp is missing or invalid.
+    pub(super) fn age_at(&self, answer: &RemoteResponse) -> Option<Duration> {
         let created = Timestamp::parse_rfc3339(&self.create_time)?;
         let date = answer.headers.get(http::header::DATE)?.to_str().ok()?;
         let date = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();
@@ -94,7 +95,7 @@ impl SecretAge {
     }
 }
 
-/// One page of secrets. Empty ones have no list.
+/// One page of a listing. An empty page has no `secrets` field.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct SecretList {
@@ -109,7 +110,7 @@ struct SecretEntry {
 }
 
 impl SecretList {
-    /// Names, and the mark of the next page. `None` if a name is none.
+    /// Returns the secret names and the token of the next page, or `None` if a resource name is malformed.
     pub(super) fn into_names(self) -> Option<(Vec<String>, Option<String>)> {
         let last = |entry: SecretEntry| {
             let (_, name) = entry.name.rsplit_once('/')?;
@@ -121,7 +122,7 @@ impl SecretList {
     }
 }
 
-/// The errors of the service that mean something here.
+/// GCP error statuses that the keystore distinguishes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Status {
     AlreadyExists,
@@ -141,13 +142,13 @@ struct FailureDetails {
     message: Option<String>,
 }
 
-fn failure(answer: &RemoteAnswer) -> Option<FailureDetails> {
+fn failure(answer: &RemoteResponse) -> Option<FailureDetails> {
     answer.json::<Failure>().ok().map(|failure| failure.error)
 }
 
-/// What an error means; `None` for those that need not be told apart, and for whatever is not an error
-/// of the service.
-pub(super) fn status(answer: &RemoteAnswer) -> Option<Status> {
+/// Returns the status of a GCP error response. Returns `None` for statuses that need no special handling, and for all
+/// other responses.
+pub(super) fn status(answer: &RemoteResponse) -> Option<Status> {
     if answer.status < 400 {
         return None;
     }
@@ -155,7 +156,7 @@ pub(super) fn status(answer: &RemoteAnswer) -> Option<Status> {
     let message = failure.message.unwrap_or_default();
     Some(match failure.status?.as_str() {
         "ALREADY_EXISTS" => Status::AlreadyExists,
-        // A project that is not there does not make the secret absent.
+        // A missing project must not be reported as a missing secret.
         "NOT_FOUND" if message.contains("Project") && !message.contains("/secrets/") => {
             Status::PermissionDenied
         }
@@ -166,8 +167,8 @@ pub(super) fn status(answer: &RemoteAnswer) -> Option<Status> {
     })
 }
 
-/// Status and message of an error.
-pub(super) fn explain(answer: &RemoteAnswer) -> Option<String> {
+/// Extracts the status and message from a GCP error response.
+pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
     let failure = failure(answer)?;
     Some(match (failure.status, failure.message) {
         (Some(status), Some(message)) => format!("{status}: {message}"),

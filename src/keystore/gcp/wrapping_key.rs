@@ -1,87 +1,91 @@
-//! A key of Cloud KMS that wraps secrets of this server.
+//! Wraps this server's secrets with a key in GCP Cloud KMS.
 
 use http::Method;
 use serde::{Deserialize, Serialize};
 
 use super::GcpSettings;
 use super::api::{Api, STORE, failed};
-use super::open::wrong;
-use super::wire::explain;
+use super::open::setting_error;
+use super::wire::extract_error_message;
 use crate::base::base64;
 use crate::base::secret::SecretBytes;
-use crate::keystore::remote::{Repeat, Request, SecretText, as_base64};
+use crate::keystore::remote::{Request, RetryPolicy, SecretText, as_base64};
 use crate::keystore::rest::RestOpenError;
 use crate::keystore::wrapping::WrappingKey;
 use crate::keystore::{StoreError, StoreFuture};
 
-/// The public address of the service.
-const PUBLIC: &str = "https://cloudkms.googleapis.com";
+/// Public endpoint of Cloud KMS.
+const PUBLIC_ENDPOINT: &str = "https://cloudkms.googleapis.com";
 
-/// The parts of the name of a key, with what stands between them.
-const FORM: [&str; 4] = ["projects", "locations", "keyRings", "cryptoKeys"];
+/// Fixed segments of a key's resource name. An ID follows each of them.
+const KEY_NAME_SEGMENTS: [&str; 4] = ["projects", "locations", "keyRings", "cryptoKeys"];
 
-/// A symmetric key of Cloud KMS.
+/// A symmetric key in Cloud KMS.
 pub struct GcpWrappingKey {
     api: Api,
-    /// `projects/…/locations/…/keyRings/…/cryptoKeys/…`.
+    /// Resource name: `projects/…/locations/…/keyRings/…/cryptoKeys/…`.
     key: String,
 }
 
 #[derive(Serialize)]
-struct Encrypt<'a> {
+struct EncryptRequest<'a> {
     #[serde(serialize_with = "as_base64")]
     plaintext: &'a [u8],
 }
 
 #[derive(Serialize)]
-struct Decrypt<'a> {
+struct DecryptRequest<'a> {
     #[serde(serialize_with = "as_base64")]
     ciphertext: &'a [u8],
 }
 
 #[derive(Deserialize)]
-struct Encrypted {
+struct EncryptResponse {
     ciphertext: String,
 }
 
 #[derive(Deserialize)]
-struct Decrypted {
+struct DecryptResponse {
     plaintext: SecretText,
 }
 
 impl GcpWrappingKey {
-    /// The key with that name, as whoever `settings` name. Asks nobody yet. Must be called on a runtime.
+    /// Creates a client for the Cloud KMS key `key`, with the credentials in `settings`. Sends no request. Must be
+    /// called on a Tokio runtime.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] names the setting.
+    /// [`RestOpenError`] if a setting is invalid. The error names the setting.
     pub fn new(settings: &GcpSettings, key: &str) -> Result<Self, RestOpenError> {
         let parts: Vec<&str> = key.split('/').collect();
         let is_word = |part: &str| {
             let is_char = |char: char| char.is_ascii_alphanumeric() || "-_.:".contains(char);
             !part.is_empty() && part.chars().all(is_char) && part != ".."
         };
-        let is_key = parts.len() == 2 * FORM.len()
+        let is_key = parts.len() == 2 * KEY_NAME_SEGMENTS.len()
             && parts.iter().copied().all(is_word)
-            && parts.iter().step_by(2).copied().eq(FORM);
+            && parts.iter().step_by(2).copied().eq(KEY_NAME_SEGMENTS);
         if !is_key {
-            let form = FORM.map(|part| format!("{part}/…")).join("/");
-            return Err(wrong("key", format!("'{key}' is not of the form {form}")));
+            let form = KEY_NAME_SEGMENTS.map(|part| format!("{part}/…")).join("/");
+            return Err(setting_error(
+                "key",
+                format!("'{key}' is not of the form {form}"),
+            ));
         }
-        let (api, _patience) = Api::new(PUBLIC, settings)?;
+        let (api, _patience) = Api::new(PUBLIC_ENDPOINT, settings)?;
         Ok(Self {
             api,
             key: key.to_owned(),
         })
     }
 
-    async fn ask<T: serde::de::DeserializeOwned>(
+    async fn call_kms<T: serde::de::DeserializeOwned>(
         &self,
         action: &str,
         body: &impl Serialize,
     ) -> Result<T, StoreError> {
         let path = format!("/v1/{}:{action}", self.key);
-        let request = Request::new(Method::POST, path).repeat(Repeat::Always);
+        let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
         let request = request
             .json(body)
             .map_err(|error| error.into_store(STORE))?;
@@ -90,7 +94,9 @@ impl GcpWrappingKey {
         let what = || format!("{action} with the key '{}'", self.key);
         match answer.status {
             200 => answer.json().map_err(|error| error.into_store(STORE)),
-            _ => Err(answer.refused(&what(), explain).into_store(STORE)),
+            _ => Err(answer
+                .refused(&what(), extract_error_message)
+                .into_store(STORE)),
         }
     }
 }
@@ -98,8 +104,8 @@ impl GcpWrappingKey {
 impl WrappingKey for GcpWrappingKey {
     fn wrap<'a>(&'a self, secret: &'a [u8]) -> StoreFuture<'a, Vec<u8>> {
         Box::pin(async move {
-            let body = Encrypt { plaintext: secret };
-            let reply: Encrypted = self.ask("encrypt", &body).await?;
+            let body = EncryptRequest { plaintext: secret };
+            let reply: EncryptResponse = self.call_kms("encrypt", &body).await?;
             let wrapped = base64::decode(reply.ciphertext.as_bytes());
             wrapped.map_err(|_| failed("the response of Cloud KMS contains no ciphertext"))
         })
@@ -107,10 +113,10 @@ impl WrappingKey for GcpWrappingKey {
 
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes> {
         Box::pin(async move {
-            let body = Decrypt {
+            let body = DecryptRequest {
                 ciphertext: wrapped,
             };
-            let reply: Decrypted = self.ask("decrypt", &body).await?;
+            let reply: DecryptResponse = self.call_kms("decrypt", &body).await?;
             let secret = base64::decode(reply.plaintext.0.expose().as_bytes());
             let secret =
                 secret.map_err(|_| failed("the response of Cloud KMS contains no plaintext"))?;
@@ -134,7 +140,7 @@ mod tests {
     const KEY: &str = "projects/p/locations/global/keyRings/r/cryptoKeys/k";
 
     #[tokio::test]
-    async fn what_one_key_wraps_no_other_opens() {
+    async fn only_the_wrapping_key_can_unwrap_a_secret() {
         let gcp = FakeGcp::start();
         let settings = gcp.settings();
         let key = |name: &str| {
@@ -153,7 +159,10 @@ mod tests {
         );
         for name in ["", "k", "projects/p/locations/l/keyRings/../cryptoKeys/k"] {
             let refused = GcpWrappingKey::new(&settings, name);
-            let refused = refused.err().expect("refused").below("unseal.x.gcp");
+            let refused = refused
+                .err()
+                .expect("refused")
+                .message_for_section("unseal.x.gcp");
             assert!(refused.starts_with("unseal.x.gcp.key: "), "{refused}");
         }
     }

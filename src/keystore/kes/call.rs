@@ -1,266 +1,223 @@
-//! The calls of the API that concern one key.
+//! Forwards cryptographic operations and key metadata requests to the central server.
 
 use http::Method;
 use http::header::CONTENT_TYPE;
 use zeroize::Zeroizing;
 
-use super::answer::{self, CentralError};
+use super::error_mapping::{self};
 use super::{KesStore, STORE};
-use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::keystore::StoreError;
-use crate::keystore::remote::{RemoteAnswer, RemoteError, Repeat, Request};
+use crate::keystore::remote::{RemoteError, RemoteResponse, Request, RetryPolicy};
 use crate::wire::key::{self, DeletedKeyList, KeyDescription};
 use crate::wire::request;
 use crate::wire::response::{self, DataKey};
 
-/// Bytes of an HMAC.
+/// Length of an HMAC in bytes.
 const HMAC_BYTES: usize = 32;
 
 impl KesStore {
-    /// Creates the key `name` from random bytes of the central server. It is created by the identity
-    /// of this server.
+    /// Returns the metadata of the key `name`.
     ///
     /// # Errors
     ///
-    /// [`CentralError`]. If the answer is lost, the key may exist.
-    pub async fn create_key(&self, name: &str) -> Result<(), CentralError> {
-        // Not repeated if it may have been done: nothing tells one's own key from another's.
-        let request = Request::new(Method::POST, path("create", name));
-        self.expect(request, "create a key").await.map(drop)
-    }
-
-    /// Creates the key `name` from `material`, for `cipher`: `AES256` or `ChaCha20`.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::create_key`].
-    pub async fn import_key(
-        &self,
-        name: &str,
-        material: &[u8],
-        cipher: &str,
-    ) -> Result<(), CentralError> {
-        let body = request::import(material, cipher);
-        let request = json(Method::POST, "import", name, body)?;
-        self.expect(request, "import a key").await.map(drop)
-    }
-
-    /// What is known about the key `name`.
-    ///
-    /// # Errors
-    ///
-    /// [`CentralError`].
+    /// [`StoreError`] if the request fails or is rejected.
     pub async fn describe_key(
         &self,
         name: &str,
         with_versions: bool,
-    ) -> Result<KeyDescription, CentralError> {
+    ) -> Result<KeyDescription, StoreError> {
         let mut path = path("describe", name);
         if with_versions {
             path.push_str(key::WITH_VERSIONS);
         }
         let request = Request::new(Method::GET, path);
-        let answer = self.expect(request, "describe a key").await?;
-        parsed(&answer, key::parse_key_description)
+        let answer = self.send_expecting_ok(request, "describe a key").await?;
+        parse_response(&answer, key::parse_key_description)
     }
 
-    /// A new data key, bound to `context`.
+    /// Generates a data key that is bound to `context`.
     ///
     /// # Errors
     ///
-    /// [`CentralError`].
-    pub async fn generate(&self, name: &str, context: &[u8]) -> Result<DataKey, CentralError> {
+    /// [`StoreError`] if the request fails or is rejected.
+    pub async fn generate(&self, name: &str, context: &[u8]) -> Result<DataKey, StoreError> {
         let request = json(Method::POST, "generate", name, request::generate(context))?;
         let answer = self
-            .expect(repeated(request), "generate a data key")
+            .send_expecting_ok(mark_retryable(request), "generate a data key")
             .await?;
-        let data_key = parsed(&answer, response::parse_data_key)?;
+        let data_key = parse_response(&answer, response::parse_data_key)?;
         match data_key.plaintext.expose().is_empty() || data_key.ciphertext.is_empty() {
-            true => Err(incomplete()),
+            true => Err(incomplete_response_error()),
             false => Ok(data_key),
         }
     }
 
-    /// Encrypts `plaintext`, bound to `context`.
+    /// Encrypts `plaintext` and binds the ciphertext to `context`.
     ///
     /// # Errors
     ///
-    /// [`CentralError`].
+    /// [`StoreError`] if the request fails or is rejected.
     pub async fn encrypt(
         &self,
         name: &str,
         plaintext: &[u8],
         context: &[u8],
-    ) -> Result<Vec<u8>, CentralError> {
+    ) -> Result<Vec<u8>, StoreError> {
         let body = request::encrypt(plaintext, context);
         let request = json(Method::POST, "encrypt", name, body)?;
-        let answer = self.expect(repeated(request), "encrypt").await?;
-        let ciphertext = parsed(&answer, response::parse_ciphertext)?;
+        let answer = self
+            .send_expecting_ok(mark_retryable(request), "encrypt")
+            .await?;
+        let ciphertext = parse_response(&answer, response::parse_ciphertext)?;
         match ciphertext.is_empty() {
-            true => Err(incomplete()),
+            true => Err(incomplete_response_error()),
             false => Ok(ciphertext),
         }
     }
 
-    /// Decrypts what the central server encrypted for the same `context`.
+    /// Decrypts a ciphertext that the central server produced for the same `context`.
     ///
     /// # Errors
     ///
-    /// [`CentralError`]; [`CentralError::Refused`] if that is not what `ciphertext` is.
+    /// [`StoreError::RejectedByCentral`] if `ciphertext` is not authentic, or another [`StoreError`] if the request
+    /// fails.
     pub async fn decrypt(
         &self,
         name: &str,
         ciphertext: &[u8],
         context: &[u8],
-    ) -> Result<SecretBytes, CentralError> {
+    ) -> Result<SecretBytes, StoreError> {
         let body = request::decrypt(ciphertext, context);
         let request = json(Method::POST, "decrypt", name, body)?;
-        let answer = self.expect(repeated(request), "decrypt").await?;
-        parsed(&answer, response::parse_plaintext)
+        let answer = self
+            .send_expecting_ok(mark_retryable(request), "decrypt")
+            .await?;
+        parse_response(&answer, response::parse_plaintext)
     }
 
-    /// Encrypts what is in `ciphertext` again, with the latest version of the key.
+    /// Re-encrypts `ciphertext` with the latest version of the key.
     ///
     /// # Errors
     ///
-    /// As [`Self::decrypt`].
+    /// [`StoreError`] if `ciphertext` is not authentic, the central server doesn't support rewrapping, or the request
+    /// fails.
     pub async fn rewrap(
         &self,
         name: &str,
         ciphertext: &[u8],
         context: &[u8],
-    ) -> Result<Vec<u8>, CentralError> {
+    ) -> Result<Vec<u8>, StoreError> {
         let body = request::decrypt(ciphertext, context);
         let request = json(Method::POST, "rewrap", name, body)?;
-        let answer = self.expect_new(repeated(request), "rewrap").await?;
-        let ciphertext = parsed(&answer, response::parse_ciphertext)?;
+        let answer = self
+            .send_if_supported(mark_retryable(request), "rewrap")
+            .await?;
+        let ciphertext = parse_response(&answer, response::parse_ciphertext)?;
         match ciphertext.is_empty() {
-            true => Err(incomplete()),
+            true => Err(incomplete_response_error()),
             false => Ok(ciphertext),
         }
     }
 
-    /// Rotates the key `name`; gives the number of its new version.
+    /// Fetches one page of removed keys from the given API path.
     ///
     /// # Errors
     ///
-    /// [`CentralError`]. If the answer is lost, the key may have been rotated.
-    pub async fn rotate_key(&self, name: &str) -> Result<u32, CentralError> {
-        let request = Request::new(Method::POST, path("rotate", name));
-        let answer = self.expect_new(request, "rotate a key").await?;
-        let rotated = parsed(&answer, key::parse_key_rotation)?;
-        Ok(rotated.version)
-    }
-
-    /// Has the central server change a key, or what becomes of a deleted one: `path` is that of the operation, and `body` what
-    /// is sent with it. Gives the answer.
-    ///
-    /// # Errors
-    ///
-    /// [`CentralError`]. If the answer is lost, the change may have been made.
-    pub async fn manage_key(&self, path: &str, body: Vec<u8>) -> Result<Vec<u8>, CentralError> {
-        let request = Request::new(Method::PUT, path.to_owned()).body(Zeroizing::new(body));
-        let request = request.header(CONTENT_TYPE, "application/json");
-        let request = request.map_err(|error| error.into_store(STORE))?;
-        // The second time there is nothing left to purge or to restore. The central server waits for all its disks.
-        let request = request.repeat(Repeat::IfNotDone).taking_long();
-        let answer = self.expect_new(request, "change a key").await?;
-        Ok(answer.body.to_vec())
-    }
-
-    /// One page of the deleted keys, by the path of the API.
-    ///
-    /// # Errors
-    ///
-    /// [`CentralError`].
-    pub async fn deleted_keys(&self, path: &str) -> Result<DeletedKeyList, CentralError> {
+    /// [`StoreError`] if the request fails or is rejected.
+    pub async fn deleted_keys(&self, path: &str) -> Result<DeletedKeyList, StoreError> {
         let request = Request::new(Method::GET, path.to_owned());
-        let answer = self.expect_new(request, "list deleted keys").await?;
-        parsed(&answer, key::parse_deleted_keys)
+        let answer = self.send_if_supported(request, "list deleted keys").await?;
+        parse_response(&answer, key::parse_deleted_keys)
     }
 
-    /// The HMAC of `message`.
+    /// Computes the HMAC of `message`.
     ///
     /// # Errors
     ///
-    /// [`CentralError`].
-    pub async fn hmac(&self, name: &str, message: &[u8]) -> Result<Vec<u8>, CentralError> {
+    /// [`StoreError`] if the request fails or is rejected.
+    pub async fn hmac(&self, name: &str, message: &[u8]) -> Result<Vec<u8>, StoreError> {
         let request = json(Method::PUT, "hmac", name, request::hmac(message))?;
-        let answer = self.expect(repeated(request), "compute an HMAC").await?;
-        let hmac = parsed(&answer, response::parse_hmac)?;
+        let answer = self
+            .send_expecting_ok(mark_retryable(request), "compute an HMAC")
+            .await?;
+        let hmac = parse_response(&answer, response::parse_hmac)?;
         match hmac.len() {
             HMAC_BYTES => Ok(hmac),
-            _ => Err(incomplete()),
+            _ => Err(incomplete_response_error()),
         }
     }
 
-    pub(super) async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        let request = Request::new(Method::DELETE, path("delete", name.as_str()));
-        let answer = self.send(&request).await?;
-        match answer.status {
-            200 => Ok(()),
-            _ => match self.store_error("delete a key", &answer) {
-                // By an earlier attempt of this very request.
-                StoreError::NotFound if answer.may_have_been_done => Ok(()),
-                error => Err(error),
-            },
-        }
-    }
-
-    pub(super) async fn send(&self, request: &Request) -> Result<RemoteAnswer, StoreError> {
+    pub(super) async fn send(&self, request: &Request) -> Result<RemoteResponse, StoreError> {
         let answer = self.shared.client.send(request).await;
         answer.map_err(|error| error.into_store(STORE))
     }
 
-    /// What `answer` to a request without a body of the client's means, if it is not a success.
-    pub(super) fn store_error(&self, what: &str, answer: &RemoteAnswer) -> StoreError {
-        answer::store_error(what, answer, &self.shared.identity)
+    /// Converts an error response into a `StoreError`, for requests that contain no client input.
+    pub(super) fn store_error(&self, what: &str, answer: &RemoteResponse) -> StoreError {
+        error_mapping::store_error(what, answer, &self.shared.identity)
     }
 
-    /// The answer, if it is a success.
-    async fn expect(&self, request: Request, what: &str) -> Result<RemoteAnswer, CentralError> {
+    /// Sends `request` and expects status 200.
+    pub(super) async fn send_expecting_ok(
+        &self,
+        request: Request,
+        what: &str,
+    ) -> Result<RemoteResponse, StoreError> {
         let answer = self.send(&request).await?;
         match answer.status {
             200 => Ok(answer),
-            _ => Err(answer::refusal(what, &answer, &self.shared.identity)),
+            _ => Err(error_mapping::refusal(what, &answer, &self.shared.identity)),
         }
     }
 
-    /// The same for an operation that older and original servers do not have.
-    async fn expect_new(&self, request: Request, what: &str) -> Result<RemoteAnswer, CentralError> {
+    /// Sends a request that MinIO KES and older central servers don't support. Any status other than 200 is an error.
+    pub(super) async fn send_if_supported(
+        &self,
+        request: Request,
+        what: &str,
+    ) -> Result<RemoteResponse, StoreError> {
         let answer = self.send(&request).await?;
         match answer.status {
             200 => Ok(answer),
-            _ => Err(answer::refusal_of_new(what, &answer, &self.shared.identity)),
+            _ => Err(error_mapping::refusal_or_unsupported(
+                what,
+                &answer,
+                &self.shared.identity,
+            )),
         }
     }
 }
 
-fn path(operation: &str, name: &str) -> String {
+pub(super) fn path(operation: &str, name: &str) -> String {
     Request::path_of(["v1", "key", operation, name])
 }
 
-fn json(method: Method, operation: &str, name: &str, body: Vec<u8>) -> Result<Request, StoreError> {
+pub(super) fn json(
+    method: Method,
+    operation: &str,
+    name: &str,
+    body: Vec<u8>,
+) -> Result<Request, StoreError> {
     let request = Request::new(method, path(operation, name)).body(Zeroizing::new(body));
     let request = request.header(CONTENT_TYPE, "application/json");
     request.map_err(|error| error.into_store(STORE))
 }
 
-/// Changes nothing at the central server, and may be sent again.
-fn repeated(request: Request) -> Request {
-    request.repeat(Repeat::Always)
+/// Marks `request` as safe to retry, because it changes nothing on the central server.
+fn mark_retryable(request: Request) -> Request {
+    request.retry_policy(RetryPolicy::Always)
 }
 
-pub(super) fn parsed<T>(
-    answer: &RemoteAnswer,
+pub(super) fn parse_response<T>(
+    answer: &RemoteResponse,
     parse: fn(&[u8]) -> Result<T, serde_json::Error>,
-) -> Result<T, CentralError> {
-    // The error could repeat what was read.
-    parse(&answer.body).map_err(|_| incomplete())
+) -> Result<T, StoreError> {
+    // Discard the parse error, because it could quote secrets from the response.
+    parse(&answer.body).map_err(|_| incomplete_response_error())
 }
 
-fn incomplete() -> CentralError {
+fn incomplete_response_error() -> StoreError {
     let problem = "invalid response from the central server".to_owned();
-    RemoteError::Malformed(problem).into_store(STORE).into()
+    RemoteError::Malformed(problem).into_store(STORE)
 }

@@ -1,10 +1,10 @@
-//! The names of keys.
+//! Lists the keys on the central server.
 
 use http::Method;
 
 use super::KesStore;
-use super::answer::{CentralError, failed};
-use super::call::parsed;
+use super::call::parse_response;
+use super::error_mapping::failed;
 use crate::base::limits::REMOTE_LISTING_BYTES_MAX;
 use crate::base::name::ListPattern;
 use crate::keystore::remote::{Request, all_pages};
@@ -25,25 +25,23 @@ impl KesStore {
         Ok(listing::page(names.await?, prefix, start, limit))
     }
 
-    /// One page, and the pattern of the next.
+    /// Fetches one page of names. Also returns the pattern that requests the next page, if there is one.
     async fn names(&self, pattern: &str) -> Result<(Vec<String>, Option<String>), StoreError> {
         let path = Request::path_of(["v1", "key", "list", pattern]);
-        let request = Request::new(Method::GET, path).answer_bytes_max(REMOTE_LISTING_BYTES_MAX);
+        let request = Request::new(Method::GET, path).response_bytes_max(REMOTE_LISTING_BYTES_MAX);
         let answer = self.send(&request).await?;
         if answer.status != 200 {
             return Err(match self.store_error("list keys", &answer) {
-                // A listing is of no key.
+                // A listing is not about a single key, so these errors would be misleading.
                 error @ (StoreError::NotFound | StoreError::Exists) => failed(error.to_string()),
                 error => error,
             });
         }
-        let list = parsed(&answer, key::parse_key_list).map_err(|error| match error {
-            CentralError::Store(error) => error,
-            refused @ CentralError::Refused { .. } => failed(refused.to_string()),
-        })?;
+        let list = parse_response(&answer, key::parse_key_list)?;
         let next = Some(list.continue_at).filter(|next| !next.is_empty());
         match next {
-            // An original server takes where to go on for a prefix, and would leave out all others.
+            // MinIO KES can't continue a listing: it would treat its `continue_at` value as a prefix and skip the
+            // remaining keys.
             Some(next) if !is_token(&next) => Err(failed(format!(
                 "the central server lists the first {} keys only; use a longer prefix",
                 list.names.len()
@@ -57,7 +55,8 @@ fn is_token(pattern: &str) -> bool {
     ListPattern::parse(pattern).is_some_and(|pattern| pattern.is_token())
 }
 
-/// What every server understands as a prefix of all that start with `prefix`.
+/// Returns a list pattern that every KES server accepts. It matches all names that start with `prefix`, and possibly
+/// more.
 fn pattern_for(prefix: &str) -> &str {
     match prefix.trim_end_matches('-') {
         "_" => "",

@@ -1,15 +1,15 @@
-//! Another KES server, one of ours or an original one, that keeps the keys: the *central* server.
+//! Keystore backed by a *central server*: another Keswick or MinIO KES server that holds the keys.
 //!
-//! Its API gives no key material away, so this is no place for values: there is nothing to read, to
-//! cache or to copy. Whoever has such a store asks it to encrypt and decrypt ([`KesStore`] in place
-//! of the values of [`KeyStore`]), and passes on what it answers. Ciphertexts are the central
-//! server's: a client can use either.
+//! The KES API doesn't export key material, so keys can't be read, cached or copied from this keystore. Instead of
+//! reading values through [`KeyStore`], the edge server forwards encryption and decryption through [`KesStore`] and
+//! relays the responses. The central server produces the ciphertexts, so a client can use either server.
 //!
-//! *Not found* is only what the central server says in exactly the words of the API. A path that it
-//! does not know is 404 as well, and no answer about a key.
+//! Only the API's exact "key does not exist" response counts as *not found*. An unknown path also yields 404, but says
+//! nothing about the key.
 
-mod answer;
 mod call;
+mod change;
+mod error_mapping;
 mod list;
 mod open;
 #[cfg(test)]
@@ -21,61 +21,62 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::command::{ChangeOutcome, KeyCommand};
 use super::remote::{CircuitView, HttpClient};
-use super::{KeyStore, Page, StoreDescription, StoreError, StoreFuture};
+use super::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 use crate::base::identity::Identity;
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::crypto::api_key::ApiKey;
 
-pub use answer::CentralError;
 pub use wrapping_key::KesWrappingKey;
 
-/// Short name of this store, in errors and logs: its section, for `kes` is what the server calls itself.
+/// Short name of this keystore in errors and logs. Uses the full config section name, because `kes` alone would be
+/// confused with this program.
 const STORE: &str = "keystore.kes";
 
-/// Section `keystore.kes`.
+/// Settings of the config section `keystore.kes`.
 #[derive(Clone)]
 pub struct KesConfig {
-    /// Servers that are interchangeable, the preferred one first: URLs, or hosts with ports.
+    /// Addresses of interchangeable central servers, as URLs or `host:port`. The first is preferred.
     pub endpoints: Vec<String>,
-    /// As whom to come.
-    pub login: KesLogin,
-    /// File or directory with CA certificates, in place of the system's.
+    /// Credentials for the central server.
+    pub login: KesAuthMethod,
+    /// File or directory with CA certificates, used instead of the system's.
     pub ca: Option<PathBuf>,
 }
 
-/// As whom the central server knows this one.
+/// How this server authenticates to the central server.
 #[derive(Clone)]
-pub enum KesLogin {
-    /// With a certificate made for this key.
+pub enum KesAuthMethod {
+    /// A client certificate generated from this API key.
     ApiKey(ApiKey),
-    /// With this certificate.
+    /// A client certificate from files.
     Certificate {
-        /// PEM file of its chain.
+        /// PEM file with the certificate chain.
         certificate: PathBuf,
-        /// PEM file of its private key.
+        /// PEM file with the private key.
         key: PathBuf,
     },
 }
 
-/// The keys of a central server. Clones share the connections.
+/// Keystore that forwards key operations to a central server. Clones share their connections.
 #[derive(Clone)]
 pub struct KesStore {
-    shared: Arc<Shared>,
+    shared: Arc<KesStoreInner>,
 }
 
-struct Shared {
+struct KesStoreInner {
     location: String,
     client: HttpClient,
-    /// As whom the central server knows this one.
+    /// Identity that this server presents to the central server.
     identity: Identity,
 }
 
 impl KesStore {
-    /// The central server behind `store`, if that is what it is: it is asked to do what otherwise is done with
-    /// the values. Nothing is read from such a store, and no value stored.
-    pub fn of(store: &dyn KeyStore) -> Option<&Self> {
+    /// Downcasts `store` to a `KesStore`. Returns `None` for other keystores. A `KesStore` has no readable values, so
+    /// callers must forward key operations to it.
+    pub fn downcast(store: &dyn KeyStore) -> Option<&Self> {
         (store as &dyn Any).downcast_ref()
     }
 }
@@ -88,13 +89,12 @@ impl KeyStore for KesStore {
         }
     }
 
-    fn has_atomic_create(&self) -> bool {
-        true
-    }
-
-    fn ignores_case(&self) -> bool {
-        // The central server does not tell what its keystore does.
-        true
+    fn properties(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            // The central server doesn't report whether its keystore ignores case, so assume that it does.
+            ignores_case: true,
+            ..KeystoreGuarantees::STRICT
+        }
     }
 
     fn circuit(&self) -> Option<CircuitView> {
@@ -105,18 +105,13 @@ impl KeyStore for KesStore {
         Box::pin(self.probe())
     }
 
-    /// Never succeeds: see [`KesStore::create_key`].
-    fn create<'a>(&'a self, _name: KeyName<'a>, _value: SecretBytes) -> StoreFuture<'a, ()> {
-        Box::pin(async { Err(no_material("does not import stored keys")) })
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        Box::pin(self.execute(command))
     }
 
-    /// Never succeeds.
+    /// Always fails, because the central server doesn't export key material.
     fn get<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(async { Err(no_material("does not export key material")) })
-    }
-
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        Box::pin(self.remove(name))
+        Box::pin(async { Err(no_key_material_error("does not export key material")) })
     }
 
     fn list<'a>(
@@ -133,7 +128,7 @@ impl KeyStore for KesStore {
     }
 }
 
-fn no_material(what: &str) -> StoreError {
+fn no_key_material_error(what: &str) -> StoreError {
     StoreError::Failed {
         store: STORE,
         source: format!("the central server {what}").into(),

@@ -1,31 +1,33 @@
-//! The store against a fake server over TLS, with faults.
+//! Tests of the keystore against a fake central server over TLS, with faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::json;
 
-use super::{CentralError, KesConfig, KesLogin, KesStore, KesWrappingKey};
+use super::{KesAuthMethod, KesConfig, KesStore, KesWrappingKey};
+use crate::base::secret::SecretBytes;
 use crate::crypto::api_key::ApiKey;
-use crate::keystore::faults::name;
-use crate::keystore::remote::fake::{FakeAnswer, FakeRequest, FakeServer, Fault};
-use crate::keystore::remote::pki::Pki;
+use crate::keystore::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
+use crate::keystore::fault_checks::name;
+use crate::keystore::remote::fake::{FakeRequest, FakeResponse, FakeServer, Fault};
+use crate::keystore::remote::pki::TempCertificateDirectory;
 use crate::keystore::wrapping::WrappingKey as _;
 use crate::keystore::{KeyStore, StoreError};
 
-/// A server that knows one key, until that is deleted.
-fn answer(request: &FakeRequest, exists: &AtomicBool) -> FakeAnswer {
+/// Request handler of a fake central server with a single key, which can be deleted and created again.
+fn handle_request(request: &FakeRequest, exists: &AtomicBool) -> FakeResponse {
     let segments: Vec<&str> = request.path.split('/').skip(1).collect();
-    let absent = || FakeAnswer::json(404, &json!({ "message": "key does not exist" }));
+    let absent = || FakeResponse::json(404, &json!({ "message": "key does not exist" }));
     match segments.as_slice() {
-        ["v1", "ready"] => FakeAnswer::empty(200),
-        ["v1", "key", "list", ..] => FakeAnswer::json(200, &json!({ "names": ["key"] })),
+        ["v1", "ready"] => FakeResponse::empty(200),
+        ["v1", "key", "list", ..] => FakeResponse::json(200, &json!({ "names": ["key"] })),
         ["v1", "key", "create", "key"] if exists.swap(true, Ordering::Relaxed) => {
-            FakeAnswer::json(400, &json!({ "message": "key already exists" }))
+            FakeResponse::json(400, &json!({ "message": "key already exists" }))
         }
-        ["v1", "key", "create", _] => FakeAnswer::empty(200),
+        ["v1", "key", "create", _] => FakeResponse::empty(200),
         ["v1", "key", "delete", "key"] if exists.swap(false, Ordering::Relaxed) => {
-            FakeAnswer::empty(200)
+            FakeResponse::empty(200)
         }
         [
             "v1",
@@ -35,33 +37,41 @@ fn answer(request: &FakeRequest, exists: &AtomicBool) -> FakeAnswer {
         ] => {
             let hmac = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
             let all = json!({ "plaintext": "cGxhaW4=", "ciphertext": "Y2lwaGVy", "hmac": hmac });
-            FakeAnswer::json(200, &all)
+            FakeResponse::json(200, &all)
         }
         _ => absent(),
     }
 }
 
-fn fake(pki: &Pki) -> FakeServer {
+fn fake(pki: &TempCertificateDirectory) -> FakeServer {
     let exists = Arc::new(AtomicBool::new(true));
-    FakeServer::start_tls(pki.server(false), move |request| answer(request, &exists))
+    FakeServer::start_tls(pki.server(false), move |request| {
+        handle_request(request, &exists)
+    })
 }
 
-fn config(pki: &Pki, servers: &[&FakeServer]) -> KesConfig {
+fn config(pki: &TempCertificateDirectory, servers: &[&FakeServer]) -> KesConfig {
     KesConfig {
         endpoints: servers.iter().map(|server| server.url()).collect(),
-        login: KesLogin::ApiKey(ApiKey::generate().expect("a key")),
+        login: KesAuthMethod::ApiKey(ApiKey::generate().expect("a key")),
         ca: Some(pki.path("ca.pem")),
     }
 }
 
-async fn open(pki: &Pki, servers: &[&FakeServer]) -> KesStore {
+async fn create(store: &KesStore, key: &str) -> Result<ChangeOutcome, StoreError> {
+    let value = SecretBytes::new(b"ignored".to_vec());
+    let change = Change::Create(value, KeyOrigin::Generated);
+    store.change(&KeyCommand::new(name(key), change)).await
+}
+
+async fn open(pki: &TempCertificateDirectory, servers: &[&FakeServer]) -> KesStore {
     let store = KesStore::open(config(pki, servers)).await;
     store.unwrap_or_else(|error| panic!("{error}"))
 }
 
 #[tokio::test]
-async fn the_answers_of_the_server_are_passed_on() {
-    let pki = Pki::new();
+async fn responses_of_the_central_server_are_forwarded() {
+    let pki = TempCertificateDirectory::new();
     let server = fake(&pki);
     let store = open(&pki, &[&server]).await;
     let key = store.generate("key", b"context").await.expect("a data key");
@@ -73,12 +83,12 @@ async fn the_answers_of_the_server_are_passed_on() {
     assert_eq!(decrypted.expose(), b"plain");
     assert_eq!(store.hmac("key", b"").await.expect("an HMAC"), [0; 32]);
     assert!(matches!(
-        store.create_key("key").await,
-        Err(CentralError::Store(StoreError::Exists))
+        create(&store, "key").await,
+        Err(StoreError::Exists)
     ));
     assert!(matches!(
         store.encrypt("none", b"", b"").await,
-        Err(CentralError::Store(StoreError::NotFound))
+        Err(StoreError::NotFound)
     ));
     assert!(store.status().await.is_ok());
     let circuit = store.circuit().expect("a circuit");
@@ -86,8 +96,8 @@ async fn the_answers_of_the_server_are_passed_on() {
 }
 
 #[tokio::test]
-async fn what_only_reads_is_repeated_and_what_creates_is_not() {
-    let pki = Pki::new();
+async fn reads_are_retried_but_creates_are_not() {
+    let pki = TempCertificateDirectory::new();
     let server = fake(&pki);
     let store = open(&pki, &[&server]).await;
     server.inject(&Fault::ResetAfter, 1);
@@ -95,11 +105,8 @@ async fn what_only_reads_is_repeated_and_what_creates_is_not() {
     assert_eq!(server.count("POST /v1/key/encrypt/key"), 2);
 
     server.inject(&Fault::ResetAfter, 1);
-    let lost = store.create_key("new").await;
-    assert!(matches!(
-        lost,
-        Err(CentralError::Store(StoreError::Unreachable { .. }))
-    ));
+    let lost = create(&store, "new").await;
+    assert!(matches!(lost, Err(StoreError::Unreachable { .. })));
     assert_eq!(server.count("POST /v1/key/create/new"), 1);
 
     server.inject(&Fault::ResetAfter, 1);
@@ -115,11 +122,11 @@ async fn what_only_reads_is_repeated_and_what_creates_is_not() {
 }
 
 #[tokio::test]
-async fn another_server_is_asked_if_one_fails() {
-    let pki = Pki::new();
+async fn requests_fail_over_to_another_server() {
+    let pki = TempCertificateDirectory::new();
     let (first, second) = (fake(&pki), fake(&pki));
     let store = open(&pki, &[&first, &second]).await;
-    let busy = FakeAnswer::json(
+    let busy = FakeResponse::json(
         503,
         &json!({ "message": "cluster is temporarily unavailable" }),
     );
@@ -133,18 +140,15 @@ async fn another_server_is_asked_if_one_fails() {
 }
 
 #[tokio::test]
-async fn a_failure_behind_the_server_leaves_the_way_to_it_open() {
-    let pki = Pki::new();
+async fn a_central_keystore_failure_does_not_open_the_circuit_breaker() {
+    let pki = TempCertificateDirectory::new();
     let server = fake(&pki);
     let store = open(&pki, &[&server]).await;
-    let failed = FakeAnswer::json(502, &json!({ "message": "failed to read key" }));
+    let failed = FakeResponse::json(502, &json!({ "message": "failed to read key" }));
     server.inject(&Fault::Answer(failed), 20);
     for _ in 0..20 {
         let told = store.encrypt("key", b"", b"").await;
-        assert!(matches!(
-            told,
-            Err(CentralError::Store(StoreError::Failed { .. }))
-        ));
+        assert!(matches!(told, Err(StoreError::Failed { .. })));
     }
     assert_eq!(
         server.count("POST /v1/key/encrypt/key"),
@@ -155,21 +159,21 @@ async fn a_failure_behind_the_server_leaves_the_way_to_it_open() {
 }
 
 #[tokio::test]
-async fn what_is_no_answer_of_the_api_is_a_failure() {
-    let pki = Pki::new();
+async fn a_response_that_is_not_from_the_kes_api_is_an_error() {
+    let pki = TempCertificateDirectory::new();
     let server = fake(&pki);
     let store = open(&pki, &[&server]).await;
     for odd in [
-        FakeAnswer::json(200, &json!({})),
-        FakeAnswer::json(
+        FakeResponse::json(200, &json!({})),
+        FakeResponse::json(
             200,
             &json!({ "plaintext": "!", "ciphertext": "!", "hmac": "!" }),
         ),
-        FakeAnswer::empty(200),
-        FakeAnswer::empty(204),
-        FakeAnswer::empty(302),
-        FakeAnswer::empty(404),
-        FakeAnswer::json(404, &json!({ "message": "no such route" })),
+        FakeResponse::empty(200),
+        FakeResponse::empty(204),
+        FakeResponse::empty(302),
+        FakeResponse::empty(404),
+        FakeResponse::json(404, &json!({ "message": "no such route" })),
     ] {
         server.inject(&Fault::Answer(odd.clone()), 3);
         let told = [
@@ -178,19 +182,19 @@ async fn what_is_no_answer_of_the_api_is_a_failure() {
             store.hmac("key", b"").await.err(),
         ];
         for error in told {
-            let is_failure = matches!(&error, Some(CentralError::Store(StoreError::Failed { .. })));
+            let is_failure = matches!(&error, Some(StoreError::Failed { .. }));
             assert!(is_failure, "{odd:?}: {error:?}");
         }
     }
     let cut = json!({ "names": ["a", "b"], "continue_at": "c" });
-    server.inject(&Fault::Answer(FakeAnswer::json(200, &cut)), 1);
+    server.inject(&Fault::Answer(FakeResponse::json(200, &cut)), 1);
     let listed = store.list("", None, 10).await.expect_err("a part of it");
     assert!(listed.to_string().contains("first 2 keys only"), "{listed}");
 }
 
 #[tokio::test]
-async fn there_is_no_key_material_to_be_had() {
-    let pki = Pki::new();
+async fn key_material_cannot_be_read() {
+    let pki = TempCertificateDirectory::new();
     let server = fake(&pki);
     let store = open(&pki, &[&server]).await;
     let read = store.get(name("key")).await.err().expect("refused");
@@ -198,14 +202,14 @@ async fn there_is_no_key_material_to_be_had() {
         read.to_string().contains("does not export key material"),
         "{read}"
     );
-    let value = crate::base::secret::SecretBytes::new(b"value".to_vec());
+    let value = SecretBytes::new(b"value".to_vec());
     assert!(store.create(name("new"), value).await.is_err());
     assert_eq!(server.count(""), 1, "it is not even asked");
 }
 
 #[tokio::test]
-async fn a_server_that_is_not_ready_or_refuses_is_found_out_at_the_start() {
-    let pki = Pki::new();
+async fn startup_fails_if_the_server_is_not_ready_or_denies_access() {
+    let pki = TempCertificateDirectory::new();
     let server = fake(&pki);
     let refusals = [
         (
@@ -218,7 +222,7 @@ async fn a_server_that_is_not_ready_or_refuses_is_found_out_at_the_start() {
         (404, "404 page not found", "keystore.kes.endpoint: "),
     ];
     for (status, message, expected) in refusals {
-        let refusal = FakeAnswer::json(status, &json!({ "message": message }));
+        let refusal = FakeResponse::json(status, &json!({ "message": message }));
         server.inject(&Fault::Answer(refusal), 1);
         let error = KesStore::open(config(&pki, &[&server])).await.err();
         let error = error.expect("refused").to_string();
@@ -230,8 +234,8 @@ async fn a_server_that_is_not_ready_or_refuses_is_found_out_at_the_start() {
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_answer_at_once_is_asked_again_at_the_start() {
-    let pki = Pki::new();
+async fn startup_retries_a_server_that_does_not_respond() {
+    let pki = TempCertificateDirectory::new();
     let server = fake(&pki);
     server.inject(&Fault::Reset, 2);
     let opened = KesStore::open(config(&pki, &[&server])).await;
@@ -239,8 +243,8 @@ async fn a_server_that_does_not_answer_at_once_is_asked_again_at_the_start() {
 }
 
 #[tokio::test]
-async fn a_key_of_the_central_server_wraps() {
-    let pki = Pki::new();
+async fn a_key_of_the_central_server_wraps_secrets() {
+    let pki = TempCertificateDirectory::new();
     let server = fake(&pki);
     let config = config(&pki, &[&server]);
     let key = KesWrappingKey::new(&config, "key").unwrap_or_else(|error| panic!("{error}"));
@@ -254,7 +258,7 @@ async fn a_key_of_the_central_server_wraps() {
         refused.contains("key 'absent': key does not exist"),
         "{refused}"
     );
-    server.inject(&Fault::Answer(FakeAnswer::empty(503)), 100);
+    server.inject(&Fault::Answer(FakeResponse::empty(503)), 100);
     let refused = key.unwrap(b"cipher").await.map(|_| ()).expect_err("away");
     assert!(
         matches!(refused, StoreError::Unavailable { .. }),

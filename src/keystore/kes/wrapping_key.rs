@@ -1,28 +1,31 @@
-//! A key of a central server that wraps secrets of this one.
+//! Wraps this server's secrets with a key on another KES server.
 
-use super::open::wrong;
-use super::{CentralError, KesConfig, KesStore, STORE};
+use super::open::setting_error;
+use super::{KesConfig, KesStore, STORE};
 use crate::base::name::is_valid_name;
 use crate::base::secret::SecretBytes;
 use crate::keystore::rest::RestOpenError;
 use crate::keystore::wrapping::WrappingKey;
 use crate::keystore::{StoreError, StoreFuture};
 
-/// A key of a KES server.
+/// A wrapping key on a KES server.
 pub struct KesWrappingKey {
     server: KesStore,
     key: String,
 }
 
 impl KesWrappingKey {
-    /// The key `key` of the server that `config` names. Asks nobody yet.
+    /// Creates a client for the named key on the configured KES server. Sends no request.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] names the setting.
+    /// [`RestOpenError`] if a setting is invalid. The error names the setting.
     pub fn new(config: &KesConfig, key: &str) -> Result<Self, RestOpenError> {
         if !is_valid_name(key) {
-            return Err(wrong("key", format!("'{key}' is not the name of a key")));
+            return Err(setting_error(
+                "key",
+                format!("'{key}' is not the name of a key"),
+            ));
         }
         Ok(Self {
             server: KesStore::new(config)?,
@@ -30,12 +33,14 @@ impl KesWrappingKey {
         })
     }
 
-    fn error(&self, error: CentralError) -> StoreError {
+    fn error(&self, error: StoreError) -> StoreError {
         let problem = match error {
-            CentralError::Store(StoreError::NotFound) => "key does not exist".to_owned(),
-            CentralError::Store(StoreError::Failed { source, .. }) => source.to_string(),
-            CentralError::Store(error) => return error,
-            CentralError::Refused { status, message } => format!("HTTP {status}: {message}"),
+            StoreError::NotFound => "key does not exist".to_owned(),
+            StoreError::Failed { source, .. } => source.to_string(),
+            StoreError::RejectedByCentral { status, message } => {
+                format!("HTTP {status}: {message}")
+            }
+            error => return error,
         };
         StoreError::Failed {
             store: STORE,

@@ -1,16 +1,16 @@
-//! Opens the store on a CipherTrust Manager as tests play it.
+//! Test helpers that open the keystore on a fake CipherTrust Manager.
 
 use serde_json::json;
 
 use super::{KeySecureConfig, KeySecureStore};
 use crate::base::secret::SecretString;
-use crate::keystore::fakes::Played;
+use crate::keystore::fakes::RunningFake;
 pub(super) use crate::keystore::fakes::keysecure::*;
 
-/// A running fake.
-pub(super) type FakeManager = Played<State>;
+/// A running fake CipherTrust Manager.
+pub(super) type FakeManager = RunningFake<State>;
 
-impl Played<State> {
+impl RunningFake<State> {
     pub(super) fn config(&self) -> KeySecureConfig {
         KeySecureConfig {
             endpoint: self.server.url(),
@@ -25,7 +25,7 @@ impl Played<State> {
         opened.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Puts a secret as the original does.
+    /// Stores a secret in the format of MinIO KES.
     pub(super) fn put(&self, name: &str, value: &str) {
         let secret = json!({ "dataType": "seed", "material": value, "name": name });
         self.state().secrets.insert(name.to_owned(), secret);

@@ -1,24 +1,25 @@
-//! Logs in with a refresh token, which stays good.
+//! Logs in to CipherTrust Manager with a reusable refresh token.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
 
-use super::wire::{Grant, LogInBody, explain};
+use super::wire::{LogInBody, TokenGrant, extract_error_message};
 use crate::base::secret::SecretString;
 use crate::keystore::remote::{
-    HttpClient, Issued, LogIn, LogInFuture, RemoteAnswer, RemoteError, Repeat, Request,
+    Authenticator, HttpClient, IssuedToken, LogInFuture, RemoteError, RemoteResponse, Request,
+    RetryPolicy,
 };
 
-/// How this store logs in.
-pub(super) struct KeySecureLogIn {
+/// Exchanges the refresh token for access tokens.
+pub(super) struct KeySecureAuthenticator {
     client: Arc<HttpClient>,
     refresh_token: SecretString,
     domain: String,
 }
 
-impl KeySecureLogIn {
+impl KeySecureAuthenticator {
     pub(super) fn new(
         client: Arc<HttpClient>,
         refresh_token: SecretString,
@@ -31,22 +32,25 @@ impl KeySecureLogIn {
         }
     }
 
-    async fn ask(&self) -> Result<Issued, RemoteError> {
+    async fn request_token(&self) -> Result<IssuedToken, RemoteError> {
         let request = Request::new(Method::POST, "/api/v1/auth/tokens").json(&LogInBody {
             grant_type: "refresh_token",
             refresh_token: self.refresh_token.expose(),
             domain: &self.domain,
         })?;
-        let answer = self.client.send(&request.repeat(Repeat::Always)).await?;
+        let answer = self
+            .client
+            .send(&request.retry_policy(RetryPolicy::Always))
+            .await?;
         if answer.status != 200 {
-            return Err(answer.refused("log in", explain));
+            return Err(answer.refused("log in", extract_error_message));
         }
-        let grant: Grant = answer.json()?;
+        let grant: TokenGrant = answer.json()?;
         if grant.token_type != "Bearer" || grant.duration == 0 {
             let problem = "the login response contains no bearer token with a duration";
             return Err(RemoteError::Malformed(problem.to_owned()));
         }
-        Ok(Issued {
+        Ok(IssuedToken {
             secret: grant.jwt.0,
             lifetime: Some(Duration::from_secs(grant.duration)),
             renewable: false,
@@ -54,12 +58,12 @@ impl KeySecureLogIn {
     }
 }
 
-impl LogIn for KeySecureLogIn {
+impl Authenticator for KeySecureAuthenticator {
     fn log_in(&self) -> LogInFuture<'_> {
-        Box::pin(self.ask())
+        Box::pin(self.request_token())
     }
 
-    fn is_refusal(&self, answer: &RemoteAnswer) -> bool {
+    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
         answer.status == 401
     }
 }

@@ -1,31 +1,34 @@
-//! The store against a fake CipherTrust Manager.
+//! Tests of the keystore against a fake CipherTrust Manager.
 
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::fake::{FakeManager, REFRESH_TOKEN, problem};
+use super::fake::{FakeManager, REFRESH_TOKEN, error_response};
 use super::{KeySecureConfig, KeySecureStore};
 use crate::base::secret::SecretString;
-use crate::keystore::contract::{self, Names, Values};
-use crate::keystore::faults::{self, name};
-use crate::keystore::remote::fake::{FakeAnswer, FakeServer, Fault};
-use crate::keystore::{KeyStore, StoreError, interchange};
+use crate::keystore::contract::{self, AcceptedNames, AcceptedValues};
+use crate::keystore::fault_checks::{self, name};
+use crate::keystore::remote::fake::{FakeResponse, FakeServer, Fault};
+use crate::keystore::{KeyStore, StoreError, minio_compatibility};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keeps_the_contract() {
-    let values = Values {
+    let values = AcceptedValues {
         large: contract::LARGE,
         text_only: true,
     };
-    contract::check_at(values, Names::All, FakeManager::start, async |manager| {
-        manager.open().await
-    })
+    contract::check_remote(
+        values,
+        AcceptedNames::All,
+        FakeManager::start,
+        async |manager| manager.open().await,
+    )
     .await;
 }
 
 #[tokio::test]
-async fn values_are_those_of_the_original() {
+async fn stored_values_match_minio_kes() {
     let manager = FakeManager::start();
     let store = manager.open().await;
     let put = |key: &str, value: &str| manager.put(key, value);
@@ -33,11 +36,11 @@ async fn values_are_those_of_the_original() {
         let secret = manager.state().secrets[key].clone();
         secret["material"].as_str().expect("a text").to_owned()
     };
-    interchange::check(&store, put, stored).await;
+    minio_compatibility::check(&store, put, stored).await;
 }
 
 #[tokio::test]
-async fn secrets_and_log_ins_are_those_of_the_original() {
+async fn secrets_and_logins_match_minio_kes() {
     let manager = FakeManager::start();
     let config = KeySecureConfig {
         domain: "team".to_owned(),
@@ -45,7 +48,7 @@ async fn secrets_and_log_ins_are_those_of_the_original() {
     };
     let store = KeySecureStore::open(config).await;
     let store = store.unwrap_or_else(|error| panic!("{error}"));
-    faults::create(&store, "key", "CiQKIA==")
+    fault_checks::create(&store, "key", "CiQKIA==")
         .await
         .expect("created");
     assert_eq!(
@@ -59,36 +62,36 @@ async fn secrets_and_log_ins_are_those_of_the_original() {
 }
 
 #[tokio::test]
-async fn faults_are_what_they_are() {
+async fn faults_are_classified_correctly() {
     let manager = FakeManager::start();
     let odd = [
-        FakeAnswer::empty(404),
-        FakeAnswer::json(404, &json!({ "message": "no route" })),
-        problem(403, "NCERRForbidden: forbidden"),
-        FakeAnswer::json(200, &json!({})),
-        FakeAnswer::json(
+        FakeResponse::empty(404),
+        FakeResponse::json(404, &json!({ "message": "no route" })),
+        error_response(403, "NCERRForbidden: forbidden"),
+        FakeResponse::json(200, &json!({})),
+        FakeResponse::json(
             200,
             &json!({ "material": 7, "skip": 9, "total": 0, "resources": [] }),
         ),
     ];
-    faults::check(&manager.server, &odd, async || manager.open().await).await;
+    fault_checks::check(&manager.server, &odd, async || manager.open().await).await;
 }
 
 #[tokio::test]
-async fn a_server_that_is_gone_is_unreachable() {
+async fn a_stopped_server_is_unreachable() {
     let manager = FakeManager::start();
     let store = manager.open().await;
     drop(manager);
-    faults::check_gone(&store, "keysecure: ").await;
+    fault_checks::check_unreachable(&store, "keysecure: ").await;
 }
 
 #[tokio::test]
-async fn a_delete_that_is_not_permitted_is_no_success() {
+async fn a_delete_without_permission_fails() {
     let manager = FakeManager::start();
     let store = manager.open().await;
     manager.put("key", "value");
     manager.state().may_delete = false;
-    let text = faults::failure(store.delete(name("key")).await);
+    let text = fault_checks::failure(store.delete(name("key")).await);
     assert!(text.contains("NCERRResourceNotFound"), "{text}");
     manager.state().may_delete = true;
     let is_delete =
@@ -111,9 +114,9 @@ async fn thousands_of_keys_are_listed_page_by_page() {
     assert_eq!(manager.server.count("GET /api/v1/vault/secrets?"), 25);
 }
 
-/// What follows a deleted secret moves up, over the end of a page: the listing begins anew.
+/// A deletion shifts later secrets across page boundaries, so the listing must start over.
 #[tokio::test]
-async fn no_name_is_missed_while_others_are_deleted() {
+async fn a_listing_misses_no_name_during_concurrent_deletions() {
     let manager = FakeManager::start();
     for number in 0..450 {
         manager.put(&format!("key-{number:04}"), "value");
@@ -126,7 +129,7 @@ async fn no_name_is_missed_while_others_are_deleted() {
 }
 
 #[tokio::test]
-async fn wrong_settings_are_told_at_the_start_and_name_the_setting() {
+async fn startup_errors_name_the_wrong_setting() {
     let manager = FakeManager::start();
     let open = async |config: KeySecureConfig| {
         let opened = KeySecureStore::open(config).await;
@@ -146,7 +149,7 @@ async fn wrong_settings_are_told_at_the_start_and_name_the_setting() {
         "{text}"
     );
     let odd = FakeServer::start(|_| {
-        FakeAnswer::json(
+        FakeResponse::json(
             200,
             &json!({ "token_type": "MAC", "jwt": "geheim", "duration": 1 }),
         )
@@ -170,33 +173,39 @@ async fn wrong_settings_are_told_at_the_start_and_name_the_setting() {
 }
 
 #[tokio::test]
-async fn a_token_that_is_not_good_any_more_is_replaced_once() {
+async fn a_rejected_token_is_replaced_once() {
     let manager = FakeManager::start();
     let store = manager.open().await;
     manager.put("key", "value");
     manager.state().tokens.clear();
-    assert_eq!(faults::get(&store, "key").await.expect("a value"), "value");
+    assert_eq!(
+        fault_checks::get(&store, "key").await.expect("a value"),
+        "value"
+    );
     assert_eq!(manager.state().log_ins.len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_that_live_for_seconds_are_replaced_in_time() {
+async fn short_lived_tokens_are_replaced_before_they_expire() {
     let manager = FakeManager::start();
     manager.state().token_life = Duration::from_secs(2);
     let store = manager.open().await;
     manager.put("key", "value");
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(5) {
-        assert_eq!(faults::get(&store, "key").await.expect("a value"), "value");
+        assert_eq!(
+            fault_checks::get(&store, "key").await.expect("a value"),
+            "value"
+        );
     }
     let log_ins = manager.state().log_ins.len();
     assert!((3..10).contains(&log_ins), "{log_ins} log-ins");
 }
 
 #[tokio::test]
-async fn the_server_is_believed_by_its_certificate_only() {
+async fn the_server_certificate_is_verified() {
     let any = FakeManager::start();
-    faults::check_authorities(async |endpoint, ca| {
+    fault_checks::check_ca_verification(async |endpoint, ca| {
         let config = KeySecureConfig {
             endpoint,
             ca,

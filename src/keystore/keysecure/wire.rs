@@ -1,28 +1,28 @@
-//! The JSON of CipherTrust Manager.
+//! JSON request and response bodies of the CipherTrust Manager API.
 
 use serde::{Deserialize, Serialize};
 
-use crate::keystore::remote::{RemoteAnswer, SecretText};
+use crate::keystore::remote::{RemoteResponse, SecretText};
 
-/// What to log in with.
+/// Request body of a login.
 #[derive(Serialize)]
 pub(super) struct LogInBody<'a> {
     pub(super) grant_type: &'static str,
     pub(super) refresh_token: &'a str,
-    /// Sent even if it is empty.
+    /// Domain to log in to. Sent even if empty.
     pub(super) domain: &'a str,
 }
 
-/// What a log-in gives.
+/// Response body of a login.
 #[derive(Deserialize)]
-pub(super) struct Grant {
+pub(super) struct TokenGrant {
     pub(super) token_type: String,
     pub(super) jwt: SecretText,
-    /// Seconds.
+    /// Lifetime of the token in seconds.
     pub(super) duration: u64,
 }
 
-/// A secret to create.
+/// Request body that creates a secret.
 #[derive(Serialize)]
 pub(super) struct NewSecret<'a> {
     #[serde(rename = "dataType")]
@@ -41,7 +41,7 @@ impl<'a> NewSecret<'a> {
     }
 }
 
-/// A secret with its value.
+/// Response body of an export.
 #[derive(Deserialize)]
 pub(super) struct Secret {
     pub(super) material: SecretText,
@@ -52,29 +52,29 @@ pub(super) struct Secret {
 pub(super) struct Secrets {
     pub(super) skip: usize,
     pub(super) total: usize,
-    pub(super) resources: Vec<Named>,
+    pub(super) resources: Vec<ListedSecret>,
 }
 
 /// A secret in a listing.
 #[derive(Deserialize)]
-pub(super) struct Named {
+pub(super) struct ListedSecret {
     pub(super) name: String,
 }
 
 #[derive(Deserialize)]
-struct Problem {
+struct ErrorBody {
     code: i64,
     #[serde(rename = "codeDesc")]
     description: String,
 }
 
-/// Whether the answer is an error of the service itself, and not of somebody before it.
-pub(super) fn is_own_error(answer: &RemoteAnswer) -> bool {
-    answer.json::<Problem>().is_ok()
+/// Returns whether the response is an error from CipherTrust Manager itself, rather than from a proxy.
+pub(super) fn is_service_error(answer: &RemoteResponse) -> bool {
+    answer.json::<ErrorBody>().is_ok()
 }
 
-/// What the service says went wrong.
-pub(super) fn explain(answer: &RemoteAnswer) -> Option<String> {
-    let problem: Problem = answer.json().ok()?;
+/// Extracts the error message from a response, if it has one.
+pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
+    let problem: ErrorBody = answer.json().ok()?;
     Some(format!("{} ({})", problem.description, problem.code))
 }

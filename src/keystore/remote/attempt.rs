@@ -1,5 +1,5 @@
-//! One attempt: one request to one address, with at most one redirect, and the whole answer within
-//! bounds of time and size.
+//! Makes a single request attempt against one address. Follows at most one redirect, and limits the response time and
+//! size.
 
 use http::StatusCode;
 use http::header::LOCATION;
@@ -9,26 +9,26 @@ use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 use zeroize::Zeroizing;
 
-use super::answer::RemoteAnswer;
 use super::client::{HttpClient, origin};
 use super::error::RemoteError;
 use super::request::Request;
+use super::response::RemoteResponse;
 use crate::base::trace::TRACEPARENT;
 use crate::base::{os_error, secret};
 use crate::telemetry::traces::{child_span, context_of};
 
-/// Room for an answer that does not say how long it is.
+/// Initial buffer size for a response without a `Content-Length`.
 const CAPACITY: usize = 4096;
 
 impl HttpClient {
-    /// Sends `request` to `address`, on a new connection if `is_repetition`.
+    /// Sends `request` to `address` once. A retry (`is_repetition`) uses a new connection.
     pub(super) async fn attempt(
         &self,
         request: &Request,
         address: &Url,
         is_repetition: bool,
         deadline: Instant,
-    ) -> Result<RemoteAnswer, RemoteError> {
+    ) -> Result<RemoteResponse, RemoteError> {
         let limit = match request.takes_long {
             true => self.settings.request_timeout,
             false => self.settings.attempt_timeout,
@@ -49,7 +49,7 @@ impl HttpClient {
         request: &Request,
         address: &Url,
         is_repetition: bool,
-    ) -> Result<RemoteAnswer, RemoteError> {
+    ) -> Result<RemoteResponse, RemoteError> {
         let base = address.as_str().trim_end_matches('/');
         let url = Url::parse(&format!("{base}{}", request.path));
         let url = url.map_err(|error| RemoteError::Unusable(error.to_string()))?;
@@ -58,7 +58,7 @@ impl HttpClient {
             response = self.send_to(&next, request, is_repetition).await?;
         }
         let answer = read(response, request.answer_bytes_max).await?;
-        Ok(RemoteAnswer {
+        Ok(RemoteResponse {
             status: (self.settings.status_of)(&answer),
             asked: request.label(),
             ..answer
@@ -87,11 +87,11 @@ impl HttpClient {
         }
         let response = builder.send().instrument(span.clone()).await;
         let status = response.as_ref().ok().map(|response| response.status());
-        note_status(&span, status);
-        response.map_err(|error| explain(url, &error))
+        record_status(&span, status);
+        response.map_err(|error| convert_reqwest_error(url, &error))
     }
 
-    /// Where else to send the request. Never from TLS to a connection in the clear.
+    /// Returns the redirect target to follow, if any. Never follows a redirect from HTTPS to HTTP.
     fn redirection(&self, response: &Response, from: &Url) -> Option<Url> {
         let redirects = matches!(
             response.status(),
@@ -110,7 +110,7 @@ impl HttpClient {
     }
 }
 
-/// The span of one request: whom it asks, and nothing that it says. Paths of services may have secrets.
+/// Creates the tracing span of an outgoing request. It records the server but not the path, which may contain secrets.
 fn client_span(request: &Request, url: &Url) -> Span {
     let method = request.method.as_str();
     child_span!(
@@ -126,14 +126,14 @@ fn client_span(request: &Request, url: &Url) -> Span {
     )
 }
 
-fn note_status(span: &Span, status: Option<StatusCode>) {
+fn record_status(span: &Span, status: Option<StatusCode>) {
     if span.is_disabled() {
         return;
     }
     if let Some(status) = status {
         span.record("http.response.status_code", i64::from(status.as_u16()));
     }
-    // By the conventions, any status from 400 on is an error to a client.
+    // The OpenTelemetry conventions treat any status from 400 up as an error in a client span.
     if status.is_none_or(|status| status.as_u16() >= 400) {
         span.record("otel.status_code", "ERROR");
         let kind = status.map(|status| status.as_str().to_owned());
@@ -141,7 +141,7 @@ fn note_status(span: &Span, status: Option<StatusCode>) {
     }
 }
 
-async fn read(mut response: Response, limit: usize) -> Result<RemoteAnswer, RemoteError> {
+async fn read(mut response: Response, limit: usize) -> Result<RemoteResponse, RemoteError> {
     let url = response.url().clone();
     let announced = response
         .content_length()
@@ -157,14 +157,14 @@ async fn read(mut response: Response, limit: usize) -> Result<RemoteAnswer, Remo
     while let Some(chunk) = response
         .chunk()
         .await
-        .map_err(|error| explain(&url, &error))?
+        .map_err(|error| convert_reqwest_error(&url, &error))?
     {
         if body.len() + chunk.len() > limit {
             return Err(too_large());
         }
         secret::append(&mut body, &chunk);
     }
-    Ok(RemoteAnswer {
+    Ok(RemoteResponse {
         status: response.status().as_u16(),
         headers: std::mem::take(response.headers_mut()),
         body,
@@ -173,10 +173,10 @@ async fn read(mut response: Response, limit: usize) -> Result<RemoteAnswer, Remo
     })
 }
 
-/// What went wrong, in the words of its deepest cause: those around it repeat the address.
-fn explain(url: &Url, error: &reqwest::Error) -> RemoteError {
-    let reason = match os_error::deepest_cause(error) {
-        Some(cause) => os_error::without_number(&os_error::cause_text(cause)),
+/// Converts a reqwest error, using the message of its root cause. The outer errors only repeat the URL.
+fn convert_reqwest_error(url: &Url, error: &reqwest::Error) -> RemoteError {
+    let reason = match os_error::root_cause(error) {
+        Some(cause) => os_error::strip_error_number(&os_error::cause_text(cause)),
         None if error.is_builder() => "failed to build the request".to_owned(),
         None => "unknown reason".to_owned(),
     };

@@ -1,8 +1,8 @@
-//! Leaves a service alone that does not work, so that requests fail at once and not after their time.
+//! Circuit breaker: while a service keeps failing, requests fail immediately instead of waiting for a timeout.
 //!
-//! *Closed*: everything goes through; [`CIRCUIT_FAILURES`] requests in a row that fail open it.
-//! *Open*: everything fails at once, for a pause. *Half open*: one request goes through. If it fails,
-//! the next pause is twice as long; if it succeeds, the circuit is closed.
+//! * *Closed*: all requests pass. [`CIRCUIT_FAILURES`] consecutive failures open the circuit.
+//! * *Open*: all requests fail immediately, until a pause has elapsed.
+//! * *Half open*: one probe request passes. Its success closes the circuit, and its failure doubles the next pause.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,41 +10,41 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::error::RemoteError;
-use super::retry::spread;
+use crate::base::backoff::with_jitter;
 use crate::base::limits::{CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX, CIRCUIT_PAUSE_MIN};
 
-/// What a circuit lets through.
+/// State of a circuit breaker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CircuitPhase {
-    /// Everything.
+    /// All requests pass.
     Closed,
-    /// Nothing.
+    /// Requests fail immediately.
     Open,
-    /// One request, to see whether the service is back.
+    /// One probe request passes, to test whether the service has recovered.
     HalfOpen,
 }
 
-/// A circuit at a moment, for status and metrics.
+/// Snapshot of a circuit breaker, for status and metrics.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CircuitView {
-    /// What it lets through.
+    /// Current state.
     pub phase: CircuitPhase,
-    /// Requests that failed since the last that succeeded.
+    /// Number of failed requests since the last success.
     pub failures: u32,
-    /// How often it has opened.
+    /// Number of times that the circuit has opened.
     pub opened: u64,
-    /// Requests that were sent again, which the circuit itself does not hear of.
+    /// Number of retries. The HTTP client fills this in, because the circuit breaker doesn't see retries.
     pub retries: u64,
-    /// How long it has not been closed; `None` while it is.
+    /// Time since the circuit opened, or `None` if it is closed.
     pub open_for: Option<Duration>,
-    /// Whether a request would be refused now. Not for ever: a circuit that nobody uses stays open, and
-    /// lets the next request through all the same.
+    /// Whether a request would be rejected now. This is false for an open circuit whose pause has elapsed, because the
+    /// next request is let through as a probe.
     pub refuses: bool,
-    /// The last failure, until a request succeeds.
+    /// Message of the last failure. Cleared when a request succeeds.
     pub last_failure: Option<String>,
 }
 
-/// The circuit of one service.
+/// Circuit breaker for one service.
 pub struct Circuit {
     store: &'static str,
     state: Mutex<State>,
@@ -54,7 +54,7 @@ struct State {
     phase: Phase,
     failures: u32,
     opened: u64,
-    /// When it opened, unless it is closed.
+    /// When the circuit opened. `None` while it is closed.
     opened_at: Option<Instant>,
     last_failure: Option<RemoteError>,
 }
@@ -65,14 +65,14 @@ enum Phase {
     HalfOpen { pause: Duration },
 }
 
-/// The right to send one request. Dropped without a word, it says nothing about the service.
+/// Permission to send one request. Dropping it without reporting a result counts as neither success nor failure.
 pub struct Permit<'a> {
     circuit: &'a Circuit,
     is_probe: bool,
 }
 
 impl Circuit {
-    /// A closed circuit of a service of `store`.
+    /// Creates a closed circuit breaker. `store` is the keystore's name for log messages.
     pub fn new(store: &'static str) -> Self {
         let state = State {
             phase: Phase::Closed,
@@ -87,11 +87,11 @@ impl Circuit {
         }
     }
 
-    /// Asks for the right to send a request.
+    /// Acquires permission to send a request.
     ///
     /// # Errors
     ///
-    /// [`RemoteError::GivenUp`] while the service is left alone.
+    /// [`RemoteError::CircuitOpen`] if the circuit is open or a probe request is already in flight.
     pub fn enter(&self) -> Result<Permit<'_>, RemoteError> {
         let mut state = self.state();
         let is_probe = match state.phase {
@@ -100,7 +100,7 @@ impl Circuit {
                 state.phase = Phase::HalfOpen { pause };
                 true
             }
-            Phase::Open { .. } | Phase::HalfOpen { .. } => return Err(state.given_up()),
+            Phase::Open { .. } | Phase::HalfOpen { .. } => return Err(state.circuit_open_error()),
         };
         Ok(Permit {
             circuit: self,
@@ -108,7 +108,7 @@ impl Circuit {
         })
     }
 
-    /// How it is now.
+    /// Returns a snapshot of the current state.
     pub fn view(&self) -> CircuitView {
         let state = self.state();
         CircuitView {
@@ -131,33 +131,33 @@ impl Circuit {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // No change of the state can end half-way.
+        // Ignore poisoning: no operation leaves the state inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl State {
-    fn given_up(&self) -> RemoteError {
+    fn circuit_open_error(&self) -> RemoteError {
         let last = self.last_failure.as_ref();
-        RemoteError::GivenUp {
+        RemoteError::CircuitOpen {
             cause: last.map_or_else(String::new, ToString::to_string),
             is_unreachable: !matches!(last, Some(RemoteError::Refused { .. })),
         }
     }
 
     fn open(&mut self, pause: Duration) {
-        let until = Instant::now() + spread(pause, 0.25);
+        let until = Instant::now() + with_jitter(pause, 0.25);
         self.phase = Phase::Open { until, pause };
     }
 }
 
 impl Permit<'_> {
-    /// Whether the service was left alone until now: one attempt at each address is enough.
+    /// Returns whether this request is the probe of a half-open circuit. A probe needs only one attempt per address.
     pub fn is_probe(&self) -> bool {
         self.is_probe
     }
 
-    /// The service works.
+    /// Reports that the request succeeded, which closes the circuit.
     pub fn succeed(mut self) {
         self.is_probe = false;
         let mut state = self.circuit.state();
@@ -173,7 +173,7 @@ impl Permit<'_> {
         state.last_failure = None;
     }
 
-    /// The service does not work.
+    /// Reports that the request failed, which may open the circuit.
     pub fn fail(mut self, error: &RemoteError) {
         let is_probe = std::mem::take(&mut self.is_probe);
         let mut state = self.circuit.state();
@@ -191,7 +191,7 @@ impl Permit<'_> {
                 state.opened_at = Some(Instant::now());
                 state.open(CIRCUIT_PAUSE_MIN);
             }
-            // It was sent before the circuit opened.
+            // Either the threshold is not reached yet, or the request was sent before the circuit opened.
             Phase::Closed | Phase::Open { .. } | Phase::HalfOpen { .. } => {}
         }
     }
@@ -199,7 +199,7 @@ impl Permit<'_> {
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        // Whoever was to find out has gone away: the next one shall, at once.
+        // The probe was cancelled, so let the next request probe immediately.
         if self.is_probe {
             let mut state = self.circuit.state();
             if let Phase::HalfOpen { pause } = state.phase {
@@ -242,7 +242,7 @@ mod tests {
         let refused = circuit.enter().err().expect("open");
         assert!(matches!(
             &refused,
-            RemoteError::GivenUp {
+            RemoteError::CircuitOpen {
                 is_unreachable: true,
                 ..
             }
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_request_finds_out_whether_the_service_is_back() {
+    async fn one_probe_request_tests_whether_the_service_has_recovered() {
         let circuit = Circuit::new("test");
         fail_until_open(&circuit);
         for _ in 0..5 {
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_probe_that_goes_away_leaves_its_place_to_the_next() {
+    async fn after_a_cancelled_probe_the_next_request_probes() {
         let circuit = Circuit::new("test");
         fail_until_open(&circuit);
         tokio::time::advance(CIRCUIT_PAUSE_MAX).await;
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn requests_from_before_it_opened_do_not_prolong_it() {
+    async fn failures_of_earlier_requests_do_not_prolong_an_open_circuit() {
         let circuit = Circuit::new("test");
         let early = circuit.enter().expect("closed");
         let late = circuit.enter().expect("closed");

@@ -1,4 +1,4 @@
-//! Speaks to one service: connections, attempts, fail-over, and when to leave it alone.
+//! HTTP client for one remote service, with connection pooling, retries, failover and a circuit breaker.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -8,47 +8,55 @@ use reqwest::{Client, Url};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::answer::RemoteAnswer;
 use super::circuit::{Circuit, CircuitView};
 use super::error::RemoteError;
 use super::request::Request;
+use super::response::RemoteResponse;
 use super::retry;
 use super::tls::{SetUpError, TlsOptions};
 use crate::base::limits::{
-    REMOTE_ATTEMPT_TIMEOUT, REMOTE_ATTEMPTS_MAX, REMOTE_CONNECT_TIMEOUT, REMOTE_IDLE_TIMEOUT,
-    REMOTE_QUESTIONS_MAX, REMOTE_REQUEST_TIMEOUT, REMOTE_REQUESTS_MAX, REMOTE_REQUESTS_WAITING_MAX,
+    REMOTE_ATTEMPT_TIMEOUT, REMOTE_ATTEMPTS_MAX, REMOTE_CONNECT_TIMEOUT, REMOTE_REQUEST_TIMEOUT,
+    REMOTE_REQUESTS_MAX, REMOTE_REQUESTS_WAITING_MAX,
 };
 use crate::client::Credentials;
 use crate::crypto::api_key::ApiKey;
 
-/// How a service is spoken to.
+/// Maximum number of concurrent health checks per external keystore. They don't count toward the limit for normal
+/// requests.
+const REMOTE_HEALTH_CHECKS_MAX: usize = 8;
+
+/// How long an idle connection to an external keystore is kept.
+const REMOTE_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Settings of an `HttpClient`.
 #[derive(Clone, Debug)]
 pub struct ClientSettings {
-    /// Short name of the store, for errors and logs.
+    /// Short name of the keystore, for errors and logs.
     pub store: &'static str,
-    /// Addresses of the service, the preferred one first. All of them must be able to answer
-    /// everything: whichever works is used. At least one. Only scheme, host, port and path count.
+    /// Addresses of the service, at least one, with the preferred one first. Each must be able to serve every request,
+    /// because the client uses whichever works. Only scheme, host, port and path are used.
     pub addresses: Vec<Url>,
-    /// Whom to trust, and as whom to come.
+    /// Trusted CAs and the client certificate.
     pub tls: TlsOptions,
-    /// Whether one redirect is followed, to whatever host, with the whole request. Not for services
-    /// that have no reason to send clients elsewhere: what they name gets the credentials.
+    /// Whether to follow one redirect by resending the whole request, even to another host. Enable this only for
+    /// services that need it, because the redirect target receives the credentials.
     pub follows_redirect: bool,
-    /// Whether a proxy that the environment names is used. Never for addresses on this host.
+    /// Whether to use the proxy from the environment variables. No proxy is used if all addresses are loopback
+    /// addresses.
     pub uses_proxy: bool,
-    /// What status an answer should have. Some services say with 400 that they are busy, and in the
-    /// body what they mean.
-    pub status_of: fn(&RemoteAnswer) -> u16,
-    /// Time to connect, TLS included.
+    /// Returns the effective status of a response. For example, some services respond with 400 when they are busy, and
+    /// only the body shows the real cause.
+    pub status_of: fn(&RemoteResponse) -> u16,
+    /// Timeout for connecting, including the TLS handshake.
     pub connect_timeout: Duration,
-    /// Time for one attempt.
+    /// Timeout for one attempt.
     pub attempt_timeout: Duration,
-    /// Time for a request with all its attempts.
+    /// Timeout for a request, including all retries.
     pub request_timeout: Duration,
 }
 
 impl ClientSettings {
-    /// The usual settings for `addresses`.
+    /// Returns the default settings for `addresses`.
     pub fn new(store: &'static str, addresses: Vec<Url>) -> Self {
         Self {
             store,
@@ -64,46 +72,48 @@ impl ClientSettings {
     }
 }
 
-/// Connections to one service, at whatever addresses it has.
+/// HTTP client for one service, which may have several addresses.
 pub struct HttpClient {
     pub(super) settings: ClientSettings,
-    /// Keeps connections.
+    /// Client that reuses connections.
     pub(super) pooled: Client,
-    /// Makes a new connection for each request: what ended a first attempt may have ended all
-    /// connections that are kept, without their knowing.
+    /// Client that opens a new connection for each request. Used for retries, because the cause of the first failure
+    /// may have silently broken all pooled connections.
     pub(super) fresh: Client,
-    /// The address that worked last.
+    /// Index of the address that last worked.
     preferred: AtomicUsize,
-    /// Whether the operator knows that addresses fail, and none has answered since.
-    is_told: AtomicBool,
-    /// Requests that were sent again.
+    /// Suppresses repeated failover warnings. Set when one is logged, and cleared when any address responds.
+    is_logged: AtomicBool,
+    /// Number of retries so far.
     retries: AtomicU64,
     circuit: Circuit,
-    /// Requests under way, and those together with the ones that wait.
+    /// Limits the number of requests in flight, not counting queued requests.
     slots: Semaphore,
     places: Semaphore,
-    /// Questions about the service itself that are under way.
+    /// Limits concurrent health checks.
     questions: Semaphore,
 }
 
 impl HttpClient {
-    /// A client. Connects to nothing yet.
+    /// Creates a client without connecting.
     ///
     /// # Errors
     ///
-    /// [`SetUpError`] if a file for TLS cannot be used, or there is no address.
+    /// [`SetUpError`] if a TLS file can't be used or there is no address.
     pub fn new(settings: ClientSettings) -> Result<Self, SetUpError> {
         let tls = settings.tls.load()?;
         Self::with_tls(settings, tls)
     }
 
-    /// The same, with a certificate made for `key`.
+    /// Creates a client that authenticates with a certificate generated from `key`.
     ///
     /// # Errors
     ///
-    /// As [`Self::new`].
+    /// [`SetUpError`] if a TLS file can't be used or there is no address.
     pub fn with_api_key(settings: ClientSettings, key: ApiKey) -> Result<Self, SetUpError> {
-        let tls = settings.tls.load_as(Credentials::ApiKey(key))?;
+        let tls = settings
+            .tls
+            .load_with_credentials(Credentials::ApiKey(key))?;
         Self::with_tls(settings, tls)
     }
 
@@ -132,48 +142,47 @@ impl HttpClient {
             pooled: build(REMOTE_REQUESTS_MAX)?,
             fresh: build(0)?,
             preferred: AtomicUsize::new(0),
-            is_told: AtomicBool::new(false),
+            is_logged: AtomicBool::new(false),
             retries: AtomicU64::new(0),
             circuit: Circuit::new(settings.store),
             slots: Semaphore::new(REMOTE_REQUESTS_MAX),
             places: Semaphore::new(REMOTE_REQUESTS_MAX + REMOTE_REQUESTS_WAITING_MAX),
-            questions: Semaphore::new(REMOTE_QUESTIONS_MAX),
+            questions: Semaphore::new(REMOTE_HEALTH_CHECKS_MAX),
             settings,
         })
     }
 
-    /// Sends `request`, again if that may help and is allowed, at other addresses if one fails.
+    /// Sends `request`, with retries where they are safe and useful. Fails over to the next address if one fails.
     ///
     /// # Errors
     ///
-    /// [`RemoteError`] if there is no answer. An answer is none, whatever its status.
-    pub async fn send(&self, request: &Request) -> Result<RemoteAnswer, RemoteError> {
+    /// [`RemoteError`] if there is no response. A response with an error status is returned as `Ok`.
+    pub async fn send(&self, request: &Request) -> Result<RemoteResponse, RemoteError> {
         let permit = self.circuit.enter()?;
-        let result = self.send_repeatedly(request, permit.is_probe()).await;
+        let result = self.send_with_retries(request, permit.is_probe()).await;
         match &result {
             Ok(answer) if matches!(answer.status, 502..=504) => {
                 permit.fail(&answer.refused(&request.label(), |_| None));
             }
-            // A service that answers works, whatever it thinks of the request.
+            // Any other response shows that the service works, even if it rejects the request.
             Ok(_) => permit.succeed(),
-            Err(error) if error.is_of_the_way() => permit.fail(error),
+            Err(error) if error.is_transport_error() => permit.fail(error),
             Err(_) => drop(permit),
         }
         result
     }
 
-    /// Sends `request` once to each address until `is_good` likes the answer, and gives the last
-    /// one. For questions about the service itself: the circuit neither forbids them nor hears of
-    /// them.
+    /// Sends `request` once to each address until `is_good` accepts a response, and returns the last result. Meant for
+    /// health checks, so it bypasses the circuit breaker.
     ///
     /// # Errors
     ///
-    /// [`RemoteError`] if the last address gave no answer, or too many ask.
-    pub async fn ask_each(
+    /// [`RemoteError`] if the last address didn't respond, or too many checks are in progress.
+    pub async fn probe_addresses(
         &self,
         request: &Request,
-        is_good: impl Fn(&RemoteAnswer) -> bool,
-    ) -> Result<RemoteAnswer, RemoteError> {
+        is_good: impl Fn(&RemoteResponse) -> bool,
+    ) -> Result<RemoteResponse, RemoteError> {
         let deadline = Instant::now() + self.settings.request_timeout;
         let turn = timeout_at(deadline, self.questions.acquire()).await;
         let _turn = turn.map_err(|_| RemoteError::Overloaded)?;
@@ -190,44 +199,45 @@ impl HttpClient {
         last.unwrap_or_else(|| Err(RemoteError::Unusable("no endpoint specified".to_owned())))
     }
 
-    /// As [`Self::ask_each`], and all again if nobody answered: for a start, which nothing repeats.
+    /// Runs [`Self::probe_addresses`], and retries it if no response arrives. Meant for startup checks, which the caller
+    /// doesn't retry.
     ///
     /// # Errors
     ///
-    /// As [`Self::ask_each`].
-    pub async fn ask_until_answered(
+    /// [`RemoteError`] if the last attempt got no response, or too many checks are in progress.
+    pub async fn probe_addresses_with_retries(
         &self,
         request: &Request,
-        is_good: impl Fn(&RemoteAnswer) -> bool,
-    ) -> Result<RemoteAnswer, RemoteError> {
+        is_good: impl Fn(&RemoteResponse) -> bool,
+    ) -> Result<RemoteResponse, RemoteError> {
         for attempt in 1..REMOTE_ATTEMPTS_MAX {
-            let result = self.ask_each(request, &is_good).await;
+            let result = self.probe_addresses(request, &is_good).await;
             let pause = retry::pause(attempt, &result);
-            match pause.filter(|_| result.is_err() && retry::is_worth_another_try(&result)) {
+            match pause.filter(|_| result.is_err() && retry::is_retryable(&result)) {
                 Some(pause) => sleep(pause).await,
                 None => return result,
             }
         }
-        self.ask_each(request, is_good).await
+        self.probe_addresses(request, is_good).await
     }
 
-    /// Sends `request` once, to an `address` that the service names as its own. The circuit, which is about the
-    /// configured addresses, neither forbids it nor hears of it.
+    /// Sends `request` once to an `address` that the service has advertised. Bypasses the circuit breaker, which only
+    /// covers the configured addresses.
     ///
     /// # Errors
     ///
-    /// [`RemoteError`] if there is no answer, or too many ask.
-    pub async fn ask_at(
+    /// [`RemoteError`] if there is no response, or too many requests are in progress.
+    pub async fn send_once_to(
         &self,
         request: &Request,
         address: &Url,
-    ) -> Result<RemoteAnswer, RemoteError> {
+    ) -> Result<RemoteResponse, RemoteError> {
         let deadline = Instant::now() + self.settings.request_timeout;
-        let _slots = self.slot(deadline).await?;
+        let _slots = self.acquire_slot(deadline).await?;
         self.attempt(request, address, true, deadline).await
     }
 
-    /// How it stands with the service.
+    /// Returns the state of the circuit breaker and the number of retries.
     pub fn circuit(&self) -> CircuitView {
         CircuitView {
             retries: self.retries.load(Ordering::Relaxed),
@@ -235,18 +245,18 @@ impl HttpClient {
         }
     }
 
-    /// The address that is used now.
+    /// Returns the address that requests currently try first.
     pub fn preferred_address(&self) -> &Url {
         self.address(self.preferred.load(Ordering::Relaxed))
     }
 
-    async fn send_repeatedly(
+    async fn send_with_retries(
         &self,
         request: &Request,
         is_probe: bool,
-    ) -> Result<RemoteAnswer, RemoteError> {
+    ) -> Result<RemoteResponse, RemoteError> {
         let deadline = Instant::now() + self.settings.request_timeout;
-        let _slots = self.slot(deadline).await?;
+        let _slots = self.acquire_slot(deadline).await?;
         let addresses = self.settings.addresses.len();
         let attempts = match is_probe {
             true => addresses,
@@ -258,13 +268,13 @@ impl HttpClient {
             let address = self.address(at);
             let result = self.attempt(request, address, attempt > 1, deadline).await;
             let is_last = attempt >= attempts
-                || !retry::is_worth_another_try(&result)
-                || !retry::is_allowed(request.repeat, &result);
-            if retry::is_fault_of_the_address(&result) {
-                at = self.give_up_address(at);
+                || !retry::is_retryable(&result)
+                || !retry::is_retry_allowed(request.repeat, &result);
+            if retry::should_fail_over(&result) {
+                at = self.fail_over_from(at);
             }
-            let pause = match attempt < addresses && retry::is_fault_of_the_address(&result) {
-                // The next address has not failed yet.
+            let pause = match attempt < addresses && retry::should_fail_over(&result) {
+                // No pause is needed, because the next address has not been tried yet.
                 true => Some(Duration::ZERO),
                 false => retry::pause(attempt, &result),
             };
@@ -276,25 +286,25 @@ impl HttpClient {
                     self.retries.fetch_add(1, Ordering::Relaxed);
                 }
                 None => {
-                    if !retry::is_fault_of_the_address(&result) {
-                        self.is_told.store(false, Ordering::Relaxed);
+                    if !retry::should_fail_over(&result) {
+                        self.is_logged.store(false, Ordering::Relaxed);
                     }
                     return match result {
-                        Ok(answer) => Ok(RemoteAnswer {
+                        Ok(answer) => Ok(RemoteResponse {
                             may_have_been_done,
                             ..answer
                         }),
-                        Err(error) => Err(error.after(may_have_been_done)),
+                        Err(error) => Err(error.after_earlier_attempts(may_have_been_done)),
                     };
                 }
             }
         }
-        // The loop ends by `return` alone.
+        // Unreachable: the loop always returns.
         Err(RemoteError::Unusable("no attempt".to_owned()))
     }
 
-    /// Waits for a place among the requests under way.
-    async fn slot(
+    /// Waits until the concurrency limit allows another request. Fails if the queue is full or `deadline` passes.
+    async fn acquire_slot(
         &self,
         deadline: Instant,
     ) -> Result<(SemaphorePermit<'_>, SemaphorePermit<'_>), RemoteError> {
@@ -312,13 +322,14 @@ impl HttpClient {
         &addresses[index % addresses.len()]
     }
 
-    /// Others shall use the address after number `index`, unless they do already.
-    fn give_up_address(&self, index: usize) -> usize {
+    /// Switches from the failed address at `index` to the next one, and returns the new index. Leaves the preferred
+    /// address unchanged if another request has already switched.
+    fn fail_over_from(&self, index: usize) -> usize {
         let count = self.settings.addresses.len();
         let next = (index + 1) % count;
         let order = Ordering::Relaxed;
         let exchanged = self.preferred.compare_exchange(index, next, order, order);
-        if exchanged.is_ok() && count > 1 && !self.is_told.swap(true, order) {
+        if exchanged.is_ok() && count > 1 && !self.is_logged.swap(true, order) {
             let (from, to) = (self.address(index), self.address(next));
             tracing::warn!(
                 store = self.settings.store,
@@ -331,7 +342,7 @@ impl HttpClient {
     }
 }
 
-/// Scheme, host and port, for messages. Nothing else of an address: it may hold a password.
+/// Returns the scheme, host and port of `url`, for messages. Omits the rest, which may contain a password.
 pub(super) fn origin(url: &Url) -> String {
     url.origin().ascii_serialization()
 }

@@ -1,5 +1,5 @@
-//! How a `create` ends when it is not known what became of it, and how creates of one process are
-//! kept apart where the service does not do it.
+//! Helpers for creating keys on remote services. They resolve creates with an unknown outcome, and serialize creates
+//! within this process if the service has no atomic create.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -9,40 +9,42 @@ use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::keystore::StoreError;
 
-/// Decides a `create` of `written` that met an entry, or no answer, after an attempt that may have
-/// been done: `outcome` is what it ended with, `stored` what is there now.
+/// Reads a key back to determine whether an uncertain `create` succeeded.
 ///
-/// An entry with the same value is the one of this `create`: values hold random keys, so no other
-/// can have written it. Another value is another's. If nothing is there, `outcome` stays: what was
-/// sent may still be on its way.
+/// A create is uncertain if it got "already exists" or no response, but one of its attempts may have taken effect.
+/// `written` is the value that was sent, `outcome` is the error, and `stored` reads the current value.
+///
+/// If the stored value equals `written`, the create succeeded: values contain random keys, so no other client can have
+/// written the same one. If no value can be read, the outcome remains unknown, because the request may still be in
+/// flight.
 ///
 /// # Errors
 ///
-/// [`StoreError::Exists`] if another's value is there, otherwise `outcome`.
-pub async fn settle_create(
+/// [`StoreError::Exists`] if a different value is stored. The original error `outcome` if no value can be read.
+pub async fn resolve_uncertain_create(
     written: &[u8],
     outcome: StoreError,
     stored: impl Future<Output = Result<SecretBytes, StoreError>>,
 ) -> Result<(), StoreError> {
     match stored.await {
-        // The comparison tells nothing to whoever can measure it: both sides are in the store.
+        // A constant-time comparison is unnecessary, because both values were sent to the keystore anyway.
         Ok(stored) if stored.expose() == written => Ok(()),
         Ok(_) => Err(StoreError::Exists),
         Err(_) => Err(outcome),
     }
 }
 
-/// Lets creates of the same name happen one after the other, within this process.
+/// Serializes creates of the same name within this process.
 pub struct NameLocks {
     stripes: Vec<Mutex<()>>,
     hasher: RandomState,
 }
 
-/// How many names can be locked at a time without waiting for each other by accident.
+/// Number of lock stripes. More stripes mean less contention between unrelated names.
 const STRIPES: usize = 64;
 
 impl NameLocks {
-    /// Locks that nobody holds.
+    /// Creates the locks, all unlocked.
     pub fn new() -> Self {
         Self {
             stripes: (0..STRIPES).map(|_| Mutex::new(())).collect(),
@@ -50,8 +52,8 @@ impl NameLocks {
         }
     }
 
-    /// Locks the key name `name` within this process. The lock also covers all other spellings of the name, because some
-    /// keystores ignore case, and may cover unrelated names.
+    /// Locks the key name `name` within this process. The lock is case-insensitive, because some keystores are.
+    /// Unrelated names may share a lock.
     pub async fn lock(&self, name: KeyName<'_>) -> MutexGuard<'_, ()> {
         let hash = self.hasher.hash_one(name.as_str().to_ascii_lowercase());
         let stripe = usize::try_from(hash % STRIPES as u64).unwrap_or(0);
@@ -69,32 +71,32 @@ impl Default for NameLocks {
 mod tests {
     use super::*;
 
-    async fn settled(stored: Result<&[u8], StoreError>) -> Result<(), StoreError> {
+    async fn resolve_with_stored(stored: Result<&[u8], StoreError>) -> Result<(), StoreError> {
         let outcome = StoreError::Unreachable {
             store: "test",
             source: "reset".into(),
         };
         let stored = stored.map(|value| SecretBytes::new(value.to_vec()));
-        settle_create(b"mine", outcome, async { stored }).await
+        resolve_uncertain_create(b"mine", outcome, async { stored }).await
     }
 
     #[tokio::test]
-    async fn what_is_stored_decides_whose_create_it_was() {
-        assert!(settled(Ok(b"mine")).await.is_ok());
-        let other = settled(Ok(b"other")).await;
+    async fn the_stored_value_decides_whether_the_create_succeeded() {
+        assert!(resolve_with_stored(Ok(b"mine")).await.is_ok());
+        let other = resolve_with_stored(Ok(b"other")).await;
         assert!(matches!(other, Err(StoreError::Exists)));
     }
 
     #[tokio::test]
-    async fn without_an_entry_nothing_is_known() {
-        let absent = settled(Err(StoreError::NotFound)).await;
+    async fn without_a_stored_value_the_outcome_stays_unknown() {
+        let absent = resolve_with_stored(Err(StoreError::NotFound)).await;
         assert!(matches!(absent, Err(StoreError::Unreachable { .. })));
-        let failed = settled(Err(StoreError::Overloaded { store: "test" })).await;
+        let failed = resolve_with_stored(Err(StoreError::Overloaded { store: "test" })).await;
         assert!(matches!(failed, Err(StoreError::Unreachable { .. })));
     }
 
     #[tokio::test]
-    async fn one_name_is_locked_once() {
+    async fn the_lock_on_a_name_is_exclusive() {
         let locks = NameLocks::new();
         let name = KeyName::parse("key").expect("a name");
         let held = locks.lock(name).await;

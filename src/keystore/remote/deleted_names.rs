@@ -1,7 +1,7 @@
-//! Remembers which keys were deleted a short time ago.
+//! Remembers recently deleted keys.
 //!
-//! A replica of a keystore may still have such a key. Only the server that accepts changes knows that the key was deleted,
-//! and whether its name has another key by now.
+//! A replica of a keystore may still return such a key. Only the server that accepts writes knows that the key was
+//! deleted, and whether the name has been reused since.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,22 +12,22 @@ use crate::base::limits::{DELETED_NAMES_MAX, REPLICA_LAG_MAX};
 
 /// Names of keys that were deleted within [`REPLICA_LAG_MAX`].
 #[derive(Default)]
-pub(crate) struct DeletedNames(Mutex<Deletions>);
+pub(crate) struct RecentlyDeletedNames(Mutex<Deletions>);
 
 #[derive(Default)]
 struct Deletions {
-    /// Time of the last deletion of each name.
+    /// When each key name was last deleted.
     named: HashMap<String, Instant>,
-    /// Time of the last deletion whose name is not known.
+    /// When a key with an unknown name was last deleted.
     unnamed: Option<Instant>,
 }
 
-/// Whether a key was deleted a short time ago.
+/// Whether a key was recently deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WasDeleted {
     /// A key with this name was deleted.
     Yes,
-    /// A key was deleted whose name is not known.
+    /// A key with an unknown name was deleted, which may have been this key.
     Perhaps,
     /// No key with this name was deleted.
     No,
@@ -37,9 +37,9 @@ fn is_recent(deleted_at: Instant) -> bool {
     deleted_at.elapsed() < REPLICA_LAG_MAX
 }
 
-impl DeletedNames {
+impl RecentlyDeletedNames {
     fn deletions(&self) -> MutexGuard<'_, Deletions> {
-        // Each change is a single assignment, so a poisoned lock does no harm.
+        // Ignore poisoning: each change is a single assignment.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -57,12 +57,12 @@ impl DeletedNames {
         }
     }
 
-    /// Records that a key was deleted now whose name is not known.
+    /// Records that a key with an unknown name was just deleted.
     pub(crate) fn add_unnamed(&self) {
         self.deletions().unnamed = Some(Instant::now());
     }
 
-    /// Returns whether the key `name` was deleted a short time ago.
+    /// Returns whether the key `name` was recently deleted.
     pub(crate) fn find(&self, name: &str) -> WasDeleted {
         let deletions = self.deletions();
         let is_named = deletions.named.get(name).copied().is_some_and(is_recent);
@@ -80,7 +80,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn deletions_are_remembered_for_a_limited_time_and_number() {
-        let names = DeletedNames::default();
+        let names = RecentlyDeletedNames::default();
         names.add("a");
         assert_eq!(names.find("a"), WasDeleted::Yes);
         assert_eq!(names.find("b"), WasDeleted::No);

@@ -1,76 +1,76 @@
-//! Why a service gave no answer that can be used. Texts name the service, never a query, a header or
-//! a body.
+//! Errors of requests to remote services. Messages name the service, but never include a request's query, headers or
+//! body.
 
 use std::time::Duration;
 
 use crate::keystore::StoreError;
 
-/// Why a service gave no answer that can be used. Can be copied: several may wait for one log-in.
+/// Error from a request to a remote service. It is `Clone` because several requests may wait for the same login.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RemoteError {
-    /// There is no connection. Nothing was sent.
+    /// Connecting failed. Nothing was sent.
     #[error("{origin}: failed to connect: {reason}")]
     Connect {
         /// Scheme, host and port.
         origin: String,
-        /// What happened.
+        /// Description of the cause.
         reason: String,
     },
-    /// The connection broke. What was asked for may have been done.
+    /// The connection broke. The request may have taken effect.
     #[error("{origin}: connection lost: {reason}")]
     Broken {
         /// Scheme, host and port.
         origin: String,
-        /// What happened.
+        /// Description of the cause.
         reason: String,
     },
-    /// There was no answer in time. What was asked for may have been done.
+    /// The request timed out. It may have taken effect.
     #[error("{origin}: timed out after {} ms", .limit.as_millis())]
     TimedOut {
         /// Scheme, host and port.
         origin: String,
-        /// How long it was waited for.
+        /// The timeout that elapsed.
         limit: Duration,
     },
-    /// The service failed so often that it is left alone for a while. Nothing was sent.
+    /// The circuit breaker is open after repeated failures. Nothing was sent.
     #[error("circuit breaker open, last error: {cause}")]
-    GivenUp {
-        /// The last failure.
+    CircuitOpen {
+        /// Message of the last failure.
         cause: String,
-        /// Whether the service does not answer, or says that it cannot.
+        /// Whether the last failure was a missing response, as opposed to an error status.
         is_unreachable: bool,
     },
-    /// Too many requests are under way. Nothing was sent.
+    /// Too many requests are in progress. Nothing was sent.
     #[error("too many concurrent requests")]
     Overloaded,
-    /// The answer is larger than any that could be meant.
+    /// The response exceeds the size limit.
     #[error("{origin}: response is larger than {limit} bytes")]
     TooLarge {
         /// Scheme, host and port.
         origin: String,
-        /// The bound.
+        /// The size limit in bytes.
         limit: usize,
     },
-    /// The answer is not what it should be.
+    /// The response has unexpected content.
     #[error("{0}")]
     Malformed(String),
-    /// The service answered, with a refusal or a failure.
+    /// The service responded with an error status.
     #[error("{what}: HTTP {status}: {message}")]
     Refused {
-        /// What was being done.
+        /// Description of the operation.
         what: String,
-        /// The status of the answer.
+        /// HTTP status of the response.
         status: u16,
-        /// What the service says about it.
+        /// Error message of the service.
         message: String,
     },
-    /// What is needed to make the request is missing or unusable. Nothing was sent.
+    /// The request can't be built, because an input is missing or invalid. Nothing was sent.
     #[error("{0}")]
     Unusable(String),
 }
 
 impl RemoteError {
-    /// Whether the service refused what it was given: its answer will be the same next time.
+    /// Returns whether the request is invalid or was rejected, so that a retry would fail the same way.
     pub fn is_refusal(&self) -> bool {
         match self {
             Self::Refused { status, .. } => (400..500).contains(status) && *status != 429,
@@ -79,24 +79,25 @@ impl RemoteError {
         }
     }
 
-    /// Whether it is the way to the service that failed, and not what came over it.
-    pub fn is_of_the_way(&self) -> bool {
+    /// Returns whether this is a transport error: a failed or broken connection, or a timeout.
+    pub fn is_transport_error(&self) -> bool {
         matches!(
             self,
             Self::Connect { .. } | Self::Broken { .. } | Self::TimedOut { .. }
         )
     }
 
-    /// Whether the service gave no answer, or says that it cannot at the moment: it may the next time.
-    pub fn is_passing(&self) -> bool {
+    /// Returns whether the error is transient: the service didn't respond, or reported that it is temporarily
+    /// unavailable.
+    pub fn is_transient(&self) -> bool {
         match self {
-            Self::GivenUp { .. } => true,
+            Self::CircuitOpen { .. } => true,
             Self::Refused { status, .. } => is_unavailable(*status),
-            _ => self.is_of_the_way(),
+            _ => self.is_transport_error(),
         }
     }
 
-    /// Whether what was asked for may have been done all the same.
+    /// Returns whether the request may have taken effect despite the error.
     pub fn may_have_been_done(&self) -> bool {
         match self {
             Self::Broken { .. }
@@ -104,15 +105,16 @@ impl RemoteError {
             | Self::TooLarge { .. }
             | Self::Malformed(_) => true,
             Self::Refused { status, .. } => *status >= 500,
-            Self::Connect { .. } | Self::GivenUp { .. } | Self::Overloaded | Self::Unusable(_) => {
-                false
-            }
+            Self::Connect { .. }
+            | Self::CircuitOpen { .. }
+            | Self::Overloaded
+            | Self::Unusable(_) => false,
         }
     }
 
-    /// The same as the end of a request of which an earlier attempt `may_have_been_done`: that stays
-    /// true although nothing was sent this time.
-    pub(super) fn after(self, may_have_been_done: bool) -> Self {
+    /// Adjusts the error from a request's last attempt. If an earlier attempt may have taken effect, `Connect` becomes
+    /// `Broken`, because `Connect` implies that nothing was sent.
+    pub(super) fn after_earlier_attempts(self, may_have_been_done: bool) -> Self {
         match self {
             Self::Connect { origin, reason } if may_have_been_done => Self::Broken {
                 origin,
@@ -122,12 +124,14 @@ impl RemoteError {
         }
     }
 
-    /// The error of a store: *unreachable* for a service that does not answer, *unavailable* for one
-    /// that says that it cannot at the moment, *failed* for all else.
+    /// Converts this error into a `StoreError`.
+    ///
+    /// The result is `Unreachable` if the service didn't respond, `Unavailable` if it is temporarily unavailable,
+    /// `Overloaded` if too many requests are in progress, and otherwise `Failed`.
     pub fn into_store(self, store: &'static str) -> StoreError {
         let is_unreachable = match &self {
-            Self::GivenUp { is_unreachable, .. } => *is_unreachable,
-            error => error.is_of_the_way(),
+            Self::CircuitOpen { is_unreachable, .. } => *is_unreachable,
+            error => error.is_transport_error(),
         };
         match self {
             Self::Overloaded => StoreError::Overloaded { store },
@@ -135,7 +139,7 @@ impl RemoteError {
                 store,
                 source: error.into(),
             },
-            error if error.is_passing() => StoreError::Unavailable {
+            error if error.is_transient() => StoreError::Unavailable {
                 store,
                 source: error.into(),
             },
@@ -147,7 +151,7 @@ impl RemoteError {
     }
 }
 
-/// Whether a service that answers with `status` says that it cannot answer at the moment.
+/// Returns whether `status` means that the service is temporarily unavailable.
 pub(super) fn is_unavailable(status: u16) -> bool {
     matches!(status, 429 | 502..=504)
 }
@@ -165,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn no_error_of_the_way_means_that_something_is_absent() {
+    fn no_remote_error_is_converted_to_not_found() {
         let origin = || "https://vault:8200".to_owned();
         let reason = || "reset".to_owned();
         let limit = Duration::from_secs(5);
@@ -182,7 +186,7 @@ mod tests {
                 origin: origin(),
                 limit,
             },
-            RemoteError::GivenUp {
+            RemoteError::CircuitOpen {
                 cause: reason(),
                 is_unreachable: true,
             },
@@ -208,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_known_what_cannot_have_been_done() {
+    fn errors_show_whether_the_request_may_have_taken_effect() {
         assert!(refused(500).may_have_been_done());
         assert!(!refused(403).may_have_been_done());
         assert!(!RemoteError::Overloaded.may_have_been_done());

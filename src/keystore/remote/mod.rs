@@ -1,27 +1,23 @@
-//! What stores on other machines have in common: how to speak to them over HTTP, and how not to lose
-//! them.
+//! Shared HTTP client, sessions and failure handling for keystores on remote services.
 //!
-//! A store is written on top of it like this:
+//! To implement [`RemoteStore`]:
 //!
-//! * One [`HttpClient`] for each service that it speaks to. It connects, verifies, bounds, repeats and
-//!   fails over; and it leaves alone a service that has failed for a while (its [`Circuit`]). A store
-//!   makes a [`Request`], says whether it may be repeated ([`Repeat`]), and reads the [`RemoteAnswer`],
-//!   whatever its status. It never sees a 429, 5xx or a broken connection that a repetition mends.
-//! * If it has to log in: a [`Session`] over a [`LogIn`]. `session.call(|token| ...)` has a token that
-//!   is valid, and logs in again once if the service refuses it.
-//! * Errors: [`RemoteError::into_store`] for whatever is not an answer, [`RemoteAnswer::refused`] for an
-//!   answer that is none of those the store knows. Both keep the contract that *unreachable* is never
-//!   *not found*. Only the store itself may say *not found*, and only for the one answer that means it.
-//! * `create`: with [`Repeat::Always`] only if the service refuses what exists already. A repetition
-//!   may then meet the store's own success: [`settle_create`] looks what is there.
-//!   A service that replaces what exists has no atomic create; [`NameLocks`] at least keeps this
-//!   process from racing with itself.
-//! * `list`: [`all_pages`] for services that give pages, then [`super::listing::page`].
-//! * In tests, `fake::FakeServer` plays the service, with faults.
+//! * Use one [`HttpClient`] per service. It handles connections, TLS, limits, retries and failover, and has a circuit
+//!   breaker ([`Circuit`]). The keystore builds a [`Request`], declares whether it may be retried ([`RetryPolicy`]), and
+//!   gets a [`RemoteResponse`] with any status. It never sees a 429, a 5xx or a broken connection that a retry overcame.
+//! * If the service needs a login, use a [`Session`] with a [`Authenticator`]. `session.call(|token| ...)` supplies a valid
+//!   token, and logs in again once if the service rejects the token.
+//! * Convert errors with [`RemoteError::into_store`] if there is no response, and with [`RemoteResponse::refused`] for an
+//!   unexpected response. Neither ever reports *not found*. Only the keystore itself may do so, and only for the exact
+//!   response that means it.
+//! * For `create`, use [`RetryPolicy::Always`] only if the service refuses names that already exist. A retry may then
+//!   collide with the first attempt, which [`resolve_uncertain_create`] resolves by reading the key back. A service that
+//!   overwrites existing entries has no atomic create, but [`NameLocks`] at least prevents races within this process.
+//! * For `names`, use [`all_pages`] if the service paginates.
+//! * In tests, use `fake::FakeServer` to simulate the service and its faults.
 //!
-//! All requests go through `HttpClient::attempt`: the one place for what every request gets.
+//! All requests go through `HttpClient::attempt`, so put logic for every request there.
 
-mod answer;
 mod attempt;
 mod circuit;
 mod client;
@@ -32,22 +28,26 @@ mod pages;
 #[cfg(test)]
 pub(crate) mod pki;
 mod request;
+mod response;
 mod retry;
 mod session;
+mod store;
 #[cfg(test)]
 mod tests;
 mod tls;
 
 #[cfg(test)]
 pub(crate) use super::fakes::server as fake;
-pub use answer::{RemoteAnswer, SecretText};
 pub use circuit::{Circuit, CircuitPhase, CircuitView, Permit};
 pub use client::{ClientSettings, HttpClient};
-pub use create::{NameLocks, settle_create};
-pub(crate) use deleted_names::{DeletedNames, WasDeleted};
+pub use create::{NameLocks, resolve_uncertain_create};
+pub(crate) use deleted_names::{RecentlyDeletedNames, WasDeleted};
 pub use error::RemoteError;
 pub use pages::all_pages;
-pub use request::{Repeat, Request, as_base64};
-pub use retry::spread;
-pub use session::{IsKnownFuture, Issued, LogIn, LogInFuture, LogOutFuture, Session, Token};
+pub use request::{Request, RetryPolicy, as_base64};
+pub use response::{RemoteResponse, SecretText};
+pub use session::{
+    Authenticator, IssuedToken, LogInFuture, LogOutFuture, Session, Token, TokenCheckFuture,
+};
+pub use store::RemoteStore;
 pub use tls::{Roots, SetUpError, TlsOptions};

@@ -1,14 +1,14 @@
-//! Fetches a whole listing from a service that gives it in pages.
+//! Fetches a complete listing from a service that paginates.
 
 use crate::base::limits::REMOTE_PAGES_MAX;
 use crate::keystore::StoreError;
 
-/// All names of a listing. `fetch` is called with the mark of the page to get, `None` at first, and
-/// gives its names and the mark of the next page, `None` at the end.
+/// Collects the names from all pages. `fetch` takes a page token (`None` for the first page), and returns the names of
+/// that page and the next token (`None` after the last page).
 ///
 /// # Errors
 ///
-/// Those of `fetch`: half a listing is none. [`StoreError::Failed`] for a listing without an end.
+/// Any error of `fetch`; a partial listing is never returned. [`StoreError::Failed`] if the listing doesn't end.
 pub async fn all_pages<M, F>(
     store: &'static str,
     mut fetch: impl FnMut(Option<M>) -> F,
@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn half_a_listing_is_none() {
+    async fn a_partial_listing_is_an_error() {
         let failed = all_pages("test", |mark: Option<u32>| async move {
             match mark {
                 None => Ok((vec!["key".to_owned()], Some(1))),

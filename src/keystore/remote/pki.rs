@@ -1,4 +1,4 @@
-//! Certificates for tests: an authority, a server on this host, a client; as files.
+//! Certificate files for tests: a CA, a server for `localhost`, and a client.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use tempfile::TempDir;
 
-/// `ca.pem`, and `server` and `client` with `.pem` and `.key`, in a directory that goes with it.
-pub(crate) struct Pki {
+/// Temporary directory with `ca.pem`, `server.pem`, `server.key`, `client.pem` and `client.key`. Removed on drop.
+pub(crate) struct TempCertificateDirectory {
     dir: TempDir,
 }
 
-impl Pki {
+impl TempCertificateDirectory {
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -44,7 +44,7 @@ impl Pki {
         std::fs::write(self.path(name), text).expect("written");
     }
 
-    /// Settings of the server, which may want the client's certificate.
+    /// Returns the server's TLS config, which requires a client certificate if `wants_client` is true.
     pub(crate) fn server(&self, wants_client: bool) -> rustls::ServerConfig {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let certificate =

@@ -1,4 +1,4 @@
-//! One request to a service, before it is known which of its addresses gets it.
+//! An HTTP request to a remote service, independent of the address that will receive it.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
@@ -8,41 +8,42 @@ use zeroize::Zeroizing;
 
 use super::error::RemoteError;
 use crate::base::base64;
-use crate::base::limits::REMOTE_ANSWER_BYTES_MAX;
 
-/// Whether a request may be sent again when it is not known what became of it.
+/// Maximum size of a response from an external keystore, except for listings.
+const REMOTE_RESPONSE_BYTES_MAX: usize = 2 << 20;
+
+/// Whether a request may be retried when the outcome of an attempt is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Repeat {
-    /// Doing it twice is the same as doing it once, or the service refuses the second time. The
-    /// answer says if an earlier attempt [may have been done](super::RemoteAnswer::may_have_been_done).
+pub enum RetryPolicy {
+    /// Retry, because the request is idempotent or the service refuses a duplicate. The response shows whether an
+    /// earlier attempt [may have taken effect](super::RemoteResponse::may_have_been_done).
     Always,
-    /// Only if it is certain that it was not done.
-    IfNotDone,
+    /// Retry only if the earlier attempt certainly had no effect.
+    IfNoEffect,
 }
 
-/// A request. Never has a `Debug`: it may hold secrets. Clones share the body.
+/// An HTTP request. Must not implement `Debug`, because it may contain secrets. Clones share the body.
 #[derive(Clone)]
 pub struct Request {
     pub(super) method: Method,
-    /// Percent-encoded, with a query if there is one.
+    /// Percent-encoded path, including any query.
     pub(super) path: String,
     pub(super) headers: HeaderMap,
-    /// Wiped when the last copy of the handle is dropped.
+    /// Request body. Wiped when the last clone is dropped.
     pub(super) body: Option<Bytes>,
-    pub(super) repeat: Repeat,
+    pub(super) repeat: RetryPolicy,
     pub(super) answer_bytes_max: usize,
-    /// One attempt may take as long as all.
+    /// Whether a single attempt may use the whole request timeout.
     pub(super) takes_long: bool,
 }
 
 impl Request {
-    /// A request without a body to `path` on the service, which starts with a slash and is
-    /// percent-encoded (see [`Self::path_of`]). A `GET`, `PUT` or `DELETE` may be repeated, unless
-    /// [`Self::repeat`] says otherwise.
+    /// Creates a request without a body. `path` must start with a slash and be percent-encoded (see [`Self::path_of`]).
+    /// By default `GET`, `PUT` and `DELETE` may be retried; [`Self::retry_policy`] overrides this.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
         let repeat = match method.is_idempotent() {
-            true => Repeat::Always,
-            false => Repeat::IfNotDone,
+            true => RetryPolicy::Always,
+            false => RetryPolicy::IfNoEffect,
         };
         Self {
             method,
@@ -50,15 +51,15 @@ impl Request {
             headers: HeaderMap::new(),
             body: None,
             repeat,
-            answer_bytes_max: REMOTE_ANSWER_BYTES_MAX,
+            answer_bytes_max: REMOTE_RESPONSE_BYTES_MAX,
             takes_long: false,
         }
     }
 
-    /// The path of `segments`, each of which is encoded as a whole.
+    /// Joins `segments` into a path and percent-encodes each one, including any slashes in it.
     pub fn path_of<'a>(segments: impl IntoIterator<Item = &'a str>) -> String {
         use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-        const KEPT: &AsciiSet = &NON_ALPHANUMERIC
+        const SEGMENT_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
             .remove(b'-')
             .remove(b'_')
             .remove(b'.')
@@ -66,48 +67,48 @@ impl Request {
         let mut path = String::new();
         for segment in segments {
             path.push('/');
-            path.extend(utf8_percent_encode(segment, KEPT));
+            path.extend(utf8_percent_encode(segment, SEGMENT_ENCODE_SET));
         }
         path
     }
 
-    /// The same, and whether it may be repeated.
-    pub fn repeat(self, repeat: Repeat) -> Self {
+    /// Sets whether the request may be retried.
+    pub fn retry_policy(self, repeat: RetryPolicy) -> Self {
         Self { repeat, ..self }
     }
 
-    /// The same for what takes the service long: one attempt has the time of all.
-    pub fn taking_long(self) -> Self {
+    /// Lets a single attempt use the whole request timeout, for slow operations.
+    pub fn with_long_timeout(self) -> Self {
         Self {
             takes_long: true,
             ..self
         }
     }
 
-    /// The same with another bound for the answer, in bytes.
-    pub fn answer_bytes_max(self, answer_bytes_max: usize) -> Self {
+    /// Sets the maximum response size in bytes.
+    pub fn response_bytes_max(self, answer_bytes_max: usize) -> Self {
         Self {
             answer_bytes_max,
             ..self
         }
     }
 
-    /// The same with a header.
+    /// Sets a header.
     ///
     /// # Errors
     ///
-    /// [`RemoteError::Unusable`] if the value has characters that no header may have.
+    /// [`RemoteError::Unusable`] if `value` contains characters that are invalid in a header.
     pub fn header(mut self, name: HeaderName, value: &str) -> Result<Self, RemoteError> {
         let value = header_value(&name, value)?;
         self.headers.insert(name, value);
         Ok(self)
     }
 
-    /// The same with a header that nobody may see.
+    /// Sets a header and marks it as sensitive.
     ///
     /// # Errors
     ///
-    /// As [`Self::header`].
+    /// [`RemoteError::Unusable`] if `value` contains characters that are invalid in a header.
     pub fn secret_header(mut self, name: HeaderName, value: &str) -> Result<Self, RemoteError> {
         let mut value = header_value(&name, value)?;
         value.set_sensitive(true);
@@ -115,7 +116,7 @@ impl Request {
         Ok(self)
     }
 
-    /// The same with a body, of whatever type [`CONTENT_TYPE`] says.
+    /// Sets the body. The caller sets the [`CONTENT_TYPE`] header.
     pub fn body(self, body: Zeroizing<Vec<u8>>) -> Self {
         Self {
             body: Some(Bytes::from_owner(body)),
@@ -123,11 +124,11 @@ impl Request {
         }
     }
 
-    /// The same with `value` as JSON.
+    /// Sets the body to `value` as JSON, and sets the content type.
     ///
     /// # Errors
     ///
-    /// [`RemoteError::Unusable`] if it cannot be JSON.
+    /// [`RemoteError::Unusable`] if `value` can't be serialized.
     pub fn json(mut self, value: &impl Serialize) -> Result<Self, RemoteError> {
         let body = to_json(value)?;
         self.headers
@@ -135,7 +136,7 @@ impl Request {
         Ok(self.body(body))
     }
 
-    /// Whether it changes nothing.
+    /// Returns whether the HTTP method is read-only.
     pub fn is_read(&self) -> bool {
         self.method.is_safe()
     }
@@ -145,12 +146,12 @@ impl Request {
         self.headers.get(name).map(HeaderValue::as_bytes)
     }
 
-    /// The body, for those who sign it.
+    /// Returns the body, for request signing.
     pub fn body_bytes(&self) -> &[u8] {
         self.body.as_deref().unwrap_or_default()
     }
 
-    /// Method and path without the query, for messages.
+    /// Returns the method and the path without its query, for messages.
     pub(super) fn label(&self) -> String {
         let path = self.path.split('?').next().unwrap_or_default();
         format!("{} {path}", self.method)
@@ -158,7 +159,7 @@ impl Request {
 }
 
 fn header_value(name: &HeaderName, value: &str) -> Result<HeaderValue, RemoteError> {
-    // The value may be a secret.
+    // Don't include the value in the error, because it may be secret.
     HeaderValue::from_str(value).map_err(|_| {
         RemoteError::Unusable(format!(
             "the value for header {name} contains a control character"
@@ -166,7 +167,8 @@ fn header_value(name: &HeaderName, value: &str) -> Result<HeaderValue, RemoteErr
     })
 }
 
-/// Encodes in a buffer that is wiped. It is measured first, for a buffer that grows leaves copies.
+/// Serializes `value` into a buffer that is wiped on drop. Measures the length first, because a growing buffer would
+/// leave copies in memory.
 fn to_json(value: &impl Serialize) -> Result<Zeroizing<Vec<u8>>, RemoteError> {
     struct Length(usize);
     impl std::io::Write for Length {
@@ -186,11 +188,11 @@ fn to_json(value: &impl Serialize) -> Result<Zeroizing<Vec<u8>>, RemoteError> {
     Ok(body)
 }
 
-/// Writes a secret as base64 into a body, and leaves no copy of it.
+/// Serializes secret bytes as base64 and wipes the temporary copy. For use with `serialize_with`.
 ///
 /// # Errors
 ///
-/// The serializer's.
+/// Any error of the serializer.
 pub fn as_base64<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     let length = bytes.len().div_ceil(3) * 4;
     let mut text = Zeroizing::new(String::with_capacity(length));
@@ -211,10 +213,13 @@ mod tests {
     }
 
     #[test]
-    fn only_what_can_be_repeated_is() {
-        assert_eq!(Request::new(Method::GET, "/").repeat, Repeat::Always);
-        assert_eq!(Request::new(Method::PUT, "/").repeat, Repeat::Always);
-        assert_eq!(Request::new(Method::POST, "/").repeat, Repeat::IfNotDone);
+    fn only_idempotent_methods_are_retried_by_default() {
+        assert_eq!(Request::new(Method::GET, "/").repeat, RetryPolicy::Always);
+        assert_eq!(Request::new(Method::PUT, "/").repeat, RetryPolicy::Always);
+        assert_eq!(
+            Request::new(Method::POST, "/").repeat,
+            RetryPolicy::IfNoEffect
+        );
     }
 
     #[test]

@@ -1,74 +1,75 @@
-//! When a request is sent again, and after how long. Pure, apart from the jitter.
+//! Decides whether a request is retried, and after how long. Pure functions, apart from the jitter.
 
 use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::RETRY_AFTER;
 
-use super::answer::RemoteAnswer;
 use super::error::RemoteError;
-use super::request::Repeat;
-use crate::base::limits::{REMOTE_RETRY_AFTER_MAX, REMOTE_RETRY_PAUSE};
-use crate::crypto::random;
+use super::request::RetryPolicy;
+use super::response::RemoteResponse;
+use crate::base::backoff::with_jitter;
 
-/// Whether the same request may have a better end: the way to the service failed, or the service
-/// did. Not 501: that does not change.
-pub(super) fn is_worth_another_try(result: &Result<RemoteAnswer, RemoteError>) -> bool {
+/// Pause before the first retry of a request to an external keystore, with ±50% jitter. Each further pause is four
+/// times as long.
+const REMOTE_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Longest `Retry-After` that the client waits for. If the service asks for more, its response is returned without a
+/// retry.
+const REMOTE_RETRY_AFTER_MAX: Duration = Duration::from_secs(3);
+
+/// Returns whether a retry may succeed: after a transport error, a 429 or a server error. A 501 is permanent.
+pub(super) fn is_retryable(result: &Result<RemoteResponse, RemoteError>) -> bool {
     match result {
         Ok(answer) => matches!(answer.status, 429 | 500 | 502..=504),
-        Err(error) => error.is_of_the_way(),
+        Err(error) => error.is_transport_error(),
     }
 }
 
-/// Whether another address of the service may do better.
-pub(super) fn is_fault_of_the_address(result: &Result<RemoteAnswer, RemoteError>) -> bool {
+/// Returns whether another address of the service may succeed where this one failed.
+pub(super) fn should_fail_over(result: &Result<RemoteResponse, RemoteError>) -> bool {
     match result {
         Ok(answer) => matches!(answer.status, 502..=504),
-        Err(_) => is_worth_another_try(result),
+        Err(_) => is_retryable(result),
     }
 }
 
-/// Whether what was asked for may have been done. A request that was refused for its rate was not.
-pub(super) fn may_have_been_done(result: &Result<RemoteAnswer, RemoteError>) -> bool {
+/// Returns whether the attempt may have taken effect. A rate-limited request (429) has not.
+pub(super) fn may_have_been_done(result: &Result<RemoteResponse, RemoteError>) -> bool {
     match result {
         Ok(answer) => answer.status >= 500,
         Err(error) => error.may_have_been_done(),
     }
 }
 
-/// Whether a request of this kind may be sent again after `result`.
-pub(super) fn is_allowed(repeat: Repeat, result: &Result<RemoteAnswer, RemoteError>) -> bool {
-    repeat == Repeat::Always || !may_have_been_done(result)
+/// Returns whether the retry policy allows another attempt after `result`.
+pub(super) fn is_retry_allowed(
+    repeat: RetryPolicy,
+    result: &Result<RemoteResponse, RemoteError>,
+) -> bool {
+    repeat == RetryPolicy::Always || !may_have_been_done(result)
 }
 
-/// How long to wait after attempt number `made`; `None` if that is too long.
-pub(super) fn pause(made: usize, result: &Result<RemoteAnswer, RemoteError>) -> Option<Duration> {
+/// Returns the delay before the next retry, given the number of attempts made so far. Returns `None` if `Retry-After`
+/// demands too long a wait.
+pub(super) fn pause(made: usize, result: &Result<RemoteResponse, RemoteError>) -> Option<Duration> {
     let factor = if made > 1 { 4 } else { 1 };
-    let own = spread(REMOTE_RETRY_PAUSE * factor, 0.5);
+    let own = with_jitter(REMOTE_RETRY_PAUSE * factor, 0.5);
     let asked = result
         .as_ref()
         .ok()
         .and_then(|answer| retry_after(&answer.headers));
     match asked {
-        // Some more, for the others were told the same.
+        // Add jitter, because other clients received the same `Retry-After`.
         Some(asked) => (asked <= REMOTE_RETRY_AFTER_MAX).then(|| asked.max(own) + own / 2),
         None => Some(own),
     }
 }
 
-/// `Retry-After` in seconds. A date is not understood: clocks differ.
+/// Parses a `Retry-After` header in seconds. Ignores the date form, because clocks differ.
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let seconds = headers.get(RETRY_AFTER)?.to_str().ok()?.trim().parse();
     seconds.ok().map(Duration::from_secs)
-}
-
-/// `time`, at random up to `part` of it more or less, so that many do not come back at once.
-pub fn spread(time: Duration, part: f64) -> Duration {
-    let random = random::array()
-        .map(u32::from_le_bytes)
-        .unwrap_or(u32::MAX / 2);
-    let fraction = f64::from(random) / f64::from(u32::MAX);
-    time.mul_f64(1.0 - part + 2.0 * part * fraction)
 }
 
 #[cfg(test)]
@@ -78,9 +79,12 @@ mod tests {
 
     use super::*;
 
-    fn answer(status: u16, retry_after: Option<&'static str>) -> Result<RemoteAnswer, RemoteError> {
+    fn response_with_status(
+        status: u16,
+        retry_after: Option<&'static str>,
+    ) -> Result<RemoteResponse, RemoteError> {
         let headers = retry_after.map(|after| (RETRY_AFTER, HeaderValue::from_static(after)));
-        Ok(RemoteAnswer {
+        Ok(RemoteResponse {
             status,
             headers: headers.into_iter().collect(),
             body: Zeroizing::default(),
@@ -90,18 +94,24 @@ mod tests {
     }
 
     #[test]
-    fn what_a_repetition_cannot_mend_is_final() {
+    fn permanent_errors_are_not_retried() {
         for status in [200, 204, 301, 400, 401, 403, 404, 409, 412, 501] {
-            assert!(!is_worth_another_try(&answer(status, None)), "{status}");
+            assert!(
+                !is_retryable(&response_with_status(status, None)),
+                "{status}"
+            );
         }
         for status in [429, 500, 502, 503, 504] {
-            assert!(is_worth_another_try(&answer(status, None)), "{status}");
+            assert!(
+                is_retryable(&response_with_status(status, None)),
+                "{status}"
+            );
         }
-        assert!(!is_worth_another_try(&Err(RemoteError::Overloaded)));
+        assert!(!is_retryable(&Err(RemoteError::Overloaded)));
     }
 
     #[test]
-    fn what_may_have_been_done_is_not_done_again_unless_that_is_harmless() {
+    fn a_request_with_an_unknown_outcome_is_retried_only_if_safe() {
         let connect = || RemoteError::Connect {
             origin: String::new(),
             reason: String::new(),
@@ -110,24 +120,35 @@ mod tests {
             origin: String::new(),
             reason: String::new(),
         };
-        assert!(is_allowed(Repeat::IfNotDone, &Err(connect())));
-        assert!(is_allowed(Repeat::IfNotDone, &answer(429, None)));
-        assert!(!is_allowed(Repeat::IfNotDone, &Err(broken())));
-        assert!(!is_allowed(Repeat::IfNotDone, &answer(503, None)));
-        assert!(is_allowed(Repeat::Always, &Err(broken())));
+        assert!(is_retry_allowed(RetryPolicy::IfNoEffect, &Err(connect())));
+        assert!(is_retry_allowed(
+            RetryPolicy::IfNoEffect,
+            &response_with_status(429, None)
+        ));
+        assert!(!is_retry_allowed(RetryPolicy::IfNoEffect, &Err(broken())));
+        assert!(!is_retry_allowed(
+            RetryPolicy::IfNoEffect,
+            &response_with_status(503, None)
+        ));
+        assert!(is_retry_allowed(RetryPolicy::Always, &Err(broken())));
     }
 
     #[test]
-    fn pauses_grow_and_differ_and_obey_the_service() {
+    fn pauses_grow_with_jitter_and_honor_retry_after() {
         let pauses: Vec<Duration> = (0..100)
-            .filter_map(|_| pause(1, &answer(500, None)))
+            .filter_map(|_| pause(1, &response_with_status(500, None)))
             .collect();
         let (least, most) = (REMOTE_RETRY_PAUSE / 2, REMOTE_RETRY_PAUSE * 3 / 2);
         assert!(pauses.iter().all(|pause| (least..=most).contains(pause)));
         assert!(pauses.iter().any(|pause| *pause != pauses[0]));
-        assert!(pause(2, &answer(500, None)) >= Some(REMOTE_RETRY_PAUSE * 2));
-        assert!(pause(1, &answer(429, Some("2"))) >= Some(Duration::from_secs(2)));
-        assert_eq!(pause(1, &answer(429, Some("3600"))), None);
-        assert!(pause(1, &answer(429, Some("Wed, 21 Oct 2026 07:28:00 GMT"))) <= Some(most));
+        assert!(pause(2, &response_with_status(500, None)) >= Some(REMOTE_RETRY_PAUSE * 2));
+        assert!(pause(1, &response_with_status(429, Some("2"))) >= Some(Duration::from_secs(2)));
+        assert_eq!(pause(1, &response_with_status(429, Some("3600"))), None);
+        assert!(
+            pause(
+                1,
+                &response_with_status(429, Some("Wed, 21 Oct 2026 07:28:00 GMT"))
+            ) <= Some(most)
+        );
     }
 }

@@ -1,10 +1,10 @@
-//! Keeps a store logged in.
+//! Keeps a keystore logged in to its service.
 //!
-//! A token is replaced ahead of its end, in the background, and stays in use until the new one is
-//! there. If that fails, whoever needs a token logs in, one at a time, and all others get the
-//! outcome. A service that refuses a token is logged in to once more, and only if that helps again at
-//! the next refusal. Failed log-ins are followed by pauses that grow, so that no number of requests
-//! makes a storm of log-ins.
+//! A background task replaces the token before it expires, and the old token stays in use until the new one arrives. If
+//! the replacement fails, the first request that needs a token logs in, and concurrent requests share the result.
+//!
+//! If the service rejects a token, the session logs in again once. If the new token is rejected too, further logins are
+//! delayed. Failed logins back off exponentially, so that requests can't flood the service with logins.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,113 +15,132 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::answer::RemoteAnswer;
 use super::error::{RemoteError, is_unavailable};
-use super::retry::spread;
-use crate::base::limits::{
-    LOGIN_PAUSE_MAX, LOGIN_PAUSE_MIN, LOGIN_REFUSED_PAUSE_MAX, LOGOUT_TIMEOUT, RELOGIN_PAUSE_MAX,
-    TOKEN_LIFETIME_UNKNOWN,
-};
+use super::response::RemoteResponse;
+use crate::base::backoff::exponential_backoff;
+use crate::base::backoff::with_jitter;
+use crate::base::limits::LOGOUT_TIMEOUT;
 use crate::base::secret::SecretString;
+use crate::base::task;
 
-/// A future of a log-in.
-pub type LogInFuture<'a> = Pin<Box<dyn Future<Output = Result<Issued, RemoteError>> + Send + 'a>>;
+/// Initial backoff after a failed keystore login, with ±50% jitter. Doubles with each failure.
+const LOGIN_PAUSE_MIN: Duration = Duration::from_millis(250);
 
-/// A future of a log-out.
+/// Maximum backoff after a login that got no response. Kept short so that the keystore's recovery is noticed quickly.
+const LOGIN_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Maximum pause after a rejected login. It is long because only an operator can fix the credentials.
+const LOGIN_REFUSED_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Default lifetime for a token whose expiry time is unknown or already appears to have passed. If the token expires
+/// sooner, the service rejects it and the session logs in again.
+const TOKEN_LIFETIME_UNKNOWN: Duration = Duration::from_secs(5 * 60);
+
+/// Maximum backoff between logins if the service also rejects fresh tokens. In that case the credentials are valid but
+/// lack a permission.
+const RELOGIN_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// Future returned by a login or token renewal.
+pub type LogInFuture<'a> =
+    Pin<Box<dyn Future<Output = Result<IssuedToken, RemoteError>> + Send + 'a>>;
+
+/// Future returned by a logout.
 pub type LogOutFuture<'a> = Pin<Box<dyn Future<Output = Result<(), RemoteError>> + Send + 'a>>;
 
-/// A future of the question whether a token is good.
-pub type IsKnownFuture<'a> = Pin<Box<dyn Future<Output = bool> + Send + 'a>>;
+/// Future returned by `Authenticator::is_token_valid`.
+pub type TokenCheckFuture<'a> = Pin<Box<dyn Future<Output = bool> + Send + 'a>>;
 
-/// How a store logs in.
-pub trait LogIn: Send + Sync + 'static {
-    /// Logs in. Reads credentials that others replace, such as files, anew each time.
+/// Service-specific login, token renewal and logout.
+pub trait Authenticator: Send + Sync + 'static {
+    /// Logs in. Must reread credentials that other processes rotate, such as files, on each call.
     ///
     /// # Errors
     ///
-    /// [`RemoteError::Refused`] with a 4xx status if the credentials are not good.
+    /// [`RemoteError::Refused`] with a 4xx status if the credentials are invalid.
     fn log_in(&self) -> LogInFuture<'_>;
 
-    /// How long to leave the service alone after a log-in that failed with `error`; `None` for the usual pause. For
-    /// services that lock out who is refused too often.
+    /// Returns how long to suspend logins after one failed with `error`, or `None` for the normal backoff. For services
+    /// that lock an account after too many rejected logins.
     fn pause_after(&self, error: &RemoteError) -> Option<Duration> {
         let _ = error;
         None
     }
 
-    /// Prolongs `token`, where a service can. Called only for tokens that were issued as renewable.
+    /// Extends the lifetime of `token`. Only called for tokens that were issued as renewable.
     ///
     /// # Errors
     ///
-    /// As [`Self::log_in`], which is called next if the service refuses.
+    /// [`RemoteError`] if the renewal fails. If the service refused it, the session calls [`Self::log_in`] next.
     fn renew<'a>(&'a self, token: &'a SecretString) -> LogInFuture<'a> {
         let _ = token;
         self.log_in()
     }
 
-    /// Makes `token`, which a log-in gave, worthless. A service that cannot do that leaves it to expire.
+    /// Revokes `token`. The default does nothing and lets the token expire.
     ///
     /// # Errors
     ///
-    /// Whatever happened: the token may still be good.
+    /// [`RemoteError`] if the revocation fails. The token may then still be valid.
     fn log_out<'a>(&'a self, token: &'a SecretString) -> LogOutFuture<'a> {
         let _ = token;
         Box::pin(async { Ok(()) })
     }
 
-    /// Whether the service certainly still knows `token`, which it has refused: then the token does not allow what
-    /// was asked for, and another one would not either.
-    fn is_known<'a>(&'a self, token: &'a SecretString) -> IsKnownFuture<'a> {
+    /// Returns whether a token is known to be valid even though the service rejected a request made with it. If so, a
+    /// permission is missing, and logging in again wouldn't help.
+    fn is_token_valid<'a>(&'a self, token: &'a SecretString) -> TokenCheckFuture<'a> {
         let _ = token;
         Box::pin(async { false })
     }
 
-    /// Whether `answer` says that the token is not, or no longer, good.
-    fn is_refusal(&self, answer: &RemoteAnswer) -> bool {
+    /// Returns whether `answer` means that the token is invalid or expired.
+    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
         matches!(answer.status, 401 | 403)
     }
 }
 
-/// What a log-in gives.
-pub struct Issued {
+/// Result of a login or token renewal.
+pub struct IssuedToken {
     /// The token.
     pub secret: SecretString,
-    /// How long it is good, from when it was asked for; `None` for ever, and nothing if that is not known.
+    /// Token lifetime, measured from the time of the request. `None` if the token never expires, and zero if the
+    /// lifetime is unknown.
     pub lifetime: Option<Duration>,
-    /// Whether [`LogIn::renew`] can prolong it.
+    /// Whether [`Authenticator::renew`] can extend the token.
     pub renewable: bool,
 }
 
-/// A token in use.
+/// An access token of a session.
 pub struct Token {
     secret: SecretString,
     renewable: bool,
-    /// When to replace it, and until when to use it; `None` for never and for ever.
-    times: Option<Times>,
+    /// Refresh and expiry times. `None` if the token never expires.
+    times: Option<TokenTimes>,
 }
 
 #[derive(Clone, Copy)]
-struct Times {
+struct TokenTimes {
     refresh_at: Instant,
     good_until: Instant,
     lifetime: Duration,
-    /// The lifetime that the last log-in gave. Renewals that give much less come to their end.
+    /// Token lifetime granted by the last login. If a renewal grants much less, the token is near its maximum age.
     full_lifetime: Duration,
 }
 
-/// Part of a token's life after which it is replaced, give or take a tenth.
+/// Fraction of a token's lifetime after which it is replaced, with ±10% jitter.
 const REFRESH_AFTER: f64 = 0.75;
-/// Longest time before its end from which a token is not used any more: requests take time.
+/// Maximum safety margin before a token expires. A token is not used this close to its expiry, because it could expire
+/// during a request.
 const MARGIN_MAX: Duration = Duration::from_secs(5);
 
 impl Token {
-    fn new(issued: Issued, asked_at: Instant, full_lifetime: Option<Duration>) -> Self {
+    fn new(issued: IssuedToken, asked_at: Instant, full_lifetime: Option<Duration>) -> Self {
         let lifetime = match issued.lifetime {
             Some(Duration::ZERO) => Some(TOKEN_LIFETIME_UNKNOWN),
             lifetime => lifetime,
         };
-        let times = lifetime.map(|lifetime| Times {
-            refresh_at: asked_at + spread(lifetime.mul_f64(REFRESH_AFTER), 0.1),
+        let times = lifetime.map(|lifetime| TokenTimes {
+            refresh_at: asked_at + with_jitter(lifetime.mul_f64(REFRESH_AFTER), 0.1),
             good_until: asked_at + lifetime.saturating_sub((lifetime / 10).min(MARGIN_MAX)),
             lifetime,
             full_lifetime: full_lifetime.unwrap_or(lifetime),
@@ -133,12 +152,12 @@ impl Token {
         }
     }
 
-    /// The token itself.
+    /// Returns the secret token string.
     pub fn expose(&self) -> &str {
         self.secret.expose()
     }
 
-    fn is_good(&self) -> bool {
+    fn is_usable(&self) -> bool {
         self.times
             .is_none_or(|times| Instant::now() < times.good_until)
     }
@@ -147,100 +166,102 @@ impl Token {
         self.times.map(|times| times.refresh_at)
     }
 
-    /// Whether a renewal is worth it. One that gave less than the log-in did was near the end of the
-    /// time that the token may live at all.
+    /// Returns whether to renew the token instead of logging in. Returns false once a renewal has granted less time
+    /// than the login, because the token is then near its maximum age.
     fn may_be_renewed(&self) -> bool {
-        let is_full = |times: Times| times.lifetime.mul_f64(1.1) >= times.full_lifetime;
-        self.renewable && self.is_good() && self.times.is_some_and(is_full)
+        let is_full = |times: TokenTimes| times.lifetime.mul_f64(1.1) >= times.full_lifetime;
+        self.renewable && self.is_usable() && self.times.is_some_and(is_full)
     }
 }
 
-/// A session at a service. Ends its background task when dropped.
-pub struct Session<L: LogIn> {
-    shared: Arc<Shared<L>>,
+/// A login session at a service. Dropping it stops its background task.
+pub struct Session<L: Authenticator> {
+    shared: Arc<SessionInner<L>>,
     keeper: AbortHandle,
 }
 
-struct Shared<L> {
+struct SessionInner<L> {
     store: &'static str,
     login: L,
     current: ArcSwapOption<Token>,
-    /// Told when `current` is replaced.
+    /// Notified when `current` is replaced.
     replaced: Notify,
-    /// Held by whoever logs in.
-    gate: Mutex<Gate>,
+    /// Locked during a login, so that only one runs at a time.
+    gate: Mutex<LoginBackoff>,
 }
 
-/// What keeps log-ins from becoming a storm.
-struct Gate {
-    /// Log-ins that failed since the last that did not.
+/// Backoff state that limits the rate of logins.
+struct LoginBackoff {
+    /// Number of consecutive failed logins.
     failures: u32,
-    /// Neither a log-in nor a renewal before.
+    /// Earliest time for the next login or renewal.
     not_before: Instant,
     last_error: Option<RemoteError>,
-    /// Until when there is no log-in, and why, at a service that locks out who is refused too often. Renewals go on.
+    /// Set while logins are suspended to avoid an account lockout. Holds the end time and the error that caused the
+    /// suspension. Renewals are still allowed.
     locked: Option<(Instant, RemoteError)>,
-    /// Log-ins after a refusal that did not help, in a row.
-    fruitless: u32,
-    /// No log-in because of a refusal before.
+    /// Number of consecutive token rejections that a new login didn't fix.
+    failed_relogins: u32,
+    /// Earliest time at which a rejected token may trigger another login.
     no_relogin_before: Instant,
 }
 
-impl<L: LogIn> Session<L> {
-    /// A session that logs in when it is first needed. Must be called on a runtime.
+impl<L: Authenticator> Session<L> {
+    /// Creates a session that logs in on first use. Must be called on a Tokio runtime.
     pub fn new(store: &'static str, login: L) -> Self {
         let now = Instant::now();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SessionInner {
             store,
             login,
             current: ArcSwapOption::empty(),
             replaced: Notify::new(),
-            gate: Mutex::new(Gate {
+            gate: Mutex::new(LoginBackoff {
                 failures: 0,
                 not_before: now,
                 last_error: None,
                 locked: None,
-                fruitless: 0,
+                failed_relogins: 0,
                 no_relogin_before: now,
             }),
         });
-        let keeper = tokio::spawn(keep(Arc::clone(&shared))).abort_handle();
+        let keeper = task::spawn(run_token_refresh(Arc::clone(&shared))).abort_handle();
         Self { shared, keeper }
     }
 
-    /// A token that is good, as far as is known. Logs in if there is none.
+    /// Returns an unexpired token, and logs in if there is none.
     ///
     /// # Errors
     ///
-    /// The log-in's, also that of a moment ago: then it was not tried again.
+    /// The error of the login. During the backoff after a failed login, that login's error is returned without a new
+    /// attempt.
     pub async fn token(&self) -> Result<Arc<Token>, RemoteError> {
-        if let Some(token) = self.shared.good_token() {
+        if let Some(token) = self.shared.usable_token() {
             return Ok(token);
         }
         let mut gate = self.shared.gate.lock().await;
-        match self.shared.good_token() {
+        match self.shared.usable_token() {
             Some(token) => Ok(token),
             None => self.shared.log_in(&mut gate).await,
         }
     }
 
-    /// As [`Self::token`], and again for `patience` while the service gives no answer: for a start, which nothing
-    /// repeats.
+    /// Returns a token like [`Self::token`], but retries transient failures for up to `startup_timeout`. Meant for startup,
+    /// which the caller doesn't retry.
     ///
     /// # Errors
     ///
-    /// As [`Self::token`].
-    pub async fn first_token(&self, patience: Duration) -> Result<Arc<Token>, RemoteError> {
-        let deadline = Instant::now() + patience;
-        let mut is_told = false;
+    /// The error of the last login.
+    pub async fn first_token(&self, startup_timeout: Duration) -> Result<Arc<Token>, RemoteError> {
+        let deadline = Instant::now() + startup_timeout;
+        let mut is_logged = false;
         loop {
             let answer = self.token().await;
-            let is_passing = answer.as_ref().is_err_and(RemoteError::is_passing);
+            let is_passing = answer.as_ref().is_err_and(RemoteError::is_transient);
             if !is_passing || Instant::now() >= deadline {
                 return answer;
             }
-            if !std::mem::replace(&mut is_told, true) {
-                let seconds = patience.as_secs();
+            if !std::mem::replace(&mut is_logged, true) {
+                let seconds = startup_timeout.as_secs();
                 tracing::info!(
                     store = self.shared.store,
                     "retrying the keystore login for up to {seconds} s"
@@ -251,35 +272,40 @@ impl<L: LogIn> Session<L> {
         }
     }
 
-    /// Calls `send` with a token, and once more with a new one if the service refuses the first.
+    /// Calls `send` with a token. If the service rejects the token, logs in and calls `send` once more.
     ///
     /// # Errors
     ///
-    /// Those of `send` and of [`Self::token`]. A refusal that a new log-in does not mend is an answer.
-    pub async fn call<F>(&self, send: impl Fn(Arc<Token>) -> F) -> Result<RemoteAnswer, RemoteError>
+    /// Any error of `send` or [`Self::token`]. A rejection that a new login doesn't fix is returned as an `Ok`
+    /// response.
+    pub async fn call<F>(
+        &self,
+        send: impl Fn(Arc<Token>) -> F,
+    ) -> Result<RemoteResponse, RemoteError>
     where
-        F: Future<Output = Result<RemoteAnswer, RemoteError>>,
+        F: Future<Output = Result<RemoteResponse, RemoteError>>,
     {
         let token = self.token().await?;
         let answer = send(Arc::clone(&token)).await?;
-        if !self.shared.login.is_refusal(&answer) {
+        if !self.shared.login.is_token_rejection(&answer) {
             return Ok(answer);
         }
         match Arc::clone(&self.shared).replace(&token).await? {
             None => Ok(answer),
             Some(new) => {
                 let again = send(new).await;
-                let mut again = again.map_err(|error| error.after(answer.may_have_been_done))?;
+                let mut again = again
+                    .map_err(|error| error.after_earlier_attempts(answer.may_have_been_done))?;
                 again.may_have_been_done |= answer.may_have_been_done;
-                let helped = !self.shared.login.is_refusal(&again);
-                self.shared.gate.lock().await.relogin_helped(helped);
+                let helped = !self.shared.login.is_token_rejection(&again);
+                self.shared.gate.lock().await.record_relogin_result(helped);
                 Ok(again)
             }
         }
     }
 
-    /// Ends the background task and logs out, in at most [`LOGOUT_TIMEOUT`]. A failure is nobody's: the
-    /// token expires by itself. Later calls log in anew.
+    /// Stops the background task and logs out, within [`LOGOUT_TIMEOUT`]. Ignores failures, because the token expires
+    /// anyway. A later request logs in again.
     pub async fn close(&self) {
         self.keeper.abort();
         if timeout(LOGOUT_TIMEOUT, self.shared.log_out())
@@ -294,32 +320,33 @@ impl<L: LogIn> Session<L> {
     }
 }
 
-impl<L: LogIn> Drop for Session<L> {
+impl<L: Authenticator> Drop for Session<L> {
     fn drop(&mut self) {
         self.keeper.abort();
     }
 }
 
-impl<L: LogIn> Shared<L> {
-    fn good_token(&self) -> Option<Arc<Token>> {
-        self.current.load_full().filter(|token| token.is_good())
+impl<L: Authenticator> SessionInner<L> {
+    fn usable_token(&self) -> Option<Arc<Token>> {
+        self.current.load_full().filter(|token| token.is_usable())
     }
 
-    /// Logs in because the service refuses `refused`; `None` if that would not help, or did not a moment ago.
+    /// Logs in again to replace a rejected token. Returns `None` if that wouldn't help: the token is still valid, or a
+    /// recent login didn't stop the rejections.
     async fn replace(
         self: Arc<Self>,
         refused: &Arc<Token>,
     ) -> Result<Option<Arc<Token>>, RemoteError> {
         let mut gate = self.gate.lock().await;
-        match self.good_token() {
-            // Somebody else has logged in meanwhile.
+        match self.usable_token() {
+            // Another request has logged in again in the meantime.
             Some(current) if !Arc::ptr_eq(&current, refused) => return Ok(Some(current)),
             Some(_) if Instant::now() < gate.no_relogin_before => return Ok(None),
             Some(_)
                 if Instant::now() >= gate.not_before
-                    && self.login.is_known(&refused.secret).await =>
+                    && self.login.is_token_valid(&refused.secret).await =>
             {
-                gate.relogin_helped(false);
+                gate.record_relogin_result(false);
                 return Ok(None);
             }
             _ => {}
@@ -330,29 +357,29 @@ impl<L: LogIn> Shared<L> {
         );
         let token = self.log_in(&mut gate).await?;
         drop(gate);
-        // It may be good all the same, and for long.
-        tokio::spawn(self.revoke(Arc::clone(refused)));
+        // Revoke the old token, because it may still be valid for a long time.
+        task::spawn(self.revoke(Arc::clone(refused)));
         Ok(Some(token))
     }
 
-    /// Ends the session of a token that is not used any more, in at most [`LOGOUT_TIMEOUT`].
+    /// Revokes a token that is no longer used, within [`LOGOUT_TIMEOUT`].
     async fn revoke(self: Arc<Self>, token: Arc<Token>) {
         drop(timeout(LOGOUT_TIMEOUT, self.login.log_out(&token.secret)).await);
     }
 
-    async fn log_in(&self, gate: &mut Gate) -> Result<Arc<Token>, RemoteError> {
-        if let Some(error) = gate.barred() {
+    async fn log_in(&self, gate: &mut LoginBackoff) -> Result<Arc<Token>, RemoteError> {
+        if let Some(error) = gate.backoff_error() {
             return Err(error);
         }
         let asked_at = Instant::now();
         let issued = self.login.log_in().await;
-        self.conclude(gate, asked_at, None, issued)
+        self.record_login_result(gate, asked_at, None, issued)
     }
 
     async fn log_out(&self) {
-        // Not while somebody logs in, whose token would be left.
+        // Wait for any login in progress, so that its token is revoked too.
         let _gate = self.gate.lock().await;
-        let token = self.current.swap(None).filter(|token| token.is_good());
+        let token = self.current.swap(None).filter(|token| token.is_usable());
         if let Some(token) = token
             && let Err(error) = self.login.log_out(&token.secret).await
         {
@@ -360,14 +387,14 @@ impl<L: LogIn> Shared<L> {
         }
     }
 
-    /// Replaces the current token if it is time to: prolongs it if it can be, otherwise logs in.
+    /// Refreshes the current token when it is due. Renews the token if possible, and otherwise logs in again.
     async fn refresh(&self) {
         let mut gate = self.gate.lock().await;
         let Some(token) = self.current.load_full() else {
             return;
         };
         let now = Instant::now();
-        let again_at = gate.again_at(token.may_be_renewed());
+        let again_at = gate.next_attempt_at(token.may_be_renewed());
         if token.refresh_at().is_none_or(|at| now < at.max(again_at)) {
             return;
         }
@@ -377,7 +404,7 @@ impl<L: LogIn> Shared<L> {
             false => return drop(self.log_in(&mut gate).await),
         };
         match renewed {
-            Err(error) if is_about_the_token(&error) => {
+            Err(error) if is_token_error(&error) => {
                 if gate.failures == 0 {
                     tracing::info!(
                         store = self.store,
@@ -385,22 +412,22 @@ impl<L: LogIn> Shared<L> {
                         "failed to renew the keystore token"
                     );
                 }
-                match gate.barred() {
-                    // There is no log-in for long: another renewal may succeed.
-                    Some(_) => gate.failed(&error, None),
+                match gate.backoff_error() {
+                    // Logins are suspended, so back off and try the renewal again.
+                    Some(_) => gate.record_failure(&error, None),
                     None => drop(self.log_in(&mut gate).await),
                 }
             }
-            renewed => drop(self.conclude(&mut gate, now, full_lifetime, renewed)),
+            renewed => drop(self.record_login_result(&mut gate, now, full_lifetime, renewed)),
         }
     }
 
-    fn conclude(
+    fn record_login_result(
         &self,
-        gate: &mut Gate,
+        gate: &mut LoginBackoff,
         asked_at: Instant,
         full_lifetime: Option<Duration>,
-        result: Result<Issued, RemoteError>,
+        result: Result<IssuedToken, RemoteError>,
     ) -> Result<Arc<Token>, RemoteError> {
         match result {
             Ok(issued) => {
@@ -419,85 +446,81 @@ impl<L: LogIn> Shared<L> {
                         "keystore login or token renewal failed"
                     );
                 }
-                gate.failed(&error, self.login.pause_after(&error));
+                gate.record_failure(&error, self.login.pause_after(&error));
                 Err(error)
             }
         }
     }
 }
 
-impl Gate {
-    /// The last error, if it is too early for another log-in.
-    fn barred(&self) -> Option<RemoteError> {
+impl LoginBackoff {
+    /// Returns the last login error while the backoff lasts, or `None` if another login is allowed.
+    fn backoff_error(&self) -> Option<RemoteError> {
         let now = Instant::now();
         let locked = self.locked.as_ref().filter(|(until, _)| now < *until);
         let paused = self.last_error.as_ref().filter(|_| now < self.not_before);
         locked.map(|(_, error)| error).or(paused).cloned()
     }
 
-    /// When a token may be replaced: by a log-in, or if that `renews` it.
-    fn again_at(&self, renews: bool) -> Instant {
+    /// Returns the earliest time for the next login, or for the next token renewal if `renews` is true.
+    fn next_attempt_at(&self, renews: bool) -> Instant {
         match &self.locked {
             Some((until, _)) if !renews => self.not_before.max(*until),
             _ => self.not_before,
         }
     }
 
-    /// Begins a pause that grows, and for log-ins `own` of the service.
-    fn failed(&mut self, error: &RemoteError, own: Option<Duration>) {
+    /// Records a failed login or renewal and starts the backoff. If `own` is set, logins are also suspended for that
+    /// service-specific duration.
+    fn record_failure(&mut self, error: &RemoteError, own: Option<Duration>) {
         let pause_max = match error.is_refusal() {
             true => LOGIN_REFUSED_PAUSE_MAX,
             false => LOGIN_PAUSE_MAX,
         };
         let pause = match error {
-            // Nothing was sent: the circuit has pauses of its own.
-            RemoteError::GivenUp { .. } => spread(LOGIN_PAUSE_MIN / 2, 0.5),
-            _ => spread(doubled(LOGIN_PAUSE_MIN, self.failures, pause_max), 0.5),
+            // Nothing was sent, and the circuit breaker has its own backoff.
+            RemoteError::CircuitOpen { .. } => with_jitter(LOGIN_PAUSE_MIN / 2, 0.5),
+            _ => with_jitter(
+                exponential_backoff(LOGIN_PAUSE_MIN, self.failures, pause_max),
+                0.5,
+            ),
         };
         let now = Instant::now();
         self.failures = self.failures.saturating_add(1);
         self.not_before = now + pause;
         self.last_error = Some(error.clone());
         if let Some(own) = own {
-            self.locked = Some((now + spread(own, 0.1), error.clone()));
+            self.locked = Some((now + with_jitter(own, 0.1), error.clone()));
         }
     }
 
-    fn relogin_helped(&mut self, helped: bool) {
+    fn record_relogin_result(&mut self, helped: bool) {
         if helped {
-            self.fruitless = 0;
+            self.failed_relogins = 0;
             return;
         }
-        let pause = doubled(LOGIN_PAUSE_MIN, self.fruitless, RELOGIN_PAUSE_MAX);
-        self.fruitless = self.fruitless.saturating_add(1);
-        self.no_relogin_before = Instant::now() + spread(pause, 0.5);
+        let pause = exponential_backoff(LOGIN_PAUSE_MIN, self.failed_relogins, RELOGIN_PAUSE_MAX);
+        self.failed_relogins = self.failed_relogins.saturating_add(1);
+        self.no_relogin_before = Instant::now() + with_jitter(pause, 0.5);
     }
 }
 
-/// Whether a renewal failed because of the token, and not because the service cannot be reached or
-/// cannot answer. Services tell that in whatever way: Vault's answer past the longest life of a token
-/// is 500.
-fn is_about_the_token(error: &RemoteError) -> bool {
+/// Returns whether a renewal failed because of the token, rather than because the service is unreachable or
+/// unavailable. Most error statuses count: Vault, for example, responds with 500 for a token past its maximum lifetime.
+fn is_token_error(error: &RemoteError) -> bool {
     match error {
         RemoteError::Refused { status, .. } => !is_unavailable(*status),
         RemoteError::Malformed(_) | RemoteError::TooLarge { .. } | RemoteError::Unusable(_) => true,
         RemoteError::Connect { .. }
         | RemoteError::Broken { .. }
         | RemoteError::TimedOut { .. }
-        | RemoteError::GivenUp { .. }
+        | RemoteError::CircuitOpen { .. }
         | RemoteError::Overloaded => false,
     }
 }
 
-/// `first`, doubled `times` times, but not more than `most`.
-fn doubled(first: Duration, times: u32, most: Duration) -> Duration {
-    first
-        .saturating_mul(2_u32.saturating_pow(times.min(16)))
-        .min(most)
-}
-
-/// Replaces tokens ahead of their end, until aborted.
-async fn keep<L: LogIn>(shared: Arc<Shared<L>>) {
+/// Background task that refreshes tokens before they expire. Runs until it is aborted.
+async fn run_token_refresh<L: Authenticator>(shared: Arc<SessionInner<L>>) {
     loop {
         let replaced = shared.replaced.notified();
         let current = shared.current.load_full();
@@ -506,7 +529,7 @@ async fn keep<L: LogIn>(shared: Arc<Shared<L>>) {
         match refresh_at {
             None => replaced.await,
             Some(at) => {
-                let at = at.max(shared.gate.lock().await.again_at(renews));
+                let at = at.max(shared.gate.lock().await.next_attempt_at(renews));
                 if timeout_at(at, replaced).await.is_err() {
                     shared.refresh().await;
                 }

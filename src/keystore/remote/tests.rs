@@ -1,4 +1,4 @@
-//! The client and the session against a server with faults.
+//! Tests of the HTTP client and the session against a server with injected faults.
 
 mod client;
 mod session;
@@ -10,23 +10,23 @@ use http::Method;
 use reqwest::Url;
 use serde_json::json;
 
-use super::fake::{FakeAnswer, FakeRequest, FakeServer};
+use super::fake::{FakeRequest, FakeResponse, FakeServer};
 use super::{ClientSettings, HttpClient, Request};
 
-/// Answers everything well.
-fn well(_: &FakeRequest) -> FakeAnswer {
-    FakeAnswer::json(
+/// Responds to every request with 200.
+fn respond_ok(_: &FakeRequest) -> FakeResponse {
+    FakeResponse::json(
         200,
         &json!({ "name": "a text that is long enough to be cut in half" }),
     )
 }
 
-/// Settings with short times.
+/// Returns client settings for `servers`, with generous timeouts.
 fn settings(servers: &[&FakeServer]) -> ClientSettings {
     let urls = servers.iter().map(|server| server.url());
     let addresses = urls.map(|url| Url::parse(&url).expect("a URL")).collect();
     ClientSettings {
-        // As long as a busy machine may take.
+        // The timeouts must be long enough for a busy machine.
         connect_timeout: Duration::from_secs(30),
         attempt_timeout: Duration::from_secs(30),
         request_timeout: Duration::from_secs(60),

@@ -1,4 +1,4 @@
-//! Whom a store trusts, and as whom it presents itself.
+//! TLS settings of remote keystores: trusted CAs and the client certificate.
 
 use std::path::{Path, PathBuf};
 
@@ -7,31 +7,31 @@ use zeroize::Zeroizing;
 
 use crate::base::os_error;
 use crate::client::Credentials;
-use crate::client::tls::{self, ServerRoots};
+use crate::client::tls::{self, ServiceRootCertificates};
 use crate::crypto::pem;
 
-/// Which certificate authorities vouch for the service. There is no way to trust any server.
+/// CAs that are trusted to verify the service. Verification can't be disabled.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Roots {
-    /// Those of the system.
+    /// The system's CAs.
     #[default]
     System,
-    /// Those in this file or directory, and no others.
+    /// Only the CAs in this file or directory.
     Only(PathBuf),
-    /// Those of the system, and those in this file or directory.
+    /// The system's CAs, plus those in this file or directory.
     SystemAnd(PathBuf),
 }
 
 /// TLS settings of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TlsOptions {
-    /// Who vouches for it.
+    /// CAs that are trusted to verify the service.
     pub roots: Roots,
-    /// PEM files of the client certificate: its chain, and its private key.
+    /// PEM files with the client's certificate chain and private key, in this order.
     pub client_certificate: Option<(PathBuf, PathBuf)>,
 }
 
-/// A client cannot be made: a file for TLS cannot be used, or there is no address. Names what it is.
+/// Error from creating an HTTP client: a TLS file is unusable, or there is no address.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct SetUpError(String);
@@ -43,44 +43,44 @@ impl SetUpError {
 }
 
 impl TlsOptions {
-    /// Reads the files.
+    /// Reads the CA and certificate files, and builds the TLS config.
     pub(super) fn load(&self) -> Result<rustls::ClientConfig, SetUpError> {
         let credentials = match &self.client_certificate {
             None => Credentials::None,
             Some((chain, key)) => client_certificate(chain, key)?,
         };
-        self.load_as(credentials)
+        self.load_with_credentials(credentials)
     }
 
-    /// The same, for whoever has these credentials in place of a certificate in a file.
-    pub(super) fn load_as(
+    /// Builds the TLS config with `credentials` instead of the configured client certificate.
+    pub(super) fn load_with_credentials(
         &self,
         credentials: Credentials,
     ) -> Result<rustls::ClientConfig, SetUpError> {
         let roots = match &self.roots {
-            Roots::System => ServerRoots {
+            Roots::System => ServiceRootCertificates {
                 system: true,
                 others: Vec::new(),
             },
-            Roots::Only(path) => ServerRoots {
+            Roots::Only(path) => ServiceRootCertificates {
                 system: false,
-                others: authorities(path)?,
+                others: load_ca_certificates(path)?,
             },
-            Roots::SystemAnd(path) => ServerRoots {
+            Roots::SystemAnd(path) => ServiceRootCertificates {
                 system: true,
-                others: authorities(path)?,
+                others: load_ca_certificates(path)?,
             },
         };
         let config = tls::config_for_service(roots, credentials);
         let mut config = config.map_err(|error| SetUpError(error.to_string()))?;
-        // A dead connection takes one request along, not all of them.
+        // Use HTTP/1.1, so that a dead connection fails only one request.
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(config)
     }
 }
 
-/// The certificates in a file, or in all files of a directory.
-fn authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, SetUpError> {
+/// Loads the certificates from a file, or from all files in a directory.
+fn load_ca_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SetUpError> {
     if !path.is_dir() {
         return certificates(path);
     }
@@ -88,7 +88,7 @@ fn authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, SetUpError> 
     let unreadable = |error: &std::io::Error| SetUpError(os_error::describe("open", path, error));
     for entry in std::fs::read_dir(path).map_err(|error| unreadable(&error))? {
         let file = entry.map_err(|error| unreadable(&error))?.path();
-        // Kubernetes keeps what it mounts in directories that begin with dots.
+        // Skip subdirectories, such as the `..data` that Kubernetes creates in a mounted volume.
         if !file.is_dir() {
             all.extend(certificates(&file)?);
         }

@@ -1,7 +1,7 @@
-//! Asks the active node of a Vault, whichever node the configured address leads to.
+//! Sends a read to the active Vault node, even if the configured address leads to a standby.
 //!
-//! Only for servers that do not tell [how far](super::progress) their data are: the others forward the
-//! request themselves.
+//! Only needed for servers that don't report their [replication progress](super::progress). Servers that do can forward
+//! the request themselves.
 
 use std::sync::Arc;
 
@@ -9,26 +9,29 @@ use http::Method;
 use reqwest::Url;
 
 use super::api::{Api, health_request, in_namespace, with_token};
-use super::wire::{Health, Leader, explain};
-use crate::keystore::remote::{RemoteAnswer, RemoteError, Request, Token};
+use super::wire::{Health, Leader, extract_error_message};
+use crate::keystore::remote::{RemoteError, RemoteResponse, Request, Token};
 
-/// How often it is asked who answers at the configured address, where the active node cannot be asked itself.
-/// A load balancer may lead to another node each time.
-const SAMPLES: usize = 5;
+/// Number of health checks used to detect a standby behind the configured address. They run if the active node can't be
+/// reached directly. One is not enough, because a load balancer may pick a different node each time.
+const STANDBY_PROBES: usize = 5;
 
 impl Api {
-    /// Sends `request`, which reads, to the active node.
-    pub(super) async fn ask_active(&self, request: Request) -> Result<RemoteAnswer, RemoteError> {
+    /// Sends the read-only `request` to the active node.
+    pub(super) async fn send_to_active_node(
+        &self,
+        request: Request,
+    ) -> Result<RemoteResponse, RemoteError> {
         let leader = match self.leader().await {
-            // A proxy may let through only what the original needs.
+            // A proxy may allow only the paths that MinIO KES needs, which exclude `sys/leader`.
             Err(error) if error.is_refusal() => {
-                self.check_who_answers(&error).await?;
+                self.ensure_no_stale_standby(&error).await?;
                 return self.call(request).await;
             }
             leader => leader?,
         };
         if !leader.ha_enabled {
-            // There is no other node.
+            // Without high availability, this is the only node.
             return self.call(request).await;
         }
         if leader.leader_address.is_empty() {
@@ -37,7 +40,7 @@ impl Api {
         let address = match self.active_address(&leader.leader_address).await {
             Ok(address) => address,
             Err(error) => {
-                self.check_who_answers(&error).await?;
+                self.ensure_no_stale_standby(&error).await?;
                 return self.call(request).await;
             }
         };
@@ -47,7 +50,7 @@ impl Api {
             let address = &address;
             async move {
                 let request = with_token(request, token.expose())?;
-                self.client.ask_at(&request, address).await
+                self.client.send_once_to(&request, address).await
             }
         };
         let answer = self.session.call(send).await?;
@@ -58,24 +61,24 @@ impl Api {
     }
 
     async fn leader(&self) -> Result<Leader, RemoteError> {
-        // Never in a namespace: it is about the server.
+        // This endpoint describes the server, so it takes no namespace.
         let request = in_namespace(Request::new(Method::GET, "/v1/sys/leader"), "")?;
         let answer = self.client.send(&request).await?;
         match answer.status {
             200 => answer.json(),
-            _ => Err(answer.refused("look up the active node", explain)),
+            _ => Err(answer.refused("look up the active node", extract_error_message)),
         }
     }
 
     async fn health(&self, address: &Url) -> Result<Health, RemoteError> {
         self.client
-            .ask_at(&health_request()?, address)
+            .send_once_to(&health_request()?, address)
             .await?
             .json()
     }
 
-    /// The address that the active node gives for itself, if that leads to the same Vault from here, too. The
-    /// token goes there: never from TLS to a connection in the clear.
+    /// Validates the address that the active node advertises, because the token will be sent there. It must lead to the
+    /// same Vault cluster, and must use TLS if the configured address does.
     async fn active_address(&self, text: &str) -> Result<Url, RemoteError> {
         let unusable = |problem: &str| {
             RemoteError::Unusable(format!("the active node's api_addr, {text}, {problem}"))
@@ -92,10 +95,10 @@ impl Api {
         }
     }
 
-    /// Fails if an answer at the configured address may come from a standby whose data are behind. The active
-    /// node cannot be asked itself because of `error`.
-    async fn check_who_answers(&self, error: &RemoteError) -> Result<(), RemoteError> {
-        for _ in 0..SAMPLES {
+    /// Checks that the configured address doesn't lead to a standby that may serve stale data. `error` explains why the
+    /// active node can't be reached directly.
+    async fn ensure_no_stale_standby(&self, error: &RemoteError) -> Result<(), RemoteError> {
+        for _ in 0..STANDBY_PROBES {
             let address = self.client.preferred_address();
             let health = self.health(address).await?;
             match health.may_be_behind() {
@@ -116,7 +119,8 @@ impl Api {
     }
 }
 
-/// Neither a presence nor an absence is known then, and may be in a moment.
+/// Builds the error for an unreachable active node. It is a retryable 503, because only that node can confirm whether a
+/// key exists.
 fn no_active_node(reason: &str) -> RemoteError {
     RemoteError::Refused {
         what: "query the active node".to_owned(),

@@ -1,4 +1,4 @@
-//! One call of Vault as whoever is logged in.
+//! Sends authenticated requests to Vault.
 
 use std::sync::Arc;
 
@@ -6,41 +6,44 @@ use http::Method;
 use http::header::HeaderName;
 
 use super::HEALTH;
-use super::login::VaultLogIn;
-use super::progress::{Freshness, Progress};
-use super::wire::explain;
+use super::login::VaultAuthenticator;
+use super::progress::{Freshness, ReplicationProgress};
+use super::wire::extract_error_message;
 use crate::keystore::StoreError;
-use crate::keystore::remote::{HttpClient, RemoteAnswer, RemoteError, Request, Session, Token};
+use crate::keystore::remote::{HttpClient, RemoteError, RemoteResponse, Request, Session, Token};
 
-/// Short name of this store, in errors and logs.
+/// Short name of this keystore in errors and logs.
 pub(super) const STORE: &str = "vault";
 
 const TOKEN: HeaderName = HeaderName::from_static("x-vault-token");
 const NAMESPACE: HeaderName = HeaderName::from_static("x-vault-namespace");
 const REQUEST: HeaderName = HeaderName::from_static("x-vault-request");
 
-/// Connections and session.
+/// HTTP client and login session for Vault.
 pub(super) struct Api {
     pub(super) client: Arc<HttpClient>,
-    pub(super) session: Session<VaultLogIn>,
-    pub(super) progress: Arc<Progress>,
-    /// Empty for none.
+    pub(super) session: Session<VaultAuthenticator>,
+    pub(super) progress: Arc<ReplicationProgress>,
+    /// Vault namespace of all requests. Empty for none.
     pub(super) namespace: String,
 }
 
 impl Api {
-    /// Sends `request` with token and namespace. The answer is no older than those before, if the servers can
-    /// tell.
-    pub(super) async fn call(&self, request: Request) -> Result<RemoteAnswer, RemoteError> {
+    /// Sends `request` with the session token and namespace. If Vault reports a replication index, the response is
+    /// never staler than an earlier one.
+    pub(super) async fn call(&self, request: Request) -> Result<RemoteResponse, RemoteError> {
         self.send(request, Freshness::AsBefore).await
     }
 
-    /// The same for a request whose answer must not come from data that are behind those of any other node.
-    pub(super) async fn call_newest(&self, request: Request) -> Result<RemoteAnswer, RemoteError> {
+    /// Sends a request that must not be served from a standby's stale data.
+    pub(super) async fn call_newest(
+        &self,
+        request: Request,
+    ) -> Result<RemoteResponse, RemoteError> {
         let is_read = request.is_read();
         match self.progress.cluster() {
-            None if is_read => self.ask_active(request).await,
-            // Every node forwards what it cannot do itself.
+            None if is_read => self.send_to_active_node(request).await,
+            // A standby forwards all writes to the active node, as well as reads that require newer data than it has.
             _ => self.send(request, Freshness::Newest).await,
         }
     }
@@ -49,24 +52,24 @@ impl Api {
         &self,
         request: Request,
         freshness: Freshness,
-    ) -> Result<RemoteAnswer, RemoteError> {
+    ) -> Result<RemoteResponse, RemoteError> {
         let request = in_namespace(request, &self.namespace)?;
         let send = |token: Arc<Token>| {
             let request = request.clone();
             async move {
                 let request = with_token(request, token.expose())?;
-                // After the log-in: the node must know the token.
-                let request = self.progress.demand(freshness, request)?;
+                // Set the minimum replication index after logging in, so that the serving node knows the new token.
+                let request = self.progress.require_freshness(freshness, request)?;
                 self.client.send(&request).await
             }
         };
         let answer = self.session.call(send).await?;
-        self.progress.learn(&answer.headers);
+        self.progress.record_index(&answer.headers);
         Ok(answer)
     }
 }
 
-/// `request` as Vault's own clients mark theirs, in `namespace` unless that is empty.
+/// Adds the `X-Vault-Request` header, as Vault's own clients do, and the namespace header unless `namespace` is empty.
 pub(super) fn in_namespace(request: Request, namespace: &str) -> Result<Request, RemoteError> {
     let request = request.header(REQUEST, "true")?;
     match namespace {
@@ -75,34 +78,35 @@ pub(super) fn in_namespace(request: Request, namespace: &str) -> Result<Request,
     }
 }
 
-/// Asks how the server is. Never in a namespace: the state is that of the server.
+/// Builds a health check request. The endpoint is server-wide, so it takes no namespace.
 pub(super) fn health_request() -> Result<Request, RemoteError> {
     in_namespace(Request::new(Method::GET, HEALTH), "")
 }
 
-/// `request` with `token`.
+/// Adds `token` to `request` as the Vault token.
 pub(super) fn with_token(request: Request, token: &str) -> Result<Request, RemoteError> {
     request.secret_header(TOKEN, token)
 }
 
-/// The error that `answer` is.
-pub(super) fn refused(answer: &RemoteAnswer, what: &str) -> StoreError {
+/// Converts an error response into a `StoreError`.
+pub(super) fn refused(answer: &RemoteResponse, what: &str) -> StoreError {
     refusal(answer, what).into_store(STORE)
 }
 
-/// The same as long as it is not that of a store. With 403 it names what the policies have to allow.
-pub(super) fn refusal(answer: &RemoteAnswer, what: &str) -> RemoteError {
+/// Converts an error response into a `RemoteError`. For a 403, the message names the request that the policies must
+/// allow.
+pub(super) fn refusal(answer: &RemoteResponse, what: &str) -> RemoteError {
     let asked = &answer.asked;
     match answer.status {
         403 => {
             let what = format!("{what} ({asked}, which the token's policies must allow)");
-            answer.refused(&what, explain)
+            answer.refused(&what, extract_error_message)
         }
-        _ => answer.refused(what, explain),
+        _ => answer.refused(what, extract_error_message),
     }
 }
 
-/// An error for an answer that cannot be.
+/// Builds the error for an invalid response.
 pub(super) fn failed(problem: impl Into<String>) -> StoreError {
     StoreError::Failed {
         store: STORE,

@@ -1,73 +1,73 @@
-//! What there is to set.
+//! Settings of the Vault keystore.
 
 use std::path::PathBuf;
 
 use crate::base::secret::SecretString;
 
-/// Section `keystore.vault`.
+/// Settings of the config section `keystore.vault`.
 #[derive(Clone)]
 pub struct VaultConfig {
-    /// URLs of the servers of one Vault, in the order in which they are tried.
+    /// Server URLs, tried in order. All must belong to the same Vault cluster.
     pub endpoints: Vec<String>,
     /// Mount path of the K/V engine.
     pub engine: String,
-    /// Version of the K/V engine, `v1` or `v2`; checked when the store is opened.
+    /// Version of the K/V engine, `v1` or `v2`. Checked when the keystore is opened.
     pub version: String,
-    /// Namespace of all requests; empty for none.
+    /// Namespace of all requests. Empty for none.
     pub namespace: String,
-    /// Path inside of the engine; empty for none.
+    /// Path prefix of the keys inside the engine. Empty for none.
     pub prefix: String,
-    /// How to log in.
-    pub login: VaultLogin,
-    /// Encrypt values with this key of the transit engine.
+    /// Authentication method and credentials.
+    pub login: VaultAuthMethod,
+    /// Transit key that encrypts the stored values, if any.
     pub transit: Option<VaultTransit>,
-    /// Client certificate: private key and certificate.
+    /// Paths of the client's private key and certificate, in this order.
     pub client_certificate: Option<(PathBuf, PathBuf)>,
-    /// File or directory with CA certificates; without it the system's count.
+    /// File or directory with CA certificates. If `None`, the system's CAs are used.
     pub ca: Option<PathBuf>,
 }
 
 /// How to log in to Vault.
 #[derive(Clone)]
-pub enum VaultLogin {
-    /// With an AppRole.
+pub enum VaultAuthMethod {
+    /// AppRole authentication.
     AppRole {
-        /// Mount path of the engine.
+        /// Mount path of the auth method.
         engine: String,
-        /// Namespace of the login: empty for that of all requests, `/` for the root.
+        /// Namespace to log in to. Defaults to the keystore's namespace if empty. `/` selects the root namespace.
         namespace: String,
-        /// The role.
+        /// Role ID.
         id: SecretString,
-        /// Its secret.
+        /// Secret ID.
         secret: SecretString,
     },
-    /// With a service account of Kubernetes.
+    /// Authentication with a Kubernetes service account.
     Kubernetes {
-        /// Mount path of the engine.
+        /// Mount path of the auth method.
         engine: String,
-        /// Namespace of the login: empty for that of all requests, `/` for the root.
+        /// Namespace to log in to. Defaults to the keystore's namespace if empty. `/` selects the root namespace.
         namespace: String,
-        /// The role.
+        /// Vault role to log in as.
         role: String,
         /// The service account's token.
-        token: VaultToken,
+        token: KubernetesTokenSource,
     },
 }
 
-/// The token of a service account of Kubernetes.
+/// Source of a Kubernetes service account token.
 #[derive(Clone)]
-pub enum VaultToken {
-    /// In a file, which is read at every login: Kubernetes replaces it.
+pub enum KubernetesTokenSource {
+    /// A file. It is read at every login, because Kubernetes rotates the token.
     File(PathBuf),
-    /// In the configuration itself.
+    /// A token given in the configuration.
     Literal(SecretString),
 }
 
-/// `keystore.vault.transit`.
+/// Settings of the config section `keystore.vault.transit`.
 #[derive(Clone)]
 pub struct VaultTransit {
-    /// Mount path of the engine.
+    /// Mount path of the transit engine.
     pub engine: String,
-    /// Name of the key.
+    /// Name of the transit key.
     pub key: String,
 }

@@ -1,35 +1,37 @@
-//! The K/V engine: whether it is there, of the right kind and version, and still the one that was opened.
+//! Verifies that the K/V engine exists, has the right type and version, and has not been replaced since the keystore
+//! was opened.
 
 use std::sync::OnceLock;
 
 use http::Method;
 
 use super::api::{Api, STORE, failed, in_namespace, refused, with_token};
-use super::open::wrong;
+use super::open::setting_error;
 use super::path::{KvVersion, Layout};
 use super::progress::Freshness;
-use super::wire::{Mount, Reply, explain};
+use super::wire::{Mount, Reply, extract_error_message};
 use crate::keystore::StoreError;
-use crate::keystore::remote::{RemoteAnswer, Request, Token};
+use crate::keystore::remote::{RemoteResponse, Request, Token};
 use crate::keystore::rest::RestOpenError;
 
-/// The engine in which keys are.
+/// The K/V engine that holds the keys.
 pub(super) struct Engine {
-    /// As it is configured.
+    /// Mount path as configured.
     name: String,
     path: String,
     version: KvVersion,
-    /// What no other engine has, not even one that is made at the same path; empty if Vault does not tell.
+    /// Unique ID that the engine had when the keystore was opened. Recreating the engine at the same path changes its
+    /// ID. Empty or unset if Vault doesn't report one.
     opened: OnceLock<String>,
 }
 
-/// What was found in place of the engine.
+/// Result of looking up the engine's mount.
 #[derive(Debug)]
-enum Found {
+enum MountLookup {
     Right {
         id: String,
     },
-    /// Vault does not tell: that is left to the requests.
+    /// Vault returned no information about the engine. Any misconfiguration will surface in later requests.
     Unknown,
     Wrong {
         setting: &'static str,
@@ -47,58 +49,59 @@ impl Engine {
         }
     }
 
-    /// Checks that there is an engine of the right kind and version, and remembers which it is.
+    /// Checks that the engine exists with the right type and version, and remembers its ID.
     pub(super) async fn open(&self, api: &Api, token: &Token) -> Result<(), RestOpenError> {
-        let request = in_namespace(self.question(), &api.namespace)
+        let request = in_namespace(self.mount_request(), &api.namespace)
             .and_then(|request| with_token(request, token.expose()))
-            .and_then(|request| api.progress.demand(Freshness::AsBefore, request))
-            .map_err(|error| wrong("namespace", error.to_string()))?;
-        // Not as `api.call` does: a refusal is nothing that a new log-in mends.
+            .and_then(|request| api.progress.require_freshness(Freshness::AsBefore, request))
+            .map_err(|error| setting_error("namespace", error.to_string()))?;
+        // Don't use `api.call`, which logs in again after a 403. That wouldn't help here.
         let answer = api.client.send(&request).await;
-        let mut answer = answer.map_err(|error| wrong("endpoint", error.to_string()))?;
-        api.progress.learn(&answer.headers);
+        let mut answer = answer.map_err(|error| setting_error("endpoint", error.to_string()))?;
+        api.progress.record_index(&answer.headers);
         if answer.status == 403
             && api.progress.cluster().is_none()
-            && let Ok(newest) = api.call_newest(self.question()).await
+            && let Ok(newest) = api.call_newest(self.mount_request()).await
         {
-            // A standby that is behind does not know the token yet.
+            // The 403 may have come from a lagging standby that doesn't know the token yet.
             answer = newest;
         }
         if answer.status == 503 {
             let problem = answer
-                .refused("look up the secrets engine", explain)
+                .refused("look up the secrets engine", extract_error_message)
                 .to_string();
-            return Err(wrong("endpoint", problem));
+            return Err(setting_error("endpoint", problem));
         }
-        match self.found(&answer) {
-            Found::Right { id } => {
-                // Nobody else has the store yet.
+        match self.parse_mount_response(&answer) {
+            MountLookup::Right { id } => {
+                // Ignore the result: the keystore is not shared yet, so the ID is still unset.
                 let _ = self.opened.set(id);
                 Ok(())
             }
-            Found::Unknown => Ok(()),
-            Found::Wrong { setting, problem } => Err(wrong(setting, problem)),
+            MountLookup::Unknown => Ok(()),
+            MountLookup::Wrong { setting, problem } => Err(setting_error(setting, problem)),
         }
     }
 
-    /// Fails if the engine is not the one that was opened: then nothing is known of its keys.
+    /// Fails if the engine is missing or was replaced since it was opened, because a new engine would report the
+    /// original keys as not found.
     pub(super) async fn check(&self, api: &Api) -> Result<(), StoreError> {
-        let answer = api.call(self.question()).await;
+        let answer = api.call(self.mount_request()).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
         if answer.status >= 500 {
             return Err(refused(&answer, "look up the secrets engine"));
         }
         let opened = self.opened.get().map_or("", String::as_str);
-        match self.found(&answer) {
-            Found::Wrong {
+        match self.parse_mount_response(&answer) {
+            MountLookup::Wrong {
                 setting: "version",
                 problem,
             } => Err(failed(format!(
                 "{problem} as when it was opened: if the engine was disabled and enabled again, \
                  its keys were deleted; restore them from a backup of Vault"
             ))),
-            Found::Wrong { problem, .. } => Err(failed(problem)),
-            Found::Right { id } if !id.is_empty() && !opened.is_empty() && id != opened => {
+            MountLookup::Wrong { problem, .. } => Err(failed(problem)),
+            MountLookup::Right { id } if !id.is_empty() && !opened.is_empty() && id != opened => {
                 Err(failed(format!(
                     "the engine '{}' is not the one that was opened: it was disabled and enabled \
                      again, which deleted its keys; restore them from a backup of Vault, or \
@@ -106,21 +109,21 @@ impl Engine {
                     self.name
                 )))
             }
-            Found::Right { .. } | Found::Unknown => Ok(()),
+            MountLookup::Right { .. } | MountLookup::Unknown => Ok(()),
         }
     }
 
-    /// Vault tells what an engine is to whoever may do anything in it.
-    fn question(&self) -> Request {
+    /// Builds the mount lookup request. Vault allows it for any token with some permission in the engine.
+    fn mount_request(&self) -> Request {
         Request::new(Method::GET, self.path.clone())
     }
 
-    fn found(&self, answer: &RemoteAnswer) -> Found {
+    fn parse_mount_response(&self, answer: &RemoteResponse) -> MountLookup {
         let name = &self.name;
         if answer.status == 403 {
-            let said = explain(answer).unwrap_or_default();
+            let said = extract_error_message(answer).unwrap_or_default();
             let problem = "secrets engine not found, or access denied by the token's policies";
-            return Found::Wrong {
+            return MountLookup::Wrong {
                 setting: "engine",
                 problem: format!("'{name}': {problem} ({said})"),
             };
@@ -130,10 +133,10 @@ impl Engine {
             .and_then(|reply| reply.data)
             .filter(|_| answer.status == 200)
         else {
-            return Found::Unknown;
+            return MountLookup::Unknown;
         };
         if !matches!(mount.kind.as_str(), "kv" | "generic") {
-            return Found::Wrong {
+            return MountLookup::Wrong {
                 setting: "engine",
                 problem: format!("'{name}' is an engine of type '{}', not kv", mount.kind),
             };
@@ -145,12 +148,12 @@ impl Engine {
         };
         if version != self.version {
             let (version, wanted) = (version.as_str(), self.version.as_str());
-            return Found::Wrong {
+            return MountLookup::Wrong {
                 setting: "version",
                 problem: format!("the engine '{name}' has version {version}, not {wanted}"),
             };
         }
         let id = mount.uuid.or(mount.accessor).unwrap_or_default();
-        Found::Right { id }
+        MountLookup::Right { id }
     }
 }

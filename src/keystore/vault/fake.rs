@@ -1,4 +1,4 @@
-//! A Vault for tests: AppRole and Kubernetes log-in, both K/V engines, transit, seal, standby.
+//! Fake Vault for tests: AppRole and Kubernetes login, both K/V versions, transit, sealing and standbys.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,66 +8,67 @@ use serde_json::{Value, json};
 
 use crate::base::base64;
 use crate::base::secret::SecretString;
-use crate::keystore::remote::fake::{FakeAnswer, FakeRequest, FakeServer};
-use crate::keystore::vault::{VaultConfig, VaultLogin, VaultStore};
+use crate::keystore::remote::fake::{FakeRequest, FakeResponse, FakeServer};
+use crate::keystore::vault::{VaultAuthMethod, VaultConfig, VaultStore};
 
 pub(super) const ROLE: &str = "role-id";
 const SECRET: &str = "secret-id";
 
-/// Refused log-ins after which the role is locked.
+/// Number of rejected logins after which the role is locked.
 const REFUSALS_MAX: usize = 5;
 
-/// What there is in the fake.
+/// Contents and settings of the fake.
 pub(super) struct State {
     pub(super) sealed: bool,
     pub(super) initialized: bool,
-    /// A standby answers to questions about its state with 429, unless told otherwise.
+    /// Whether the server is a standby. By default, a standby responds to health checks with 429.
     pub(super) standby: bool,
-    /// Seconds; 0 for ever.
+    /// Lifetime of a token in seconds. 0 means unlimited.
     pub(super) token_life: u64,
     pub(super) renewable: bool,
     pub(super) tokens: BTreeMap<String, Instant>,
     issued: usize,
-    /// The secret ID that is good.
+    /// The valid secret ID.
     pub(super) secret: &'static str,
     pub(super) log_ins: usize,
-    /// Refused log-ins to the role.
+    /// Number of rejected logins to the role.
     pub(super) refusals: usize,
     pub(super) renewals: usize,
-    /// Namespaces of the requests, log-ins apart.
+    /// Namespace of each request other than a login.
     pub(super) namespaces: Vec<Option<String>>,
     pub(super) login_namespaces: Vec<Option<String>>,
-    /// Service account tokens that were shown.
+    /// Service account tokens received in logins.
     pub(super) jwts: Vec<String>,
-    /// Mount path to version.
+    /// K/V version of each mount path.
     pub(super) mounts: BTreeMap<String, u8>,
-    /// Full path to fields: entries of version 1, and first versions. `None` for a deleted one.
+    /// Entry fields, keyed by full path. K/V version 2 entries hold their first version here. `None` marks a
+    /// soft-deleted entry.
     pub(super) entries: BTreeMap<String, Option<Value>>,
-    /// The latest version of an entry if that is not the first, and whether the first is still there.
+    /// For entries with several versions: the latest version number, and whether version 1 still exists.
     pub(super) later: BTreeMap<String, (u64, bool)>,
-    /// What `delete_version_after` makes of new versions.
+    /// `deletion_time` that new versions get, as with `delete_version_after`.
     pub(super) deletion_time: String,
-    /// Counts how often the engines were made anew.
+    /// Generation number in the engines' UUIDs. Incrementing it simulates recreating the engines.
     pub(super) engines: u32,
-    /// What standbys answer reads from.
+    /// Stale entries from which standbys serve reads.
     pub(super) behind: BTreeMap<String, Option<Value>>,
-    /// Whether answers tell how far the data are.
+    /// Whether responses carry the `X-Vault-Index` header.
     pub(super) tells_index: bool,
-    /// Address of the active server, if there are others.
+    /// Address of the active server, if there are standbys.
     pub(super) leader: Option<String>,
     pub(super) transit_version: u32,
-    /// Whether the policies allow to write what exists.
+    /// Whether the policies allow writing to an existing entry.
     pub(super) may_update: bool,
 }
 
-/// A running fake.
+/// A running fake Vault.
 pub(super) struct FakeVault {
     pub(super) server: FakeServer,
     state: Arc<Mutex<State>>,
 }
 
 impl FakeVault {
-    /// With `kv` of version 1, `kv2` of version 2, and `transit`.
+    /// Starts a Vault with the engines `kv` (version 1), `kv2` (version 2) and `transit`.
     pub(super) fn start() -> Self {
         let state = Arc::new(Mutex::new(State {
             sealed: false,
@@ -96,24 +97,24 @@ impl FakeVault {
             may_update: true,
         }));
         let shared = Arc::clone(&state);
-        let server = FakeServer::start(move |request| lock(&shared).answer(request));
+        let server = FakeServer::start(move |request| lock(&shared).respond(request));
         Self { server, state }
     }
 
-    /// Another server of the same Vault, which forwards only what it has to, as those of OpenBao 2.7 do, or
-    /// 2.5 without `tells_index`.
+    /// Starts a standby of this Vault, which serves requests itself whenever it can. It imitates OpenBao 2.7 if
+    /// `tells_index` is true, otherwise OpenBao 2.5.
     pub(super) fn standby(&self, tells_index: bool) -> FakeServer {
         self.state().tells_index = tells_index;
         self.state().leader = Some(self.server.url());
         let shared = Arc::clone(&self.state);
-        FakeServer::start(move |request| lock(&shared).answer_as_standby(request))
+        FakeServer::start(move |request| lock(&shared).respond_as_standby(request))
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
     }
 
-    /// Settings for the engine of this version.
+    /// Returns settings for the K/V engine of the given version.
     pub(super) fn config(&self, version: &str) -> VaultConfig {
         let engine = if version == "v1" { "kv" } else { "kv2" };
         VaultConfig {
@@ -122,7 +123,7 @@ impl FakeVault {
             version: version.to_owned(),
             namespace: String::new(),
             prefix: String::new(),
-            login: VaultLogin::AppRole {
+            login: VaultAuthMethod::AppRole {
                 engine: "approle".to_owned(),
                 namespace: String::new(),
                 id: SecretString::new(ROLE.to_owned()),
@@ -144,28 +145,28 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(super) fn error(status: u16, message: &str) -> FakeAnswer {
-    FakeAnswer::json(status, &json!({ "errors": [message] }))
+pub(super) fn error(status: u16, message: &str) -> FakeResponse {
+    FakeResponse::json(status, &json!({ "errors": [message] }))
 }
 
-fn absent() -> FakeAnswer {
-    FakeAnswer::json(404, &json!({ "errors": [] }))
+fn not_found_response() -> FakeResponse {
+    FakeResponse::json(404, &json!({ "errors": [] }))
 }
 
-fn data(data: &Value) -> FakeAnswer {
-    FakeAnswer::json(
+fn data(data: &Value) -> FakeResponse {
+    FakeResponse::json(
         200,
         &json!({ "data": data, "warnings": null, "auth": null }),
     )
 }
 
 impl State {
-    /// Makes all tokens worthless.
+    /// Revokes all tokens.
     pub(super) fn revoke(&mut self) {
         self.tokens.clear();
     }
 
-    fn answer_as_standby(&mut self, request: &FakeRequest) -> FakeAnswer {
+    fn respond_as_standby(&mut self, request: &FakeRequest) -> FakeResponse {
         let is_demanded = request.header("x-vault-index").is_some_and(|index| {
             let index = base64::decode(index.as_bytes()).expect("base64");
             let index: Value = serde_json::from_slice(&index).expect("JSON");
@@ -180,27 +181,27 @@ impl State {
             return self.active_node(false);
         }
         if request.method != "GET" || is_demanded {
-            return self.answer(request);
+            return self.respond(request);
         }
         self.standby = true;
         std::mem::swap(&mut self.entries, &mut self.behind);
-        let answer = self.answer(request);
+        let answer = self.respond(request);
         std::mem::swap(&mut self.entries, &mut self.behind);
         self.standby = false;
         answer
     }
 
-    fn active_node(&self, is_self: bool) -> FakeAnswer {
+    fn active_node(&self, is_self: bool) -> FakeResponse {
         let leader = self.leader.clone().unwrap_or_default();
         let ha_enabled = self.leader.is_some();
-        FakeAnswer::json(
+        FakeResponse::json(
             200,
             &json!({ "ha_enabled": ha_enabled, "is_self": is_self, "leader_address": leader }),
         )
     }
 
-    fn answer(&mut self, request: &FakeRequest) -> FakeAnswer {
-        let answer = self.answer_plainly(request);
+    fn respond(&mut self, request: &FakeRequest) -> FakeResponse {
+        let answer = self.route_request(request);
         match self.tells_index && answer.status < 300 && !request.path.starts_with("/v1/sys/health")
         {
             true => {
@@ -211,7 +212,7 @@ impl State {
         }
     }
 
-    fn answer_plainly(&mut self, request: &FakeRequest) -> FakeAnswer {
+    fn route_request(&mut self, request: &FakeRequest) -> FakeResponse {
         if request.header("x-vault-request") != Some("true") {
             return error(400, "no X-Vault-Request");
         }
@@ -250,12 +251,12 @@ impl State {
         }
         if path == "auth/token/revoke-self" && request.method == "POST" {
             self.tokens.remove(token);
-            return FakeAnswer::empty(204);
+            return FakeResponse::empty(204);
         }
-        self.authorized(&path, request)
+        self.handle_authorized(&path, request)
     }
 
-    fn health(&self, request: &FakeRequest, in_namespace: bool) -> FakeAnswer {
+    fn health(&self, request: &FakeRequest, in_namespace: bool) -> FakeResponse {
         if in_namespace {
             return error(400, "operation unavailable in namespaces");
         }
@@ -271,10 +272,10 @@ impl State {
             "sealed": self.sealed || !self.initialized,
             "standby": self.standby,
         });
-        FakeAnswer::json(forced.unwrap_or(plain), &state)
+        FakeResponse::json(forced.unwrap_or(plain), &state)
     }
 
-    fn log_in(&mut self, body: &Value) -> FakeAnswer {
+    fn log_in(&mut self, body: &Value) -> FakeResponse {
         self.log_ins += 1;
         if let Some(jwt) = body["jwt"].as_str() {
             self.jwts.push(jwt.to_owned());
@@ -289,13 +290,13 @@ impl State {
         self.issue(&token)
     }
 
-    fn issue(&mut self, token: &str) -> FakeAnswer {
+    fn issue(&mut self, token: &str) -> FakeResponse {
         let life = match self.token_life {
             0 => Duration::from_secs(3600),
             seconds => Duration::from_secs(seconds),
         };
         self.tokens.insert(token.to_owned(), Instant::now() + life);
-        FakeAnswer::json(
+        FakeResponse::json(
             200,
             &json!({ "data": null, "auth": {
                 "client_token": token,
@@ -305,7 +306,7 @@ impl State {
         )
     }
 
-    fn authorized(&mut self, path: &str, request: &FakeRequest) -> FakeAnswer {
+    fn handle_authorized(&mut self, path: &str, request: &FakeRequest) -> FakeResponse {
         if let Some(mount) = path.strip_prefix("sys/internal/ui/mounts/") {
             return match self.mounts.get(mount) {
                 None => error(403, "preflight capability check returned 403"),
@@ -327,7 +328,7 @@ impl State {
         }
     }
 
-    fn transit(&self, action: &str, body: &Value) -> FakeAnswer {
+    fn transit(&self, action: &str, body: &Value) -> FakeResponse {
         let key = action.rsplit('/').next().unwrap_or_default();
         if action.starts_with("encrypt/") {
             let plaintext = body["plaintext"].as_str().unwrap_or_default();
@@ -345,33 +346,33 @@ impl State {
         }
     }
 
-    fn version_1(&mut self, mount: &str, path: &str, request: &FakeRequest) -> FakeAnswer {
+    fn version_1(&mut self, mount: &str, path: &str, request: &FakeRequest) -> FakeResponse {
         let full = format!("{mount}/{path}");
         match request.method.as_str() {
             "GET" if request.query == "list=true" => self.list(&full),
             "GET" => match self.entries.get(&full) {
                 Some(Some(fields)) => data(fields),
-                _ => absent(),
+                _ => not_found_response(),
             },
             "PUT" => {
                 self.entries.insert(full, Some(request.json()));
-                FakeAnswer::empty(204)
+                FakeResponse::empty(204)
             }
             _ => {
                 self.entries.remove(&full);
-                FakeAnswer::empty(204)
+                FakeResponse::empty(204)
             }
         }
     }
 
-    fn version_2(&mut self, mount: &str, path: &str, request: &FakeRequest) -> FakeAnswer {
+    fn version_2(&mut self, mount: &str, path: &str, request: &FakeRequest) -> FakeResponse {
         let (kind, path) = path.split_once('/').unwrap_or((path, ""));
         let full = format!("{mount}/{path}");
         match (request.method.as_str(), kind) {
             ("GET", "metadata") => self.list(&full),
             ("DELETE", "metadata") => {
                 self.entries.remove(&full);
-                FakeAnswer::empty(204)
+                FakeResponse::empty(204)
             }
             ("GET", "data") => self.version(&full, request.query == "version=1"),
             ("PUT", "data") => {
@@ -390,27 +391,27 @@ impl State {
                 self.entries.insert(full, Some(body["data"].clone()));
                 data(&json!({ "version": 1, "deletion_time": self.deletion_time }))
             }
-            _ => FakeAnswer::json(404, &json!({ "data": null, "warnings": ["Invalid path"] })),
+            _ => FakeResponse::json(404, &json!({ "data": null, "warnings": ["Invalid path"] })),
         }
     }
 
-    /// The first version of an entry, or the latest. All have the same value.
-    fn version(&self, path: &str, is_first: bool) -> FakeAnswer {
+    /// Responds with the first or the latest version of an entry. All versions have the same value.
+    fn version(&self, path: &str, is_first: bool) -> FakeResponse {
         let (latest, has_first) = self.later.get(path).copied().unwrap_or((1, true));
         let number = if is_first { 1 } else { latest };
         let metadata = json!({ "version": number, "deletion_time": self.deletion_time });
         match self.entries.get(path) {
-            Some(_) if is_first && !has_first => absent(),
+            Some(_) if is_first && !has_first => not_found_response(),
             Some(Some(fields)) => data(&json!({ "data": fields, "metadata": metadata })),
             Some(None) => {
                 let data = json!({ "data": null, "metadata": metadata });
-                FakeAnswer::json(404, &json!({ "data": data }))
+                FakeResponse::json(404, &json!({ "data": data }))
             }
-            None => absent(),
+            None => not_found_response(),
         }
     }
 
-    fn list(&self, folder: &str) -> FakeAnswer {
+    fn list(&self, folder: &str) -> FakeResponse {
         let prefix = format!("{}/", folder.trim_end_matches('/'));
         let below = self
             .entries
@@ -424,7 +425,7 @@ impl State {
             .collect();
         keys.dedup();
         match keys.is_empty() {
-            true => absent(),
+            true => not_found_response(),
             false => data(&json!({ "keys": keys })),
         }
     }

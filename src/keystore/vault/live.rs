@@ -1,5 +1,5 @@
-//! The store against a real OpenBao, which the environment names: `KES_TEST_OPENBAO` is the path of
-//! its program. `scripts/stores.sh` gets one and asks for these tests.
+//! Tests of the keystore against a real OpenBao. They only run if `KES_TEST_OPENBAO` holds the path of its executable.
+//! `scripts/stores.sh` fetches OpenBao and runs them.
 
 mod bao;
 mod changed;
@@ -11,20 +11,20 @@ use std::time::{Duration, Instant};
 use http::Method;
 use serde_json::{Value, json};
 
-use bao::{Bao, PATIENCE, POLICY};
+use bao::{Bao, POLICY, WAIT_TIMEOUT};
 
-use super::config::{VaultLogin, VaultToken, VaultTransit};
+use super::config::{KubernetesTokenSource, VaultAuthMethod, VaultTransit};
 use super::{KeyStore, StoreError, VaultStore};
 use crate::base::name::KeyName;
 use crate::base::secret::{SecretBytes, SecretString};
 use crate::crypto::key_version::KeyVersion;
-use crate::keystore::contract::{self, Values};
+use crate::keystore::contract::{self, AcceptedValues};
 use crate::keystore::free_port::free_port;
-use crate::keystore::remote::fake::{FakeAnswer, FakeServer};
-use crate::keystore::remote::pki::Pki;
+use crate::keystore::remote::fake::{FakeResponse, FakeServer};
+use crate::keystore::remote::pki::TempCertificateDirectory;
 use crate::keystore::remote::{Roots, TlsOptions};
 
-/// The program, if it is asked for.
+/// Returns the path of the OpenBao executable, or `None` if these tests are disabled.
 fn program() -> Option<String> {
     let program = std::env::var("KES_TEST_OPENBAO").ok();
     program.filter(|program| !program.is_empty())
@@ -55,7 +55,7 @@ async fn keeps_the_contract() {
     let Some(bao) = Bao::start().await else {
         return;
     };
-    let values = Values {
+    let values = AcceptedValues {
         large: contract::LARGE,
         text_only: true,
     };
@@ -75,7 +75,7 @@ async fn keeps_the_contract() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_processes_one_creates_a_name() {
+async fn only_one_of_two_processes_creates_a_key() {
     let Some(bao) = Bao::start().await else {
         return;
     };
@@ -83,7 +83,7 @@ async fn of_two_processes_one_creates_a_name() {
         Arc::new(bao.open("v2").await),
         Arc::new(bao.open("v2").await),
     ];
-    // So many at once that a slow disk answers them in time.
+    // Limit the concurrency, so that requests don't time out on a slow disk.
     let at_once = Arc::new(tokio::sync::Semaphore::new(16));
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..100 {
@@ -115,7 +115,7 @@ async fn of_two_processes_one_creates_a_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_of_the_original_are_read_and_ours_have_its_form() {
+async fn stored_keys_are_interchangeable_with_minio_kes() {
     let Some(bao) = Bao::start().await else {
         return;
     };
@@ -152,7 +152,7 @@ async fn keys_of_the_original_are_read_and_ours_have_its_form() {
                 .await
                 .expect("created");
             let raw = bao
-                .ask(Method::GET, &format!("{path}/{own}"), json!(null))
+                .call_as_root(Method::GET, &format!("{path}/{own}"), json!(null))
                 .await;
             let fields = if version == "v1" {
                 &raw["data"]
@@ -182,7 +182,9 @@ async fn wrapped_keys_outlive_a_rotation() {
         .create(name("new"), value("value-2"))
         .await
         .expect("created");
-    let raw = bao.ask(Method::GET, "kv2/data/new", json!(null)).await;
+    let raw = bao
+        .call_as_root(Method::GET, "kv2/data/new", json!(null))
+        .await;
     let wrapped = raw["data"]["data"]["new"].as_str().expect("a text");
     assert!(wrapped.starts_with("vault:v2:"), "{wrapped}");
     assert_eq!(get(&store, "old").await.expect("a value"), "value-1");
@@ -190,7 +192,7 @@ async fn wrapped_keys_outlive_a_rotation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_deleted_by_hand_is_absent_but_in_the_way() {
+async fn a_soft_deleted_entry_is_unreadable_and_blocks_its_name() {
     let Some(bao) = Bao::start().await else {
         return;
     };
@@ -199,7 +201,8 @@ async fn what_was_deleted_by_hand_is_absent_but_in_the_way() {
         .create(name("key"), value("value"))
         .await
         .expect("created");
-    bao.ask(Method::DELETE, "kv2/data/key", json!(null)).await;
+    bao.call_as_root(Method::DELETE, "kv2/data/key", json!(null))
+        .await;
     let deleted = get(&store, "key").await;
     assert!(matches!(deleted, Err(StoreError::Deleted { .. })));
     let again = store.create(name("key"), value("again")).await;
@@ -207,44 +210,44 @@ async fn what_was_deleted_by_hand_is_absent_but_in_the_way() {
     bao.put("kv2/undelete/key", json!({ "versions": [1] }))
         .await;
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
-    // A later version that was written by hand does not count.
+    // A later version that was written by hand is ignored.
     bao.put("kv2/data/key", json!({ "data": { "key": "later" } }))
         .await;
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_settings_are_named() {
+async fn startup_errors_name_the_wrong_setting() {
     let Some(bao) = Bao::start().await else {
         return;
     };
     let wrong_secret = match bao.app_role("kes").await {
-        VaultLogin::AppRole {
+        VaultAuthMethod::AppRole {
             engine,
             namespace,
             id,
             ..
-        } => VaultLogin::AppRole {
+        } => VaultAuthMethod::AppRole {
             engine,
             namespace,
             id,
             secret: SecretString::new("wrong".to_owned()),
         },
-        other @ VaultLogin::Kubernetes { .. } => other,
+        other @ VaultAuthMethod::Kubernetes { .. } => other,
     };
     let wrong_engine = match bao.app_role("kes").await {
-        VaultLogin::AppRole {
+        VaultAuthMethod::AppRole {
             namespace,
             id,
             secret,
             ..
-        } => VaultLogin::AppRole {
+        } => VaultAuthMethod::AppRole {
             engine: "none".to_owned(),
             namespace,
             id,
             secret,
         },
-        other @ VaultLogin::Kubernetes { .. } => other,
+        other @ VaultAuthMethod::Kubernetes { .. } => other,
     };
     let mut missing = bao.config("v2", bao.app_role("kes").await);
     missing.engine = "none".to_owned();
@@ -325,7 +328,7 @@ async fn tokens_of_every_kind_are_replaced_in_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn namespaces_are_apart() {
+async fn namespaces_are_isolated() {
     let Some(bao) = Bao::start().await else {
         return;
     };
@@ -342,28 +345,32 @@ async fn namespaces_are_apart() {
     )
     .await;
     let login = match bao.app_role("team").await {
-        VaultLogin::AppRole {
+        VaultAuthMethod::AppRole {
             engine, id, secret, ..
-        } => VaultLogin::AppRole {
+        } => VaultAuthMethod::AppRole {
             engine,
             namespace: "/".to_owned(),
             id,
             secret,
         },
-        other @ VaultLogin::Kubernetes { .. } => other,
+        other @ VaultAuthMethod::Kubernetes { .. } => other,
     };
     let mut config = bao.config("v2", login);
     config.namespace = "team".to_owned();
     let store = VaultStore::open(config).await.expect("open");
     let began = Instant::now();
     while store.create(name("key"), value("value")).await.is_err() {
-        assert!(began.elapsed() < PATIENCE, "the engine is not made ready");
+        assert!(
+            began.elapsed() < WAIT_TIMEOUT,
+            "the engine is not made ready"
+        );
     }
     store
         .status()
         .await
         .expect("a status without the namespace");
-    // Past its life: the token of the root namespace is renewed in the other.
+    // Run past the token's lifetime, to check that a token of the root namespace is renewed while requests use another
+    // namespace.
     while began.elapsed() < Duration::from_secs(4) {
         assert_eq!(get(&store, "key").await.expect("a value"), "value");
     }
@@ -386,12 +393,12 @@ async fn a_service_account_of_kubernetes_logs_in() {
         let user =
             json!({ "username": "system:serviceaccount:default:kes", "uid": "u-1", "groups": [] });
         let status = json!({ "authenticated": true, "user": user });
-        FakeAnswer::json(
+        FakeResponse::json(
             201,
             &json!({ "kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1", "status": status }),
         )
     });
-    let pki = Pki::new();
+    let pki = TempCertificateDirectory::new();
     let ca = std::fs::read_to_string(pki.path("ca.pem")).expect("a certificate");
     bao.put("sys/auth/kubernetes", json!({ "type": "kubernetes" }))
         .await;
@@ -415,11 +422,11 @@ async fn a_service_account_of_kubernetes_logs_in() {
     )
     .await;
     pki.write("token", &(jwt("kes") + "\n"));
-    let login = VaultLogin::Kubernetes {
+    let login = VaultAuthMethod::Kubernetes {
         engine: "kubernetes".to_owned(),
         namespace: String::new(),
         role: "kes".to_owned(),
-        token: VaultToken::File(pki.path("token")),
+        token: KubernetesTokenSource::File(pki.path("token")),
     };
     let store = VaultStore::open(bao.config("v2", login))
         .await
@@ -430,7 +437,7 @@ async fn a_service_account_of_kubernetes_logs_in() {
         .expect("created");
 }
 
-/// A token of the service account `name`, which nobody signed.
+/// Builds a token with a dummy signature for the service account `name`.
 fn jwt(name: &str) -> String {
     let claims = json!({
         "iss": "kubernetes/serviceaccount",
@@ -458,7 +465,7 @@ async fn tls_with_a_client_certificate() {
     let Some(program) = program() else {
         return;
     };
-    let pki = Pki::new();
+    let pki = TempCertificateDirectory::new();
     let port = free_port();
     let path = |name: &str| pki.path(name).display().to_string();
     pki.write(
@@ -495,7 +502,7 @@ api_addr = "https://localhost:{port}"
 }
 
 impl Bao {
-    async fn set_up_over_tls(&self, pki: &Pki) {
+    async fn set_up_over_tls(&self, pki: &TempCertificateDirectory) {
         let mount = json!({ "type": "kv", "options": { "version": "1" } });
         self.put("sys/mounts/kv1", mount).await;
         self.put("sys/policies/acl/kes", json!({ "policy": POLICY }))

@@ -1,4 +1,4 @@
-//! Logs in to Vault, and prolongs the token.
+//! Logs in to Vault and renews the token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,63 +9,70 @@ use serde::de::IgnoredAny;
 use zeroize::Zeroizing;
 
 use super::api::{health_request, in_namespace, with_token};
-use super::config::{VaultLogin, VaultToken};
+use super::config::{KubernetesTokenSource, VaultAuthMethod};
 use super::path::engine_path;
-use super::progress::{Freshness, Progress};
-use super::wire::{Auth, Exposed, Health, Reply, explain};
-use crate::base::limits::{VAULT_LOCK_OUT_PAUSE, VAULT_STANDBY_PAUSE};
+use super::progress::{Freshness, ReplicationProgress};
+use super::wire::{Auth, ExposedSecret, Health, Reply, extract_error_message};
 use crate::base::os_error;
 use crate::base::secret::SecretString;
 use crate::keystore::remote::{
-    HttpClient, IsKnownFuture, Issued, LogIn, LogInFuture, LogOutFuture, RemoteAnswer, RemoteError,
-    Request,
+    Authenticator, HttpClient, IssuedToken, LogInFuture, LogOutFuture, RemoteError, RemoteResponse,
+    Request, TokenCheckFuture,
 };
 
-/// The root namespace of a log-in, whatever that of all other requests.
+/// Delay before retrying a login that a standby rejected, so that the standby can catch up. There is only one retry,
+/// because rejections count toward the role's lockout.
+const VAULT_STANDBY_PAUSE: Duration = Duration::from_secs(2);
+
+/// How long to suspend logins after Vault rejects an AppRole login. After 5 rejections, Vault locks the role for all
+/// servers. It resets the count only after 15 minutes without a rejection from any server.
+const VAULT_LOCK_OUT_PAUSE: Duration = Duration::from_secs(60 * 60);
+
+/// Value of the login's `namespace` setting that selects the root namespace.
 const ROOT: &str = "/";
 
-/// Logs in with what the configuration names.
-pub(super) struct VaultLogIn {
+/// Logs in to Vault with the configured auth method.
+pub(super) struct VaultAuthenticator {
     client: Arc<HttpClient>,
-    progress: Arc<Progress>,
-    login: VaultLogin,
+    progress: Arc<ReplicationProgress>,
+    login: VaultAuthMethod,
     path: String,
-    /// Namespace of the log-in, and that of all other requests.
+    /// Namespace of the login. `store_namespace` is the namespace of all other requests.
     namespace: String,
     store_namespace: String,
 }
 
 #[derive(Serialize)]
 struct AppRoleBody<'a> {
-    role_id: Exposed<'a>,
-    secret_id: Exposed<'a>,
+    role_id: ExposedSecret<'a>,
+    secret_id: ExposedSecret<'a>,
 }
 
 #[derive(Serialize)]
 struct KubernetesBody<'a> {
     role: &'a str,
-    jwt: Exposed<'a>,
+    jwt: ExposedSecret<'a>,
 }
 
 #[derive(Serialize)]
 struct RenewBody {
-    /// Seconds; 0 for what the role gives.
+    /// Requested lifetime in seconds. 0 selects the role's default.
     increment: u32,
 }
 
-impl VaultLogIn {
-    /// `None` if the path of the engine leads upwards.
+impl VaultAuthenticator {
+    /// Creates the login handler. Returns `None` if the auth method's mount path contains `..`.
     pub(super) fn new(
         client: Arc<HttpClient>,
-        progress: Arc<Progress>,
-        login: VaultLogin,
+        progress: Arc<ReplicationProgress>,
+        login: VaultAuthMethod,
         store_namespace: &str,
     ) -> Option<Self> {
         let (engine, namespace) = match &login {
-            VaultLogin::AppRole {
+            VaultAuthMethod::AppRole {
                 engine, namespace, ..
             }
-            | VaultLogin::Kubernetes {
+            | VaultAuthMethod::Kubernetes {
                 engine, namespace, ..
             } => (engine, namespace),
         };
@@ -87,40 +94,45 @@ impl VaultLogIn {
     async fn request(&self) -> Result<Request, RemoteError> {
         let request = Request::new(Method::PUT, self.path.clone());
         let request = match &self.login {
-            VaultLogin::AppRole { id, secret, .. } => request.json(&AppRoleBody {
-                role_id: Exposed(id.expose()),
-                secret_id: Exposed(secret.expose()),
+            VaultAuthMethod::AppRole { id, secret, .. } => request.json(&AppRoleBody {
+                role_id: ExposedSecret(id.expose()),
+                secret_id: ExposedSecret(secret.expose()),
             }),
-            VaultLogin::Kubernetes { role, token, .. } => {
+            VaultAuthMethod::Kubernetes { role, token, .. } => {
                 let jwt = service_account_token(token).await?;
                 request.json(&KubernetesBody {
                     role,
-                    jwt: Exposed(&jwt),
+                    jwt: ExposedSecret(&jwt),
                 })
             }
         };
         in_namespace(request?, &self.namespace)
     }
 
-    /// Sends `request`, which asks for a token. A standby that is behind refuses credentials that are new.
-    async fn ask(&self, what: &str, request: &Request) -> Result<Issued, RemoteError> {
-        match self.ask_once(what, request).await {
+    /// Sends a login or renewal request. Retries once if a standby rejects it, because a lagging standby doesn't know
+    /// new credentials yet.
+    async fn request_token(
+        &self,
+        what: &str,
+        request: &Request,
+    ) -> Result<IssuedToken, RemoteError> {
+        match self.request_token_once(what, request).await {
             Err(error) if error.is_refusal() && self.may_be_behind().await => {
                 tokio::time::sleep(VAULT_STANDBY_PAUSE).await;
-                self.ask_once(what, request).await
+                self.request_token_once(what, request).await
             }
             answer => answer,
         }
     }
 
-    /// `error` of a log-in, with what an operator has to know of the lock on roles.
-    fn with_lock_out(&self, error: RemoteError) -> RemoteError {
+    /// Adds an explanation of Vault's role lockout to the error of a rejected AppRole login.
+    fn with_lockout_hint(&self, error: RemoteError) -> RemoteError {
         let about_lock = match (&self.login, &error) {
-            (VaultLogin::AppRole { .. }, RemoteError::Refused { status: 400, .. }) => {
+            (VaultAuthMethod::AppRole { .. }, RemoteError::Refused { status: 400, .. }) => {
                 "after 5 rejected logins Vault locks the role for 15 minutes, for all servers that \
                  use it"
             }
-            (VaultLogin::AppRole { .. }, RemoteError::Refused { status: 403, .. }) => {
+            (VaultAuthMethod::AppRole { .. }, RemoteError::Refused { status: 403, .. }) => {
                 "Vault also responds like this while the role is locked: for 15 minutes after 5 \
                  rejected logins"
             }
@@ -140,52 +152,61 @@ impl VaultLogIn {
         }
     }
 
-    /// Whether a standby answers that reads its own data.
+    /// Returns whether the responding node is a standby that serves reads from its own, possibly stale, data.
     async fn may_be_behind(&self) -> bool {
         let health = async { self.client.send(&health_request()?).await?.json::<Health>() };
         let health = health.await;
         health.is_ok_and(|health| health.may_be_behind() == Some(true))
     }
 
-    async fn look_up(&self, token: &SecretString) -> Result<bool, RemoteError> {
+    async fn look_up_token(&self, token: &SecretString) -> Result<bool, RemoteError> {
         let request = Request::new(Method::GET, "/v1/auth/token/lookup-self");
         let request = in_namespace(request, &self.store_namespace)?;
         let request = with_token(request, token.expose())?;
-        // A standby still knows a token for a moment that the active node has forgotten.
-        let request = self.progress.demand(Freshness::Newest, request)?;
+        // Ask the active node, because a standby may briefly still accept a revoked token.
+        let request = self
+            .progress
+            .require_freshness(Freshness::Newest, request)?;
         Ok(self.client.send(&request).await?.status == 200)
     }
 
-    async fn ask_once(&self, what: &str, request: &Request) -> Result<Issued, RemoteError> {
-        // Every node forwards what it cannot do itself.
-        let request = self.progress.demand(Freshness::Newest, request.clone())?;
+    async fn request_token_once(
+        &self,
+        what: &str,
+        request: &Request,
+    ) -> Result<IssuedToken, RemoteError> {
+        // Demand the newest data, so that a standby forwards the request to the active node.
+        let request = self
+            .progress
+            .require_freshness(Freshness::Newest, request.clone())?;
         let answer = self.client.send(&request).await?;
         if answer.status != 200 {
-            return Err(answer.refused(what, explain));
+            return Err(answer.refused(what, extract_error_message));
         }
-        // So that no node is asked that does not know the token yet.
-        self.progress.learn(&answer.headers);
+        // Record the replication index, so that later requests are only served by nodes that know the new token.
+        self.progress.record_index(&answer.headers);
         let reply: Reply<IgnoredAny> = answer.json()?;
         let auth = reply
             .auth
             .ok_or_else(|| RemoteError::Malformed(format!("{what}: response contains no token")))?;
-        Ok(issued(auth))
+        Ok(to_issued_token(auth))
     }
 }
 
-impl LogIn for VaultLogIn {
+impl Authenticator for VaultAuthenticator {
     fn log_in(&self) -> LogInFuture<'_> {
         Box::pin(async {
             let request = self.request().await?;
-            let issued = self.ask("log in", &request).await;
-            issued.map_err(|error| self.with_lock_out(error))
+            let issued = self.request_token("log in", &request).await;
+            issued.map_err(|error| self.with_lockout_hint(error))
         })
     }
 
-    /// Who is refused because the role is locked does not prolong that.
+    /// Suspends logins after a 400, the only status that counts toward Vault's role lockout. A 403 for an already
+    /// locked role doesn't extend the lockout.
     fn pause_after(&self, error: &RemoteError) -> Option<Duration> {
         let counts = matches!(error, RemoteError::Refused { status: 400, .. });
-        let is_locked_out = counts && matches!(self.login, VaultLogin::AppRole { .. });
+        let is_locked_out = counts && matches!(self.login, VaultAuthMethod::AppRole { .. });
         is_locked_out.then_some(VAULT_LOCK_OUT_PAUSE)
     }
 
@@ -195,11 +216,12 @@ impl LogIn for VaultLogIn {
             let request = request.json(&RenewBody { increment: 0 })?;
             let request = in_namespace(request, &self.store_namespace)?;
             let request = with_token(request, token.expose())?;
-            self.ask("renew the token", &request).await
+            self.request_token("renew the token", &request).await
         })
     }
 
-    /// All tokens come from log-ins: none that the operator made is revoked.
+    /// Revokes the token. This is safe because the token always comes from this server's own login, never from the
+    /// operator.
     fn log_out<'a>(&'a self, token: &'a SecretString) -> LogOutFuture<'a> {
         Box::pin(async {
             let request = Request::new(Method::POST, "/v1/auth/token/revoke-self");
@@ -208,36 +230,41 @@ impl LogIn for VaultLogIn {
             let answer = self.client.send(&request).await?;
             match answer.status {
                 200 | 204 => Ok(()),
-                _ => Err(answer.refused("revoke the token", explain)),
+                _ => Err(answer.refused("revoke the token", extract_error_message)),
             }
         })
     }
 
-    /// With 403 Vault also says that the policies of a good token do not allow something.
-    fn is_known<'a>(&'a self, token: &'a SecretString) -> IsKnownFuture<'a> {
-        Box::pin(async { self.look_up(token).await.is_ok_and(|known| known) })
+    /// Checks the token with a lookup request. Vault responds with 403 both to an invalid token and to a missing
+    /// permission, so the status alone is ambiguous.
+    fn is_token_valid<'a>(&'a self, token: &'a SecretString) -> TokenCheckFuture<'a> {
+        Box::pin(async { self.look_up_token(token).await.is_ok_and(|known| known) })
     }
 
-    /// Vault has 401 for nothing.
-    fn is_refusal(&self, answer: &RemoteAnswer) -> bool {
+    /// Vault rejects invalid tokens with 403, never with 401.
+    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
         answer.status == 403
     }
 }
 
-fn issued(auth: Auth) -> Issued {
+fn to_issued_token(auth: Auth) -> IssuedToken {
     let lifetime = Duration::from_secs(auth.lease_duration);
-    Issued {
+    IssuedToken {
         secret: auth.client_token.0,
         lifetime: (!lifetime.is_zero()).then_some(lifetime),
         renewable: auth.renewable,
     }
 }
 
-/// Read anew at every log-in: Kubernetes replaces the file.
-async fn service_account_token(token: &VaultToken) -> Result<Zeroizing<String>, RemoteError> {
+/// Returns the service account token. A token file is read at every login, because Kubernetes rotates it.
+async fn service_account_token(
+    token: &KubernetesTokenSource,
+) -> Result<Zeroizing<String>, RemoteError> {
     let path = match token {
-        VaultToken::Literal(token) => return Ok(Zeroizing::new(token.expose().to_owned())),
-        VaultToken::File(path) => path,
+        KubernetesTokenSource::Literal(token) => {
+            return Ok(Zeroizing::new(token.expose().to_owned()));
+        }
+        KubernetesTokenSource::File(path) => path,
     };
     let unusable = |reason: String| RemoteError::Unusable(reason);
     let bytes = tokio::fs::read(path).await.map(Zeroizing::new);

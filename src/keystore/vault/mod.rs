@@ -1,14 +1,14 @@
-//! Keys in a K/V engine, version 1 or 2, of HashiCorp Vault or OpenBao.
+//! Keystore that stores keys in a K/V engine (version 1 or 2) of HashiCorp Vault or OpenBao.
 //!
-//! Stored as by the original: an entry at the configured path and the name of the key, with one field
-//! that is named like the key and holds the value, or what the transit engine made of it. Of version
-//! 2, the first version is written and read; deleting removes the whole history.
+//! The layout matches MinIO KES: each key is an entry with the key's name under the configured prefix. The entry has
+//! one field, also named after the key, that holds the value or its transit ciphertext. In K/V version 2, only the
+//! entry's first version is used, and a delete removes its whole history.
 //!
-//! Version 1 can only replace, so that `create` is not atomic there: it looks first, and looks again
-//! afterwards. Within this process creates of one name wait for each other.
+//! K/V version 1 always overwrites, so `create` is not atomic there: it reads the entry before and after the write.
+//! Creates of the same name within this process are serialized.
 //!
-//! Standbys answer from data that may be behind. That a key is absent only the active node says, and before a
-//! create, a delete or a listing counts, the engine must still be the one that was opened.
+//! Standbys may serve stale data, so only the active node can confirm that a key doesn't exist. Creates, deletes and
+//! listings also verify that the engine is still the one that was opened.
 
 mod active;
 mod api;
@@ -36,11 +36,13 @@ use std::time::{Duration, Instant};
 
 use http::Method;
 
-pub use config::{VaultConfig, VaultLogin, VaultToken, VaultTransit};
+pub use config::{KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit};
 pub use wrapping_key::VaultWrappingKey;
 
-use super::remote::{CircuitView, DeletedNames, NameLocks, RemoteAnswer, Request, WasDeleted};
-use super::{KeyStore, Page, StoreDescription, StoreError, StoreFuture, listing};
+use super::remote::{
+    HttpClient, NameLocks, RecentlyDeletedNames, RemoteResponse, RemoteStore, Request, WasDeleted,
+};
+use super::{KeyStore, KeystoreGuarantees, StoreDescription, StoreError};
 use crate::base::limits::REMOTE_LISTING_BYTES_MAX;
 use crate::base::name::KeyName;
 use crate::base::secret::{SecretBytes, SecretString};
@@ -48,48 +50,49 @@ use api::{Api, STORE, failed, refused};
 use engine::Engine;
 use path::{KvVersion, Layout};
 use progress::Freshness;
-use read::{Stored, StoredText, deleted, pruned};
-use transit::{Transit, is_wrapped};
+use read::{EntryState, StoredText, pruned_error, soft_deleted_error};
+use transit::{TransitKeyPaths, is_wrapped};
 use wire::{Health, Names, Reply};
 
-/// States of a server that is to answer with its state in the body, and with this status.
+/// Health check path. The query makes a standby, sealed or otherwise inactive Vault respond with 299 instead of an
+/// error status. The response body has the details.
 const HEALTH: &str = "/v1/sys/health?standbycode=299&drsecondarycode=299&\
                       performancestandbycode=299&sealedcode=299&uninitcode=299&removedcode=299&\
                       haunhealthycode=299";
 
-/// A K/V engine.
+/// Keystore in a Vault K/V engine.
 pub struct VaultStore {
     location: String,
     api: Api,
     engine: Engine,
     layout: Layout,
-    transit: Option<Transit>,
+    transit: Option<TransitKeyPaths>,
     locks: NameLocks,
-    /// Keys that this server has deleted.
-    deleted: DeletedNames,
+    /// Keys that this server has recently deleted.
+    deleted: RecentlyDeletedNames,
 }
 
 impl VaultStore {
-    /// `store`, if it is one.
-    pub fn of(store: &dyn KeyStore) -> Option<&Self> {
+    /// Downcasts `store` to a `VaultStore`. Returns `None` for other keystores.
+    pub fn downcast(store: &dyn KeyStore) -> Option<&Self> {
         (store as &dyn Any).downcast_ref()
     }
 
-    async fn value(
+    async fn read_value(
         &self,
         name: KeyName<'_>,
         freshness: Freshness,
     ) -> Result<SecretBytes, StoreError> {
-        let mut stored = self.glance(name, freshness).await?;
-        if !matches!(stored, Stored::Key(_)) {
-            // The node that answered may be behind.
-            stored = self.look(name).await?;
+        let mut stored = self.read_once(name, freshness).await?;
+        if !matches!(stored, EntryState::Key(_)) {
+            // The node that responded may be stale, so confirm with the active node.
+            stored = self.read_authoritative(name).await?;
         }
         let StoredText { text, end } = match stored {
-            Stored::Key(stored) => stored,
-            Stored::Absent => return Err(StoreError::NotFound),
-            Stored::Deleted => return Err(deleted(name)),
-            Stored::Pruned { latest } => return Err(pruned(name, latest)),
+            EntryState::Key(stored) => stored,
+            EntryState::Absent => return Err(StoreError::NotFound),
+            EntryState::Deleted => return Err(soft_deleted_error(name)),
+            EntryState::Pruned { latest } => return Err(pruned_error(name, latest)),
         };
         if let Some(end) = end {
             tracing::warn!(
@@ -108,30 +111,80 @@ impl VaultStore {
             ))),
         }
     }
+}
+
+/// Checks a health response. Fails with `Some(reason)` if the server is sealed or not initialized, and with `None` for
+/// other problems.
+fn check_health_response(answer: &RemoteResponse) -> Result<(), Option<&'static str>> {
+    match answer.json::<Health>() {
+        Ok(Health {
+            initialized: false, ..
+        }) => Err(Some("the server is not initialized")),
+        Ok(Health { sealed: true, .. }) => Err(Some("the server is sealed")),
+        Ok(_) if matches!(answer.status, 200..=299) => Ok(()),
+        Ok(_) | Err(_) => Err(None),
+    }
+}
+
+/// Returns whether `reply` has neither errors nor warnings. Vault sends one of them if the engine is missing or has the
+/// wrong version.
+fn has_no_errors_or_warnings<D>(reply: &Reply<D>) -> bool {
+    let is_empty = |said: &Option<Vec<String>>| said.as_ref().is_none_or(Vec::is_empty);
+    is_empty(&reply.errors) && is_empty(&reply.warnings)
+}
+
+/// Converts `value` to a string, because Vault can only store text.
+fn text_of(value: &SecretBytes) -> Result<SecretString, StoreError> {
+    match std::str::from_utf8(value.expose()) {
+        Ok(text) => Ok(SecretString::new(text.to_owned())),
+        Err(_) => Err(failed("value is not UTF-8 text; Vault can store text only")),
+    }
+}
+
+impl RemoteStore for VaultStore {
+    const NAME: &'static str = STORE;
+
+    fn description(&self) -> StoreDescription {
+        StoreDescription {
+            kind: "Hashicorp Vault",
+            location: self.location.clone(),
+        }
+    }
+
+    fn guarantees(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            has_atomic_create: self.layout.version == KvVersion::V2,
+            ..KeystoreGuarantees::STRICT
+        }
+    }
+
+    fn client(&self) -> &HttpClient {
+        &self.api.client
+    }
 
     async fn names(&self) -> Result<Vec<String>, StoreError> {
         let request = Request::new(Method::GET, format!("{}?list=true", self.layout.folder()));
-        let request = request.answer_bytes_max(REMOTE_LISTING_BYTES_MAX);
+        let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
         let answer = self.api.call_newest(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
         let reply = match answer.status {
             200 | 404 => answer.json::<Reply<Names>>(),
             _ => return Err(refused(&answer, "list keys")),
         };
-        // What is not listed is taken for absent, too.
+        // Verify the engine, because callers treat unlisted keys as nonexistent.
         self.engine.check(&self.api).await?;
         let reply = reply.map_err(|error| error.into_store(STORE))?;
         match reply.data {
-            // What ends in a slash is a folder.
+            // Names that end in a slash are folders.
             Some(Names { keys }) => {
                 Ok(keys.into_iter().filter(|key| !key.ends_with('/')).collect())
             }
-            None if answer.status == 404 && says_nothing(&reply) => Ok(Vec::new()),
+            None if answer.status == 404 && has_no_errors_or_warnings(&reply) => Ok(Vec::new()),
             None => Err(refused(&answer, "list keys")),
         }
     }
 
-    /// Asks each server until one is unsealed.
+    /// Checks each server until it finds an unsealed one.
     async fn health(&self) -> Result<Duration, StoreError> {
         let unreachable = |source: String| StoreError::Unreachable {
             store: STORE,
@@ -143,102 +196,38 @@ impl VaultStore {
         let answer = self
             .api
             .client
-            .ask_each(&request, |answer| state(answer).is_ok())
+            .probe_addresses(&request, |answer| check_health_response(answer).is_ok())
             .await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
-        state(&answer).map_err(|problem| match problem {
+        check_health_response(&answer).map_err(|problem| match problem {
             Some(problem) => unreachable(problem.to_owned()),
             None => refused(&answer, "health check"),
         })?;
         Ok(began.elapsed())
     }
-}
 
-/// Whether the server that gave this answer works; otherwise what is wrong, if it says so.
-fn state(answer: &RemoteAnswer) -> Result<(), Option<&'static str>> {
-    match answer.json::<Health>() {
-        Ok(Health {
-            initialized: false, ..
-        }) => Err(Some("the server is not initialized")),
-        Ok(Health { sealed: true, .. }) => Err(Some("the server is sealed")),
-        Ok(_) if matches!(answer.status, 200..=299) => Ok(()),
-        Ok(_) | Err(_) => Err(None),
-    }
-}
-
-/// Whether a reply has neither errors nor warnings: an engine that is missing or has another version
-/// says so.
-fn says_nothing<D>(reply: &Reply<D>) -> bool {
-    let is_empty = |said: &Option<Vec<String>>| said.as_ref().is_none_or(Vec::is_empty);
-    is_empty(&reply.errors) && is_empty(&reply.warnings)
-}
-
-/// Vault keeps texts.
-fn text_of(value: &SecretBytes) -> Result<SecretString, StoreError> {
-    match std::str::from_utf8(value.expose()) {
-        Ok(text) => Ok(SecretString::new(text.to_owned())),
-        Err(_) => Err(failed("value is not UTF-8 text; Vault can store text only")),
-    }
-}
-
-impl KeyStore for VaultStore {
-    fn describe(&self) -> StoreDescription {
-        StoreDescription {
-            kind: "Hashicorp Vault",
-            location: self.location.clone(),
-        }
+    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
+        self.create_entry(name, value).await
     }
 
-    fn has_atomic_create(&self) -> bool {
-        self.layout.version == KvVersion::V2
-    }
-
-    fn ignores_case(&self) -> bool {
-        false
-    }
-
-    fn status(&self) -> StoreFuture<'_, Duration> {
-        Box::pin(self.health())
-    }
-
-    fn circuit(&self) -> Option<CircuitView> {
-        Some(self.api.client.circuit())
-    }
-
-    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
-        Box::pin(self.store(name, value))
-    }
-
-    fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+    async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         // A standby may still have a key that this server has deleted.
         let freshness = match self.deleted.find(name.as_str()) {
             WasDeleted::No => Freshness::AsBefore,
             WasDeleted::Yes | WasDeleted::Perhaps => Freshness::Newest,
         };
-        Box::pin(self.value(name, freshness))
+        self.read_value(name, freshness).await
     }
 
-    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(self.value(name, Freshness::Newest))
+    async fn newest_value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        self.read_value(name, Freshness::Newest).await
     }
 
-    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
-        Box::pin(self.remove(name))
+    async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        self.delete_entry(name).await
     }
 
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        start: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, Page> {
-        Box::pin(async move { Ok(listing::page(self.names().await?, prefix, start, limit)) })
-    }
-
-    fn close(&self) -> StoreFuture<'_, ()> {
-        Box::pin(async {
-            self.api.session.close().await;
-            Ok(())
-        })
+    async fn log_out(&self) {
+        self.api.session.close().await;
     }
 }

@@ -1,5 +1,4 @@
-//! Opens the store: what is wrong with the configuration or with Vault itself shows now, and not at
-//! the first request.
+//! Opens the Vault keystore and validates its settings, so that configuration errors surface at startup.
 
 use std::sync::Arc;
 
@@ -7,48 +6,48 @@ use reqwest::Url;
 
 use super::VaultStore;
 use super::api::{Api, STORE};
-use super::config::{VaultConfig, VaultLogin};
+use super::config::{VaultAuthMethod, VaultConfig};
 use super::engine::Engine;
-use super::login::VaultLogIn;
+use super::login::VaultAuthenticator;
 use super::path::{KvVersion, Layout};
-use super::progress::Progress;
-use super::transit::Transit;
+use super::progress::ReplicationProgress;
+use super::transit::TransitKeyPaths;
 use super::wire::status_of;
 use crate::keystore::remote::{
-    ClientSettings, DeletedNames, HttpClient, NameLocks, Roots, Session, TlsOptions,
+    ClientSettings, HttpClient, NameLocks, RecentlyDeletedNames, Roots, Session, TlsOptions,
 };
 use crate::keystore::rest::RestOpenError;
 
 const SECTION: &str = "keystore.vault";
 
-/// `setting` is relative to the section.
-pub(super) fn wrong(setting: &str, problem: impl Into<String>) -> RestOpenError {
+/// Builds the error for a wrong `setting`, whose path is relative to `keystore.vault`.
+pub(super) fn setting_error(setting: &str, problem: impl Into<String>) -> RestOpenError {
     RestOpenError::new(SECTION, setting, problem)
 }
 
-pub(super) fn leads_upwards(setting: &str) -> RestOpenError {
-    wrong(setting, "the path must not contain '..'")
+pub(super) fn parent_segment_error(setting: &str) -> RestOpenError {
+    setting_error(setting, "the path must not contain '..'")
 }
 
 impl VaultStore {
-    /// Logs in and checks that the engine is there. Must be called on a runtime, which the
-    /// session's background task and the connections then live on.
+    /// Logs in and checks that the K/V engine exists. Must be called on a Tokio runtime, which then runs the
+    /// connections and the session's background task.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] names the setting.
+    /// [`RestOpenError`] if Vault is unreachable or a setting is wrong. The error names the setting.
     pub async fn open(config: VaultConfig) -> Result<Self, RestOpenError> {
         let version = KvVersion::parse(&config.version).ok_or_else(|| {
             let problem = format!("invalid engine API version '{}'", config.version);
-            wrong("version", problem)
+            setting_error("version", problem)
         })?;
         let layout = Layout::new(version, &config.engine, &config.prefix)
-            .ok_or_else(|| leads_upwards("engine or prefix"))?;
+            .ok_or_else(|| parent_segment_error("engine or prefix"))?;
         let transit = match &config.transit {
             None => None,
             Some(transit) => {
-                let transit = Transit::new(transit);
-                Some(transit.ok_or_else(|| leads_upwards("transit"))?)
+                let transit = TransitKeyPaths::new(transit);
+                Some(transit.ok_or_else(|| parent_segment_error("transit"))?)
             }
         };
         let location = config.endpoints.join(", ");
@@ -56,7 +55,7 @@ impl VaultStore {
         let engine = Engine::new(&config.engine, &layout);
         let api = Api::new(config)?;
         let token = api.session.token().await;
-        let token = token.map_err(|error| RestOpenError::not_logged_in(SECTION, method, &error))?;
+        let token = token.map_err(|error| RestOpenError::login_failed(SECTION, method, &error))?;
         engine.open(&api, &token).await?;
         Ok(Self {
             location,
@@ -65,25 +64,24 @@ impl VaultStore {
             layout,
             transit,
             locks: NameLocks::new(),
-            deleted: DeletedNames::default(),
+            deleted: RecentlyDeletedNames::default(),
         })
     }
 }
 
 impl Api {
-    /// Connections to the servers of `config`, and whoever logs in there when that is needed. Must be called on a
-    /// runtime.
+    /// Creates the HTTP client and a session that logs in on first use. Must be called on a Tokio runtime.
     pub(super) fn new(config: VaultConfig) -> Result<Self, RestOpenError> {
         let client = Arc::new(client(&config)?);
         let method = method(&config.login);
-        let progress = Arc::new(Progress::default());
-        let log_in = VaultLogIn::new(
+        let progress = Arc::new(ReplicationProgress::default());
+        let log_in = VaultAuthenticator::new(
             Arc::clone(&client),
             Arc::clone(&progress),
             config.login,
             &config.namespace,
         );
-        let log_in = log_in.ok_or_else(|| leads_upwards(method))?;
+        let log_in = log_in.ok_or_else(|| parent_segment_error(method))?;
         Ok(Self {
             session: Session::new(STORE, log_in),
             client,
@@ -93,10 +91,10 @@ impl Api {
     }
 }
 
-fn method(login: &VaultLogin) -> &'static str {
+fn method(login: &VaultAuthMethod) -> &'static str {
     match login {
-        VaultLogin::AppRole { .. } => "approle",
-        VaultLogin::Kubernetes { .. } => "kubernetes",
+        VaultAuthMethod::AppRole { .. } => "approle",
+        VaultAuthMethod::Kubernetes { .. } => "kubernetes",
     }
 }
 
@@ -106,7 +104,7 @@ fn client(config: &VaultConfig) -> Result<HttpClient, RestOpenError> {
         addresses.push(address(endpoint)?);
     }
     if addresses.is_empty() {
-        return Err(wrong("endpoint", "no endpoint specified"));
+        return Err(setting_error("endpoint", "no endpoint specified"));
     }
     let roots = match &config.ca {
         None => Roots::System,
@@ -118,22 +116,22 @@ fn client(config: &VaultConfig) -> Result<HttpClient, RestOpenError> {
             roots,
             client_certificate: client_certificate.map(|(key, chain)| (chain, key)),
         },
-        // A standby sends its clients to the active node.
+        // A standby may redirect to the active node.
         follows_redirect: true,
         status_of,
         ..ClientSettings::new(STORE, addresses)
     };
-    HttpClient::new(settings).map_err(|error| wrong("tls", error.to_string()))
+    HttpClient::new(settings).map_err(|error| setting_error("tls", error.to_string()))
 }
 
 fn address(endpoint: &str) -> Result<Url, RestOpenError> {
     let url = Url::parse(endpoint.trim()).ok();
     let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
-    // Not repeated if it may hold a password.
+    // Don't show an endpoint that may contain a password.
     let shown = if endpoint.contains('@') {
         "<redacted>"
     } else {
         endpoint
     };
-    url.ok_or_else(|| wrong("endpoint", format!("'{shown}' is not a valid server URL")))
+    url.ok_or_else(|| setting_error("endpoint", format!("'{shown}' is not a valid server URL")))
 }

@@ -1,4 +1,4 @@
-//! Where a key is, by the version of the K/V engine. Pure.
+//! Builds the API paths of keys for both versions of the K/V engine. Does no I/O.
 
 use crate::base::name::KeyName;
 use crate::keystore::remote::Request;
@@ -6,14 +6,14 @@ use crate::keystore::remote::Request;
 /// The version of a K/V engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum KvVersion {
-    /// One value for each path; writes replace.
+    /// One value per path. Writes always overwrite.
     V1,
-    /// A history for each path; writes can demand that there is none.
+    /// A version history per path. A write can require that the path doesn't exist yet.
     V2,
 }
 
 impl KvVersion {
-    /// `v1` or `v2`.
+    /// Parses `v1` or `v2`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         match text {
             "v1" => Some(Self::V1),
@@ -22,7 +22,7 @@ impl KvVersion {
         }
     }
 
-    /// As the configuration has it.
+    /// Returns the version as it is written in the configuration.
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::V1 => "v1",
@@ -31,7 +31,7 @@ impl KvVersion {
     }
 }
 
-/// Paths of a K/V engine.
+/// Path layout of a K/V engine.
 pub(super) struct Layout {
     pub(super) version: KvVersion,
     engine: Vec<String>,
@@ -39,7 +39,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// `None` if one of the paths leads upwards.
+    /// Creates the layout. Returns `None` if `engine` or `prefix` contains `..`.
     pub(super) fn new(version: KvVersion, engine: &str, prefix: &str) -> Option<Self> {
         Some(Self {
             version,
@@ -48,7 +48,7 @@ impl Layout {
         })
     }
 
-    /// Where the value of `name` is.
+    /// Returns the path for reading and writing the value of `name`.
     pub(super) fn item(&self, name: KeyName<'_>) -> String {
         match self.version {
             KvVersion::V1 => self.path(None, Some(name)),
@@ -56,12 +56,12 @@ impl Layout {
         }
     }
 
-    /// Where the first version of `name` is, in an engine of version 2.
+    /// Returns the path for reading the first version of `name`. K/V version 2 only.
     pub(super) fn first_version(&self, name: KeyName<'_>) -> String {
         self.item(name) + "?version=1"
     }
 
-    /// Where the whole history of `name` is.
+    /// Returns the path for deleting `name` with all its versions.
     pub(super) fn history(&self, name: KeyName<'_>) -> String {
         match self.version {
             KvVersion::V1 => self.path(None, Some(name)),
@@ -69,7 +69,7 @@ impl Layout {
         }
     }
 
-    /// What lists the names.
+    /// Returns the path for listing the key names.
     pub(super) fn folder(&self) -> String {
         match self.version {
             KvVersion::V1 => self.path(None, None),
@@ -77,40 +77,40 @@ impl Layout {
         }
     }
 
-    /// The paths that are asked for the key `name`, as policies have them, and what is done there.
-    pub(super) fn needed_rights(
+    /// Returns the policy paths and capabilities that this server needs to manage the key `name`.
+    pub(super) fn required_capabilities(
         &self,
         name: KeyName<'_>,
     ) -> Vec<(String, &'static [&'static str])> {
         match self.version {
             KvVersion::V1 => vec![
                 (
-                    self.plain(None, Some(name)),
+                    self.policy_path(None, Some(name)),
                     &["create", "read", "delete"][..],
                 ),
-                (self.plain(None, None), &["list"]),
+                (self.policy_path(None, None), &["list"]),
             ],
             KvVersion::V2 => vec![
                 (
-                    self.plain(Some("data"), Some(name)),
+                    self.policy_path(Some("data"), Some(name)),
                     &["create", "read"][..],
                 ),
-                (self.plain(Some("metadata"), Some(name)), &["delete"]),
-                (self.plain(Some("metadata"), None), &["list"]),
+                (self.policy_path(Some("metadata"), Some(name)), &["delete"]),
+                (self.policy_path(Some("metadata"), None), &["list"]),
             ],
         }
     }
 
-    /// What describes the engine.
+    /// Returns the path for looking up the engine's mount.
     pub(super) fn mount(&self) -> String {
         let fixed = ["v1", "sys", "internal", "ui", "mounts"];
         let engine = self.engine.iter().map(String::as_str);
         Request::path_of(fixed.into_iter().chain(engine))
     }
 
-    /// A path as Vault itself has it: without the version of the API, and nothing in it escaped. A folder ends with
-    /// a slash.
-    fn plain(&self, kind: Option<&str>, name: Option<KeyName<'_>>) -> String {
+    /// Builds a path in Vault policy syntax: unescaped and without `/v1`. If `name` is `None`, the path ends in a
+    /// slash.
+    fn policy_path(&self, kind: Option<&str>, name: Option<KeyName<'_>>) -> String {
         let parts = self.engine.iter().map(String::as_str).chain(kind);
         let parts = parts.chain(self.prefix.iter().map(String::as_str));
         let name = name.map_or("", |name| name.as_str());
@@ -125,7 +125,7 @@ impl Layout {
     }
 }
 
-/// The path to `action` of the engine at `mount`; `None` if the mount leads upwards.
+/// Builds the API path `/v1/<fixed>/<mount>/<action>`. Returns `None` if `mount` contains `..`.
 pub(super) fn engine_path(fixed: &[&str], mount: &str, action: &[&str]) -> Option<String> {
     let mount = segments(mount)?;
     let mount = mount.iter().map(String::as_str);
@@ -133,7 +133,7 @@ pub(super) fn engine_path(fixed: &[&str], mount: &str, action: &[&str]) -> Optio
     Some(Request::path_of(path.chain(action.iter().copied())))
 }
 
-/// The parts of a path, without those that mean nothing; `None` if one leads upwards.
+/// Splits `path` into segments, skipping empty ones and `.`. Returns `None` if a segment is `..`.
 fn segments(path: &str) -> Option<Vec<String>> {
     let parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
     let parts: Vec<String> = parts.map(str::to_owned).collect();
@@ -145,11 +145,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rights_are_needed_where_keys_are() {
+    fn capabilities_are_required_on_the_key_paths() {
         let name = KeyName::parse("my-key").expect("a name");
         let v1 = Layout::new(KvVersion::V1, "/kv//", "").expect("a layout");
         let paths = |layout: &Layout| {
-            let needed = layout.needed_rights(name).into_iter();
+            let needed = layout.required_capabilities(name).into_iter();
             needed.map(|(path, _)| path).collect::<Vec<_>>()
         };
         assert_eq!(paths(&v1), ["kv/my-key", "kv/"]);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_those_of_the_original() {
+    fn paths_match_minio_kes() {
         let name = KeyName::parse("my-key").expect("a name");
         let v1 = Layout::new(KvVersion::V1, "/kv//", "").expect("a layout");
         assert_eq!(v1.item(name), "/v1/kv/my-key");
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn no_path_leads_out_of_its_engine() {
+    fn paths_cannot_escape_their_engine() {
         assert!(Layout::new(KvVersion::V1, "kv", "../sys").is_none());
         assert!(engine_path(&[], "a/../..", &[]).is_none());
     }

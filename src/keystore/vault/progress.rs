@@ -1,7 +1,7 @@
-//! How far the data of a Vault have come, so that no answer is older than one from before.
+//! Tracks Vault's replication index, so that reads never go back in time.
 //!
-//! Standbys may answer reads from data that are behind. From OpenBao 2.7 on, answers tell how far the data of
-//! the node had come, and a node that is not as far as a request demands forwards that to the active node.
+//! Standbys may serve reads from stale data. Since OpenBao 2.7, each response carries the node's replication index, and
+//! a request can demand a minimum index. A node that is behind that index forwards the request to the active node.
 
 use std::sync::Arc;
 
@@ -16,18 +16,18 @@ use crate::keystore::remote::{RemoteError, Request};
 const INDEX: HeaderName = HeaderName::from_static("x-vault-index");
 const INCONSISTENT: HeaderName = HeaderName::from_static("x-vault-inconsistent");
 
-/// The newest data that an answer came from.
+/// Highest replication index seen in any response.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct ReplicationProgress {
     newest: ArcSwapOption<Index>,
 }
 
-/// Whose data an answer must come from.
+/// How recent the data behind a response must be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Freshness {
-    /// No older than those of any answer before.
+    /// At least as recent as every earlier response.
     AsBefore,
-    /// Those of the active node.
+    /// Fully up to date, as on the active node.
     Newest,
 }
 
@@ -37,18 +37,18 @@ struct Index {
     value: u64,
 }
 
-/// As it is in the header, in base64.
+/// JSON form of the `X-Vault-Index` header, before base64 encoding.
 #[derive(Serialize, Deserialize)]
-struct Written<'a> {
+struct IndexHeader<'a> {
     #[serde(borrow)]
     cluster: std::borrow::Cow<'a, str>,
     #[serde(borrow)]
     value: std::borrow::Cow<'a, str>,
 }
 
-impl Progress {
-    /// Takes note of how far the data behind an answer with `headers` were.
-    pub(super) fn learn(&self, headers: &HeaderMap) {
+impl ReplicationProgress {
+    /// Records the replication index in the response `headers`, if there is one.
+    pub(super) fn record_index(&self, headers: &HeaderMap) {
         let Some(index) = headers.get(INDEX).and_then(|text| parse(text.as_bytes())) else {
             return;
         };
@@ -61,14 +61,14 @@ impl Progress {
         });
     }
 
-    /// The cluster whose data they are; `None` if the servers do not tell how far they are.
+    /// Returns the ID of the Vault cluster that reported the index, or `None` if the servers report no index.
     pub(super) fn cluster(&self) -> Option<String> {
         let newest = self.newest.load();
         newest.as_ref().map(|newest| newest.cluster.clone())
     }
 
-    /// `request` with the demand for data of this `freshness`, as far as the servers understand it.
-    pub(super) fn demand(
+    /// Adds the request headers that enforce `freshness`. Does nothing if Vault reports no replication index.
+    pub(super) fn require_freshness(
         &self,
         freshness: Freshness,
         request: Request,
@@ -79,31 +79,33 @@ impl Progress {
         };
         let value = match freshness {
             Freshness::AsBefore => newest.value,
-            // No data will ever be so far. The active node answers what is forwarded to it all the same.
+            // No node ever reaches this index, so a standby always forwards. The active node serves the request
+            // regardless.
             Freshness::Newest => u64::MAX,
         };
         request
-            .header(INDEX, &written(&newest.cluster, value))?
+            .header(INDEX, &encode_index_header(&newest.cluster, value))?
             .header(INCONSISTENT, "forward-active-node")
     }
 }
 
-/// `None` for what is not understood: other stores of OpenBao and other products count otherwise.
+/// Parses the `X-Vault-Index` header. Returns `None` for unknown formats, which other products and some OpenBao storage
+/// backends use.
 fn parse(text: &[u8]) -> Option<Index> {
     let json = base64::decode(text).ok()?;
-    let written: Written<'_> = serde_json::from_slice(&json).ok()?;
+    let written: IndexHeader<'_> = serde_json::from_slice(&json).ok()?;
     Some(Index {
         value: written.value.parse().ok()?,
         cluster: written.cluster.into_owned(),
     })
 }
 
-fn written(cluster: &str, value: u64) -> String {
-    let index = Written {
+fn encode_index_header(cluster: &str, value: u64) -> String {
+    let index = IndexHeader {
         cluster: cluster.into(),
         value: value.to_string().into(),
     };
-    // Texts are always JSON.
+    // Serializing two strings can't fail.
     base64::encode(&serde_json::to_vec(&index).unwrap_or_default())
 }
 
@@ -113,14 +115,16 @@ mod tests {
 
     use super::*;
 
-    fn learn(progress: &Progress, text: &str) {
+    fn record_index(progress: &ReplicationProgress, text: &str) {
         let value = HeaderValue::from_str(text).expect("a header");
-        progress.learn(&[(INDEX, value)].into_iter().collect());
+        progress.record_index(&[(INDEX, value)].into_iter().collect());
     }
 
-    fn demanded(progress: &Progress, freshness: Freshness) -> Option<Index> {
+    fn required_index(progress: &ReplicationProgress, freshness: Freshness) -> Option<Index> {
         let request = Request::new(Method::GET, "/");
-        let request = progress.demand(freshness, request).expect("a request");
+        let request = progress
+            .require_freshness(freshness, request)
+            .expect("a request");
         request.header_value(&INDEX).and_then(parse)
     }
 
@@ -130,33 +134,36 @@ mod tests {
     }
 
     #[test]
-    fn no_answer_may_be_older_than_one_before() {
-        let progress = Progress::default();
-        assert_eq!(demanded(&progress, Freshness::Newest), None);
-        // As OpenBao 2.7.2 writes it.
+    fn requests_require_the_highest_index_seen() {
+        let progress = ReplicationProgress::default();
+        assert_eq!(required_index(&progress, Freshness::Newest), None);
+        // A header as OpenBao 2.7.2 sends it.
         let real =
             "eyJjbHVzdGVyIjoiYWQxMzYzM2QtYTg5OC00OTY0LTQyM2ItMmFjMTkyZjZhYTg1IiwidmFsdWUiOiIzOSJ9";
-        learn(&progress, real);
+        record_index(&progress, real);
         let cluster = "ad13633d-a898-4964-423b-2ac192f6aa85";
-        learn(&progress, &written(cluster, 7));
-        assert_eq!(demanded(&progress, Freshness::AsBefore), index(cluster, 39));
+        record_index(&progress, &encode_index_header(cluster, 7));
         assert_eq!(
-            demanded(&progress, Freshness::Newest),
+            required_index(&progress, Freshness::AsBefore),
+            index(cluster, 39)
+        );
+        assert_eq!(
+            required_index(&progress, Freshness::Newest),
             index(cluster, u64::MAX)
         );
-        learn(&progress, &written("another", 7));
+        record_index(&progress, &encode_index_header("another", 7));
         assert_eq!(
-            demanded(&progress, Freshness::AsBefore),
+            required_index(&progress, Freshness::AsBefore),
             index("another", 7)
         );
     }
 
     #[test]
-    fn what_others_write_is_left_alone() {
-        let progress = Progress::default();
+    fn unknown_index_formats_are_ignored() {
+        let progress = ReplicationProgress::default();
         let lsn = base64::encode(br#"{"cluster":"c","value":"0/16B3748"}"#);
         for text in ["", "v1:c:1:2:abc", "AAAA", lsn.as_str()] {
-            learn(&progress, text);
+            record_index(&progress, text);
         }
         assert_eq!(progress.cluster(), None);
     }

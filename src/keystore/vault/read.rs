@@ -1,54 +1,54 @@
-//! What is stored under a name.
+//! Reads keys from Vault.
 //!
-//! Any node may say that there is a key; only the active one, that there is none. Of a Vault that was changed
-//! underneath nothing is known: the engine must be the one that was opened.
+//! Any node can confirm that a key exists, but only the active node can confirm that it doesn't. Before a key is
+//! reported as missing, the engine is also verified, because a recreated engine has none of the original keys.
 
 use http::Method;
 
 use super::api::{STORE, failed, refused};
 use super::path::KvVersion;
 use super::progress::Freshness;
-use super::wire::{Field, Fields, Reply, Version, Versioned};
-use super::{VaultStore, says_nothing};
+use super::wire::{Field, Fields, Reply, Version, VersionedEntry};
+use super::{VaultStore, has_no_errors_or_warnings};
 use crate::base::name::KeyName;
 use crate::base::secret::SecretString;
 use crate::keystore::StoreError;
-use crate::keystore::remote::{RemoteAnswer, RemoteError, Request};
+use crate::keystore::remote::{RemoteError, RemoteResponse, Request};
 
-/// What is stored under a name.
-pub(super) enum Stored {
+/// State of the Vault entry for a key name.
+pub(super) enum EntryState {
     Key(StoredText),
     Absent,
-    /// The first version was deleted by hand, and its history is still there.
+    /// The first version was soft-deleted by hand, and the entry's history still exists.
     Deleted,
-    /// The first version is not in the history any more, of which this is the latest.
+    /// The first version has been pruned from the history. `latest` is the newest version number.
     Pruned {
         latest: u64,
     },
 }
 
-/// The field of an entry.
+/// The value field of an entry.
 pub(super) struct StoredText {
-    /// Perhaps wrapped.
+    /// The stored text, which may be a transit ciphertext.
     pub(super) text: SecretString,
-    /// When Vault will delete it, if it will.
+    /// When Vault will delete the entry. `None` if never.
     pub(super) end: Option<String>,
 }
 
-/// One version of an entry.
-enum Found {
+/// Result of reading one version of an entry.
+enum VersionLookup {
     Text(SecretString, Version),
     Nothing,
     Deleted,
 }
 
 impl VaultStore {
-    /// Reads the key with one request. With [`Freshness::AsBefore`], the node that responds may be behind.
-    pub(super) async fn glance(
+    /// Reads the key with one request. With [`Freshness::AsBefore`], the response may come from a stale standby.
+    pub(super) async fn read_once(
         &self,
         name: KeyName<'_>,
         freshness: Freshness,
-    ) -> Result<Stored, StoreError> {
+    ) -> Result<EntryState, StoreError> {
         let path = match self.layout.version {
             KvVersion::V1 => self.layout.item(name),
             KvVersion::V2 => self.layout.first_version(name),
@@ -60,10 +60,10 @@ impl VaultStore {
             Freshness::Newest => self.api.call_newest(request).await,
         };
         let answer = answer.map_err(|error| error.into_store(STORE))?;
-        let stored = match self.found(&answer, name)? {
-            Found::Text(text, version) => Stored::key(text, version),
-            Found::Nothing => Stored::Absent,
-            Found::Deleted => Stored::Deleted,
+        let stored = match self.parse_read_response(&answer, name)? {
+            VersionLookup::Text(text, version) => EntryState::key(text, version),
+            VersionLookup::Nothing => EntryState::Absent,
+            VersionLookup::Deleted => EntryState::Deleted,
         };
         match freshness {
             Freshness::AsBefore => Ok(stored),
@@ -71,8 +71,8 @@ impl VaultStore {
         }
     }
 
-    /// Fails if responses no longer come from `cluster`, whose newest data a request has demanded. Another Vault does not
-    /// understand the demand.
+    /// Checks that responses still come from the expected Vault cluster. A different cluster would ignore the request's
+    /// freshness requirement.
     fn check_cluster(&self, cluster: Option<String>) -> Result<(), StoreError> {
         match cluster.is_none() || self.api.progress.cluster() == cluster {
             true => Ok(()),
@@ -83,14 +83,17 @@ impl VaultStore {
         }
     }
 
-    /// What is there for certain.
-    pub(super) async fn look(&self, name: KeyName<'_>) -> Result<Stored, StoreError> {
+    /// Reads the authoritative state of the key: queries the active node, and verifies that the engine is unchanged.
+    pub(super) async fn read_authoritative(
+        &self,
+        name: KeyName<'_>,
+    ) -> Result<EntryState, StoreError> {
         let cluster = self.api.progress.cluster();
         let stored = match self.layout.version {
-            KvVersion::V1 => self.look_for_entry(name).await,
-            KvVersion::V2 => self.look_into_history(name).await,
+            KvVersion::V1 => self.read_v1_entry(name).await,
+            KvVersion::V2 => self.read_v2_entry(name).await,
         };
-        // Otherwise there is no answer to doubt.
+        // Verify the engine only if Vault responded.
         if let Ok(_) | Err(StoreError::Failed { .. }) = &stored {
             self.engine.check(&self.api).await?;
         }
@@ -98,54 +101,70 @@ impl VaultStore {
         stored
     }
 
-    async fn look_for_entry(&self, name: KeyName<'_>) -> Result<Stored, StoreError> {
-        Ok(match self.newest(self.layout.item(name), name).await? {
-            Found::Text(text, version) => Stored::key(text, version),
-            Found::Nothing | Found::Deleted => Stored::Absent,
-        })
-    }
-
-    /// The first version counts. Without it, there is nothing only if there is no later one.
-    async fn look_into_history(&self, name: KeyName<'_>) -> Result<Stored, StoreError> {
-        let Some(latest) = self.latest_version(name).await? else {
-            return Ok(Stored::Absent);
-        };
+    async fn read_v1_entry(&self, name: KeyName<'_>) -> Result<EntryState, StoreError> {
         Ok(
-            match self.newest(self.layout.first_version(name), name).await? {
-                Found::Text(text, version) => Stored::key(text, version),
-                Found::Deleted => Stored::Deleted,
-                Found::Nothing if latest > 1 => Stored::Pruned { latest },
-                // It went meanwhile.
-                Found::Nothing => Stored::Absent,
+            match self.read_newest(self.layout.item(name), name).await? {
+                VersionLookup::Text(text, version) => EntryState::key(text, version),
+                VersionLookup::Nothing | VersionLookup::Deleted => EntryState::Absent,
             },
         )
     }
 
-    /// The number of the latest version, whatever is in it, also if it was deleted; `None` if there is none.
+    /// Reads a key from K/V version 2, where it is stored as the entry's first version. If only later versions exist,
+    /// reports the key as pruned rather than absent.
+    async fn read_v2_entry(&self, name: KeyName<'_>) -> Result<EntryState, StoreError> {
+        let Some(latest) = self.latest_version(name).await? else {
+            return Ok(EntryState::Absent);
+        };
+        Ok(
+            match self
+                .read_newest(self.layout.first_version(name), name)
+                .await?
+            {
+                VersionLookup::Text(text, version) => EntryState::key(text, version),
+                VersionLookup::Deleted => EntryState::Deleted,
+                VersionLookup::Nothing if latest > 1 => EntryState::Pruned { latest },
+                // The entry was deleted between the two reads.
+                VersionLookup::Nothing => EntryState::Absent,
+            },
+        )
+    }
+
+    /// Returns the number of the entry's latest version, even if that version is soft-deleted. Returns `None` if the
+    /// entry doesn't exist.
     async fn latest_version(&self, name: KeyName<'_>) -> Result<Option<u64>, StoreError> {
         let request = Request::new(Method::GET, self.layout.item(name));
         let answer = self.api.call_newest(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
         let reply = match answer.status {
-            200 | 404 => answer.json::<Reply<Versioned>>(),
+            200 | 404 => answer.json::<Reply<VersionedEntry>>(),
             _ => return Err(refused(&answer, "read a key")),
         };
         let reply = reply.map_err(|error| error.into_store(STORE))?;
         match &reply.data {
             Some(latest) => Ok(Some(latest.metadata.version.unwrap_or(1))),
-            None if answer.status == 404 && says_nothing(&reply) => Ok(None),
+            None if answer.status == 404 && has_no_errors_or_warnings(&reply) => Ok(None),
             None => Err(refused(&answer, "read a key")),
         }
     }
 
-    async fn newest(&self, path: String, name: KeyName<'_>) -> Result<Found, StoreError> {
+    async fn read_newest(
+        &self,
+        path: String,
+        name: KeyName<'_>,
+    ) -> Result<VersionLookup, StoreError> {
         let answer = self.api.call_newest(Request::new(Method::GET, path)).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
-        self.found(&answer, name)
+        self.parse_read_response(&answer, name)
     }
 
-    /// What an answer to a read says. Only an answer with nothing in it means that nothing is there.
-    fn found(&self, answer: &RemoteAnswer, name: KeyName<'_>) -> Result<Found, StoreError> {
+    /// Interprets the response to a read. Only a 404 without data, errors or warnings means that the entry doesn't
+    /// exist.
+    fn parse_read_response(
+        &self,
+        answer: &RemoteResponse,
+        name: KeyName<'_>,
+    ) -> Result<VersionLookup, StoreError> {
         if !matches!(answer.status, 200 | 404) {
             return Err(refused(answer, "read a key"));
         }
@@ -153,41 +172,41 @@ impl VaultStore {
         let (fields, metadata, is_silent) = match self.layout.version {
             KvVersion::V1 => {
                 let reply: Reply<Fields> = answer.json().map_err(not_json)?;
-                let is_silent = says_nothing(&reply);
+                let is_silent = has_no_errors_or_warnings(&reply);
                 (reply.data, Version::default(), is_silent)
             }
             KvVersion::V2 => {
-                let reply: Reply<Versioned> = answer.json().map_err(not_json)?;
-                let is_silent = says_nothing(&reply);
+                let reply: Reply<VersionedEntry> = answer.json().map_err(not_json)?;
+                let is_silent = has_no_errors_or_warnings(&reply);
                 match reply.data {
-                    Some(Versioned { data: None, .. }) => return Ok(Found::Deleted),
-                    Some(Versioned { data, metadata }) => (data, metadata, is_silent),
+                    Some(VersionedEntry { data: None, .. }) => return Ok(VersionLookup::Deleted),
+                    Some(VersionedEntry { data, metadata }) => (data, metadata, is_silent),
                     None => (None, Version::default(), is_silent),
                 }
             }
         };
         match fields {
             Some(mut fields) if answer.status == 200 => match fields.remove(name.as_str()) {
-                Some(Field::Text(text)) => Ok(Found::Text(text, metadata)),
+                Some(Field::Text(text)) => Ok(VersionLookup::Text(text, metadata)),
                 _ => Err(failed(format!(
                     "entry for key '{name}' has no string field '{name}': not written by KES"
                 ))),
             },
-            None if answer.status == 404 && is_silent => Ok(Found::Nothing),
+            None if answer.status == 404 && is_silent => Ok(VersionLookup::Nothing),
             _ => Err(refused(answer, "read a key")),
         }
     }
 }
 
-impl Stored {
+impl EntryState {
     fn key(text: SecretString, version: Version) -> Self {
-        let end = version.end();
+        let end = version.scheduled_deletion();
         Self::Key(StoredText { text, end })
     }
 }
 
-/// The name is taken by an entry that can be brought back.
-pub(super) fn deleted(name: KeyName<'_>) -> StoreError {
+/// Builds the error for a soft-deleted entry, which still occupies the name and can be undeleted.
+pub(super) fn soft_deleted_error(name: KeyName<'_>) -> StoreError {
     StoreError::Deleted {
         store: STORE,
         source: format!(
@@ -199,8 +218,9 @@ pub(super) fn deleted(name: KeyName<'_>) -> StoreError {
     }
 }
 
-/// The key may still be there, where no server looks for it.
-pub(super) fn pruned(name: KeyName<'_>, latest: u64) -> StoreError {
+/// Builds the error for an entry whose first version was pruned. A later version may still hold the key, but servers
+/// never read it.
+pub(super) fn pruned_error(name: KeyName<'_>, latest: u64) -> StoreError {
     failed(format!(
         "version 1 of the entry of the key '{name}', which is the key, is no longer in Vault's \
          history: later versions were written by hand and displaced it (max_versions); if version \

@@ -1,4 +1,4 @@
-//! What the policies of a log-in allow, asked without a change.
+//! Checks the capabilities of the Vault token without changing anything.
 
 use std::collections::BTreeMap;
 
@@ -10,29 +10,30 @@ use super::api::{STORE, refused};
 use super::wire::Reply;
 use crate::base::name::KeyName;
 use crate::keystore::StoreError;
-use crate::keystore::remote::{Repeat, Request};
+use crate::keystore::remote::{Request, RetryPolicy};
 
 #[derive(Serialize)]
-struct Question {
+struct CapabilitiesRequest {
     paths: Vec<String>,
 }
 
 #[derive(Deserialize)]
-struct Rights(BTreeMap<String, Vec<String>>);
+struct CapabilitiesResponse(BTreeMap<String, Vec<String>>);
 
 impl VaultStore {
-    /// What this server needs for the key `name`, and its policies do not allow: a line for each path.
+    /// Checks that the token's policies grant all capabilities needed for the key `name`. Returns one message per path
+    /// with a missing capability.
     ///
     /// # Errors
     ///
-    /// [`StoreError`] if Vault does not tell.
-    pub async fn missing_rights(&self, name: KeyName<'_>) -> Result<Vec<String>, StoreError> {
-        let needed = self.layout.needed_rights(name);
-        let question = Question {
+    /// [`StoreError`] if the capabilities can't be looked up.
+    pub async fn missing_capabilities(&self, name: KeyName<'_>) -> Result<Vec<String>, StoreError> {
+        let needed = self.layout.required_capabilities(name);
+        let question = CapabilitiesRequest {
             paths: needed.iter().map(|(path, _)| path.clone()).collect(),
         };
         let request = Request::new(Method::POST, "/v1/sys/capabilities-self")
-            .repeat(Repeat::Always)
+            .retry_policy(RetryPolicy::Always)
             .json(&question);
         let request = request.map_err(|error| error.into_store(STORE))?;
         let answer = self.api.call(request).await;
@@ -40,8 +41,10 @@ impl VaultStore {
         if answer.status != 200 {
             return Err(refused(&answer, "look up the token's capabilities"));
         }
-        let reply: Reply<Rights> = answer.json().map_err(|error| error.into_store(STORE))?;
-        let Rights(granted) = reply.data.unwrap_or(Rights(BTreeMap::new()));
+        let reply: Reply<CapabilitiesResponse> =
+            answer.json().map_err(|error| error.into_store(STORE))?;
+        let CapabilitiesResponse(granted) =
+            reply.data.unwrap_or(CapabilitiesResponse(BTreeMap::new()));
         let told = needed.iter().filter_map(|(path, needed)| {
             let granted = granted.get(path).map(Vec::as_slice).unwrap_or_default();
             let missing = missing(needed, granted);
@@ -53,7 +56,7 @@ impl VaultStore {
     }
 }
 
-/// Those of `needed` that are not `granted`.
+/// Returns the capabilities in `needed` that are not `granted`.
 fn missing<'a>(needed: &[&'a str], granted: &[String]) -> Vec<&'a str> {
     let has = |right: &str| granted.iter().any(|granted| granted == right);
     match has("root") {
@@ -67,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_granted_is_missing() {
+    fn capabilities_that_are_not_granted_are_reported() {
         let granted = |rights: &[&str]| rights.iter().map(|right| (*right).to_owned()).collect();
         let needed = ["create", "read"];
         for (rights, expected) in [

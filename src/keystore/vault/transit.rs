@@ -7,30 +7,30 @@ use zeroize::Zeroizing;
 use super::api::{Api, STORE, failed, refused};
 use super::config::VaultTransit;
 use super::path::engine_path;
-use super::wire::{Decrypted, Encrypted, Exposed, Reply};
+use super::wire::{DecryptResponse, EncryptResponse, ExposedSecret, Reply};
 use crate::base::base64;
 use crate::base::secret::{SecretBytes, SecretString};
 use crate::keystore::StoreError;
-use crate::keystore::remote::{RemoteAnswer, Repeat, Request};
+use crate::keystore::remote::{RemoteResponse, Request, RetryPolicy};
 
-/// A key of the transit engine.
-pub(super) struct Transit {
+/// API paths for encrypting and decrypting with one transit key.
+pub(super) struct TransitKeyPaths {
     encrypt: String,
     decrypt: String,
 }
 
 #[derive(Serialize)]
 struct EncryptBody<'a> {
-    plaintext: Exposed<'a>,
+    plaintext: ExposedSecret<'a>,
 }
 
 #[derive(Serialize)]
 struct DecryptBody<'a> {
-    ciphertext: Exposed<'a>,
+    ciphertext: ExposedSecret<'a>,
 }
 
-impl Transit {
-    /// `None` if the path of the engine leads upwards.
+impl TransitKeyPaths {
+    /// Builds the API paths. Returns `None` if the engine's mount path contains `..`.
     pub(super) fn new(config: &VaultTransit) -> Option<Self> {
         Some(Self {
             encrypt: engine_path(&[], &config.engine, &["encrypt", &config.key])?,
@@ -38,17 +38,18 @@ impl Transit {
         })
     }
 
-    /// The text to store in place of `value`. Encrypted with the newest version of the key; the
-    /// original can read only the first.
+    /// Encrypts `value` with the newest version of the transit key, and returns the text to store. MinIO KES can only
+    /// read ciphertexts of key version 1.
     pub(super) async fn wrap(&self, api: &Api, value: &[u8]) -> Result<SecretString, StoreError> {
         let plaintext = Zeroizing::new(base64::encode(value));
         let body = EncryptBody {
-            plaintext: Exposed(&plaintext),
+            plaintext: ExposedSecret(&plaintext),
         };
         let answer = self
-            .ask(api, &self.encrypt, &body, "wrap a key with transit")
+            .call_transit(api, &self.encrypt, &body, "wrap a key with transit")
             .await?;
-        let reply: Reply<Encrypted> = answer.json().map_err(|error| error.into_store(STORE))?;
+        let reply: Reply<EncryptResponse> =
+            answer.json().map_err(|error| error.into_store(STORE))?;
         match reply.data {
             Some(data) if is_wrapped(data.ciphertext.0.expose()) => Ok(data.ciphertext.0),
             _ => Err(failed(
@@ -57,15 +58,16 @@ impl Transit {
         }
     }
 
-    /// The value that [`Self::wrap`] wrapped, with whatever version of the key.
+    /// Decrypts a ciphertext from [`Self::wrap`]. Works for any version of the transit key.
     pub(super) async fn unwrap(&self, api: &Api, text: &str) -> Result<SecretBytes, StoreError> {
         let body = DecryptBody {
-            ciphertext: Exposed(text),
+            ciphertext: ExposedSecret(text),
         };
         let answer = self
-            .ask(api, &self.decrypt, &body, "unwrap a key with transit")
+            .call_transit(api, &self.decrypt, &body, "unwrap a key with transit")
             .await?;
-        let reply: Reply<Decrypted> = answer.json().map_err(|error| error.into_store(STORE))?;
+        let reply: Reply<DecryptResponse> =
+            answer.json().map_err(|error| error.into_store(STORE))?;
         let plaintext = reply.data.map(|data| data.plaintext.0);
         let plaintext = plaintext.and_then(|text| base64::decode(text.expose().as_bytes()).ok());
         plaintext
@@ -73,16 +75,16 @@ impl Transit {
             .ok_or_else(|| failed("the response of the transit engine contains no plaintext"))
     }
 
-    async fn ask(
+    async fn call_transit(
         &self,
         api: &Api,
         path: &str,
         body: &impl Serialize,
         what: &str,
-    ) -> Result<RemoteAnswer, StoreError> {
-        // It changes nothing to encrypt or decrypt twice.
+    ) -> Result<RemoteResponse, StoreError> {
+        // Encrypting and decrypting have no side effects, so the request is safe to retry.
         let request = Request::new(Method::POST, path)
-            .repeat(Repeat::Always)
+            .retry_policy(RetryPolicy::Always)
             .json(body);
         let request = request.map_err(|error| error.into_store(STORE))?;
         let answer = api
@@ -96,7 +98,7 @@ impl Transit {
     }
 }
 
-/// Whether `text` is what the transit engine makes: `vault:v`, the version of the key, a colon.
+/// Returns whether `text` is a transit ciphertext, which starts with `vault:v<version>:`.
 pub(super) fn is_wrapped(text: &str) -> bool {
     let version = text
         .strip_prefix("vault:v")
@@ -111,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_version_of_a_transit_key_is_known() {
+    fn ciphertexts_of_every_transit_key_version_are_recognized() {
         for text in ["vault:v1:abc", "vault:v2:", "vault:v123:x:y"] {
             assert!(is_wrapped(text), "{text}");
         }

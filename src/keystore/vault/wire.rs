@@ -1,4 +1,4 @@
-//! What Vault says, as far as it is needed. Values are wiped.
+//! JSON request and response bodies of the Vault API, limited to the fields in use. Secret values are wiped on drop.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -7,9 +7,9 @@ use serde::de::{Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::base::secret::SecretString;
-use crate::keystore::remote::{RemoteAnswer, SecretText};
+use crate::keystore::remote::{RemoteResponse, SecretText};
 
-/// Any answer. A bare 404 has no data, errors or warnings.
+/// Envelope of a Vault response. The 404 for a missing entry has no data, errors or warnings.
 #[derive(Deserialize)]
 pub(super) struct Reply<D> {
     pub(super) data: Option<D>,
@@ -20,11 +20,11 @@ pub(super) struct Reply<D> {
     pub(super) warnings: Option<Vec<String>>,
 }
 
-/// What a log-in or a renewal gives.
+/// Token from a login or renewal.
 #[derive(Deserialize)]
 pub(super) struct Auth {
     pub(super) client_token: SecretText,
-    /// Seconds; 0 for ever.
+    /// Lifetime of the token in seconds. 0 means unlimited.
     pub(super) lease_duration: u64,
     pub(super) renewable: bool,
 }
@@ -32,28 +32,28 @@ pub(super) struct Auth {
 /// The fields of an entry.
 pub(super) type Fields = HashMap<String, Field>;
 
-/// An entry of version 2.
+/// An entry in K/V version 2.
 #[derive(Deserialize)]
-pub(super) struct Versioned {
-    /// `None` if the version was deleted but is remembered.
+pub(super) struct VersionedEntry {
+    /// Fields of the entry. `None` if this version was soft-deleted.
     pub(super) data: Option<Fields>,
     #[serde(default)]
     pub(super) metadata: Version,
 }
 
-/// What version 2 knows of one version of an entry. Also the answer to a write.
+/// Version metadata for a K/V version 2 entry. Vault also returns it in response to a write.
 #[derive(Deserialize, Default)]
 pub(super) struct Version {
-    /// Its number; the first is 1.
+    /// Version number, starting at 1.
     pub(super) version: Option<u64>,
-    /// When it was, or will be, deleted; empty for never.
+    /// When this version was or will be deleted. Empty if no deletion is scheduled.
     #[serde(default)]
     deletion_time: String,
 }
 
 impl Version {
-    /// When it will be deleted, or was.
-    pub(super) fn end(self) -> Option<String> {
+    /// Returns when this version was or will be deleted, or `None` if no deletion is scheduled.
+    pub(super) fn scheduled_deletion(self) -> Option<String> {
         Some(self.deletion_time).filter(|time| !time.is_empty())
     }
 }
@@ -61,29 +61,29 @@ impl Version {
 /// One field of an entry.
 pub(super) enum Field {
     Text(SecretString),
-    /// Whatever it is, it is no value of ours.
+    /// A value that is not a string, and so can't be a key.
     Other,
 }
 
-/// The names in a folder.
+/// Response data of a listing.
 #[derive(Deserialize)]
 pub(super) struct Names {
     pub(super) keys: Vec<String>,
 }
 
-/// A text that the transit engine encrypted.
+/// Response data of a transit encryption.
 #[derive(Deserialize)]
-pub(super) struct Encrypted {
+pub(super) struct EncryptResponse {
     pub(super) ciphertext: SecretText,
 }
 
-/// What the transit engine decrypted, in base64.
+/// Response data of a transit decryption. The plaintext is in base64.
 #[derive(Deserialize)]
-pub(super) struct Decrypted {
+pub(super) struct DecryptResponse {
     pub(super) plaintext: SecretText,
 }
 
-/// An engine.
+/// Description of a mounted secrets engine.
 #[derive(Deserialize)]
 pub(super) struct Mount {
     #[serde(rename = "type")]
@@ -99,7 +99,7 @@ pub(super) struct MountOptions {
     pub(super) version: Option<String>,
 }
 
-/// The state of a server.
+/// Response body of `sys/health`.
 #[derive(Deserialize)]
 pub(super) struct Health {
     pub(super) initialized: bool,
@@ -107,14 +107,15 @@ pub(super) struct Health {
     pub(super) cluster_id: Option<String>,
     #[serde(default)]
     standby: bool,
-    /// OpenBao does not have it.
+    /// Whether this is a performance standby. OpenBao doesn't send this field.
     performance_standby: Option<bool>,
     #[serde(default)]
     version: String,
 }
 
 impl Health {
-    /// Whether this node answers reads from data that may be behind those of the active node, which is `None`.
+    /// Returns whether this standby serves reads from its own, possibly stale, data. Returns `None` for the active
+    /// node.
     pub(super) fn may_be_behind(&self) -> Option<bool> {
         match self.performance_standby {
             Some(true) => Some(true),
@@ -125,7 +126,7 @@ impl Health {
     }
 }
 
-/// OpenBao's standbys answer reads themselves from 2.5 on.
+/// Returns whether `version` is older than OpenBao 2.5, the first release whose standbys serve reads themselves.
 fn is_before_2_5(version: &str) -> bool {
     let mut numbers = version.split(['.', '-', '+']).map(str::parse::<u32>);
     match (numbers.next(), numbers.next()) {
@@ -134,25 +135,25 @@ fn is_before_2_5(version: &str) -> bool {
     }
 }
 
-/// Which server is the active one.
+/// Response body of `sys/leader`.
 #[derive(Deserialize)]
 pub(super) struct Leader {
     pub(super) ha_enabled: bool,
-    /// Its `api_addr`; empty if there is none.
+    /// `api_addr` of the active node. Empty if no node is active.
     #[serde(default)]
     pub(super) leader_address: String,
 }
 
-/// A secret to send.
-pub(super) struct Exposed<'a>(pub(super) &'a str);
+/// A borrowed secret for a request body.
+pub(super) struct ExposedSecret<'a>(pub(super) &'a str);
 
-impl Serialize for Exposed<'_> {
+impl Serialize for ExposedSecret<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.0)
     }
 }
 
-/// An entry to write with one field, which is named like the key.
+/// An entry to write. Its only field is named after the key.
 pub(super) struct Entry<'a> {
     pub(super) name: &'a str,
     pub(super) value: &'a str,
@@ -164,7 +165,7 @@ impl Serialize for Entry<'_> {
     }
 }
 
-/// An entry of version 2 that must be the first of its history.
+/// Request body that writes a K/V version 2 entry only if it doesn't exist yet (`cas: 0`).
 #[derive(Serialize)]
 pub(super) struct FirstVersion<'a> {
     options: CheckAndSet,
@@ -185,29 +186,29 @@ impl<'a> FirstVersion<'a> {
     }
 }
 
-/// The status that an answer should have: a node that lacks the newest data, or knows no active one, has others
-/// for that.
-pub(super) fn status_of(answer: &RemoteAnswer) -> u16 {
+/// Returns the effective HTTP status of a Vault response. Errors caused by a lagging node or a missing active node map
+/// to statuses that trigger a retry or failover.
+pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
     let has_no_leader = || {
-        let said = explain(answer).unwrap_or_default();
+        let said = extract_error_message(answer).unwrap_or_default();
         said.contains("active cluster node not found")
     };
     match answer.status {
-        // Vault Enterprise does not know a new token yet, and has done nothing.
+        // A Vault Enterprise node doesn't know a new token yet. The request had no effect.
         412 => 429,
         500 if has_no_leader() => 503,
         status => status,
     }
 }
 
-/// The errors in an answer that is one, for messages.
-pub(super) fn explain(answer: &RemoteAnswer) -> Option<String> {
+/// Extracts the errors and warnings from a response, for messages.
+pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
     let reply: Reply<IgnoredAny> = answer.json().ok()?;
     let errors = reply.errors.unwrap_or_default();
     let said = errors
         .iter()
         .chain(reply.warnings.iter().flatten())
-        // So Vault introduces a list of one.
+        // Strip the prefix that Vault puts before a single error.
         .map(|text| {
             text.trim_start_matches("1 error occurred:\n\t* ")
                 .trim_end()
@@ -278,20 +279,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_one_error_is_told_as_that() {
+    fn a_single_error_is_reported_without_the_list_prefix() {
         let body = br#"{"errors":["1 error occurred:\n\t* permission denied\n\n"]}"#;
-        let answer = RemoteAnswer {
+        let answer = RemoteResponse {
             status: 403,
             headers: HeaderMap::new(),
             body: Zeroizing::new(body.to_vec()),
             asked: String::new(),
             may_have_been_done: false,
         };
-        assert_eq!(explain(&answer).as_deref(), Some("permission denied"));
+        assert_eq!(
+            extract_error_message(&answer).as_deref(),
+            Some("permission denied")
+        );
     }
 
     #[test]
-    fn it_is_known_which_nodes_may_be_behind() {
+    fn the_health_response_shows_which_nodes_may_be_stale() {
         let of = |json: &str| {
             let health: Health = serde_json::from_str(json).expect("a state");
             health.may_be_behind()

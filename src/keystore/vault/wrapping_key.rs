@@ -1,30 +1,32 @@
-//! A key of the transit engine that wraps secrets of this server.
+//! Wraps this server's secrets with a key in Vault's transit engine.
 
 use super::api::{Api, failed};
 use super::config::VaultConfig;
-use super::open::{leads_upwards, wrong};
-use super::transit::Transit;
+use super::open::{parent_segment_error, setting_error};
+use super::transit::TransitKeyPaths;
 use crate::base::secret::SecretBytes;
 use crate::keystore::StoreFuture;
 use crate::keystore::rest::RestOpenError;
 use crate::keystore::wrapping::WrappingKey;
 
-/// A key of the transit engine.
+/// A wrapping key in Vault's transit engine.
 pub struct VaultWrappingKey {
     api: Api,
-    transit: Transit,
+    transit: TransitKeyPaths,
 }
 
 impl VaultWrappingKey {
-    /// The key `transit` of `config`, of which the K/V engine does not count. Asks nobody yet. Must be called on a runtime.
+    /// Creates a client for the transit key in `config`, ignoring the K/V settings. Sends no request. Must be called on
+    /// a Tokio runtime.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] names the setting.
+    /// [`RestOpenError`] if a setting is invalid. The error names the setting.
     pub fn new(config: VaultConfig) -> Result<Self, RestOpenError> {
         let transit = config.transit.as_ref();
-        let transit = transit.ok_or_else(|| wrong("transit", "not specified"))?;
-        let transit = Transit::new(transit).ok_or_else(|| leads_upwards("transit"))?;
+        let transit = transit.ok_or_else(|| setting_error("transit", "not specified"))?;
+        let transit =
+            TransitKeyPaths::new(transit).ok_or_else(|| parent_segment_error("transit"))?;
         Ok(Self {
             api: Api::new(config)?,
             transit,
@@ -73,7 +75,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_one_key_wraps_no_other_opens() {
+    async fn only_the_wrapping_key_can_unwrap_a_secret() {
         let vault = FakeVault::start();
         let wrapped = key(&vault, "a").wrap(b"secret").await.expect("wrapped");
         assert!(wrapped.starts_with(b"vault:v1:"));
@@ -85,7 +87,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_vault_that_is_sealed_may_open_it_later() {
+    async fn a_sealed_vault_causes_a_transient_error() {
         let vault = FakeVault::start();
         let key = key(&vault, "a");
         let wrapped = key.wrap(b"secret").await.expect("wrapped");

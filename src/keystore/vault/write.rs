@@ -1,22 +1,21 @@
-//! Creating and deleting keys.
+//! Creates and deletes keys in Vault.
 //!
-//! What a create has written must stay: an entry that Vault will delete by itself is removed again, and the
-//! create fails.
+//! A created key must be permanent. If Vault would delete the new entry automatically, the create removes it and fails.
 
 use http::Method;
 
 use super::api::{STORE, failed, refusal, refused};
 use super::path::KvVersion;
-use super::read::{Stored, StoredText, deleted, pruned};
-use super::wire::{Entry, FirstVersion, Reply, Version, explain};
+use super::read::{EntryState, StoredText, pruned_error, soft_deleted_error};
+use super::wire::{Entry, FirstVersion, Reply, Version, extract_error_message};
 use super::{VaultStore, text_of};
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::keystore::StoreError;
-use crate::keystore::remote::{RemoteAnswer, RemoteError, Request, settle_create};
+use crate::keystore::remote::{RemoteError, RemoteResponse, Request, resolve_uncertain_create};
 
 impl VaultStore {
-    pub(super) async fn store(
+    pub(super) async fn create_entry(
         &self,
         name: KeyName<'_>,
         value: SecretBytes,
@@ -31,8 +30,10 @@ impl VaultStore {
         }
     }
 
-    /// Vault itself refuses what is not the first version. It is looked first all the same: to write
-    /// what exists is another right, which policies made for the original do not give.
+    /// Creates a key in K/V version 2, using check-and-set to avoid overwriting an existing entry.
+    ///
+    /// Still reads the entry first, because writing to an existing path needs the `update` capability. Policies written
+    /// for MinIO KES don't grant it.
     async fn store_first_version(&self, name: KeyName<'_>, text: &str) -> Result<(), StoreError> {
         self.check_absent(name).await?;
         let entry = Entry {
@@ -43,38 +44,41 @@ impl VaultStore {
         let request = request.json(&FirstVersion::new(entry));
         let request = request.map_err(|error| error.into_store(STORE))?;
         let end = match self.api.call_newest(request).await {
-            Ok(answer) if matches!(answer.status, 200 | 204) => first_version(&answer)?.end(),
+            Ok(answer) if matches!(answer.status, 200 | 204) => {
+                first_version(&answer)?.scheduled_deletion()
+            }
             Ok(answer) if is_conflict(&answer) => {
-                self.settle_conflict(&answer, name, text).await?;
-                self.end_of(name).await?
+                self.resolve_conflict(&answer, name, text).await?;
+                self.scheduled_deletion_of(name).await?
             }
             Ok(answer) => {
                 let error = refusal(&answer, "create a key");
-                self.settle(error, answer.may_have_been_done, name, text)
+                self.resolve_failed_create(error, answer.may_have_been_done, name, text)
                     .await?;
-                self.end_of(name).await?
+                self.scheduled_deletion_of(name).await?
             }
             Err(error) => {
-                self.settle(error, false, name, text).await?;
-                self.end_of(name).await?
+                self.resolve_failed_create(error, false, name, text).await?;
+                self.scheduled_deletion_of(name).await?
             }
         };
         match end {
             None => Ok(()),
-            Some(end) => Err(self.take_back(name, &end).await),
+            Some(end) => Err(self.roll_back_create(name, &end).await),
         }
     }
 
-    /// When Vault will delete the key that was just created.
-    async fn end_of(&self, name: KeyName<'_>) -> Result<Option<String>, StoreError> {
-        match self.look(name).await? {
-            Stored::Key(StoredText { end, .. }) => Ok(end),
-            Stored::Absent | Stored::Deleted | Stored::Pruned { .. } => Ok(None),
+    /// Returns when Vault will automatically delete the new key, or `None` if no deletion is scheduled.
+    async fn scheduled_deletion_of(&self, name: KeyName<'_>) -> Result<Option<String>, StoreError> {
+        match self.read_authoritative(name).await? {
+            EntryState::Key(StoredText { end, .. }) => Ok(end),
+            EntryState::Absent | EntryState::Deleted | EntryState::Pruned { .. } => Ok(None),
         }
     }
 
-    /// Removes a key that was just created, and that nobody knows of, because Vault would delete it at `end`.
-    async fn take_back(&self, name: KeyName<'_>, end: &str) -> StoreError {
+    /// Deletes a newly created key that Vault would expire at `end`, and returns the error for the client. This is safe
+    /// because the create has not been acknowledged yet.
+    async fn roll_back_create(&self, name: KeyName<'_>, end: &str) -> StoreError {
         let problem = format!(
             "Vault would delete the new key '{name}' at {end}; set delete_version_after of the \
              engine to 0s"
@@ -88,47 +92,48 @@ impl VaultStore {
         }
     }
 
-    /// Somebody was first: another, or an earlier attempt of the same request.
-    async fn settle_conflict(
+    /// Resolves a write conflict: the entry was created either by another client or by an earlier attempt of this
+    /// request.
+    async fn resolve_conflict(
         &self,
-        answer: &RemoteAnswer,
+        answer: &RemoteResponse,
         name: KeyName<'_>,
         text: &str,
     ) -> Result<(), StoreError> {
-        match self.look(name).await {
-            Ok(Stored::Key(stored))
+        match self.read_authoritative(name).await {
+            Ok(EntryState::Key(stored))
                 if answer.may_have_been_done && stored.text.expose() == text =>
             {
                 Ok(())
             }
-            Ok(Stored::Key(_)) => Err(StoreError::Exists),
-            Ok(Stored::Deleted) => Err(deleted(name)),
-            Ok(Stored::Pruned { latest }) => Err(pruned(name, latest)),
-            // The check that failed proves that there is something, whatever it is.
+            Ok(EntryState::Key(_)) => Err(StoreError::Exists),
+            Ok(EntryState::Deleted) => Err(soft_deleted_error(name)),
+            Ok(EntryState::Pruned { latest }) => Err(pruned_error(name, latest)),
+            // The failed check-and-set proves that an entry exists, even though it can't be read.
             Err(_) if answer.status == 400 => Err(StoreError::Exists),
-            // It was there a moment ago, or a standby that is behind thinks so.
-            Ok(Stored::Absent) if answer.status == 400 => Err(StoreError::Unavailable {
+            // The entry existed a moment ago, or a stale standby still has it.
+            Ok(EntryState::Absent) if answer.status == 400 => Err(StoreError::Unavailable {
                 store: STORE,
                 source: format!("the key '{name}' was deleted while being created").into(),
             }),
-            // Without a leader nobody can tell, and that is the reason to name.
+            // If Vault is unavailable, for example without an active node, report that instead of the conflict.
             Err(error @ StoreError::Unavailable { .. }) => Err(error),
-            Ok(Stored::Absent) | Err(_) => Err(refused(answer, "create a key")),
+            Ok(EntryState::Absent) | Err(_) => Err(refused(answer, "create a key")),
         }
     }
 
     async fn check_absent(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        match self.look(name).await? {
-            Stored::Absent => Ok(()),
-            Stored::Key(_) => Err(StoreError::Exists),
-            Stored::Deleted => Err(deleted(name)),
-            Stored::Pruned { latest } => Err(pruned(name, latest)),
+        match self.read_authoritative(name).await? {
+            EntryState::Absent => Ok(()),
+            EntryState::Key(_) => Err(StoreError::Exists),
+            EntryState::Deleted => Err(soft_deleted_error(name)),
+            EntryState::Pruned { latest } => Err(pruned_error(name, latest)),
         }
     }
 
-    /// Looks what became of a create that ended with `error`, if that or an earlier attempt may have
-    /// been done.
-    async fn settle(
+    /// Determines whether a failed create took effect anyway. Reads the key back if this attempt or an earlier one may
+    /// have been applied.
+    async fn resolve_failed_create(
         &self,
         error: RemoteError,
         earlier: bool,
@@ -139,11 +144,13 @@ impl VaultStore {
         let outcome = error.into_store(STORE);
         match looks {
             false => Err(outcome),
-            true => settle_create(text.as_bytes(), outcome, self.stored_text(name)).await,
+            true => {
+                resolve_uncertain_create(text.as_bytes(), outcome, self.stored_text(name)).await
+            }
         }
     }
 
-    /// Version 1 would replace what is there.
+    /// Creates a key in K/V version 1. Reads the entry first, because the write would overwrite it.
     async fn store_if_absent(&self, name: KeyName<'_>, text: &str) -> Result<(), StoreError> {
         let _lock = self.locks.lock(name).await;
         self.check_absent(name).await?;
@@ -155,39 +162,45 @@ impl VaultStore {
         let request = request.map_err(|error| error.into_store(STORE))?;
         match self.api.call_newest(request).await {
             Ok(answer) if matches!(answer.status, 200 | 204) => {
-                // Another process may have written at the same time: the last one stays.
-                match self.look(name).await {
-                    Ok(Stored::Key(stored)) if stored.text.expose() != text => {
+                // Read the entry back: another process may have written concurrently, and the last write wins.
+                match self.read_authoritative(name).await {
+                    Ok(EntryState::Key(stored)) if stored.text.expose() != text => {
                         Err(StoreError::Exists)
                     }
                     _ => Ok(()),
                 }
             }
-            // Without the right to replace, Vault refuses what was created by another process meanwhile.
-            Ok(answer) if answer.status == 403 => self.settle_conflict(&answer, name, text).await,
+            // Without the `update` capability, Vault responds with 403 if another process has created the entry in the
+            // meantime.
+            Ok(answer) if answer.status == 403 => self.resolve_conflict(&answer, name, text).await,
             Ok(answer) => {
                 let error = refusal(&answer, "create a key");
-                self.settle(error, answer.may_have_been_done, name, text)
+                self.resolve_failed_create(error, answer.may_have_been_done, name, text)
                     .await
             }
-            Err(error) => self.settle(error, false, name, text).await,
+            Err(error) => self.resolve_failed_create(error, false, name, text).await,
         }
     }
 
     async fn stored_text(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
-        match self.look(name).await? {
-            Stored::Key(StoredText { text, .. }) => {
+        match self.read_authoritative(name).await? {
+            EntryState::Key(StoredText { text, .. }) => {
                 Ok(SecretBytes::new(text.expose().as_bytes().to_vec()))
             }
-            Stored::Absent | Stored::Deleted | Stored::Pruned { .. } => Err(StoreError::NotFound),
+            EntryState::Absent | EntryState::Deleted | EntryState::Pruned { .. } => {
+                Err(StoreError::NotFound)
+            }
         }
     }
 
-    /// Removes the whole history, but no version of which the key could be made again.
-    pub(super) async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
-        match self.look(name).await? {
-            Stored::Pruned { latest } => Err(pruned(name, latest)),
-            Stored::Key(_) | Stored::Absent | Stored::Deleted => self.remove_entry(name).await,
+    /// Deletes the entry with its whole history. Refuses if the first version was pruned, because a later version may
+    /// be the only way to recover the key.
+    pub(super) async fn delete_entry(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        match self.read_authoritative(name).await? {
+            EntryState::Pruned { latest } => Err(pruned_error(name, latest)),
+            EntryState::Key(_) | EntryState::Absent | EntryState::Deleted => {
+                self.remove_entry(name).await
+            }
         }
     }
 
@@ -205,8 +218,9 @@ impl VaultStore {
     }
 }
 
-/// What Vault says of the version that it has written. An engine that is not of version 2 says nothing.
-fn first_version(answer: &RemoteAnswer) -> Result<Version, StoreError> {
+/// Returns the metadata from a write response, and checks that the write created version 1. Only K/V version 2 engines
+/// return this metadata.
+fn first_version(answer: &RemoteResponse) -> Result<Version, StoreError> {
     let reply = answer.json::<Reply<Version>>().ok();
     let written = reply.and_then(|reply| reply.data);
     written
@@ -219,11 +233,13 @@ fn first_version(answer: &RemoteAnswer) -> Result<Version, StoreError> {
         })
 }
 
-/// Whether Vault says that there is a history already: by the check that was asked for, or because
-/// to write what exists is not allowed.
-fn is_conflict(answer: &RemoteAnswer) -> bool {
+/// Returns whether `answer` may mean that the entry already exists: the check-and-set failed, or the token may not
+/// update existing entries.
+fn is_conflict(answer: &RemoteResponse) -> bool {
     match answer.status {
-        400 => explain(answer).is_some_and(|message| message.contains("check-and-set")),
+        400 => {
+            extract_error_message(answer).is_some_and(|message| message.contains("check-and-set"))
+        }
         403 => true,
         _ => false,
     }

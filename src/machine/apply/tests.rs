@@ -1,4 +1,5 @@
-//! Tests of applying: against a model, and what must hold however commands are cut and replayed.
+//! Tests of `State::apply`: comparison with a model, and properties that must hold however commands are batched or
+//! replayed.
 
 mod directed;
 mod model;
@@ -12,7 +13,7 @@ use super::*;
 use crate::machine::samples::{command, proposals};
 use model::Model;
 
-/// Applies each proposal as a command of its own.
+/// Applies `proposal` as a command of its own.
 fn apply_one(state: &mut State, proposal: &Proposal) -> (Outcome, Vec<Change>) {
     let (mut outcomes, changes) = state.apply(&command(std::slice::from_ref(proposal)));
     assert_eq!(outcomes.len(), 1);
@@ -30,7 +31,7 @@ fn replay(disk: &mut BTreeMap<Vec<u8>, Vec<u8>>, changes: Vec<Change>) {
 
 proptest! {
     #[test]
-    fn outcomes_and_records_are_those_of_the_model(proposals in proposals()) {
+    fn outcomes_and_records_match_the_model(proposals in proposals()) {
         let (mut state, mut model) = (State::default(), Model::default());
         for proposal in &proposals {
             let (outcome, _) = apply_one(&mut state, proposal);
@@ -90,7 +91,7 @@ proptest! {
         }
     }
 
-    /// A proposer that got no answer proposes again.
+    /// A proposer that got no response proposes again.
     #[test]
     fn a_retry_has_the_same_outcome(proposals in proposals()) {
         let mut state = State::default();
@@ -103,17 +104,17 @@ proptest! {
         }
     }
 
-    /// Both proposals of a proposer that tried twice are applied, the second after many others.
+    /// A retried proposal is applied twice, the second time after many other proposals.
     #[test]
-    fn what_comes_late_for_a_second_time_changes_nothing(proposals in proposals()) {
+    fn a_late_duplicate_proposal_changes_nothing(proposals in proposals()) {
         let mut state = State::default();
         let mut done = Vec::new();
         let begins = |proposal: &Proposal| matches!(proposal.op, Op::BeginMigration { .. });
         let moves = proposals.iter().any(begins);
         for proposal in &proposals {
             let (outcome, _) = apply_one(&mut state, proposal);
-            // In the samples ciphertexts repeat, which random ones do not; and what is restored
-            // depends on the order, but in the end it is compared with the backup.
+            // Skip re-encryption, because sample ciphertexts repeat, unlike real ones. Skip restored records, because
+            // they depend on the order, and a restore ends with a digest check anyway.
             let depends_on_samples = matches!(
                 proposal.op,
                 Op::Reseal { .. }
@@ -122,11 +123,11 @@ proptest! {
                     | Op::RestorePolicy { .. }
                     | Op::RestoreIdentity { .. }
             );
-            // A creation would have to come after its key was moved out of the cluster, and others
-            // were moved back.
+            // Skip creations if there are migrations: a duplicate creation can take effect if the keys were migrated
+            // out of the cluster and back in.
             let is_plain = matches!(proposal.op, Op::CreateKey { .. });
             let depends_on_samples = depends_on_samples || (is_plain && moves);
-            // What changed nothing is not remembered: it may succeed when it comes again.
+            // A proposal that changed nothing is not remembered, so it may succeed the second time.
             let changed_nothing = matches!(
                 outcome,
                 Outcome::Rejected(_) | Outcome::Reserved { own: false }
@@ -142,14 +143,14 @@ proptest! {
         }
     }
 
-    /// What a cache of opened keys relies on.
+    /// The cache of decrypted keys relies on a name referring to the same key until the delete epoch changes.
     #[test]
-    fn without_a_deletion_a_name_means_the_same_key(proposals in proposals()) {
+    fn a_name_refers_to_the_same_key_until_the_delete_epoch_changes(proposals in proposals()) {
         let mut state = State::default();
         let mut served = state.clone();
         for proposal in &proposals {
             apply_one(&mut state, proposal);
-            if state.restoring().is_some() {
+            if state.restore_in_progress().is_some() {
                 continue;
             }
             if state.delete_epoch() == served.delete_epoch() {

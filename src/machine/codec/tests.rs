@@ -1,5 +1,5 @@
-//! Tests of the codec. The bytes in `testdata/encodings.json` are on disks and on the wire: an entry
-//! is never changed or removed, only added.
+//! Tests of the codec. The encodings in `testdata/encodings.json` exist on disks and on the wire, so entries may be
+//! added but never changed or removed.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -8,15 +8,16 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::crypto::at_rest::ClusterId;
-use crate::machine::record::{Header, RememberedAnswer};
+use crate::machine::record::{Header, StoredRequestOutcome};
 use crate::machine::samples::{
     CLUSTER, assignment, claim, command, key, policy, proposal, proposals, reservation, root,
     sealed, version,
 };
 use crate::machine::{
-    AssignmentRecord, Command, KeyRecord, Logged, Migration, MigrationStep, Op, Outcome, Place,
-    PolicyRecord, Rejection, Reply, Reservation, ReservedChange, SealedVersion, VersionRecord,
-    VersionStage,
+    AssignmentRecord, Command, DeletedKey, DeletedStage, KeyLocation, KeyRecord, KeySettings,
+    LoggedCommand, MergedKey, MergedRecord, Migration, MigrationStep, Op, Outcome,
+    PendingKeyChange, PolicyRecord, Rejection, Reply, Reservation, Schedule, SealedVersion,
+    VersionRecord, VersionStage,
 };
 
 fn hex(bytes: &[u8]) -> String {
@@ -30,7 +31,7 @@ fn unhex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-/// Collects what is encoded now, and decodes what was encoded then.
+/// Collects the current encodings, and checks that the stored golden encodings still decode.
 struct Golden {
     stored: BTreeMap<String, String>,
     found: BTreeMap<String, String>,
@@ -46,7 +47,7 @@ impl Golden {
         }
     }
 
-    /// What has an encoding of its own.
+    /// Checks a type that has its own encode and decode functions.
     fn check_as<T: PartialEq + Debug>(
         &mut self,
         name: &str,
@@ -82,6 +83,7 @@ fn encodings_do_not_change() {
     check_outcomes(&mut golden);
     check_levels(&mut golden);
     check_versions(&mut golden);
+    check_merges(&mut golden);
     let found = serde_json::to_string_pretty(&golden.found).expect("JSON");
     assert_eq!(golden.found, golden.stored, "encoded now:\n{found}");
 }
@@ -112,10 +114,10 @@ fn check_records(golden: &mut Golden) {
     let taken_over = Reservation {
         request_id: 250,
         holder: u128::MAX,
-        ..claim(ReservedChange::Delete)
+        ..claim(PendingKeyChange::Delete)
     };
     golden.check("reservation of a deletion", taken_over);
-    let answer = RememberedAnswer {
+    let answer = StoredRequestOutcome {
         sequence: 65_537,
         outcome: Outcome::Deleted,
     };
@@ -128,12 +130,12 @@ fn check_records(golden: &mut Golden) {
         answers: 252,
         restoring: Some(6),
         restored: Some(u128::MAX - 1),
-        place: Place::Elsewhere,
+        place: KeyLocation::Elsewhere,
         ..Header::default()
     };
     golden.check("header", full);
     let migrating = Header {
-        place: Place::Migrating(Migration {
+        place: KeyLocation::Migrating(Migration {
             id: 65_537,
             into_cluster: true,
             step: MigrationStep::RollingBack,
@@ -141,7 +143,7 @@ fn check_records(golden: &mut Golden) {
         ..Header::default()
     };
     golden.check("header of a migration", migrating);
-    golden.check("reservation of a copy", claim(ReservedChange::Copy));
+    golden.check("reservation of a copy", claim(PendingKeyChange::Copy));
 }
 
 fn check_ops(golden: &mut Golden) {
@@ -315,11 +317,16 @@ fn check_levels(golden: &mut Golden) {
     golden.check_as("header with a level", &header, encoded, Header::decode);
     let id = 0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10;
     let raise = command(&[proposal(id, Op::RaiseLevel { level: 1 })]);
-    let (raise, encoded) = (Logged::Known(raise.clone()), raise.encode());
-    golden.check_as("level 1: RaiseLevel", &raise, encoded, Logged::decode);
+    let (raise, encoded) = (LoggedCommand::Known(raise.clone()), raise.encode());
+    golden.check_as(
+        "level 1: RaiseLevel",
+        &raise,
+        encoded,
+        LoggedCommand::decode,
+    );
     let exclude = command(&[proposal(id, Op::Exclude { nodes: vec![7] })]);
-    let (exclude, encoded) = (Logged::Known(exclude.clone()), exclude.encode());
-    golden.check_as("level 1: Exclude", &exclude, encoded, Logged::decode);
+    let (exclude, encoded) = (LoggedCommand::Known(exclude.clone()), exclude.encode());
+    golden.check_as("level 1: Exclude", &exclude, encoded, LoggedCommand::decode);
     let outcomes = vec![Outcome::Rejected(Rejection::LevelTooLow)];
     golden.check("rejections of levels", Reply(outcomes));
 }
@@ -363,20 +370,61 @@ fn check_versions(golden: &mut Golden) {
     for (what, op) in ops {
         let id = 0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10;
         let command = command(&[proposal(id, op)]);
-        let (logged, encoded) = (Logged::Known(command.clone()), command.encode());
+        let (logged, encoded) = (LoggedCommand::Known(command.clone()), command.encode());
         golden.check_as(
             &format!("level 2: {what}"),
             &logged,
             encoded,
-            Logged::decode,
+            LoggedCommand::decode,
         );
     }
     let outcomes = vec![Outcome::Rejected(Rejection::Rotated)];
     golden.check("rejections of versions", Reply(outcomes));
 }
 
+fn check_merges(golden: &mut Golden) {
+    let settings = KeySettings {
+        is_disabled: true,
+        schedule: Some(Schedule {
+            every: 24,
+            next: 300,
+        }),
+    };
+    let deleted = DeletedKey {
+        key: key(1, 3),
+        settings,
+        deleted_at: key(1, 3).created_at,
+        stage: DeletedStage::Added {
+            to: 65_537,
+            gives_hmac: true,
+        },
+    };
+    let current = MergedRecord::Current(key(1, 2), settings);
+    let keys = [current, MergedRecord::Removed(deleted)].map(|record| MergedKey {
+        record,
+        versions: vec![(300, version(1, 2))],
+    });
+    let keys = Op::MergeKeys {
+        name: "my-key".to_owned(),
+        keys: keys.to_vec(),
+    };
+    let version = Op::MergeVersion {
+        name: "my-key".to_owned(),
+        key: 65_537,
+        number: 300,
+        record: version(1, 2),
+    };
+    for (what, op) in [("MergeKeys", keys), ("MergeVersion", version)] {
+        let command = command(&[proposal(7, op)]);
+        let (logged, encoded) = (LoggedCommand::Known(command.clone()), command.encode());
+        assert_eq!(logged.oldest_epoch(), Some(1));
+        let name = format!("level 3: {what}");
+        golden.check_as(&name, &logged, encoded, LoggedCommand::decode);
+    }
+}
+
 #[test]
-fn what_is_no_encoding_is_named() {
+fn invalid_encodings_give_specific_errors() {
     let error = |bytes: &[u8]| decode::<u32>(bytes).expect_err("an error").to_string();
     assert_eq!(error(b""), "the encoding is empty");
     assert_eq!(error(&[2, 7]), "unsupported encoding version 2");
@@ -392,8 +440,8 @@ fn what_is_no_encoding_is_named() {
 }
 
 #[test]
-fn the_largest_encoding_is_read_again() {
-    // One byte of version and five for the length; small numbers of 16 bytes cost the decoder most.
+fn the_largest_encoding_can_be_decoded() {
+    // The version takes one byte and the length five. Small `u128` values use the most decoder memory per encoded byte.
     let numbers = vec![1_u128; ENCODED_BYTES_MAX - 6];
     let encoded = encode(&numbers).expect("an encoding");
     assert_eq!(encoded.len(), ENCODED_BYTES_MAX);
@@ -401,7 +449,7 @@ fn the_largest_encoding_is_read_again() {
 }
 
 #[test]
-fn a_length_that_lies_claims_no_memory() {
+fn a_forged_length_allocates_no_memory() {
     for length in [u32::MAX.to_le_bytes(), (1_u32 << 30).to_le_bytes()] {
         let encoded = [&[VERSION, 252], &length[..]].concat();
         assert!(decode::<Vec<u8>>(&encoded).is_err());
@@ -413,7 +461,7 @@ fn a_length_that_lies_claims_no_memory() {
 
 proptest! {
     #[test]
-    fn commands_are_read_as_written(proposals in proposals()) {
+    fn commands_survive_a_round_trip(proposals in proposals()) {
         let command = command(&proposals);
         let encoded = encode(&command).expect("an encoding");
         prop_assert_eq!(decode::<Command>(&encoded).expect("a command"), command);
@@ -423,7 +471,7 @@ proptest! {
     }
 
     #[test]
-    fn byte_soup_is_no_reason_to_panic(mut bytes: Vec<u8>) {
+    fn random_bytes_do_not_cause_a_panic(mut bytes: Vec<u8>) {
         let _ = decode::<Command>(&bytes);
         bytes.insert(0, VERSION);
         let _ = decode::<Command>(&bytes);
@@ -433,11 +481,11 @@ proptest! {
     }
 
     #[test]
-    fn damage_is_no_reason_to_panic(proposals in proposals(), at: prop::sample::Index, byte: u8) {
+    fn corrupted_encodings_do_not_cause_a_panic(proposals in proposals(), at: prop::sample::Index, byte: u8) {
         let mut encoded = encode(&command(&proposals)).expect("an encoding");
         let at = at.index(encoded.len());
         encoded[at] = byte;
-        // What decodes in spite of it is applied: it is a command as any other.
+        // A corrupted command that still decodes would be applied, which must not panic either.
         if let Ok(command) = decode::<Command>(&encoded) {
             crate::machine::State::default().apply(&command);
         }

@@ -1,4 +1,4 @@
-//! Tests of images: every state comes back as it was, every damage is noticed.
+//! Tests that every state survives a round trip through an image, and that all corruption is detected.
 
 use proptest::prelude::*;
 use serde::Deserialize;
@@ -7,8 +7,8 @@ use super::*;
 use crate::base::secret::Key256;
 use crate::crypto::at_rest::{BACKUP_RANDOM_BYTES, BackupHeader, RootKey, Sealer};
 use crate::machine::samples::{
-    CLUSTER, assignment, command, founding, key, policy, proposal, proposals, put_claim, raising,
-    reservation, version,
+    CLUSTER, assignment, command, founding_proposal, key, policy, proposal, proposals, put_claim,
+    raise_level_proposal, reservation, version,
 };
 use crate::machine::{Op, Outcome, Proposal, Reservation};
 
@@ -23,7 +23,7 @@ fn parse(mut image: &[u8]) -> Result<State, ImageError> {
     read(&mut image)
 }
 
-/// A state with one record of each kind.
+/// Returns a state with records of each kind of the first release.
 fn sample() -> State {
     let name = || "n".to_owned();
     let ops = [
@@ -40,7 +40,7 @@ fn sample() -> State {
             record: key(1, 2),
         },
     ];
-    let mut proposals = vec![founding()];
+    let mut proposals = vec![founding_proposal()];
     proposals.extend((5..).zip(ops).map(|(id, op)| proposal(id, op)));
     let mut state = State::default();
     state.apply(&command(&proposals));
@@ -54,7 +54,7 @@ fn sample() -> State {
     state
 }
 
-/// The same with a second version of the key.
+/// Returns the sample state with a second version of its key.
 fn rotated() -> State {
     let mut state = sample();
     let key = state.key("n").expect("a key").request_id;
@@ -65,12 +65,12 @@ fn rotated() -> State {
         number,
         record,
     };
-    let (outcomes, _) = state.apply(&command(&[raising(), proposal(9, added)]));
+    let (outcomes, _) = state.apply(&command(&[raise_level_proposal(), proposal(9, added)]));
     assert_eq!(outcomes, [Outcome::Done, Outcome::Done]);
     state
 }
 
-/// Puts the right digest at the end of an image that was changed.
+/// Recomputes the trailing digest of a modified image.
 fn with_digest(mut image: Vec<u8>) -> Vec<u8> {
     image.truncate(image.len() - 32);
     let digest: Digest32 = Sha256::digest(&image).into();
@@ -78,7 +78,7 @@ fn with_digest(mut image: Vec<u8>) -> Vec<u8> {
     image
 }
 
-/// What is in `testdata/image.json`. The digests were computed by another program from the image.
+/// Contents of `testdata/image.json`. An independent program computed the digests from the image.
 #[derive(Deserialize)]
 struct Golden {
     image: String,
@@ -106,7 +106,7 @@ fn the_format_does_not_change() {
     assert_eq!(digest, golden.rotated_content_digest);
 }
 
-/// An older program would encrypt with the wrong version.
+/// An older release must reject a rotated key, because it would encrypt with the wrong version.
 #[test]
 fn only_a_rotated_key_needs_the_new_version() {
     assert_eq!(image_of(&sample())[8], VERSION);
@@ -118,7 +118,7 @@ fn only_a_rotated_key_needs_the_new_version() {
 }
 
 #[test]
-fn every_changed_or_missing_byte_is_noticed() {
+fn every_changed_or_missing_byte_is_detected() {
     for state in [sample(), rotated()] {
         let image = image_of(&state);
         assert_eq!(parse(&image).expect("a state"), state);
@@ -134,7 +134,7 @@ fn every_changed_or_missing_byte_is_noticed() {
 }
 
 #[test]
-fn what_is_no_image_is_named() {
+fn invalid_images_give_specific_errors() {
     let image = image_of(&sample());
     let changed = |at: usize, byte: u8| {
         let mut changed = image.clone();
@@ -143,18 +143,18 @@ fn what_is_no_image_is_named() {
     };
     assert!(matches!(changed(0, b'x'), ImageError::NotAnImage));
     assert!(matches!(changed(8, 3), ImageError::UnknownVersion(3)));
-    // The count of headers, of keys, and the length of the header.
+    // Corrupt the header count, the key count and the length of the header record.
     assert!(matches!(changed(16, 2), ImageError::TooLarge));
     assert!(matches!(changed(33, 1), ImageError::TooLarge));
     assert!(matches!(changed(58, 1), ImageError::TooLarge));
-    // The id of the header, which becomes that of something unknown.
+    // Change the record kind in the header's ID, which makes the ID invalid.
     assert!(matches!(changed(62, 9), ImageError::Record(_)));
     assert!(matches!(parse(&image[..70]), Err(ImageError::Truncated)));
     let longer = [image.as_slice(), &[0]].concat();
     assert!(matches!(parse(&longer), Err(ImageError::TrailingBytes)));
 }
 
-/// Two policies, so that they can change places.
+/// Uses two policies, so that renaming one can break the order.
 #[test]
 fn records_out_of_order_are_refused() {
     let put = |name: &str| {
@@ -163,7 +163,7 @@ fn records_out_of_order_are_refused() {
         proposal(request_id, Op::PutPolicy { name, policy })
     };
     let mut state = State::default();
-    state.apply(&command(&[founding(), put("a"), put("b")]));
+    state.apply(&command(&[founding_proposal(), put("a"), put("b")]));
     let image = image_of(&state);
     let rename = |from: &[u8], to: u8| {
         let mut changed = image.clone();
@@ -182,10 +182,10 @@ fn records_out_of_order_are_refused() {
     ));
 }
 
-/// A disk that fails after some bytes.
-struct Failing(usize);
+/// Writer that fails after the given number of bytes.
+struct FailingWriter(usize);
 
-impl Write for Failing {
+impl Write for FailingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self.0 {
             0 => Err(io::Error::other("the disk is full")),
@@ -205,13 +205,13 @@ impl Write for Failing {
 #[test]
 fn a_failing_disk_is_reported() {
     for room in [0, 8, 100, image_of(&sample()).len() - 1] {
-        let written = write(&sample(), &mut Failing(room));
+        let written = write(&sample(), &mut FailingWriter(room));
         assert!(matches!(written, Err(ImageError::Io(_))), "{room}");
     }
 }
 
 #[test]
-fn an_image_travels_in_a_backup() {
+fn an_image_survives_a_round_trip_through_a_backup() {
     let root = RootKey::from_bytes(Key256::new([1; 32]));
     let sealer = Sealer::new(&root, CLUSTER, 1);
     let mut backup = sealer
@@ -231,7 +231,7 @@ fn an_image_travels_in_a_backup() {
     );
 }
 
-fn applied(proposals: &[Proposal]) -> State {
+fn state_after(proposals: &[Proposal]) -> State {
     let mut state = State::default();
     state.apply(&command(proposals));
     state
@@ -243,9 +243,9 @@ proptest! {
         proposals in proposals(),
         at: prop::sample::Index,
     ) {
-        let whole = applied(&proposals);
+        let whole = state_after(&proposals);
         let (before, after) = proposals.split_at(at.index(proposals.len() + 1));
-        let mut state = parse(&image_of(&applied(before))).expect("a state");
+        let mut state = parse(&image_of(&state_after(before))).expect("a state");
         state.apply(&command(after));
         prop_assert_eq!(state.digest(), whole.digest());
         prop_assert_eq!(image_of(&state), image_of(&whole));
@@ -253,7 +253,7 @@ proptest! {
     }
 
     #[test]
-    fn byte_soup_is_no_reason_to_panic(bytes: Vec<u8>) {
+    fn random_bytes_do_not_cause_a_panic(bytes: Vec<u8>) {
         prop_assert!(parse(&bytes).is_err());
         let mut image = MAGIC.to_vec();
         image.push(VERSION);
@@ -261,9 +261,9 @@ proptest! {
         prop_assert!(parse(&image).is_err());
     }
 
-    /// As the last one, with counts that are plausible and a digest that fits.
+    /// Random input with plausible counts and a matching digest, so that parsing gets past the head.
     #[test]
-    fn plausible_soup_is_no_reason_to_panic(
+    fn random_records_with_a_valid_digest_do_not_cause_a_panic(
         version in VERSION..=FULL_VERSION,
         counts: [bool; 11],
         records: Vec<u8>,

@@ -1,7 +1,7 @@
-//! Commands come back as they were, and what a newer program wrote is kept as it is.
+//! Tests that commands survive a round trip, and that commands of a newer release are preserved unchanged.
 
 use super::*;
-use crate::machine::level::OF_TESTS;
+use crate::machine::level::TEST_ONLY_LEVEL;
 use crate::machine::samples::{key, reservation, sealed};
 
 fn command(ops: Vec<Op>) -> Command {
@@ -19,45 +19,45 @@ fn delete() -> Op {
 }
 
 #[test]
-fn what_the_first_release_knows_is_written_as_it_reads_it() {
+fn level_0_commands_use_the_encoding_of_the_first_release() {
     let command = command(vec![delete()]);
     assert_eq!(command.level(), 0);
     let encoded = command.encode().expect("bytes");
     assert_eq!(encoded, codec::encode(&command).expect("bytes"));
-    let logged = Logged::decode(&encoded).expect("a command");
+    let logged = LoggedCommand::decode(&encoded).expect("a command");
     assert_eq!(logged.requirement(), None);
-    assert_eq!(logged, Logged::Known(command));
+    assert_eq!(logged, LoggedCommand::Known(command));
 }
 
 #[test]
-fn a_command_of_a_level_comes_back() {
+fn a_command_above_level_0_survives_a_round_trip() {
     let command = command(vec![delete(), Op::RaiseLevel { level: 1 }]);
     assert_eq!(command.level(), 1);
     let encoded = command.encode().expect("bytes");
     let found = codec::decode::<Command>(&encoded).expect_err("the first release cannot read it");
-    assert_eq!(found.origin(), codec::Origin::Newer);
+    assert_eq!(found.likely_cause(), codec::DecodeErrorCause::Newer);
     assert_eq!(
-        Logged::decode(&encoded).expect("a command"),
-        Logged::Known(command)
+        LoggedCommand::decode(&encoded).expect("a command"),
+        LoggedCommand::Known(command)
     );
 }
 
 #[test]
-fn a_command_of_a_newer_program_is_kept_and_says_what_it_needs() {
+fn a_command_of_a_newer_release_is_preserved_with_its_requirement() {
     let text = "new".to_owned();
     let command = command(vec![delete(), Op::Note { text }]);
     let encoded = command.encode().expect("bytes");
-    let logged = Logged::decode(&encoded).expect("a command");
-    assert_eq!(logged.level(), OF_TESTS);
-    assert_eq!(logged.requirement(), Requirement::of(OF_TESTS));
+    let logged = LoggedCommand::decode(&encoded).expect("a command");
+    assert_eq!(logged.level(), TEST_ONLY_LEVEL);
+    assert_eq!(logged.requirement(), MinimumRelease::of(TEST_ONLY_LEVEL));
     assert_eq!(logged.request_ids().collect::<Vec<_>>(), [7, 8]);
     assert_eq!(logged.encode().expect("bytes"), encoded);
-    assert!(matches!(logged, Logged::Newer(_)));
+    assert!(matches!(logged, LoggedCommand::Newer(_)));
 }
 
-/// Of every operation that carries something sealed.
+/// Covers the operations of feature level 0 that carry a ciphertext.
 #[test]
-fn the_oldest_root_key_of_a_command_is_told() {
+fn a_command_reports_its_oldest_root_key_epoch() {
     let name = "key".to_owned();
     let expected = [0; 32];
     let with_sealed = [
@@ -96,18 +96,21 @@ fn the_oldest_root_key_of_a_command_is_told() {
             name: "later".to_owned(),
             record: key(3, 0),
         };
-        let logged = Logged::from(command(vec![delete(), later, op.clone()]));
+        let logged = LoggedCommand::from(command(vec![delete(), later, op.clone()]));
         assert_eq!(logged.oldest_epoch(), Some(2), "{op:?}");
     }
-    assert_eq!(Logged::from(command(vec![delete()])).oldest_epoch(), None);
+    assert_eq!(
+        LoggedCommand::from(command(vec![delete()])).oldest_epoch(),
+        None
+    );
 }
 
 #[test]
-fn damage_is_an_error() {
+fn a_corrupted_command_is_an_error() {
     let encoded = command(vec![Op::RaiseLevel { level: 1 }]).encode();
     let encoded = encoded.expect("bytes");
-    assert!(Logged::decode(&[]).is_err());
+    assert!(LoggedCommand::decode(&[]).is_err());
     for end in 1..encoded.len() {
-        assert!(Logged::decode(&encoded[..end]).is_err(), "{end}");
+        assert!(LoggedCommand::decode(&encoded[..end]).is_err(), "{end}");
     }
 }

@@ -1,11 +1,11 @@
-//! Tests of what readers see, and of loading what a disk holds.
+//! Tests of reading the state and of loading stored records.
 
 use super::*;
 use crate::machine::Op;
-use crate::machine::samples::{command, founding, founding_at, key, proposal};
+use crate::machine::samples::{command, founding_proposal, founding_proposal_with, key, proposal};
 
 fn with_keys(names: &[&str]) -> State {
-    let mut proposals = vec![founding()];
+    let mut proposals = vec![founding_proposal()];
     proposals.extend((10..).zip(names).map(|(request_id, name)| {
         let (name, record) = ((*name).to_owned(), key(1, 1));
         proposal(request_id, Op::CreateKey { name, record })
@@ -16,7 +16,7 @@ fn with_keys(names: &[&str]) -> State {
 }
 
 #[test]
-fn keys_are_listed_from_a_name_on() {
+fn keys_are_listed_starting_at_a_name() {
     let state = with_keys(&["b", "a", "c", "aa"]);
     let from = |start| -> Vec<&str> { state.keys_from(start).map(|(name, _)| name).collect() };
     assert_eq!(from(""), ["a", "aa", "b", "c"]);
@@ -26,16 +26,16 @@ fn keys_are_listed_from_a_name_on() {
 }
 
 #[test]
-fn a_cluster_in_front_of_a_keystore_has_its_keys_elsewhere() {
+fn a_cluster_with_an_external_keystore_reports_external_keys() {
     for is_in_front in [false, true] {
         let mut state = State::default();
-        state.apply(&command(&[founding_at(is_in_front)]));
+        state.apply(&command(&[founding_proposal_with(is_in_front)]));
         assert_eq!(state.keys_elsewhere(), is_in_front);
     }
 }
 
 #[test]
-fn a_copy_does_not_follow() {
+fn a_clone_is_unaffected_by_later_changes() {
     let mut state = with_keys(&["a"]);
     let copy = state.clone();
     let name = "a".to_owned();
@@ -54,7 +54,7 @@ fn an_empty_state_has_no_records() {
 }
 
 #[test]
-fn what_is_no_record_is_refused_and_changes_nothing() {
+fn an_invalid_record_is_rejected_and_changes_nothing() {
     let mut state = with_keys(&["a"]);
     let before = state.clone();
     let (_, value) = before.records().last().expect("a key");
@@ -77,7 +77,7 @@ fn what_is_no_record_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn only_what_a_backup_restores_is_content() {
+fn the_content_digest_covers_only_restored_records() {
     let mut state = with_keys(&["a", "b"]);
     let without_b = with_keys(&["a"]);
     assert_ne!(state.content_digest(), without_b.content_digest());

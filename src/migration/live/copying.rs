@@ -1,4 +1,4 @@
-//! Copies keys in the background, and compares again what is in doubt.
+//! Copies keys in the background, and compares keys again after abandoned calls.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -7,35 +7,39 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::LiveMigration;
-use super::beginning::is_absence;
+use super::beginning::is_key_missing;
 use super::suspects::Fingerprint;
 use crate::base::limits::{CLAIMS_INTERVAL, COPY_PAUSE_MAX, STORE_CALL_TIMEOUT};
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::crypto::key_version::KeyVersion;
-use crate::keystore::attempts::Attempts;
-use crate::keystore::unavailable::not_now;
+use crate::keystore::attempts::RetrySchedule;
+use crate::keystore::unavailable::cluster_unavailable;
 use crate::keystore::{KeyStore, StoreError};
-use crate::migration::conflict::{Conflict, Reconciled};
-use crate::migration::rounds::{Copying, compare_all, listed_late};
+use crate::migration::conflict::{Conflict, ReconcileOutcome};
+use crate::migration::rounds::{KeyCopier, compare_all, report_listing_lag};
 
-/// Runs until the store is closed, dropped, or cut over.
+/// Copies keys until the migration is closed, dropped or cut over.
 ///
-/// `lag` is how late listings of the old store may be.
+/// `lag` is how long the old keystore may take to list a new key.
 pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
-    // What was asked of the old store before, by this process or one that was killed, is over then.
+    // By this time, earlier calls to the old keystore have finished, including those of a killed process.
     let settled_at = Instant::now() + STORE_CALL_TIMEOUT;
-    // And what came of it is listed: whatever is created from now on is created in both stores.
+    // By this time, the old keystore lists all keys created before the migration. Later keys are created in both
+    // keystores.
     let listed_at = settled_at + lag;
-    let mut attempts = Attempts::new(settled_at, COPY_PAUSE_MAX);
+    let mut attempts = RetrySchedule::new(settled_at, COPY_PAUSE_MAX);
     loop {
-        let Some(migration) = migration.upgrade().filter(|store| store.goes_on().is_ok()) else {
+        let Some(migration) = migration
+            .upgrade()
+            .filter(|store| store.ensure_in_progress().is_ok())
+        else {
             return;
         };
-        if let Err(error) = migration.ensure_note().await {
-            migration.progress.problem(error.to_string());
+        if let Err(error) = migration.ensure_incomplete_marker().await {
+            migration.progress.record_problem(error.to_string());
         }
-        migration.settle().await;
+        migration.recheck_suspects().await;
         if migration.is_complete.load(Ordering::Acquire) || !attempts.is_due() {
             drop(migration);
             sleep(CLAIMS_INTERVAL).await;
@@ -43,12 +47,12 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
         }
         let is_certain = Instant::now() >= listed_at;
         match migration.copy_all(is_certain).await {
-            Ok(()) if is_certain => attempts.done(),
-            Ok(()) => attempts.wait(listed_at.saturating_duration_since(Instant::now())),
+            Ok(()) if is_certain => attempts.record_success(),
+            Ok(()) => attempts.postpone(listed_at.saturating_duration_since(Instant::now())),
             Err(error) => {
                 tracing::warn!(%error, "key migration failed; will retry");
-                migration.progress.problem(error.to_string());
-                attempts.failed();
+                migration.progress.record_problem(error.to_string());
+                attempts.record_failure();
             }
         }
         drop(migration);
@@ -57,8 +61,10 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
 }
 
 impl LiveMigration {
-    /// One round over all keys. If both stores have the same then, and it `is_certain` that all keys are listed, the
-    /// migration is complete: whatever is changed meanwhile is changed in both.
+    /// Compares all keys and copies the missing ones. Concurrent changes are made in both keystores.
+    ///
+    /// If the keystores then match and the listing is known to include every key (`is_certain`), the migration is
+    /// marked as complete.
     async fn copy_all(&self, is_certain: bool) -> Result<(), StoreError> {
         tracing::info!(
             from = %self.from.describe(),
@@ -69,11 +75,12 @@ impl LiveMigration {
         self.was_missed.store(false, Ordering::Release);
         let state = compare_all(self, &self.progress).await?;
         if !is_certain {
-            self.progress.problem(listed_late(&*self.from));
+            self.progress
+                .record_problem(report_listing_lag(&*self.from));
             return Ok(());
         }
-        self.progress.problem(String::new());
-        // In this order: whoever misses something right now takes it back.
+        self.progress.record_problem(String::new());
+        // Set the flag before checking `was_missed`, so that a concurrent `mark_incomplete` call is never lost.
         self.is_complete.store(true, Ordering::Release);
         if self.was_missed.load(Ordering::Acquire) {
             self.is_complete.store(false, Ordering::Release);
@@ -89,9 +96,9 @@ impl LiveMigration {
         Ok(())
     }
 
-    /// Compares what was in doubt, as soon as it can be known.
-    async fn settle(&self) {
-        for name in self.suspects.settled() {
+    /// Rechecks keys for which a keystore call was abandoned, once the call can no longer be in flight.
+    async fn recheck_suspects(&self) {
+        for name in self.suspects.due_for_recheck() {
             let Some(parsed) = KeyName::parse(&name) else {
                 self.suspects.clear(&name);
                 continue;
@@ -105,25 +112,29 @@ impl LiveMigration {
                         "failed to copy a key to the target keystore; will retry"
                     );
                     if Conflict::of(&problem).is_some() {
-                        // It is in the next round, which tells of it.
+                        // Ignore the conflict here. The next comparison round reports it.
                         self.suspects.clear(&name);
-                        self.miss();
+                        self.mark_incomplete();
                     }
                 }
             }
         }
     }
 
-    /// Stores a copy of `value`, and reads it back.
-    async fn copy(&self, name: KeyName<'_>, value: &SecretBytes) -> Result<Reconciled, StoreError> {
-        let (doubt, is_known) = self.suspects.doubt(name, Fingerprint::of(value));
+    /// Copies `value` to the new keystore, and verifies it by reading it back.
+    async fn copy(
+        &self,
+        name: KeyName<'_>,
+        value: &SecretBytes,
+    ) -> Result<ReconcileOutcome, StoreError> {
+        let (doubt, is_known) = self.suspects.begin_change(name, Fingerprint::of(value));
         if !is_known {
             return Err(StoreError::Overloaded { store: "migration" });
         }
         match self.write_copy(name, value).await {
             Ok(()) => {
                 doubt.end();
-                Ok(Reconciled::Copied)
+                Ok(ReconcileOutcome::Copied)
             }
             Err(error) => {
                 if super::is_refusal(&error) || Conflict::of(&error).is_some() {
@@ -134,46 +145,46 @@ impl LiveMigration {
         }
     }
 
-    /// Makes the new store what the old one is under `name`, which is locked.
-    async fn reconcile(&self, name: KeyName<'_>) -> Result<Reconciled, StoreError> {
+    /// Makes the new keystore match the old one for the key `name`. The caller must hold the lock on `name`.
+    async fn reconcile(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
         let (wanted, found) = tokio::join!(self.from.get_newest(name), self.to.get_newest(name));
-        // A store that deletes in the background may say so of a key that was created again: the copy stays, and the
-        // name in doubt.
+        // A keystore that deletes in the background may report a recreated key as deleted. Keep the copy, and compare
+        // the name again later.
         if let Err(StoreError::Deleted {
             frees_itself: true, ..
         }) = &wanted
             && let Ok(left) = &found
-            && self.suspects.may_have_left(name, left)
+            && self.suspects.may_have_written(name, left)
         {
-            return wanted.map(|_| Reconciled::Absent);
+            return wanted.map(|_| ReconcileOutcome::Absent);
         }
         let wanted = match wanted {
             Ok(wanted) => Some(wanted),
-            Err(error) if is_absence(&error) => None,
+            Err(error) if is_key_missing(&error) => None,
             Err(error) => return Err(error),
         };
         match (wanted, found) {
-            (None, Err(error)) if is_absence(&error) => Ok(Reconciled::Absent),
-            (Some(wanted), Ok(found)) if wanted == found => Ok(Reconciled::Same),
-            // Whatever the new store has, it is not this that should replace it.
+            (None, Err(error)) if is_key_missing(&error) => Ok(ReconcileOutcome::Absent),
+            (Some(wanted), Ok(found)) if wanted == found => Ok(ReconcileOutcome::Same),
+            // A damaged key must not replace whatever the new keystore has.
             (Some(wanted), _) if KeyVersion::decode(wanted.expose()).is_err() => {
                 Err(Conflict::Damaged.error())
             }
             (Some(_), Ok(_)) | (_, Err(StoreError::NotAuthentic { .. })) => {
                 Err(Conflict::Differs.error())
             }
-            (None, Ok(found)) if self.suspects.may_have_left(name, &found) => {
+            (None, Ok(found)) if self.suspects.may_have_written(name, &found) => {
                 self.remove_copy(name, |again| *again == found).await?;
-                Ok(Reconciled::Copied)
+                Ok(ReconcileOutcome::Copied)
             }
             (None, Ok(_)) => Err(Conflict::Extra.error()),
-            (Some(wanted), Err(error)) if is_absence(&error) => self.copy(name, &wanted).await,
+            (Some(wanted), Err(error)) if is_key_missing(&error) => self.copy(name, &wanted).await,
             (_, Err(error)) => Err(error),
         }
     }
 }
 
-impl Copying for LiveMigration {
+impl KeyCopier for LiveMigration {
     fn source(&self) -> &dyn KeyStore {
         &*self.from
     }
@@ -182,22 +193,22 @@ impl Copying for LiveMigration {
         &*self.to
     }
 
-    async fn copy_one(&self, name: KeyName<'_>) -> Result<Reconciled, StoreError> {
+    async fn copy_one(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
         let _turn = self.turn.read().await;
-        self.goes_on()?;
+        self.ensure_in_progress()?;
         let _name = self.locks.lock(name).await;
         let reconciled = self.reconcile(name).await?;
-        self.uses.compared(name);
+        self.uses.record_compared(name);
         Ok(reconciled)
     }
 
     fn unlisted(&self) -> Vec<String> {
-        self.uses.waiting()
+        self.uses.pending_names()
     }
 
-    fn goes_on(&self) -> Result<(), StoreError> {
+    fn ensure_in_progress(&self) -> Result<(), StoreError> {
         match self.is_closed.load(Ordering::Acquire) || self.is_cut_over() {
-            true => Err(not_now("the migration ended")),
+            true => Err(cluster_unavailable("the migration ended")),
             false => Ok(()),
         }
     }

@@ -1,4 +1,4 @@
-//! The end of a migration: the new store counts from now on, or the process stops.
+//! End of a migration: the cut-over to the new keystore, or the shutdown of the process.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,35 +7,35 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::timeout;
 
 use super::LiveMigration;
-use super::beginning::{is_absence, names};
-use super::last_look::LastLook;
-use crate::base::limits::{KEYS_COPIED_AT_ONCE, LIVE_COPY_TIMEOUT, LIVE_CUT_OVER_TIMEOUT};
+use super::beginning::{is_key_missing, names};
+use super::fallback::FallbackKeyStore;
+use crate::base::limits::{KEY_COPY_CONCURRENCY, LIVE_COPY_TIMEOUT, LIVE_CUT_OVER_TIMEOUT};
 use crate::base::name::KeyName;
 use crate::keystore::{KeyStore, StoreError};
-use crate::migration::notes::{self, Successor};
+use crate::migration::markers::{self, SuccessorStatus};
 
-/// A migration cannot end now so that the new store counts.
+/// Reason why a migration can't cut over to the new keystore now.
 #[derive(Debug, thiserror::Error)]
-pub enum NotCutOver {
-    /// It has not everything yet.
+pub enum CutOverError {
+    /// The new keystore doesn't have all keys yet.
     #[error("migration incomplete: the new keystore does not have all keys yet; see 'kes status'")]
     Incomplete,
     /// The keystores do not have the same keys.
     #[error("the old and the new keystore do not have the same keys: '{0}' is in only one of them")]
     Differs(String),
-    /// The configuration names a third one.
+    /// The configured keystore is neither the old nor the new one.
     #[error(
         "`keystore` is neither the target keystore of the migration nor the source keystore as \
          configured in 'migrate: from:'; finish the migration first, with one of them unchanged"
     )]
     Another,
-    /// The new one counts.
+    /// The cut-over has already happened.
     #[error(
         "the new keystore is already active and may contain keys that the old one lacks; to go \
          back, migrate in the other direction"
     )]
     Done,
-    /// Changes of keys do not end.
+    /// The cut-over timed out, for example while waiting for key changes to finish.
     #[error("timed out waiting for pending key changes")]
     Busy,
     /// A keystore cannot be listed.
@@ -43,10 +43,10 @@ pub enum NotCutOver {
     Store(#[from] StoreError),
 }
 
-/// Removes the note of a store that is complete.
-async fn erase_note(store: &dyn KeyStore) -> Result<(), StoreError> {
-    match notes::erase(store, KeyName::INCOMPLETE).await {
-        Err(error) if !notes::is_passing(&error) => {
+/// Removes the "incomplete" marker from `store`. A permanent failure is only logged.
+async fn remove_incomplete_marker(store: &dyn KeyStore) -> Result<(), StoreError> {
+    match markers::erase(store, KeyName::INCOMPLETE).await {
+        Err(error) if !markers::is_transient(&error) => {
             tracing::error!(
                 %error,
                 "the new keystore has all keys, but its entry '{}' could not be removed; remove \
@@ -59,10 +59,15 @@ async fn erase_note(store: &dyn KeyStore) -> Result<(), StoreError> {
     }
 }
 
-/// Has `store` note that its keys have moved to `other`. Whether it did: it is served no more, so that this may fail.
-async fn note_moved(store: &dyn KeyStore, other: &dyn KeyStore, successor: Successor) -> bool {
+/// Writes a marker to `store` saying that its keys have moved to `other`. Returns whether the write succeeded. A
+/// failure is only logged, because `store` is no longer served.
+async fn mark_moved(
+    store: &dyn KeyStore,
+    other: &dyn KeyStore,
+    successor: SuccessorStatus,
+) -> bool {
     let noted = async {
-        let text = notes::text(other, successor)?;
+        let text = markers::marker_text(other, successor)?;
         match store.create(KeyName::MOVED, text).await {
             Err(StoreError::Exists) => Ok(()),
             answer => answer,
@@ -78,60 +83,62 @@ async fn note_moved(store: &dyn KeyStore, other: &dyn KeyStore, successor: Succe
         problem,
         "{}: failed to create the entry '{}' that marks the keys as moved; make sure that only one \
          of the two keystores is in use from now on",
-        notes::described(store),
+        markers::describe_store(store),
         KeyName::MOVED
     );
     false
 }
 
 impl LiveMigration {
-    /// Makes the new store count from now on, which `next` is, opened anew. Changes wait for it.
+    /// Makes the new keystore authoritative. `next` is a newly opened handle to that keystore. Key changes wait during
+    /// the cut-over.
     ///
     /// # Errors
     ///
-    /// [`NotCutOver`]; nothing has changed then.
-    pub async fn cut_over(&self, next: &dyn KeyStore) -> Result<(), NotCutOver> {
+    /// [`CutOverError`] if the cut-over is not possible now. The old keystore then stays authoritative.
+    pub async fn cut_over(&self, next: &dyn KeyStore) -> Result<(), CutOverError> {
         let cut_over = async {
             let _no_change = self.turn.write().await;
-            // Nobody notes it again before the end.
+            // Hold the lock, so that the "incomplete" marker can't be written again during the cut-over.
             let note = self.note.lock().await;
-            if note.is_some() && notes::read(next, KeyName::INCOMPLETE).await? != *note {
-                return Err(NotCutOver::Another);
+            if note.is_some() && markers::read(next, KeyName::INCOMPLETE).await? != *note {
+                return Err(CutOverError::Another);
             }
             if !self.is_complete() {
-                return Err(NotCutOver::Incomplete);
+                return Err(CutOverError::Incomplete);
             }
-            if let Some(name) = self.difference(next).await? {
-                // Somebody else has changed one of the stores.
-                self.miss();
-                return Err(NotCutOver::Differs(name));
+            if let Some(name) = self.find_differing_key(next).await? {
+                // Another program has changed one of the keystores.
+                self.mark_incomplete();
+                return Err(CutOverError::Differs(name));
             }
-            // If this ends half-way it is noted again.
+            // If the cut-over is interrupted from here on, the marker must be written again.
             self.is_noted.store(false, Ordering::Release);
             if note.is_some() {
-                erase_note(next).await?;
+                remove_incomplete_marker(next).await?;
             }
             self.is_cut_over.store(true, Ordering::Release);
             Ok(())
         };
         let done = timeout(LIVE_CUT_OVER_TIMEOUT, cut_over).await;
-        done.unwrap_or(Err(NotCutOver::Busy))?;
-        note_moved(&*self.from, &*self.to, Successor::Certain).await;
+        done.unwrap_or(Err(CutOverError::Busy))?;
+        mark_moved(&*self.from, &*self.to, SuccessorStatus::Certain).await;
         Ok(())
     }
 
-    /// The new store after the cut-over, which `next` is. Where listings of the old one may lack keys, that is asked
-    /// for what the new one does not have.
-    pub fn successor(&self, next: Arc<dyn KeyStore>) -> Arc<dyn KeyStore> {
-        if !self.uses.are_noted() {
+    /// Returns the keystore to serve after the cut-over. This is `next`, with the old keystore as a fallback for
+    /// missing keys if its listings may be incomplete.
+    pub fn store_after_cut_over(&self, next: Arc<dyn KeyStore>) -> Arc<dyn KeyStore> {
+        if !self.uses.is_enabled() {
             return next;
         }
-        self.is_from_lent.store(true, Ordering::Release);
+        self.is_source_in_fallback.store(true, Ordering::Release);
         let (old, uses) = (Arc::clone(&self.from), Arc::clone(&self.uses));
-        Arc::new(LastLook::new(next, old, uses))
+        Arc::new(FallbackKeyStore::new(next, old, uses))
     }
 
-    /// Changes nothing any more, for the process ends. If both stores have the same, either can be served next.
+    /// Stops all key changes at shutdown. If the keystores match, writes markers that allow the next start to use
+    /// either one.
     pub async fn stop(&self) {
         let _no_change = self.turn.write().await;
         if self.is_cut_over() {
@@ -144,17 +151,18 @@ impl LiveMigration {
             return;
         }
         let erased = match *note {
-            Some(_) => erase_note(&*self.to).await,
+            Some(_) => remove_incomplete_marker(&*self.to).await,
             None => Ok(()),
         };
         match erased {
             Ok(()) => {
-                // The second note relies on the first.
-                let successor = match note_moved(&*self.to, &*self.from, Successor::Perhaps).await {
-                    true => Successor::Either,
-                    false => Successor::Perhaps,
-                };
-                note_moved(&*self.from, &*self.to, successor).await;
+                // Mark the new keystore first, because the old keystore's marker records whether that succeeded.
+                let successor =
+                    match mark_moved(&*self.to, &*self.from, SuccessorStatus::Perhaps).await {
+                        true => SuccessorStatus::Either,
+                        false => SuccessorStatus::Perhaps,
+                    };
+                mark_moved(&*self.from, &*self.to, successor).await;
             }
             Err(error) => tracing::warn!(
                 %error,
@@ -164,25 +172,25 @@ impl LiveMigration {
         }
     }
 
-    /// A name under which the old store and `next` have not the same. What only one of them lists is looked up:
-    /// listings may be late, and have names without a value.
-    async fn difference(&self, next: &dyn KeyStore) -> Result<Option<String>, StoreError> {
+    /// Returns the name of a key that differs between the old keystore and `next`, or `None` if there is none. Reads
+    /// each key that only one keystore lists, because listings can lag and can contain names without a value.
+    async fn find_differing_key(&self, next: &dyn KeyStore) -> Result<Option<String>, StoreError> {
         let (old, new) = tokio::try_join!(names(&*self.from), names(next))?;
         let differing = old.symmetric_difference(&new).cloned();
         let compared = stream::iter(differing).map(|name| async move {
             let Some(key) = KeyName::parse(&name) else {
-                // No request can be about it.
+                // Skip an invalid name, which no request can refer to.
                 return Ok(None);
             };
             let is_same = match tokio::join!(self.from.get_newest(key), next.get_newest(key)) {
                 (Ok(old), Ok(new)) => old == new,
-                (Err(old), Err(new)) if is_absence(&old) && is_absence(&new) => true,
-                (Err(error), _) | (_, Err(error)) if !is_absence(&error) => return Err(error),
+                (Err(old), Err(new)) if is_key_missing(&old) && is_key_missing(&new) => true,
+                (Err(error), _) | (_, Err(error)) if !is_key_missing(&error) => return Err(error),
                 _ => false,
             };
             Ok((!is_same).then_some(name))
         });
-        let mut compared = compared.buffered(KEYS_COPIED_AT_ONCE);
+        let mut compared = compared.buffered(KEY_COPY_CONCURRENCY);
         while let Some(name) = compared.next().await {
             if let Some(name) = name? {
                 return Ok(Some(name));

@@ -1,17 +1,21 @@
-//! Names under which a call may still be carried out that nobody waits for any more.
+//! Tracks *suspects*: key names for which a keystore may still execute an abandoned call.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
 
-use crate::base::limits::{LIVE_SETTLES, LIVE_SUSPECTS_MAX};
+use crate::base::limits::LIVE_UNCONFIRMED_KEYS_MAX;
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 
-/// Tells a value from others without being it.
+/// How long to wait after an abandoned keystore call before its key is compared again.
+const RECHECK_DELAY: Duration = Duration::from_secs(8);
+
+/// Hash of a key's value, to recognize the value without keeping the secret.
 #[derive(Clone, Copy)]
 pub(super) struct Fingerprint([u8; 32]);
 
@@ -26,36 +30,36 @@ impl Fingerprint {
     }
 }
 
-/// One of the names.
+/// A key name for which an abandoned call may still take effect.
 #[derive(Clone, Copy)]
-struct Suspect {
-    /// Of the value that this process may have written to the new store.
+struct UnsettledKey {
+    /// Hash of the value that this process may have written to the new keystore.
     value: Fingerprint,
-    /// When the last call about it ended, or began.
+    /// When the last keystore call for this key was abandoned. For a call that wasn't abandoned, its start time.
     since: Instant,
 }
 
-/// All of them.
+/// All key names for which an abandoned call may still take effect.
 #[derive(Default)]
-pub(super) struct Suspects(Mutex<HashMap<String, Suspect>>);
+pub(super) struct UnsettledKeys(Mutex<HashMap<String, UnsettledKey>>);
 
-/// A change of a name that is under way. Dropped before its end, it leaves the name a suspect.
-pub(super) struct Doubt<'a> {
-    suspects: &'a Suspects,
+/// Guard for a key change in progress. If it is dropped without a call to `end`, the key is compared again later.
+pub(super) struct ChangeGuard<'a> {
+    suspects: &'a UnsettledKeys,
     name: String,
-    /// Whether the name was none before.
+    /// Whether the key name was untracked before this change began.
     is_first: bool,
     has_ended: bool,
 }
 
-impl Doubt<'_> {
-    /// It is known what is under the name in both stores, and nothing about it is under way.
+impl ChangeGuard<'_> {
+    /// Marks the change as finished, with a known outcome in both keystores.
     pub(super) fn end(mut self) {
         self.has_ended = true;
     }
 }
 
-impl Drop for Doubt<'_> {
+impl Drop for ChangeGuard<'_> {
     fn drop(&mut self) {
         let mut map = self.suspects.map();
         if !self.has_ended {
@@ -68,21 +72,25 @@ impl Drop for Doubt<'_> {
     }
 }
 
-impl Suspects {
-    /// A change of `name` begins, which may leave `value` in the new store. False if there are too many to
-    /// remember this one.
-    pub(super) fn doubt(&self, name: KeyName<'_>, value: Fingerprint) -> (Doubt<'_>, bool) {
-        let suspect = Suspect {
+impl UnsettledKeys {
+    /// Starts tracking a key change that may leave `value` in the new keystore. Returns a guard and a flag, which is
+    /// false if too many names are already tracked.
+    pub(super) fn begin_change(
+        &self,
+        name: KeyName<'_>,
+        value: Fingerprint,
+    ) -> (ChangeGuard<'_>, bool) {
+        let suspect = UnsettledKey {
             value,
             since: Instant::now(),
         };
         let mut map = self.map();
         let is_known = map.contains_key(name.as_str());
-        let has_room = is_known || map.len() < LIVE_SUSPECTS_MAX;
+        let has_room = is_known || map.len() < LIVE_UNCONFIRMED_KEYS_MAX;
         if has_room {
             map.insert(name.as_str().to_owned(), suspect);
         }
-        let doubt = Doubt {
+        let doubt = ChangeGuard {
             suspects: self,
             name: name.as_str().to_owned(),
             is_first: !is_known,
@@ -91,25 +99,26 @@ impl Suspects {
         (doubt, has_room)
     }
 
-    /// Whether `found` is what this process may have left under `name`.
-    pub(super) fn may_have_left(&self, name: KeyName<'_>, found: &SecretBytes) -> bool {
+    /// Returns whether this process may have written the value `found` to the new keystore under `name`.
+    pub(super) fn may_have_written(&self, name: KeyName<'_>, found: &SecretBytes) -> bool {
         let suspect = self.map().get(name.as_str()).copied();
         suspect.is_some_and(|suspect| suspect.value.is_of(found))
     }
 
-    /// Names about which no call can be under way any more.
-    pub(super) fn settled(&self) -> Vec<String> {
+    /// Returns the key names that are ready to be compared again, because their abandoned calls can no longer be in
+    /// flight.
+    pub(super) fn due_for_recheck(&self) -> Vec<String> {
         let map = self.map();
         let settled = map
             .iter()
-            .filter(|(_, suspect)| suspect.since.elapsed() >= LIVE_SETTLES);
+            .filter(|(_, suspect)| suspect.since.elapsed() >= RECHECK_DELAY);
         settled.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Both stores have the same under `name`, unless a call about it has begun since it was settled.
+    /// Stops tracking `name` after a comparison, unless a new call for it has started in the meantime.
     pub(super) fn clear(&self, name: &str) {
         let mut map = self.map();
-        let is_settled = |suspect: &Suspect| suspect.since.elapsed() >= LIVE_SETTLES;
+        let is_settled = |suspect: &UnsettledKey| suspect.since.elapsed() >= RECHECK_DELAY;
         if map.get(name).is_some_and(is_settled) {
             map.remove(name);
         }
@@ -119,8 +128,8 @@ impl Suspects {
         self.map().is_empty()
     }
 
-    fn map(&self) -> MutexGuard<'_, HashMap<String, Suspect>> {
-        // No operation leaves it half-changed, so that a poisoned lock does no harm.
+    fn map(&self) -> MutexGuard<'_, HashMap<String, UnsettledKey>> {
+        // Ignore poisoning: no operation leaves the map half-updated.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

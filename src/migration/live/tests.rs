@@ -1,38 +1,38 @@
-//! The new store fails, and the old one changes, while keys migrate. Time is paused, and moves by itself when
-//! nothing else can.
+//! Tests of migrations during which the new keystore fails or the old one changes. The clock is paused, and advances
+//! when all tasks are idle.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use super::{LiveMigration, NotBegun, NotCutOver, ensure_pair};
+use super::{CutOverError, LiveMigration, MigrationStartError, ensure_pair};
 use crate::base::limits::{LIVE_CUT_OVER_TIMEOUT, STORE_CALL_TIMEOUT};
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
-use crate::crypto::key_version::stored_by;
-use crate::keystore::fault::{FaultStore, Operation};
+use crate::crypto::key_version::encoded_test_key;
+use crate::keystore::fault_store::{FaultStore, Operation};
 use crate::keystore::fs::FsStore;
 use crate::keystore::{KeyStore, StoreError};
-use crate::migration::notes::{OutOfUse, check_in_use, ensure_in_use};
+use crate::migration::markers::{KeystoreUnusable, check_in_use, ensure_in_use};
 
-struct Bench {
+struct LiveMigrationFixture {
     old: Arc<FaultStore>,
     new: Arc<FaultStore>,
     migration: Arc<LiveMigration>,
 }
 
-fn bench() -> Bench {
-    between(FaultStore::new(), FaultStore::new())
+fn bench() -> LiveMigrationFixture {
+    bench_with_stores(FaultStore::new(), FaultStore::new())
 }
 
-fn between(old: Arc<FaultStore>, new: Arc<FaultStore>) -> Bench {
+fn bench_with_stores(old: Arc<FaultStore>, new: Arc<FaultStore>) -> LiveMigrationFixture {
     let migration = LiveMigration::open(
         Arc::clone(&old) as Arc<dyn KeyStore>,
         Arc::clone(&new) as Arc<dyn KeyStore>,
         &Handle::current(),
     );
-    Bench {
+    LiveMigrationFixture {
         old,
         new,
         migration,
@@ -44,7 +44,7 @@ fn name(text: &str) -> KeyName<'_> {
 }
 
 fn value(text: &str) -> SecretBytes {
-    stored_by(text)
+    encoded_test_key(text)
 }
 
 async fn put(store: &dyn KeyStore, key: &str, text: &str) {
@@ -58,8 +58,9 @@ async fn has(store: &dyn KeyStore, key: &str, text: &str) -> bool {
         .is_ok_and(|found| found == value(text))
 }
 
-impl Bench {
-    /// Waits until the migration is complete, or has a problem that contains `problem`.
+impl LiveMigrationFixture {
+    /// Waits until the migration reports a problem that contains `problem`, or until it is complete if `problem` is
+    /// empty.
     async fn until(&self, problem: &str) {
         let seen = async {
             loop {
@@ -80,16 +81,16 @@ impl Bench {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_there_is_copied_and_what_is_changed_is_changed_in_both() {
+async fn existing_keys_are_copied_and_changes_reach_both_keystores() {
     let bench = bench();
-    let Bench {
+    let LiveMigrationFixture {
         old,
         new,
         migration,
     } = &bench;
     put(&**old, "before", "1").await;
     let early = migration.cut_over(&**new).await;
-    assert!(matches!(early, Err(NotCutOver::Incomplete)), "{early:?}");
+    assert!(matches!(early, Err(CutOverError::Incomplete)), "{early:?}");
     put(&**migration, "during", "2").await;
     let again = migration.create(name("during"), value("3")).await;
     assert!(matches!(again, Err(StoreError::Exists)));
@@ -108,11 +109,11 @@ async fn what_is_there_is_copied_and_what_is_changed_is_changed_in_both() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_store_that_is_away_fails_no_creation_and_is_filled_later() {
+async fn an_unreachable_new_keystore_fails_no_creation_and_catches_up() {
     let bench = bench();
     bench.new.set_failing(true);
     put(&*bench.migration, "key", "1").await;
-    // A deletion is refused: the new store may have the key.
+    // The deletion fails, because the unreachable new keystore may have the key.
     let refused = bench.migration.delete(name("key")).await;
     assert!(matches!(refused, Err(StoreError::Unreachable { .. })));
     assert!(has(&*bench.migration, "key", "1").await);
@@ -122,37 +123,38 @@ async fn a_new_store_that_is_away_fails_no_creation_and_is_filled_later() {
     assert!(has(&*bench.new, "key", "1").await);
 }
 
-/// A creation that nobody waits for any more may have been done in either store, and is settled before the end.
+/// An abandoned creation may have taken effect in either keystore. The key is compared again before the migration is
+/// complete.
 #[tokio::test(start_paused = true)]
-async fn what_was_given_up_is_compared_again() {
+async fn a_key_is_compared_again_after_an_abandoned_call() {
     let bench = bench();
     bench.until("").await;
-    bench.old.hold_answers(Some(Operation::Create));
+    bench.old.hold_responses(Some(Operation::Create));
     let create = bench.migration.create(name("lost"), value("1"));
     let answer = tokio::time::timeout(STORE_CALL_TIMEOUT, create).await;
     assert!(answer.is_err(), "no answer");
-    bench.old.hold_answers(None);
+    bench.old.hold_responses(None);
     assert!(!bench.migration.view().expect("one").is_complete);
     assert!(!has(&*bench.new, "lost", "1").await);
     bench.until("").await;
     assert!(has(&*bench.new, "lost", "1").await);
 
-    // The new store removed it, and the old one was never asked.
-    bench.new.hold_answers(Some(Operation::Delete));
+    // The key is deleted from the new keystore, and the call is abandoned before it reaches the old one.
+    bench.new.hold_responses(Some(Operation::Delete));
     let delete = bench.migration.delete(name("lost"));
     assert!(
         tokio::time::timeout(STORE_CALL_TIMEOUT, delete)
             .await
             .is_err()
     );
-    bench.new.hold_answers(None);
+    bench.new.hold_responses(None);
     bench.until("").await;
     assert!(has(&*bench.old, "lost", "1").await && has(&*bench.new, "lost", "1").await);
 }
 
-/// A copy that arrives after the key was deleted is ours to remove.
+/// The migration removes its own copy if the copy arrives after the key was deleted.
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_comes_late_does_not_bring_a_key_back() {
+async fn a_late_copy_does_not_restore_a_deleted_key() {
     let bench = bench();
     bench.until("").await;
     bench.new.set_failing(true);
@@ -165,14 +167,14 @@ async fn a_copy_that_comes_late_does_not_bring_a_key_back() {
     assert!(matches!(gone, Err(StoreError::NotFound)));
 }
 
-/// Nobody else may change the stores; if somebody does, it is seen.
+/// No other program may change the keystores, and the migration detects it if one does.
 #[tokio::test(start_paused = true)]
-async fn what_others_did_is_neither_removed_nor_cut_over() {
+async fn external_changes_are_kept_and_block_the_cut_over() {
     let bench = bench();
     bench.until("").await;
     put(&*bench.new, "foreign", "1").await;
     let differs = bench.migration.cut_over(&*bench.new).await;
-    assert!(matches!(differs, Err(NotCutOver::Differs(name)) if name == "foreign"));
+    assert!(matches!(differs, Err(CutOverError::Differs(name)) if name == "foreign"));
     bench.until("foreign").await;
     assert!(has(&*bench.new, "foreign", "1").await);
     bench.new.delete(name("foreign")).await.expect("deleted");
@@ -189,24 +191,24 @@ async fn what_others_did_is_neither_removed_nor_cut_over() {
 async fn a_cut_over_ends_in_time_and_changes_nothing_if_it_fails() {
     let bench = bench();
     bench.until("").await;
-    bench.new.hold_answers(Some(Operation::List));
+    bench.new.hold_responses(Some(Operation::List));
     let cut_over = bench.migration.cut_over(&*bench.new);
     let limit = LIVE_CUT_OVER_TIMEOUT + Duration::from_secs(1);
     let busy = tokio::time::timeout(limit, cut_over)
         .await
         .expect("in time");
-    assert!(matches!(busy, Err(NotCutOver::Busy)));
-    bench.new.hold_answers(None);
+    assert!(matches!(busy, Err(CutOverError::Busy)));
+    bench.new.hold_responses(None);
     assert!(!bench.migration.is_cut_over());
     put(&*bench.migration, "key", "1").await;
     assert!(has(&*bench.old, "key", "1").await);
 }
 
-/// Whatever configuration comes next, none of both is taken for what it is not.
+/// The markers keep any later configuration from serving the wrong keystore.
 #[tokio::test(start_paused = true)]
 async fn an_incomplete_keystore_and_one_whose_keys_moved_are_not_served() {
     let bench = bench();
-    let Bench {
+    let LiveMigrationFixture {
         old,
         new,
         migration,
@@ -215,30 +217,38 @@ async fn an_incomplete_keystore_and_one_whose_keys_moved_are_not_served() {
     put(&**migration, "during", "2").await;
     let alone = check_in_use(&**new).await;
     assert!(
-        matches!(alone, Err(OutOfUse::Incomplete { .. })),
+        matches!(alone, Err(KeystoreUnusable::Incomplete { .. })),
         "{alone:?}"
     );
-    // A migration that was interrupted goes on, and the way back is open.
+    // An interrupted migration can resume, or the old keystore can be served alone again.
     ensure_pair(&**old, &**new, false).await.expect("goes on");
     check_in_use(&**old).await.expect("the old one counts");
     bench.until("").await;
     let alone = check_in_use(&**new).await;
     assert!(
-        matches!(alone, Err(OutOfUse::Incomplete { .. })),
+        matches!(alone, Err(KeystoreUnusable::Incomplete { .. })),
         "{alone:?}"
     );
 
     migration.cut_over(&**new).await.expect("cut over");
     check_in_use(&**new).await.expect("the new one counts");
     let alone = check_in_use(&**old).await;
-    assert!(matches!(alone, Err(OutOfUse::Moved { .. })), "{alone:?}");
-    // The same if nothing was changed since: a key may have been deleted and created again.
+    assert!(
+        matches!(alone, Err(KeystoreUnusable::Moved { .. })),
+        "{alone:?}"
+    );
+    // The migration can't start again even if the names still match: a key may have been deleted and created again.
     let again = ensure_pair(&**old, &**new, false).await;
-    let is_moved = matches!(again, Err(NotBegun::OutOfUse(OutOfUse::Moved { .. })));
+    let is_moved = matches!(
+        again,
+        Err(MigrationStartError::OutOfUse(
+            KeystoreUnusable::Moved { .. }
+        ))
+    );
     assert!(is_moved, "{again:?}");
 }
 
-/// With a wrong path, both swapped, or an old configuration, the keystore that would be served lacks keys.
+/// With a wrong path, swapped keystores or an outdated configuration, the keystore that would be served lacks keys.
 #[tokio::test(start_paused = true)]
 async fn keys_that_only_the_new_keystore_has_are_refused() {
     let (old, new) = (FaultStore::new(), FaultStore::new());
@@ -253,23 +263,23 @@ async fn keys_that_only_the_new_keystore_has_are_refused() {
         "{refused}"
     );
     ensure_pair(&*old, &*new, true).await.expect("allowed");
-    // A late listing, or a name without a value, is no key.
+    // A name that is listed but has no value doesn't count as a key.
     new.delete(name("newer")).await.expect("deleted");
-    new.list_also("newer");
+    new.add_to_listings("newer");
     ensure_pair(&*old, &*new, false).await.expect("the same");
 }
 
-/// Nobody knows which configuration comes after the end of a process.
+/// A process that stops can't know which keystore will be configured next.
 #[tokio::test(start_paused = true)]
 async fn after_an_orderly_stop_either_keystore_is_served() {
     let unfinished = bench();
     put(&*unfinished.migration, "key", "1").await;
     unfinished.migration.stop().await;
     let alone = check_in_use(&*unfinished.new).await;
-    assert!(matches!(alone, Err(OutOfUse::Incomplete { .. })));
+    assert!(matches!(alone, Err(KeystoreUnusable::Incomplete { .. })));
 
-    let Bench { old, new, .. } = &unfinished;
-    let bench = between(Arc::clone(old), Arc::clone(new));
+    let LiveMigrationFixture { old, new, .. } = &unfinished;
+    let bench = bench_with_stores(Arc::clone(old), Arc::clone(new));
     bench.until("").await;
     bench.migration.stop().await;
     let late = bench.migration.create(name("late"), value("1")).await;
@@ -280,61 +290,66 @@ async fn after_an_orderly_stop_either_keystore_is_served() {
         .await
         .expect("nothing has changed");
 
-    // The new one was served alone, and the old configuration returns.
-    let bench = between(Arc::clone(old), Arc::clone(new));
+    // The new keystore is served alone, and then the configuration with the migration is used again.
+    let bench = bench_with_stores(Arc::clone(old), Arc::clone(new));
     bench.until("").await;
     bench.migration.stop().await;
     new.delete(name("key")).await.expect("deleted");
     let refused = ensure_pair(&**old, &**new, false).await;
     assert!(
-        matches!(refused, Err(NotBegun::OnlyInOld { .. })),
+        matches!(refused, Err(MigrationStartError::OnlyInOld { .. })),
         "{refused:?}"
     );
 }
 
-/// The names are the same, and the keys are not.
+/// After the new keystore was served alone, a key may differ between the keystores even though all names match.
 #[tokio::test(start_paused = true)]
 async fn a_keystore_that_was_served_alone_after_a_stop_is_not_replaced_by_the_old_one() {
     let bench = bench();
     put(&*bench.migration, "key", "1").await;
     bench.until("").await;
     bench.migration.stop().await;
-    let Bench { old, new, .. } = &bench;
+    let LiveMigrationFixture { old, new, .. } = &bench;
     ensure_in_use(&**new, false).await.expect("served alone");
     new.delete(name("key")).await.expect("deleted");
     put(&**new, "key", "2").await;
     let refused = ensure_pair(&**old, &**new, false).await;
-    let is_moved = matches!(refused, Err(NotBegun::OutOfUse(OutOfUse::Moved { .. })));
+    let is_moved = matches!(
+        refused,
+        Err(MigrationStartError::OutOfUse(
+            KeystoreUnusable::Moved { .. }
+        ))
+    );
     assert!(is_moved, "{refused:?}");
-    // Neither is a key of it lost by the way back.
+    // The rejected migration has left the new keystore's key unchanged.
     ensure_in_use(&**new, false).await.expect("served again");
     assert!(has(&**new, "key", "2").await);
 }
 
-/// The way back by a stop and a start, and another attempt.
+/// A restart with only the old keystore aborts the migration. A second migration then succeeds.
 #[tokio::test(start_paused = true)]
 async fn keys_migrate_again_after_the_old_keystore_was_served_alone() {
     let bench = bench();
     put(&*bench.migration, "key", "1").await;
     bench.until("").await;
     bench.migration.stop().await;
-    let Bench { old, new, .. } = &bench;
+    let LiveMigrationFixture { old, new, .. } = &bench;
     ensure_in_use(&**old, false).await.expect("served alone");
     put(&**old, "later", "2").await;
     ensure_pair(&**old, &**new, false).await.expect("again");
-    let again = between(Arc::clone(old), Arc::clone(new));
+    let again = bench_with_stores(Arc::clone(old), Arc::clone(new));
     again.until("").await;
     assert!(has(&**new, "later", "2").await);
     again.migration.cut_over(&**new).await.expect("cut over");
     check_in_use(&**new).await.expect("the new one counts");
 }
 
-/// A secret that was deleted by hand is listed, and there is no key to copy.
+/// A secret that was deleted manually is still listed, but has no key to copy.
 #[tokio::test(start_paused = true)]
 async fn a_name_without_a_key_does_not_stop_the_cut_over() {
     let bench = bench();
     put(&*bench.old, "key", "1").await;
-    bench.old.list_also("deleted");
+    bench.old.add_to_listings("deleted");
     bench.until("").await;
     let done = bench.migration.cut_over(&*bench.new).await;
     done.expect("cut over");
@@ -349,11 +364,11 @@ async fn only_the_stores_of_a_migration_can_end_it() {
     let third = FaultStore::new();
     put(&*third, "key", "another").await;
     let refused = bench.migration.cut_over(&*third).await;
-    assert!(matches!(refused, Err(NotCutOver::Another)), "{refused:?}");
+    assert!(matches!(refused, Err(CutOverError::Another)), "{refused:?}");
     assert!(has(&*bench.migration, "key", "1").await);
 }
 
-/// A damaged key is named. It is not copied, and whatever the new keystore has is not to be removed for it.
+/// A damaged key is reported by name. It is not copied, and must not displace a key in the new keystore.
 #[tokio::test(start_paused = true)]
 async fn a_damaged_key_is_reported_and_not_copied() {
     let bench = bench();
@@ -369,30 +384,30 @@ async fn a_damaged_key_is_reported_and_not_copied() {
 
 const LAG: Duration = Duration::from_secs(300);
 
-/// What a late listing lacks is copied all the same: the migration is complete when it is surely listed.
+/// The migration is not complete until the listing lag has passed, so a key that is listed late is copied too.
 #[tokio::test(start_paused = true)]
 async fn a_key_that_is_listed_late_is_copied() {
     let old = FaultStore::new();
     put(&*old, "old", "1").await;
     put(&*old, "fresh", "2").await;
-    old.list_late("fresh", LAG);
-    let bench = between(old, FaultStore::new());
+    old.hide_from_listings("fresh", LAG);
+    let bench = bench_with_stores(old, FaultStore::new());
     bench.until("late").await;
     assert!(has(&*bench.new, "old", "1").await);
     let early = bench.migration.cut_over(&*bench.new).await;
-    assert!(matches!(early, Err(NotCutOver::Incomplete)), "{early:?}");
+    assert!(matches!(early, Err(CutOverError::Incomplete)), "{early:?}");
     bench.until("").await;
     assert!(has(&*bench.new, "fresh", "2").await);
 }
 
-/// Some are listed later than anybody promised: clients use them, during the migration or after it.
+/// A key that the old keystore never lists is copied when a client uses it, during or after the migration.
 #[tokio::test(start_paused = true)]
 async fn a_key_that_is_never_listed_is_copied_when_it_is_used() {
     let old = FaultStore::new();
     put(&*old, "hidden", "1").await;
-    old.list_late("hidden", 1000 * LAG);
+    old.hide_from_listings("hidden", 1000 * LAG);
     old.set_lag(LAG);
-    let bench = between(Arc::clone(&old), FaultStore::new());
+    let bench = bench_with_stores(Arc::clone(&old), FaultStore::new());
     bench.until("").await;
     assert!(!has(&*bench.new, "hidden", "1").await);
     assert!(has(&*bench.migration, "hidden", "1").await);
@@ -400,10 +415,10 @@ async fn a_key_that_is_never_listed_is_copied_when_it_is_used() {
     assert!(has(&*bench.new, "hidden", "1").await);
 
     put(&*old, "later", "2").await;
-    old.list_late("later", 1000 * LAG);
+    old.hide_from_listings("later", 1000 * LAG);
     let new = Arc::clone(&bench.new) as Arc<dyn KeyStore>;
     bench.migration.cut_over(&*new).await.expect("cut over");
-    let new = bench.migration.successor(new);
+    let new = bench.migration.store_after_cut_over(new);
     let exists = new.create(name("later"), value("other")).await;
     assert!(matches!(exists, Err(StoreError::Exists)), "{exists:?}");
     assert!(has(&*new, "later", "2").await);
@@ -415,14 +430,14 @@ async fn a_key_that_is_never_listed_is_copied_when_it_is_used() {
     );
 }
 
-/// The new store distinguishes case, and clients go on with the spelling that they have.
+/// Only the new keystore is case-sensitive, and clients keep using their own spelling of a name.
 #[tokio::test(start_paused = true)]
-async fn every_spelling_in_use_is_copied_and_a_deletion_is_for_all() {
+async fn every_used_spelling_is_copied_and_a_deletion_removes_all() {
     let old = FaultStore::ignoring_case();
     for (key, text) in [("kept", "1"), ("gone", "2"), ("late", "3"), ("end", "4")] {
         put(&*old, key, text).await;
     }
-    let bench = between(Arc::clone(&old), FaultStore::new());
+    let bench = bench_with_stores(Arc::clone(&old), FaultStore::new());
     bench.until("").await;
     assert!(has(&*bench.migration, "KEPT", "1").await && has(&*bench.migration, "GONE", "2").await);
     bench.until("").await;
@@ -434,14 +449,15 @@ async fn every_spelling_in_use_is_copied_and_a_deletion_is_for_all() {
 
     let new = Arc::clone(&bench.new) as Arc<dyn KeyStore>;
     bench.migration.cut_over(&*new).await.expect("cut over");
-    let new = bench.migration.successor(new);
+    let new = bench.migration.store_after_cut_over(new);
     assert!(has(&*new, "LATE", "3").await, "used for the first time");
     new.delete(name("end")).await.expect("deleted");
     let deleted = new.get(name("END")).await;
     assert!(matches!(deleted, Err(StoreError::NotFound)));
 }
 
-/// A key directory may have other servers, of which one deletes a key meanwhile: this one must not go on with it.
+/// Several servers may share a key directory. If another server deletes a key during the migration, this server must
+/// stop using it.
 #[tokio::test]
 async fn files_that_another_server_removes_are_noticed_during_a_migration() {
     let root = tempfile::tempdir().expect("a directory");
@@ -450,7 +466,7 @@ async fn files_that_another_server_removes_are_noticed_during_a_migration() {
     put(&*migration, "key", "1").await;
     assert!(has(&*migration, "key", "1").await);
     let files = migration.files().expect("the files of the old store");
-    assert!(!files.has_lost_any().await);
+    assert!(!files.has_external_removals().await);
     open("old").delete(name("key")).await.expect("deleted");
-    assert!(files.has_lost_any().await);
+    assert!(files.has_external_removals().await);
 }

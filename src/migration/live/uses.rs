@@ -1,18 +1,20 @@
-//! Keys that clients use while they migrate, where a listing of the old store may lack them. If only the old store ignores
-//! the case of names, a listing has one spelling of each: the others that clients use become keys of their own.
+//! Tracks the keys that clients use during a migration, in case the old keystore's listing omits them.
+//!
+//! If only the old keystore ignores case, its listing has one spelling of each name. Every other spelling that clients
+//! use becomes a separate key in the new keystore.
 
 use std::collections::HashSet;
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::base::limits::{CLUSTER_KEYS_MAX, LIVE_SUSPECTS_MAX};
+use crate::base::limits::{CLUSTER_KEYS_MAX, LIVE_UNCONFIRMED_KEYS_MAX};
 use crate::base::name::KeyName;
 use crate::keystore::KeyStore;
 
-/// What is known of names, beyond what is listed.
-pub(super) struct Uses {
-    /// Listings may lack keys.
+/// Tracks which key names were used, compared or deleted, to find keys that listings omit.
+pub(super) struct KeyUseTracker {
+    /// Whether key uses are tracked. This is only necessary if listings may omit keys.
     are_noted: bool,
     state: Mutex<State>,
 }
@@ -20,43 +22,43 @@ pub(super) struct Uses {
 #[derive(Default)]
 struct State {
     hasher: RandomState,
-    /// Hashes of names under which both stores had the same.
+    /// Name hashes of the keys that matched in both keystores.
     compared: HashSet<u64>,
-    /// Names that were used, and not compared yet.
+    /// Names that were used but not compared yet.
     waiting: HashSet<String>,
-    /// Hashes of names in lower case whose keys were deleted in the new store.
+    /// Hashed lowercase names of keys deleted from the new keystore.
     deleted: HashSet<u64>,
 }
 
-impl Uses {
-    /// Those of keys that migrate from `from` to `to`.
+impl KeyUseTracker {
+    /// Creates the tracker for a migration from `from` to `to`.
     pub(super) fn of(from: &dyn KeyStore, to: &dyn KeyStore) -> Self {
-        let has_spellings = from.ignores_case() && !to.ignores_case();
+        let has_spellings = from.properties().ignores_case && !to.properties().ignores_case;
         Self {
-            are_noted: has_spellings || !from.listing_lag().is_zero(),
+            are_noted: has_spellings || !from.properties().listing_lag.is_zero(),
             state: Mutex::default(),
         }
     }
 
-    /// Whether any are: otherwise the listing has all keys.
-    pub(super) fn are_noted(&self) -> bool {
+    /// Returns whether key uses are tracked. Tracking is off if the old keystore lists all its keys.
+    pub(super) fn is_enabled(&self) -> bool {
         self.are_noted
     }
 
-    /// A key is used. Whether it is still to be compared.
-    pub(super) fn note(&self, name: KeyName<'_>) -> bool {
+    /// Records a use of the key `name`. Returns whether the key still has to be compared.
+    pub(super) fn record_use(&self, name: KeyName<'_>) -> bool {
         if !self.are_noted || self.is_compared(name) {
             return false;
         }
         let mut state = self.state();
-        if state.waiting.len() < LIVE_SUSPECTS_MAX {
+        if state.waiting.len() < LIVE_UNCONFIRMED_KEYS_MAX {
             state.waiting.insert(name.as_str().to_owned());
         }
         true
     }
 
-    /// Both stores have the same under `name`.
-    pub(super) fn compared(&self, name: KeyName<'_>) {
+    /// Records that both keystores agree on the key `name`.
+    pub(super) fn record_compared(&self, name: KeyName<'_>) {
         if !self.are_noted {
             return;
         }
@@ -68,7 +70,7 @@ impl Uses {
         }
     }
 
-    /// Whether the old store need not be asked for `name`.
+    /// Returns whether `name` was compared or deleted, and so needs no lookup in the old keystore.
     pub(super) fn is_compared(&self, name: KeyName<'_>) -> bool {
         let state = self.state();
         let hash = |name: &str| state.hasher.hash_one(name);
@@ -79,9 +81,9 @@ impl Uses {
                     .contains(&hash(&name.as_str().to_ascii_lowercase()))
     }
 
-    /// The key `name` was deleted in the new store: what the old one has under any spelling must not come back.
-    pub(super) fn deleted(&self, name: KeyName<'_>) {
-        self.compared(name);
+    /// Records that the key `name` was deleted from the new keystore, so that it isn't copied again under any spelling.
+    pub(super) fn record_deleted(&self, name: KeyName<'_>) {
+        self.record_compared(name);
         let mut state = self.state();
         if state.deleted.len() < CLUSTER_KEYS_MAX {
             let hash = state.hasher.hash_one(name.as_str().to_ascii_lowercase());
@@ -89,13 +91,13 @@ impl Uses {
         }
     }
 
-    /// Names that were used, and not compared yet.
-    pub(super) fn waiting(&self) -> Vec<String> {
+    /// Returns the names that were used but not compared yet.
+    pub(super) fn pending_names(&self) -> Vec<String> {
         self.state().waiting.iter().cloned().collect()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // No operation leaves it half-changed, so that a poisoned lock does no harm.
+        // Ignore poisoning: no operation leaves the state half-updated.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{open_error, variable};
-use crate::base::limits::METADATA_START_TIME;
+use super::{env_variable, open_error};
+use crate::base::limits::METADATA_STARTUP_TIMEOUT;
 use crate::config::keystore::AwsConfig;
 use crate::keystore::KeyStore;
 use crate::keystore::aws::{AwsSettings, AwsStore, StaticCredentials};
@@ -22,22 +22,22 @@ pub(super) fn settings(config: AwsConfig) -> AwsSettings {
         secret_key: config.secret_key,
         session_token: config.session_token,
     };
-    // As for the programs of AWS.
-    let ca = variable("AWS_CA_BUNDLE");
-    // The agent of a container or pod may begin to answer later than that.
+    // Use the same variable as the AWS tools.
+    let ca = env_variable("AWS_CA_BUNDLE");
+    // The credentials agent of a container or pod may start later than this server.
     let agents = [
         "AWS_CONTAINER_CREDENTIALS_FULL_URI",
         "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
     ];
-    let has_agent = agents.iter().any(|name| variable(name).is_some());
+    let has_agent = agents.iter().any(|name| env_variable(name).is_some());
     AwsSettings {
         endpoint: config.endpoint,
         region: config.region,
         kms_key: config.kms_key,
         credentials: (!credentials.is_empty()).then_some(credentials),
         ca: ca.map(PathBuf::from),
-        patience: match has_agent {
-            true => METADATA_START_TIME,
+        startup_timeout: match has_agent {
+            true => METADATA_STARTUP_TIMEOUT,
             false => Duration::ZERO,
         },
     }

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::{open_error, variable};
-use crate::base::limits::METADATA_START_TIME;
+use super::{env_variable, open_error};
+use crate::base::limits::METADATA_STARTUP_TIMEOUT;
 use crate::config::keystore::GcpConfig;
 use crate::keystore::KeyStore;
 use crate::keystore::gcp::{AmbientCredentials, GcpSettings, GcpStore, ServiceAccount};
@@ -22,10 +22,10 @@ pub(super) fn settings(config: GcpConfig) -> GcpSettings {
         private_key_id: config.private_key_id,
         private_key: config.private_key,
     };
-    // As for the programs of Google.
-    let folder = match variable("CLOUDSDK_CONFIG") {
+    // Look for credentials where the Google Cloud tools do.
+    let folder = match env_variable("CLOUDSDK_CONFIG") {
         Some(folder) => Some(PathBuf::from(folder)),
-        None => variable("HOME").map(|home| PathBuf::from(home).join(".config/gcloud")),
+        None => env_variable("HOME").map(|home| PathBuf::from(home).join(".config/gcloud")),
     };
     GcpSettings {
         project_id: config.project_id,
@@ -33,10 +33,10 @@ pub(super) fn settings(config: GcpConfig) -> GcpSettings {
         scopes: config.scopes,
         service_account: (!account.is_empty()).then_some(account),
         ambient: AmbientCredentials {
-            file: variable("GOOGLE_APPLICATION_CREDENTIALS").map(PathBuf::from),
+            file: env_variable("GOOGLE_APPLICATION_CREDENTIALS").map(PathBuf::from),
             user_file: folder.map(|folder| folder.join("application_default_credentials.json")),
-            metadata_host: variable("GCE_METADATA_HOST"),
-            patience: METADATA_START_TIME,
+            metadata_host: env_variable("GCE_METADATA_HOST"),
+            startup_timeout: METADATA_STARTUP_TIMEOUT,
         },
     }
 }
@@ -51,12 +51,12 @@ mod tests {
     use super::*;
     use crate::base::base64;
     use crate::config::{self, KeystoreConfig};
-    use crate::keystore::remote::fake::{FakeAnswer, FakeServer};
+    use crate::keystore::remote::fake::{FakeResponse, FakeServer};
 
     const DOCUMENT: &str = include_str!("../../docs/keystores.md");
 
-    /// The documented configuration, with an account and an endpoint.
-    fn documented(endpoint: &str) -> String {
+    /// Returns the configuration from the documentation, with a service account and `endpoint` filled in.
+    fn documented_config(endpoint: &str) -> String {
         let section = DOCUMENT.split("## GCP Secret Manager").nth(1);
         let block = section.and_then(|section| section.split("```yaml\n").nth(1));
         let block = block.and_then(|block| block.split("```").next());
@@ -83,11 +83,11 @@ mod tests {
             if let Some(token) = request.header("authorization") {
                 seen.lock().expect("tokens").push(token.to_owned());
             }
-            FakeAnswer::json(200, &serde_json::json!({}))
+            FakeResponse::json(200, &serde_json::json!({}))
         });
         let folder = tempfile::TempDir::new().expect("a folder");
         let path = folder.path().join("config.yml");
-        let store = documented(&server.url());
+        let store = documented_config(&server.url());
         let head = "version: v1\nadmin: {identity: root}\ntls: {key: k, cert: c}\n";
         std::fs::write(&path, format!("{head}{store}")).expect("written");
         let config = config::load(&path).expect("a configuration");

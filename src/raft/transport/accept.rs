@@ -1,8 +1,7 @@
-//! Takes connections to the cluster port, and lets in those whose handshake proves a node of the
-//! cluster.
+//! Accepts connections on the cluster port. The TLS handshake must prove that the peer is a node of this cluster.
 //!
-//! Strangers can open as many connections as they like: they take none of the places of nodes, keep no
-//! node from its handshake, and write little into the log.
+//! Unauthenticated clients can open any number of connections. They can't use up the connection slots for nodes, block
+//! their handshakes, or flood the log.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -19,44 +18,47 @@ use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
 use super::stream::NodeStream;
-use super::tls::{ClusterTls, PeerError, handshake_failure, speaks_h2};
-use crate::base::limits::{CLUSTER_CONNECTIONS_MAX, CLUSTER_HANDSHAKES_MAX, TLS_HANDSHAKE_TIMEOUT};
+use super::tls::{ClusterTls, PeerCertificateError, handshake_failure, speaks_h2};
+use crate::base::limits::{CLUSTER_HANDSHAKES_MAX, TLS_HANDSHAKE_TIMEOUT};
 
-/// Pause after the system could give no connection, most likely for want of a file descriptor.
+/// Maximum number of connections from other nodes to the cluster port.
+const CLUSTER_CONNECTIONS_MAX: usize = 256;
+
+/// Pause after `accept` fails, most likely because no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// How often refused connections are told of: a stranger must not fill the log.
-const TELL_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum interval between log messages about rejected connections, so that an attacker can't flood the log.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Why a connection was not let in.
+/// Reason why a connection was rejected.
 #[derive(Debug, thiserror::Error)]
-enum Refused {
+enum AcceptError {
     #[error("TLS handshake timed out")]
     Late,
     #[error("TLS handshake failed: {reason}", reason = handshake_failure(.0))]
     Handshake(io::Error),
     #[error(transparent)]
-    Peer(#[from] PeerError),
+    Peer(#[from] PeerCertificateError),
     #[error("the peer does not speak HTTP/2")]
     OtherProtocol,
     #[error("too many connections")]
     TooMany,
 }
 
-/// Yields the connections of other nodes.
+/// Yields authenticated connections from other nodes.
 pub(super) struct Acceptor {
     listener: TcpListener,
-    parts: Parts,
-    handshakes: JoinSet<(SocketAddr, Result<NodeStream, Refused>)>,
-    /// The handshakes, oldest first, some of which may be done.
+    parts: HandshakeContext,
+    handshakes: JoinSet<(SocketAddr, Result<NodeStream, AcceptError>)>,
+    /// Handshakes in the order in which they started. Some may have finished.
     order: VecDeque<AbortHandle>,
-    told_at: Option<Instant>,
+    logged_at: Option<Instant>,
     untold: usize,
 }
 
-/// What a handshake needs.
+/// State shared by all handshakes.
 #[derive(Clone)]
-struct Parts {
+struct HandshakeContext {
     tls: ClusterTls,
     places: Arc<Semaphore>,
     is_cut: watch::Receiver<bool>,
@@ -71,19 +73,19 @@ impl Acceptor {
         let places = Arc::new(Semaphore::new(CLUSTER_CONNECTIONS_MAX));
         Self {
             listener,
-            parts: Parts {
+            parts: HandshakeContext {
                 tls,
                 places,
                 is_cut,
             },
             handshakes: JoinSet::new(),
             order: VecDeque::new(),
-            told_at: None,
+            logged_at: None,
             untold: 0,
         }
     }
 
-    /// The connections as tonic wants them. It never ends.
+    /// Converts the acceptor into the endless stream of connections that tonic expects.
     pub(super) fn into_stream(self) -> impl Stream<Item = Result<NodeStream, Infallible>> {
         futures_util::stream::unfold(self, |mut acceptor| async move {
             let stream = acceptor.next().await;
@@ -95,7 +97,7 @@ impl Acceptor {
         loop {
             tokio::select! {
                 accepted = self.listener.accept() => match accepted {
-                    Ok((tcp, address)) => self.begin(tcp, address),
+                    Ok((tcp, address)) => self.start_handshake(tcp, address),
                     Err(error) => {
                         tracing::warn!(
                             "failed to accept a connection on the cluster port: {error}"
@@ -105,16 +107,16 @@ impl Acceptor {
                 },
                 Some(done) = self.handshakes.join_next() => match done {
                     Ok((_, Ok(stream))) => return stream,
-                    Ok((address, Err(refused))) => self.tell(address, &refused),
-                    // Cut because too many others came.
+                    Ok((address, Err(refused))) => self.log_rejection(address, &refused),
+                    // The handshake was aborted to make room for newer ones.
                     Err(_cut) => {}
                 },
             }
         }
     }
 
-    /// Begins a handshake. If there are too many the oldest must go.
-    fn begin(&mut self, tcp: TcpStream, address: SocketAddr) {
+    /// Starts a handshake. Aborts the oldest one if too many are in progress.
+    fn start_handshake(&mut self, tcp: TcpStream, address: SocketAddr) {
         self.order.retain(|handshake| !handshake.is_finished());
         if self.order.len() >= CLUSTER_HANDSHAKES_MAX
             && let Some(oldest) = self.order.pop_front()
@@ -122,41 +124,41 @@ impl Acceptor {
             oldest.abort();
         }
         let parts = self.parts.clone();
-        let handshake = async move { (address, parts.shake_hands(tcp).await) };
+        let handshake = async move { (address, parts.perform_handshake(tcp).await) };
         self.order.push_back(self.handshakes.spawn(handshake));
     }
 
-    fn tell(&mut self, address: SocketAddr, refused: &Refused) {
+    fn log_rejection(&mut self, address: SocketAddr, refused: &AcceptError) {
         let now = Instant::now();
         let is_due = self
-            .told_at
-            .is_none_or(|told_at| now - told_at >= TELL_INTERVAL);
+            .logged_at
+            .is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL);
         if !is_due {
             self.untold += 1;
             return;
         }
         let untold = std::mem::take(&mut self.untold);
-        self.told_at = Some(now);
+        self.logged_at = Some(now);
         tracing::warn!(%address, untold, "rejected a connection on the cluster port: {refused}");
     }
 }
 
-impl Parts {
-    async fn shake_hands(self, tcp: TcpStream) -> Result<NodeStream, Refused> {
-        // Messages are small, and each is waited for.
-        tcp.set_nodelay(true).map_err(Refused::Handshake)?;
+impl HandshakeContext {
+    async fn perform_handshake(self, tcp: TcpStream) -> Result<NodeStream, AcceptError> {
+        // Disable Nagle's algorithm, because messages are small and the sender waits for each.
+        tcp.set_nodelay(true).map_err(AcceptError::Handshake)?;
         let accepting = TlsAcceptor::from(self.tls.server_config()).accept(tcp);
         let stream = match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, accepting).await {
-            Ok(accepted) => accepted.map_err(Refused::Handshake)?,
-            Err(_elapsed) => return Err(Refused::Late),
+            Ok(accepted) => accepted.map_err(AcceptError::Handshake)?,
+            Err(_elapsed) => return Err(AcceptError::Late),
         };
         let connection = stream.get_ref().1;
         if !speaks_h2(connection) {
-            return Err(Refused::OtherProtocol);
+            return Err(AcceptError::OtherProtocol);
         }
         let peer = self.tls.peer_of(connection, false)?;
         let place = Arc::clone(&self.places).try_acquire_owned();
-        let place = place.map_err(|_| Refused::TooMany)?;
+        let place = place.map_err(|_| AcceptError::TooMany)?;
         Ok(NodeStream::new(stream, peer, place, self.is_cut))
     }
 }

@@ -1,6 +1,7 @@
-//! openraft's types to those of `proto/kes/cluster/v1` and back. Going there cannot fail, except for
-//! what the codec refuses; coming back, everything is checked: a peer may be of another version, and
-//! openraft takes for granted, or panics over, what no sane node would send.
+//! Converts between openraft's types and the messages of `proto/kes/cluster/v1`.
+//!
+//! Converting to a message fails only if the codec rejects a command. Incoming messages are validated completely,
+//! because a peer may run another release, and openraft trusts its input or panics on invalid values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,23 +10,27 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, V
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 
 use super::proto;
-use crate::base::limits::{CLUSTER_NODES_MAX, MEMBER_TEXT_BYTES_MAX};
-use crate::machine::Logged;
-use crate::machine::codec::{CodecError, Origin};
+use crate::base::limits::CLUSTER_NODES_MAX;
+use crate::machine::LoggedCommand;
+use crate::machine::codec::{CodecError, DecodeErrorCause};
 use crate::storage::{
-    Entry, Leaders, LogId, Mark, Member, NodeId, SnapshotMeta, StoredMembership, TypeConfig, Vote,
+    Entry, EntryFingerprint, LeaderHistory, LogId, Member, NodeId, SnapshotMeta, StoredMembership,
+    TypeConfig, Vote,
 };
 
-/// A message that makes no sense.
+/// Maximum length of a node's name or address, in bytes.
+const MEMBER_TEXT_BYTES_MAX: usize = 256;
+
+/// A message from another node is malformed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConvertError {
-    /// Something that must be there is not.
+    /// A required field is missing.
     #[error("{0} is missing")]
     Missing(&'static str),
-    /// Something has no meaning.
+    /// A field has an invalid value.
     #[error("{0} is not valid")]
     Invalid(&'static str),
-    /// A command cannot be understood.
+    /// A command can't be encoded or decoded.
     #[error("invalid command: {0}")]
     Command(#[from] CodecError),
 }
@@ -46,8 +51,8 @@ pub(super) fn vote_from(vote: Option<proto::Vote>) -> Result<Vote, ConvertError>
     })
 }
 
-/// The vote of a request: committed where a leader speaks, and not where a candidate does.
-fn vote_of(vote: Option<proto::Vote>, committed: bool) -> Result<Vote, ConvertError> {
+/// Decodes the vote in a request. Its `committed` flag must be set for a leader, and unset for a candidate.
+fn checked_vote_from(vote: Option<proto::Vote>, committed: bool) -> Result<Vote, ConvertError> {
     let vote = vote_from(vote)?;
     match vote.committed == committed {
         true => Ok(vote),
@@ -109,7 +114,7 @@ fn membership_to(membership: &Membership<NodeId, Member>) -> proto::Membership {
     }
 }
 
-/// A membership, or none at all: before the first.
+/// Decodes and validates a membership. An empty membership is valid: it means that the cluster has none yet.
 fn membership_from(
     membership: proto::Membership,
 ) -> Result<Membership<NodeId, Member>, ConvertError> {
@@ -121,7 +126,7 @@ fn membership_from(
     let count = nodes.len();
     let nodes = nodes.into_iter().map(member_from);
     let nodes: BTreeMap<NodeId, Member> = nodes.collect::<Result<_, _>>()?;
-    // One of two would be lost.
+    // Reject duplicate node IDs, which the map would silently merge.
     if nodes.len() != count {
         return Err(invalid());
     }
@@ -130,8 +135,8 @@ fn membership_from(
     Ok(Membership::new(sets, nodes))
 }
 
-/// The voters of one set. There must be some, for a quorum of nobody decides anything, and each must be a
-/// node, for the library would make one up.
+/// Decodes a voter set. Returns `None` if the set is empty, because any decision would then have a quorum. Also returns
+/// `None` if a voter is missing from `nodes`, because openraft would create a default node for it.
 fn voters_from(
     set: &proto::VoterSet,
     nodes: &BTreeMap<NodeId, Member>,
@@ -184,7 +189,7 @@ fn entry_from(entry: proto::Entry) -> Result<Entry, ConvertError> {
         .ok_or(ConvertError::Missing("an entry's payload"))?
     {
         Payload::Blank(_) => EntryPayload::Blank,
-        Payload::Command(bytes) => EntryPayload::Normal(Logged::decode(&bytes)?),
+        Payload::Command(bytes) => EntryPayload::Normal(LoggedCommand::decode(&bytes)?),
         Payload::Membership(membership) if membership.configs.is_empty() => {
             return Err(ConvertError::Invalid("a membership without voters"));
         }
@@ -207,13 +212,13 @@ pub(super) fn vote_request_from(
     request: proto::RequestVoteRequest,
 ) -> Result<VoteRequest<NodeId>, ConvertError> {
     Ok(VoteRequest {
-        vote: vote_of(request.vote, false)?,
+        vote: checked_vote_from(request.vote, false)?,
         last_log_id: request.last_log_id.map(log_id_from),
     })
 }
 
-/// `committed` is the last entry that this node knows to be committed, and `unconfirmed` whether it has neither
-/// followed nor led since its start.
+/// Encodes a vote response. `committed` is the last entry that this node knows to be committed. `unconfirmed` is true
+/// if this node has not been a follower or leader since it started.
 pub(super) fn vote_response_to(
     response: &VoteResponse<NodeId>,
     committed: Option<LogId>,
@@ -238,11 +243,11 @@ pub(super) fn vote_response_from(
     })
 }
 
-/// The message with as many of the first entries as fit into `bytes_max`, but at least one. `marks` are those of
-/// the entries before.
+/// Encodes an append request with as many entries as fit into `bytes_max`, but at least one. `marks` are fingerprints
+/// of the preceding entries, which let the follower detect a diverging log.
 pub(super) fn append_request_to(
     request: &AppendEntriesRequest<TypeConfig>,
-    marks: Vec<Mark>,
+    marks: Vec<EntryFingerprint>,
     bytes_max: usize,
 ) -> Result<proto::AppendEntriesRequest, ConvertError> {
     let mut entries = Vec::with_capacity(request.entries.len());
@@ -278,21 +283,21 @@ pub(super) fn append_request_from(
         entries.push(entry);
     }
     Ok(AppendEntriesRequest {
-        vote: vote_of(request.vote, true)?,
+        vote: checked_vote_from(request.vote, true)?,
         prev_log_id,
         entries,
         leader_commit: request.leader_commit.map(log_id_from),
     })
 }
 
-/// The request as far as this version of the program understands it: with the entries before the first that a
-/// newer one must have written, and what is said of that one.
-pub(super) fn append_request_known(
+/// Decodes an append request up to the first entry that needs a newer release. That entry and all later ones are
+/// dropped, and its decoding error is returned along with the request.
+pub(super) fn decodable_append_request_from(
     mut request: proto::AppendEntriesRequest,
 ) -> Result<(AppendEntriesRequest<TypeConfig>, Option<CodecError>), ConvertError> {
-    // The content of the entries is shared.
+    // Cloning is cheap, because the bytes of the entries are shared.
     match append_request_from(request.clone()) {
-        Err(ConvertError::Command(error)) if error.origin() != Origin::Damaged => {
+        Err(ConvertError::Command(error)) if error.likely_cause() != DecodeErrorCause::Damaged => {
             let is_known = |entry: &&proto::Entry| entry_from((*entry).clone()).is_ok();
             let known = request.entries.iter().take_while(is_known).count();
             request.entries.truncate(known);
@@ -302,7 +307,7 @@ pub(super) fn append_request_known(
     }
 }
 
-/// Whether an entry may stand directly behind another, or, if there is none, at the beginning.
+/// Returns whether `entry` may directly follow `before`, or start the log if `before` is `None`.
 fn follows(entry: &LogId, before: Option<&LogId>) -> bool {
     match before {
         None => entry.index == 0,
@@ -353,7 +358,7 @@ pub(super) fn snapshot_header_to(
     vote: &Vote,
     meta: &SnapshotMeta,
     image_bytes: u64,
-    leaders: &Leaders,
+    leaders: &LeaderHistory,
 ) -> proto::SnapshotHeader {
     proto::SnapshotHeader {
         vote: Some(vote_to(vote)),
@@ -361,21 +366,21 @@ pub(super) fn snapshot_header_to(
         last_membership: Some(stored_membership_to(&meta.last_membership)),
         snapshot_id: meta.snapshot_id.clone(),
         image_bytes,
-        leaders: leaders.firsts().iter().map(log_id_to).collect(),
+        leaders: leaders.first_entries().iter().map(log_id_to).collect(),
     }
 }
 
-/// What the header of a snapshot says.
-pub(super) struct Described {
+/// Decoded header of a Raft snapshot.
+pub(super) struct DecodedSnapshotHeader {
     pub(super) vote: Vote,
     pub(super) meta: SnapshotMeta,
     pub(super) image_bytes: u64,
-    pub(super) leaders: Leaders,
+    pub(super) leaders: LeaderHistory,
 }
 
 pub(super) fn snapshot_header_from(
     header: proto::SnapshotHeader,
-) -> Result<Described, ConvertError> {
+) -> Result<DecodedSnapshotHeader, ConvertError> {
     let membership = header
         .last_membership
         .ok_or(ConvertError::Missing("the membership"))?;
@@ -391,10 +396,10 @@ pub(super) fn snapshot_header_from(
         snapshot_id: header.snapshot_id,
     };
     let leaders = header.leaders.into_iter().map(log_id_from).collect();
-    Ok(Described {
-        vote: vote_of(header.vote, true)?,
+    Ok(DecodedSnapshotHeader {
+        vote: checked_vote_from(header.vote, true)?,
         meta,
         image_bytes: header.image_bytes,
-        leaders: Leaders::new(leaders).ok_or(ConvertError::Invalid("the leaders"))?,
+        leaders: LeaderHistory::new(leaders).ok_or(ConvertError::Invalid("the leaders"))?,
     })
 }

@@ -1,12 +1,15 @@
-//! The end that calls: knows the other nodes, and keeps connections to them for openraft
-//! (`super::network`) and for the rest of `raft`.
+//! The client side of the transport. Keeps connections to the other nodes, for openraft (`super::network`) and for the
+//! rest of `raft`.
 //!
-//! Two connections lead to a node: one for calls, and one for snapshots, whose mass must not delay
-//! heartbeats. They are opened when they are needed first, only ever to the node they are meant for, and
-//! opened again when they break, or when the certificates change. After a change of the certificates, calls use the
-//! former connection until the new one is open, because the name of the node may not resolve at that moment. This
-//! requires that the authority of the former certificate is still trusted. All callers share the connections to a node:
-//! openraft requests a new client for each vote and each read barrier, which must not cost a handshake.
+//! There are two connections per node: one for calls, and one for Raft snapshots, whose size must not delay heartbeats.
+//! A connection is opened on first use, only to the intended node, and is reopened when it breaks or the certificates
+//! change.
+//!
+//! After a change of the certificates, calls use the old connection until the new one is open, because the node's name
+//! may not resolve at that moment. This requires that the authority of the old certificate is still trusted.
+//!
+//! All callers share the connections to a node. openraft requests a new client for each vote and each read barrier,
+//! which must not cost a handshake.
 
 mod connection;
 pub(super) mod link;
@@ -30,18 +33,18 @@ use super::tls::ClusterTls;
 use super::{convert, proto};
 use crate::base::limits::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX};
 use crate::raft::error::ClusterError;
-use crate::raft::membership::{MembershipError, Removal};
+use crate::raft::membership::{MembershipError, RemovalRequest};
 use crate::storage::{LogId, Member, NodeId};
 use connection::Route;
-use link::{CallError, Link, timed};
-pub(in crate::raft) use routes::Routes;
+use link::{CallError, Link, request_with_timeout};
+pub(in crate::raft) use routes::DialAddressOverrides;
 
-/// Where an address leads: [`Routes`], or what a test wants.
-pub(in crate::raft) trait DialMap: Send + Sync + 'static {
-    /// What to connect to, `host:port`, for the node whose address is `address`.
+/// Maps a node's address to the address to dial. Implemented by [`DialAddressOverrides`] and by tests.
+pub(in crate::raft) trait DialAddressMapper: Send + Sync + 'static {
+    /// Returns the `host:port` to dial for the node at `address`.
     fn route(&self, address: &str) -> String;
 
-    /// Where that node may be if it is not there, `host:port`.
+    /// Returns a fallback `host:port` to dial if the node is unreachable at `address`.
     fn moved_to(&self, _address: &str) -> Option<String> {
         None
     }
@@ -51,10 +54,10 @@ pub(in crate::raft) trait DialMap: Send + Sync + 'static {
 #[derive(Clone)]
 pub(in crate::raft) struct Dialer {
     tls: ClusterTls,
-    map: Arc<dyn DialMap>,
+    map: Arc<dyn DialAddressMapper>,
     runtime: Handle,
     nodes: Arc<Mutex<HashMap<NodeId, Arc<NodeLinks>>>>,
-    /// Whether a member has said that the cluster went on without this node.
+    /// Whether a member has reported that a disaster recovery excluded this node.
     is_excluded: Arc<watch::Sender<bool>>,
 }
 
@@ -67,16 +70,20 @@ pub(super) struct NodeLinks {
 }
 
 impl NodeLinks {
-    /// How the node is known.
+    /// Returns the node's address from the Raft membership.
     pub(super) fn address(&self) -> &str {
         &self.address
     }
 }
 
 impl Dialer {
-    /// A dialer whose connections go where `map` leads, and live on `runtime`, whoever needs them first:
-    /// on the thread of a handler they would wait for it, and end with it.
-    pub(in crate::raft) fn new(tls: ClusterTls, runtime: Handle, map: Arc<dyn DialMap>) -> Self {
+    /// Creates a dialer that resolves addresses with `map`. Connections run on `runtime`, so they are independent of
+    /// the request handler that opened them.
+    pub(in crate::raft) fn new(
+        tls: ClusterTls,
+        runtime: Handle,
+        map: Arc<dyn DialAddressMapper>,
+    ) -> Self {
         Self {
             tls,
             map,
@@ -86,9 +93,9 @@ impl Dialer {
         }
     }
 
-    /// Returns when a member has said that the cluster went on without this node.
+    /// Waits until a member reports that a disaster recovery excluded this node.
     pub(in crate::raft) async fn until_excluded(&self) {
-        // The sender lives as long as this.
+        // This can't fail, because `self` holds the sender.
         let _ = self
             .is_excluded
             .subscribe()
@@ -96,18 +103,18 @@ impl Dialer {
             .await;
     }
 
-    /// This node.
-    pub(super) fn own(&self) -> NodeId {
+    /// Returns the ID of this node.
+    pub(super) fn own_id(&self) -> NodeId {
         self.tls.node()
     }
 
-    /// The connections to the node `node` at `address`. Nothing is connected yet.
+    /// Returns the shared connections to `node` at `address`. They are opened on first use.
     pub(super) fn links(&self, node: NodeId, address: &str) -> Arc<NodeLinks> {
-        let mut known = self.known();
+        let mut known = self.lock_nodes();
         if let Some(links) = known.get(&node).filter(|links| links.address == address) {
             return Arc::clone(links);
         }
-        // Nodes come and go; none is used for ever.
+        // Bound the map, which would otherwise keep former members forever.
         if known.len() > 2 * CLUSTER_NODES_MAX {
             known.clear();
         }
@@ -135,12 +142,12 @@ impl Dialer {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<NodeLinks>>> {
-        // Held for a map operation, which leaves nothing half-changed.
+    fn lock_nodes(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<NodeLinks>>> {
+        // Ignore poisoning: no operation leaves the map half-updated.
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes a control call of a node.
+    /// Calls the control service of `node`.
     pub(super) async fn control<T, F>(
         &self,
         node: (NodeId, &Member),
@@ -155,7 +162,7 @@ impl Dialer {
         links.calls.call(timeout, timeout, rpc).await
     }
 
-    /// Has the leader admit a node.
+    /// Asks the leader to add a node to the cluster.
     pub(in crate::raft) async fn admit(
         &self,
         leader: (NodeId, &Member),
@@ -170,12 +177,12 @@ impl Dialer {
             as_voter,
         };
         let call = self.control(leader, timeout, |mut client| async move {
-            client.admit(timed(request, timeout)).await
+            client.admit(request_with_timeout(request, timeout)).await
         });
-        changed(call.await.map(|answer| answer.log_id))
+        membership_result(call.await.map(|answer| answer.log_id))
     }
 
-    /// Has the leader let a learner vote.
+    /// Asks the leader to make a learner a voter.
     pub(in crate::raft) async fn promote(
         &self,
         leader: (NodeId, &Member),
@@ -186,16 +193,16 @@ impl Dialer {
         let name = name.to_owned();
         let call = self.control(leader, timeout, |mut client| async move {
             let request = proto::PromoteRequest { name, force };
-            client.promote(timed(request, timeout)).await
+            client.promote(request_with_timeout(request, timeout)).await
         });
-        changed(call.await.map(|answer| answer.log_id))
+        membership_result(call.await.map(|answer| answer.log_id))
     }
 
-    /// Has the leader take a member out.
+    /// Asks the leader to remove a member.
     pub(in crate::raft) async fn remove(
         &self,
         leader: (NodeId, &Member),
-        removal: &Removal,
+        removal: &RemovalRequest,
         timeout: Duration,
     ) -> Result<LogId, MembershipError> {
         let request = proto::RemoveRequest {
@@ -204,13 +211,15 @@ impl Dialer {
             node_id: removal.id,
         };
         let call = self.control(leader, timeout, |mut client| async move {
-            client.remove(timed(request, timeout)).await
+            client.remove(request_with_timeout(request, timeout)).await
         });
-        changed(call.await.map(|answer| answer.log_id))
+        membership_result(call.await.map(|answer| answer.log_id))
     }
 }
 
-fn changed(answer: Result<Option<proto::LogId>, CallError>) -> Result<LogId, MembershipError> {
+fn membership_result(
+    answer: Result<Option<proto::LogId>, CallError>,
+) -> Result<LogId, MembershipError> {
     let log_id = answer.map_err(|error| membership_error(&error))?;
     log_id
         .map(convert::log_id_from)

@@ -1,4 +1,4 @@
-//! Key shares on their way between nodes, most of which wait for them.
+//! gRPC service through which nodes exchange root key shares while the cluster is being unsealed.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -12,20 +12,20 @@ use tonic::{Request, Response, Status};
 
 use super::accept::Acceptor;
 use super::dial::Dialer;
-use super::dial::link::timed;
+use super::dial::link::request_with_timeout;
 use super::proto;
 use super::proto::key_share_service_client::KeyShareServiceClient;
 use super::proto::key_share_service_server::{KeyShareService, KeyShareServiceServer};
-use super::route::Route;
+use super::route::ServiceRouter;
 use super::serve::{NodeServer, builder, caller};
 use super::tls::ClusterTls;
 use crate::crypto::at_rest::RootKeyId;
 use crate::raft::error::ClusterError;
-use crate::raft::root_key_request::KeyShareSource;
+use crate::raft::root_key_request::KeyShareRequestHandler;
 use crate::storage::{Member, NodeId, StorageHandle};
 
 impl Dialer {
-    /// Asks `node` for the shares of a root key that were entered there.
+    /// Requests the shares of `root_key` that were entered on `node`. Returns `None` if it has none or the call fails.
     pub(in crate::raft) async fn request_key_shares(
         &self,
         node: (NodeId, &Member),
@@ -38,47 +38,49 @@ impl Dialer {
         let links = self.links(node.0, &node.1.cluster_address);
         let call = links.calls.call(timeout, timeout, |channel| async move {
             let mut client = KeyShareServiceClient::new(channel);
-            client.request_key_shares(timed(request, timeout)).await
+            client
+                .request_key_shares(request_with_timeout(request, timeout))
+                .await
         });
         let shares = call.await.ok()?.shares;
         (!shares.is_empty()).then(|| shares.to_vec())
     }
 }
 
-type Asked = Request<proto::RequestKeySharesRequest>;
-type Answer = Result<Response<proto::RequestKeySharesResponse>, Status>;
+type SharesRequest = Request<proto::RequestKeySharesRequest>;
+type SharesResponse = Result<Response<proto::RequestKeySharesResponse>, Status>;
 
 #[tonic::async_trait]
 impl KeyShareService for NodeServer {
-    async fn request_key_shares(&self, request: Asked) -> Answer {
+    async fn request_key_shares(&self, request: SharesRequest) -> SharesResponse {
         let shares = |member: &Member, id| self.control.key_shares(member, id);
-        answer(&self.tls, &self.storage, &request, shares)
+        handle_shares_request(&self.tls, &self.storage, &request, shares)
     }
 }
 
-/// A node that waits for shares, and serves nothing else.
+/// Server on the cluster port while the node is sealed. It only handles key share requests.
 pub(in crate::raft) struct SealedServer {
     pub(in crate::raft) tls: ClusterTls,
     pub(in crate::raft) storage: StorageHandle,
-    pub(in crate::raft) shares: KeyShareSource,
+    pub(in crate::raft) shares: KeyShareRequestHandler,
 }
 
 #[tonic::async_trait]
 impl KeyShareService for SealedServer {
-    async fn request_key_shares(&self, request: Asked) -> Answer {
+    async fn request_key_shares(&self, request: SharesRequest) -> SharesResponse {
         let shares = |member: &Member, id| (self.shares)(member, id);
-        answer(&self.tls, &self.storage, &request, shares)
+        handle_shares_request(&self.tls, &self.storage, &request, shares)
     }
 }
 
 impl SealedServer {
-    /// Serves `listener`. Dropping the future cuts all connections.
+    /// Serves `listener`. Dropping the future closes all connections.
     pub(in crate::raft) async fn serve(self, listener: TcpListener) -> Infallible {
         let (_cut, is_cut) = watch::channel(false);
         let incoming = Acceptor::new(listener, self.tls.clone(), is_cut).into_stream();
-        let services = Route {
+        let services = ServiceRouter {
             service: KeyShareServiceServer::new(self),
-            others: Sealed,
+            others: SealedFallback,
         };
         let served = builder().serve_with_incoming(services, incoming);
         if let Err(error) = served.await {
@@ -88,12 +90,12 @@ impl SealedServer {
     }
 }
 
-/// Responds to every call that the node is sealed. The status "unimplemented" would be taken for the response of an
-/// older release, which grants what it does not know.
+/// Service that rejects every call because the node is sealed. It must not return "unimplemented", because callers
+/// would assume an older release and count their pre-vote as granted.
 #[derive(Clone)]
-struct Sealed;
+struct SealedFallback;
 
-impl Service<http::Request<Body>> for Sealed {
+impl Service<http::Request<Body>> for SealedFallback {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Self::Response, Infallible>;
@@ -108,12 +110,12 @@ impl Service<http::Request<Body>> for Sealed {
     }
 }
 
-fn answer(
+fn handle_shares_request(
     tls: &ClusterTls,
     storage: &StorageHandle,
-    request: &Asked,
+    request: &SharesRequest,
     shares: impl FnOnce(&Member, RootKeyId) -> Option<Vec<u8>>,
-) -> Answer {
+) -> SharesResponse {
     let caller = caller(tls, storage, request)?;
     let applied = storage.applied().load();
     let member = applied.membership.membership().get_node(&caller);

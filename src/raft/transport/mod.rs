@@ -1,17 +1,19 @@
-//! How nodes talk to each other: gRPC over mutual TLS, in which each end knows whom it speaks with.
+//! Communication between nodes: gRPC over mutual TLS, which proves each node's ID to the other.
 //!
-//! `tls` makes and checks identities, `serve` listens, `dial` calls, `convert` translates
-//! between openraft and `proto/kes/cluster/v1`. What a node does when it is called stands in
-//! `raft::service`, behind the trait `serve::ControlRpc`.
+//! `tls` issues and verifies certificates, `serve` listens, `dial` makes calls, and `convert` translates between
+//! openraft and `proto/kes/cluster/v1`. The handlers of incoming calls are in `raft::service`, behind the trait
+//! `serve::ControlRpc`.
 //!
-//! Invariants: nothing is read from a connection before both ends have proven that they hold a root
-//! key of the cluster. A call never reaches another node than the one it is meant for. No message of
-//! a peer makes this node panic.
+//! Invariants:
+//!
+//! * Nothing is read from a connection before both ends have proven that they hold a root key or join secret of the
+//!   cluster.
+//! * A call only reaches the node that it is meant for.
+//! * No message from a peer makes this node panic.
 
 mod accept;
 pub(super) mod convert;
 pub(super) mod dial;
-mod first_vote;
 pub(super) mod key_shares;
 pub(super) mod network;
 mod probe;
@@ -20,6 +22,7 @@ mod root_keys;
 mod route;
 pub(super) mod serve;
 mod snapshot;
+mod startup_vote;
 mod stream;
 pub mod tls;
 mod traced;

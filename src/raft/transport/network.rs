@@ -1,9 +1,8 @@
-//! The network as openraft sees it.
+//! Implements openraft's network traits.
 //!
-//! openraft believes what it is told and panics over some answers that cannot be, so each is checked
-//! against its question. Whatever goes wrong is `Unreachable`, except for a missing answer: openraft
-//! then waits for a moment before it tries again, and a node that refuses, or talks nonsense, would do
-//! so again if it were asked at once.
+//! openraft trusts responses and panics on some impossible ones, so each response is checked against its request. Every
+//! failure except a timeout is reported as `Unreachable`, which makes openraft back off. A node that rejects a request
+//! or sends an invalid response would do the same on an immediate retry.
 
 mod silence;
 
@@ -23,120 +22,130 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use super::convert::ConvertError;
-use super::dial::link::{CallError, timed};
+use super::dial::link::{CallError, request_with_timeout};
 use super::dial::{Dialer, NodeLinks};
-use super::first_vote::FirstVote;
 use super::proto::raft_service_client::RaftServiceClient;
-use super::refusal::{contradiction, is_refusal};
-use super::traced::Replication;
+use super::refusal::{divergence_reason, is_refusal};
+use super::startup_vote::VoteResponseTracker;
+use super::traced::ReplicationSpans;
 use super::{convert, proto, snapshot};
 use crate::base::limits::{
-    APPEND_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX, CLUSTER_REDIAL_PAUSE_MAX,
-    CLUSTER_REDIAL_PAUSE_MIN, FIRST_VOTE_PATIENCE, FORGOTTEN_PATIENCE, SNAPSHOT_SEND_TIMEOUT,
+    CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX, CLUSTER_REDIAL_PAUSE_MAX,
+    CLUSTER_REDIAL_PAUSE_MIN, SNAPSHOT_SEND_TIMEOUT,
 };
-use crate::base::snapshot::Published;
-use crate::raft::forgetful::Forgetful;
-use crate::raft::view::Contact;
+use crate::base::published::Published;
+use crate::raft::log_loss::LogLossTracker;
+use crate::raft::view::QuorumContactTracker;
 use crate::storage::{
-    Applied, Leaders, LogHistory, LogId, Member, NodeId, Snapshot, StorageHandle, TracedProposals,
-    TypeConfig, Vote,
+    AppliedState, LeaderHistory, LogHistory, LogId, Member, NodeId, Snapshot, StorageHandle,
+    TracedProposals, TypeConfig, Vote,
 };
-use silence::{News, Silence};
+use silence::{SilenceEvent, SilenceTracker};
 
-/// Makes clients for openraft.
+/// How long a leader waits without a majority before it forces a new election. The new term lets members that lost log
+/// entries catch up.
+const LOG_LOSS_ELECTION_DELAY: Duration = Duration::from_secs(2);
+
+/// How long a candidate waits for objections from other voters if it, or the node that voted for it, has just started.
+/// A running node with a more recent log responds within this time.
+const FIRST_VOTE_TIMEOUT: Duration = Duration::from_millis(150);
+
+/// Maximum total size of the log entries in one message. A single larger entry is sent alone.
+const APPEND_BYTES_MAX: usize = 1 << 20;
+
+/// Creates openraft's clients for other nodes.
 pub(in crate::raft) struct Network {
     dialer: Dialer,
     traced: TracedProposals,
     history: LogHistory,
-    first_vote: FirstVote,
-    applied: Published<Applied>,
-    /// What is known of each node. It outlives the clients, of which every change of the membership makes new
-    /// ones.
-    peers: HashMap<NodeId, Arc<Mutex<PeerMemory>>>,
-    contact: Arc<Contact>,
-    forgetful: Arc<Forgetful>,
+    first_vote: VoteResponseTracker,
+    applied: Published<AppliedState>,
+    /// State for each other node. It outlives the clients, which openraft recreates on every membership change.
+    peers: HashMap<NodeId, Arc<Mutex<PeerReplicationStatus>>>,
+    contact: Arc<QuorumContactTracker>,
+    log_loss: Arc<LogLossTracker>,
 }
 
 impl Network {
-    /// The network of the node that `storage` belongs to. `contact` tells when it was part of a quorum.
+    /// Creates the network for the node of `storage`. `contact` tracks when that node last had contact with a quorum.
     pub(in crate::raft) fn new(
         dialer: Dialer,
         storage: &StorageHandle,
-        contact: Arc<Contact>,
-        forgetful: Arc<Forgetful>,
+        contact: Arc<QuorumContactTracker>,
+        log_loss: Arc<LogLossTracker>,
     ) -> Self {
         Self {
-            forgetful,
+            log_loss,
             dialer,
-            first_vote: FirstVote::new(Arc::clone(&contact)),
+            first_vote: VoteResponseTracker::new(Arc::clone(&contact)),
             contact,
             applied: storage.applied().clone(),
-            traced: storage.traced().clone(),
+            traced: storage.traced_proposals().clone(),
             history: storage.history().clone(),
             peers: HashMap::new(),
         }
     }
 }
 
-/// The client of one other node. Clients of the same node share its connections.
+/// openraft's client for one other node. All clients for the same node share its connections.
 pub(in crate::raft) struct NodeClient {
     own: NodeId,
     name: String,
     links: Arc<NodeLinks>,
-    memory: Arc<Mutex<PeerMemory>>,
+    memory: Arc<Mutex<PeerReplicationStatus>>,
     traced: TracedProposals,
     history: LogHistory,
-    first_vote: FirstVote,
-    contact: Arc<Contact>,
-    forgetful: Arc<Forgetful>,
-    applied: Published<Applied>,
+    first_vote: VoteResponseTracker,
+    contact: Arc<QuorumContactTracker>,
+    log_loss: Arc<LogLossTracker>,
+    applied: Published<AppliedState>,
 }
 
-/// What this node remembers of another, as long as it runs.
+/// In-memory replication status of another node, kept until the process exits.
 #[derive(Default)]
-struct PeerMemory {
-    /// What the node has acknowledged to this one as the leader of a vote.
+struct PeerReplicationStatus {
+    /// This leader's vote, and the last log entry that the peer acknowledged under that vote.
     acknowledged: Option<(Vote, LogId)>,
-    /// For how long the node does not answer this one as its leader.
-    silence: Silence,
-    /// Why the node refuses this one as its leader, as it was told last.
+    /// How long the node has not responded to this leader.
+    silence: SilenceTracker,
+    /// The last logged reason why the node rejects this node as leader.
     refusal: Option<String>,
 }
 
-impl PeerMemory {
-    /// What the node has acknowledged to the leader of `vote`.
-    fn known(&self, vote: &Vote) -> Option<LogId> {
+impl PeerReplicationStatus {
+    /// Returns the last log entry that the peer acknowledged during the leadership identified by `vote`.
+    fn last_acknowledged(&self, vote: &Vote) -> Option<LogId> {
         let acknowledged = self.acknowledged.filter(|(known, _)| known == vote);
         acknowledged.map(|(_, log_id)| log_id)
     }
 }
 
-/// A node no longer has what it acknowledged.
+/// Error returned when a member has lost log entries that it had acknowledged.
 #[derive(Debug, thiserror::Error)]
 #[error("member {0} is missing log entries that it had acknowledged")]
-struct Forgotten(String);
+struct LostEntriesError(String);
 
-/// A vote was granted, but another node knows more than both.
+/// Error returned when a granted vote is ignored, because another node has committed entries that the candidate lacks.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "another node has committed entries that are missing on this node, and should become leader"
 )]
-struct Overruled;
+struct VoteOverruledError;
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = NodeClient;
 
     async fn new_client(&mut self, target: NodeId, node: &Member) -> NodeClient {
-        // Nodes come and go; none is remembered for ever.
+        // Bound the map, which would otherwise keep former members forever.
         if self.peers.len() > 2 * CLUSTER_NODES_MAX {
             self.peers.clear();
         }
         NodeClient {
             first_vote: self.first_vote.clone(),
             contact: Arc::clone(&self.contact),
-            forgetful: Arc::clone(&self.forgetful),
+            log_loss: Arc::clone(&self.log_loss),
             applied: self.applied.clone(),
-            own: self.dialer.own(),
+            own: self.dialer.own_id(),
             name: node.name.clone(),
             memory: Arc::clone(self.peers.entry(target).or_default()),
             traced: self.traced.clone(),
@@ -150,40 +159,41 @@ type Failure = RPCError<NodeId, Member, RaftError<NodeId, Infallible>>;
 type SnapshotFailure = StreamingError<TypeConfig, Fatal<NodeId>>;
 
 impl RaftNetwork<TypeConfig> for NodeClient {
-    /// Sends as many of the entries as fit into one message. If those are not all, and they were taken,
-    /// openraft hears how far it came, and sends the others next.
+    /// Sends as many entries as fit into one message. If the follower accepts them and more remain, reports a partial
+    /// success, so that openraft sends the rest next.
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
-        // openraft may give up before there is an answer, and then nothing below is reached.
-        self.note_silence(request.vote, true);
-        let known = self.memory().known(&request.vote);
+        // Count the member as silent until it responds, because openraft may cancel this future first.
+        self.record_silence(request.vote, true);
+        let known = self.peer_state().last_acknowledged(&request.vote);
         let before = request.prev_log_id;
-        let marks = before.map_or_else(Vec::new, |before| self.history.marks_up_to(before));
+        let marks = before.map_or_else(Vec::new, |before| self.history.fingerprints_up_to(before));
         let message = convert::append_request_to(&request, marks, APPEND_BYTES_MAX);
-        let message = message.map_err(garbled)?;
+        let message = message.map_err(invalid_response_error)?;
         let sent = message.entries.len();
-        let mut message = timed(message, option.hard_ttl());
+        let mut message = request_with_timeout(message, option.hard_ttl());
         let entries = request.entries.get(..sent).unwrap_or_default();
-        let traced = self.traced.of_entries(entries);
-        let spans = Replication::begin(traced, &self.name, self.links.address());
-        spans.tell(message.metadata_mut());
+        let traced = self.traced.contexts_of(entries);
+        let spans = ReplicationSpans::begin(traced, &self.name, self.links.address());
+        spans.inject_trace_contexts(message.metadata_mut());
         let call = self.call(RPCTypes::AppendEntries, &option, |mut client| async move {
             client.append_entries(message).await
         });
         let called = call.await;
         drop(spans);
         if called.is_ok() {
-            self.note_silence(request.vote, false);
+            self.record_silence(request.vote, false);
         }
-        let answer = append_answer(&request, sent, called?).map_err(garbled)?;
-        let answer = self.forget_own_vote(answer);
-        match self.remember(&request, &answer, known) {
+        let answer =
+            validate_append_response(&request, sent, called?).map_err(invalid_response_error)?;
+        let answer = self.replace_own_vote_in_response(answer);
+        match self.record_acknowledgement(&request, &answer, known) {
             Ok(()) => Ok(answer),
-            Err(_) if self.needs_everybody() => {
-                // In another term they are new to their leader, and brought up to date.
+            Err(_) if self.needs_members_with_log_loss() => {
+                // Force a new term, in which the leader has no record of this member's log and brings it up to date.
                 let later = request.vote.leader_id.term + 1;
                 let later = Vote::new(later, self.links.node);
                 Ok(AppendEntriesResponse::HigherVote(later))
@@ -198,9 +208,9 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         option: RPCOption,
     ) -> Result<VoteResponse<NodeId>, Failure> {
         let limit = option.hard_ttl();
-        // openraft waits no longer than the limit for all of it.
-        let deadline = Instant::now() + FIRST_VOTE_PATIENCE.min(limit / 2);
-        let message = timed(convert::vote_request_to(&request), limit);
+        // Leave some margin, because openraft cancels the whole call after `limit`.
+        let deadline = Instant::now() + FIRST_VOTE_TIMEOUT.min(limit / 2);
+        let message = request_with_timeout(convert::vote_request_to(&request), limit);
         let call = self.call(RPCTypes::Vote, &option, |mut client| async move {
             client.request_vote(message).await
         });
@@ -208,30 +218,31 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let answer = match call.await {
             Ok(answer) => answer,
             Err(error) => {
-                self.first_vote.answered(asked, false);
+                self.first_vote.record_response(asked, false);
                 return Err(error);
             }
         };
         let unconfirmed = answer.unconfirmed;
         let committed = answer.committed.map(convert::log_id_from);
-        let mut answer = convert::vote_response_from(answer).map_err(garbled)?;
+        let mut answer = convert::vote_response_from(answer).map_err(invalid_response_error)?;
         if answer.vote_granted {
-            self.first_vote.answered(asked, false);
+            self.first_vote.record_response(asked, false);
             let applied = self.applied.load_full();
             let voters = applied.membership.membership().voter_ids().count();
             let others = voters.saturating_sub(1);
             return match self
                 .first_vote
-                .counts(asked, others, unconfirmed, deadline)
+                .may_count_vote(asked, others, unconfirmed, deadline)
                 .await
             {
                 true => Ok(answer),
-                false => Err(RPCError::Unreachable(Unreachable::new(&Overruled))),
+                false => Err(RPCError::Unreachable(Unreachable::new(&VoteOverruledError))),
             };
         }
         let has_led = answer.vote.committed && answer.vote.leader_id == asked.leader_id;
         let knows_more = committed > request.last_log_id;
-        self.first_vote.answered(asked, has_led || knows_more);
+        self.first_vote
+            .record_response(asked, has_led || knows_more);
         if knows_more {
             tracing::info!(
                 "member {} has committed entries that are missing on this node",
@@ -239,10 +250,10 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             );
         }
         if has_led {
-            // In this very term, and this node does not know. It must not do so again.
+            // This node was already leader in this term, but its disk has lost the record of that. Force a later term.
             answer.vote = Vote::new(asked.leader_id.term + 1, self.links.node);
         } else if answer.vote > asked {
-            answer.vote = self.not_own(answer.vote);
+            answer.vote = self.replace_own_vote(answer.vote);
         }
         Ok(answer)
     }
@@ -256,10 +267,14 @@ impl RaftNetwork<TypeConfig> for NodeClient {
     ) -> Result<SnapshotResponse<NodeId>, SnapshotFailure> {
         let limit = SNAPSHOT_SEND_TIMEOUT;
         let last = snapshot.meta.last_log_id;
-        let leaders = last.map_or_else(Leaders::default, |last| self.history.leaders_up_to(last));
+        let leaders = last.map_or_else(LeaderHistory::default, |last| {
+            self.history.leaders_up_to(last)
+        });
         let call = self.links.snapshots.call(limit, limit, |channel| async {
             let parts = ReceiverStream::new(snapshot::parts(&vote, &snapshot, &leaders));
-            client(channel).install_snapshot(timed(parts, limit)).await
+            client(channel)
+                .install_snapshot(request_with_timeout(parts, limit))
+                .await
         });
         let answer = tokio::select! {
             answer = call => answer,
@@ -268,7 +283,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let answer = answer.map_err(|error| Unreachable::new(&error))?;
         let answered = convert::vote_from(answer.vote).map_err(|error| Unreachable::new(&error))?;
         let answered = match answered > vote {
-            true => self.not_own(answered),
+            true => self.replace_own_vote(answered),
             false => answered,
         };
         Ok(SnapshotResponse::new(answered))
@@ -281,67 +296,69 @@ impl RaftNetwork<TypeConfig> for NodeClient {
 }
 
 impl NodeClient {
-    fn memory(&self) -> MutexGuard<'_, PeerMemory> {
-        // Held for a few operations in memory, which leave nothing half-changed.
+    fn peer_state(&self) -> MutexGuard<'_, PeerReplicationStatus> {
+        // Ignore poisoning: no operation leaves the value half-updated.
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same vote as one of the other node, if it is one of this node that this node does not know: its disk
-    /// has forgotten an election. openraft would believe that it leads, without one, and give out the same
-    /// positions again. So it hears only that there was something in that term.
-    fn not_own(&self, vote: Vote) -> Vote {
+    /// Redirects a vote for this node to the peer, keeping the term. Returns other votes unchanged.
+    ///
+    /// A higher vote for this node means that its disk has lost the record of an election. openraft would otherwise
+    /// consider itself leader without a new election, and would reuse log IDs.
+    fn replace_own_vote(&self, vote: Vote) -> Vote {
         match vote.leader_id.node_id == self.own {
             true => Vote::new(vote.leader_id.term, self.links.node),
             false => vote,
         }
     }
 
-    fn forget_own_vote(
+    fn replace_own_vote_in_response(
         &self,
         answer: AppendEntriesResponse<NodeId>,
     ) -> AppendEntriesResponse<NodeId> {
         match answer {
             AppendEntriesResponse::HigherVote(vote) => {
-                AppendEntriesResponse::HigherVote(self.not_own(vote))
+                AppendEntriesResponse::HigherVote(self.replace_own_vote(vote))
             }
             answer => answer,
         }
     }
 
-    /// Notes what the answer acknowledges, and whether it takes back what was acknowledged before it was asked,
-    /// `known`: then the node has another disk than it had, with which it may have broken promises, and
-    /// openraft, which takes that for impossible, must not hear of it.
-    fn remember(
+    /// Records the last log entry that the member has acknowledged. `known` is the value from before this request.
+    ///
+    /// Fails if the member has lost acknowledged entries. This means that its disk was replaced, which may have broken
+    /// Raft's guarantees. openraft considers this impossible and must not see the response.
+    fn record_acknowledgement(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
         answer: &AppendEntriesResponse<NodeId>,
         known: Option<LogId>,
-    ) -> Result<(), Forgotten> {
+    ) -> Result<(), LostEntriesError> {
         let before = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id);
         let matching = match answer {
             AppendEntriesResponse::Success => last.or(before),
             AppendEntriesResponse::PartialSuccess(matching) => *matching,
             AppendEntriesResponse::Conflict if before.is_some() && before <= known => {
-                self.tell_forgotten(request.vote.leader_id.term);
-                return Err(Forgotten(self.name.clone()));
+                self.report_log_loss(request.vote.leader_id.term);
+                return Err(LostEntriesError(self.name.clone()));
             }
             AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
         };
-        let mut memory = self.memory();
-        if let Some(known) = matching.max(memory.known(&request.vote)) {
+        let mut memory = self.peer_state();
+        if let Some(known) = matching.max(memory.last_acknowledged(&request.vote)) {
             memory.acknowledged = Some((request.vote, known));
         }
         Ok(())
     }
 
-    /// Whether this leader has no majority for so long that nodes that have forgotten entries are needed. It could not
-    /// even take them out of the cluster.
-    fn needs_everybody(&self) -> bool {
+    /// Returns whether this leader has been without a majority for too long, and must bring back the members that lost
+    /// log entries. Without a majority, it can't even remove them.
+    fn needs_members_with_log_loss(&self) -> bool {
         let is_alone = self
             .contact
             .age()
-            .is_none_or(|age| age > FORGOTTEN_PATIENCE);
+            .is_none_or(|age| age > LOG_LOSS_ELECTION_DELAY);
         if is_alone {
             tracing::warn!(
                 "no majority without member {}, which is missing log entries that it had \
@@ -353,8 +370,8 @@ impl NodeClient {
         is_alone
     }
 
-    fn tell_forgotten(&self, term: u64) {
-        if self.forgetful.note(self.links.node, term) {
+    fn report_log_loss(&self, term: u64) {
+        if self.log_loss.record(self.links.node, term) {
             tracing::error!(
                 "member {0} is missing log entries that it had acknowledged (data directory rolled \
                  back?). The next leader replicates them again. If this happens repeatedly, \
@@ -364,8 +381,8 @@ impl NodeClient {
         }
     }
 
-    /// A call within openraft's time. That there is no connection must be told a little earlier than
-    /// openraft gives up by itself, or it would not know, and not wait before it tries again.
+    /// Makes a call within openraft's timeouts. A failure to connect is reported a little before openraft's own
+    /// timeout, because openraft would otherwise retry without backing off.
     async fn call<T, F>(
         &self,
         action: RPCTypes,
@@ -389,28 +406,32 @@ impl NodeClient {
             }),
             error => {
                 if is_refusal(&error) {
-                    self.memory().silence = Silence::default();
+                    self.peer_state().silence = SilenceTracker::default();
                 }
-                if let Some(reason) = contradiction(&error) {
-                    self.tell_refused(reason);
+                if let Some(reason) = divergence_reason(&error) {
+                    self.log_refusal(reason);
                 }
                 RPCError::Unreachable(Unreachable::new(&error))
             }
         })
     }
 
-    /// The node has answered the leader of `vote`, or is asked and has not done so yet.
-    fn note_silence(&self, vote: Vote, is_silent: bool) {
-        let news = self.memory().silence.note(vote, is_silent, Instant::now());
+    /// Records whether the member has responded to this leader. Logs when the member has been unresponsive for a long
+    /// time, and when it is back.
+    fn record_silence(&self, vote: Vote, is_silent: bool) {
+        let news = self
+            .peer_state()
+            .silence
+            .record(vote, is_silent, Instant::now());
         let name = &self.name;
         match news {
-            Some(News::Silent(time)) => {
+            Some(SilenceEvent::Silent(time)) => {
                 tracing::warn!(
                     "member {name} has not responded to this leader for {} s",
                     time.as_secs()
                 );
             }
-            Some(News::Back(time)) => {
+            Some(SilenceEvent::Back(time)) => {
                 tracing::info!(
                     "member {name} is responding again after {} s",
                     time.as_secs()
@@ -420,8 +441,8 @@ impl NodeClient {
         }
     }
 
-    fn tell_refused(&self, reason: String) {
-        let mut memory = self.memory();
+    fn log_refusal(&self, reason: String) {
+        let mut memory = self.peer_state();
         if memory.refusal.as_ref() != Some(&reason) {
             tracing::error!(
                 "member {0} rejects this node as leader: {reason}. Keep the data directory of {0}: \
@@ -434,12 +455,12 @@ impl NodeClient {
     }
 }
 
-/// Never none: openraft asks for as many as it needs.
+/// Doubles the pause, up to the maximum. Never returns `None`, because openraft needs an endless backoff.
 fn next_pause(pause: &Duration) -> Option<Duration> {
     Some((*pause * 2).min(CLUSTER_REDIAL_PAUSE_MAX))
 }
 
-fn garbled(error: ConvertError) -> Failure {
+fn invalid_response_error(error: ConvertError) -> Failure {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
@@ -449,8 +470,9 @@ fn client(channel: Channel) -> RaftServiceClient<Channel> {
         .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
 }
 
-/// What the answer to the first `sent` entries of `request` means for all of it.
-fn append_answer(
+/// Validates an append response, given that only the first `sent` entries were sent. Converts it into a response to the
+/// whole `request`.
+fn validate_append_response(
     request: &AppendEntriesRequest<TypeConfig>,
     sent: usize,
     answer: proto::AppendEntriesResponse,

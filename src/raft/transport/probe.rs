@@ -1,4 +1,5 @@
-//! Probes of keystores on the wire. A node of an older release knows no such call, which is an answer as well.
+//! gRPC calls that check whether two nodes use the same external keystore. The result is "unknown" for older releases,
+//! which don't implement the call.
 
 use std::time::Duration;
 
@@ -6,21 +7,21 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::dial::Dialer;
-use super::dial::link::{CallError, timed};
+use super::dial::link::{CallError, request_with_timeout};
 use super::proto;
 use super::proto::probe_keystore_response::Answer;
 use crate::base::limits::KEYS_COMPARED_MAX;
-use crate::raft::keystore_probe::{KeystoreAnswer, KeystoreProbe};
+use crate::raft::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
 use crate::storage::{Member, NodeId};
 
 impl Dialer {
-    /// Asks `node` whether it sees the same keystore.
+    /// Asks `node` whether it uses the same external keystore.
     pub(in crate::raft) async fn probe_keystore(
         &self,
         node: (NodeId, &Member),
-        probe: &KeystoreProbe,
+        probe: &SharedKeystoreChallenge,
         timeout: Duration,
-    ) -> KeystoreAnswer {
+    ) -> KeystoreProbeResult {
         let keys = probe.keys.iter().map(|(name, proof)| proto::KeyProof {
             name: name.clone(),
             proof: proof.clone().into(),
@@ -35,11 +36,13 @@ impl Dialer {
         let call = |request| {
             let left = deadline.saturating_duration_since(Instant::now());
             self.control(node, left, move |mut client| async move {
-                client.probe_keystore(timed(request, left)).await
+                client
+                    .probe_keystore(request_with_timeout(request, left))
+                    .await
             })
         };
         let answer = match call(request.clone()).await {
-            // The node was started anew, and the connection to it is of before.
+            // Retry once, because the connection may date from before a restart of the node.
             Err(CallError::Failed(status)) if status.code() != Code::Unimplemented => {
                 call(request).await
             }
@@ -47,22 +50,22 @@ impl Dialer {
         };
         match answer {
             Ok(answer) => match answer.answer() {
-                Answer::Same => KeystoreAnswer::Same,
-                Answer::Other => KeystoreAnswer::Other,
-                Answer::Away => KeystoreAnswer::Away,
-                Answer::Unspecified => KeystoreAnswer::Unknown,
+                Answer::Same => KeystoreProbeResult::Same,
+                Answer::Other => KeystoreProbeResult::Other,
+                Answer::Away => KeystoreProbeResult::Away,
+                Answer::Unspecified => KeystoreProbeResult::Unknown,
             },
             Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => {
-                KeystoreAnswer::Unknown
+                KeystoreProbeResult::Unknown
             }
-            Err(_) => KeystoreAnswer::Away,
+            Err(_) => KeystoreProbeResult::Away,
         }
     }
 }
 
-pub(super) fn probe_from(request: proto::ProbeKeystoreRequest) -> KeystoreProbe {
+pub(super) fn probe_from(request: proto::ProbeKeystoreRequest) -> SharedKeystoreChallenge {
     let keys = request.keys.into_iter().take(KEYS_COMPARED_MAX);
-    KeystoreProbe {
+    SharedKeystoreChallenge {
         mark: request.mark,
         nonce: request.nonce.to_vec(),
         keys: keys.map(|key| (key.name, key.proof.to_vec())).collect(),
@@ -70,12 +73,12 @@ pub(super) fn probe_from(request: proto::ProbeKeystoreRequest) -> KeystoreProbe 
     }
 }
 
-pub(super) fn answer_to(answer: KeystoreAnswer) -> proto::ProbeKeystoreResponse {
+pub(super) fn probe_response_to(answer: KeystoreProbeResult) -> proto::ProbeKeystoreResponse {
     let answer = match answer {
-        KeystoreAnswer::Same => Answer::Same,
-        KeystoreAnswer::Other => Answer::Other,
-        KeystoreAnswer::Away => Answer::Away,
-        KeystoreAnswer::Unknown => Answer::Unspecified,
+        KeystoreProbeResult::Same => Answer::Same,
+        KeystoreProbeResult::Other => Answer::Other,
+        KeystoreProbeResult::Away => Answer::Away,
+        KeystoreProbeResult::Unknown => Answer::Unspecified,
     };
     proto::ProbeKeystoreResponse {
         answer: answer.into(),

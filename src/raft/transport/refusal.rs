@@ -1,5 +1,4 @@
-//! Why a call between nodes was refused, in the details of the gRPC status: the one place that maps
-//! errors to gRPC, and back.
+//! Converts between cluster errors and gRPC statuses. The error kind is encoded in the status details.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -12,7 +11,7 @@ use super::proto::refusal::Kind;
 use crate::raft::error::{ClusterError, ProposeError};
 use crate::raft::membership::MembershipError;
 
-fn refused(code: Code, kind: Kind, text: String) -> Status {
+fn refusal_status(code: Code, kind: Kind, text: String) -> Status {
     let refusal = Refusal {
         kind: kind.into(),
         text: text.clone(),
@@ -22,19 +21,19 @@ fn refused(code: Code, kind: Kind, text: String) -> Status {
 
 impl From<ConvertError> for Status {
     fn from(error: ConvertError) -> Self {
-        refused(Code::InvalidArgument, Kind::Malformed, error.to_string())
+        refusal_status(Code::InvalidArgument, Kind::Malformed, error.to_string())
     }
 }
 
-/// A snapshot is not what the sender says, whatever happened to it.
-pub(super) fn damaged(reason: String) -> Status {
-    refused(Code::DataLoss, Kind::Damaged, reason)
+/// Returns the gRPC status for a Raft snapshot that doesn't match its metadata.
+pub(super) fn damaged_snapshot_status(reason: String) -> Status {
+    refusal_status(Code::DataLoss, Kind::Damaged, reason)
 }
 
-/// The caller is not who it says it is.
+/// Returns the gRPC status for a caller whose claimed node ID doesn't match its certificate.
 pub(super) fn wrong_sender() -> Status {
     let text = "the sender is not the node named in its certificate".to_owned();
-    refused(Code::PermissionDenied, Kind::WrongSender, text)
+    refusal_status(Code::PermissionDenied, Kind::WrongSender, text)
 }
 
 impl From<ClusterError> for Status {
@@ -64,7 +63,7 @@ impl From<ClusterError> for Status {
             ClusterError::Stopped(reason) => reason,
             error => error.to_string(),
         };
-        refused(code, kind, text)
+        refusal_status(code, kind, text)
     }
 }
 
@@ -72,8 +71,8 @@ impl From<ProposeError> for Status {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::Cluster(error) => error.into(),
-            // A rejection is an outcome, not an error; this is for what cannot be understood.
-            other => refused(Code::Internal, Kind::Malformed, other.to_string()),
+            // Only invalid responses get here, because a rejection is sent as an outcome, not as an error.
+            other => refusal_status(Code::Internal, Kind::Malformed, other.to_string()),
         }
     }
 }
@@ -83,19 +82,19 @@ impl From<MembershipError> for Status {
         match error {
             MembershipError::Cluster(error) => error.into(),
             MembershipError::NoSuchMember(text) => {
-                refused(Code::NotFound, Kind::NoSuchMember, text)
+                refusal_status(Code::NotFound, Kind::NoSuchMember, text)
             }
             MembershipError::Conflict(text) => {
-                refused(Code::FailedPrecondition, Kind::Conflict, text)
+                refusal_status(Code::FailedPrecondition, Kind::Conflict, text)
             }
             MembershipError::Unreachable(text) => {
-                refused(Code::Unavailable, Kind::Unreachable, text)
+                refusal_status(Code::Unavailable, Kind::Unreachable, text)
             }
         }
     }
 }
 
-/// What a node answered, if it is a refusal of ours; otherwise the way to it failed.
+/// Decodes the application error in `status`. Returns `None` for transport errors.
 fn refusal_of(status: &Status) -> Option<(Kind, String)> {
     if status.details().is_empty() {
         return None;
@@ -104,8 +103,9 @@ fn refusal_of(status: &Status) -> Option<(Kind, String)> {
     Some((refusal.kind(), refusal.text))
 }
 
-/// What a follower says that refuses this node as its leader, if it does.
-pub(super) fn contradiction(error: &CallError) -> Option<String> {
+/// Returns the follower's explanation if it rejected this leader because their logs diverge. Returns `None` for other
+/// errors.
+pub(super) fn divergence_reason(error: &CallError) -> Option<String> {
     let CallError::Failed(status) = error else {
         return None;
     };
@@ -113,22 +113,22 @@ pub(super) fn contradiction(error: &CallError) -> Option<String> {
     (kind == Kind::Contradicted).then_some(text)
 }
 
-/// Whether a node has answered, although not with what it was asked for.
+/// Returns whether the node responded with an error, as opposed to a transport failure.
 pub(super) fn is_refusal(error: &CallError) -> bool {
     matches!(error, CallError::Failed(status) if refusal_of(status).is_some())
 }
 
-/// Whether a node says that the cluster went on without this one.
+/// Returns whether `error` means that a disaster recovery has excluded this node.
 pub(super) fn is_exclusion(error: &CallError) -> bool {
     matches!(error, CallError::Failed(status) if excludes_caller(status))
 }
 
-/// Returns whether `status` says that the cluster went on without the caller.
+/// Returns whether `status` means that a disaster recovery has excluded the calling node.
 pub(super) fn excludes_caller(status: &Status) -> bool {
     refusal_of(status).is_some_and(|(kind, _)| kind == Kind::Excluded)
 }
 
-/// The error that another node answered a call with, or that kept the call from it.
+/// Converts a remote or transport error into a `ClusterError`.
 pub(super) fn cluster_error(error: &CallError) -> ClusterError {
     let status = match error {
         CallError::Failed(status) => status,
@@ -151,7 +151,7 @@ pub(super) fn cluster_error(error: &CallError) -> ClusterError {
         Kind::DiskFull => ClusterError::DiskFull(text),
         Kind::Excluded => ClusterError::Excluded,
         Kind::Duplicated => ClusterError::Duplicated(text),
-        // Another node may be there for it.
+        // Report these as unreachable, because a retry may reach another leader.
         Kind::Contradicted
         | Kind::Stopped
         | Kind::WrongSender
@@ -164,7 +164,7 @@ pub(super) fn cluster_error(error: &CallError) -> ClusterError {
     }
 }
 
-/// As [`cluster_error`], for changes of the membership.
+/// Converts a failed membership call into a `MembershipError`. Falls back to [`cluster_error`] for general errors.
 pub(super) fn membership_error(error: &CallError) -> MembershipError {
     let refusal = match error {
         CallError::Failed(status) => refusal_of(status),

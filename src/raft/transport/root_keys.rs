@@ -1,18 +1,19 @@
-//! Requests for root keys on the wire.
+//! Sends root key requests over gRPC, and decodes incoming ones.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::dial::Dialer;
-use super::dial::link::timed;
+use super::dial::link::request_with_timeout;
 use super::proto;
 use crate::crypto::at_rest::RootKeyId;
 use crate::raft::root_key_request::RootKeyRequest;
 use crate::storage::{Member, NodeId};
 
 impl Dialer {
-    /// Asks `node` for a root key. Why there is none does not matter: others are asked, too, and again.
+    /// Requests a root key from `node`. Returns `None` on any failure, because the caller also asks other nodes and
+    /// retries.
     pub(in crate::raft) async fn request_root_key(
         &self,
         node: (NodeId, &Member),
@@ -25,7 +26,9 @@ impl Dialer {
             mark: request.mark.clone().into(),
         };
         let call = self.control(node, timeout, move |mut client| async move {
-            client.request_root_key(timed(request, timeout)).await
+            client
+                .request_root_key(request_with_timeout(request, timeout))
+                .await
         });
         let sealed = call.await.ok()?.root_key;
         (!sealed.is_empty()).then(|| sealed.to_vec())
@@ -37,13 +40,13 @@ pub(super) fn ids_to(ids: &[RootKeyId]) -> Vec<Bytes> {
     ids.collect()
 }
 
-/// Converts ids of root keys, without those that are malformed.
+/// Converts root key IDs, skipping malformed ones.
 pub(super) fn ids_from(ids: &[Bytes]) -> Vec<RootKeyId> {
     let ids = ids.iter().map(|id| <[u8; 8]>::try_from(&id[..]));
     ids.filter_map(|id| id.ok().map(RootKeyId)).collect()
 }
 
-/// What a node asks for; `None` if it makes no sense.
+/// Converts a request for a root key. Returns `None` if it is malformed.
 pub(super) fn request_from(request: &proto::RequestRootKeyRequest) -> Option<RootKeyRequest> {
     Some(RootKeyRequest {
         root_key: RootKeyId(request.root_key_id[..].try_into().ok()?),

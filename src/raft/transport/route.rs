@@ -1,4 +1,4 @@
-//! Several gRPC services on one port, without a web framework.
+//! Routes calls to several gRPC services on one port, without a web framework.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -8,16 +8,16 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::server::NamedService;
 
-/// Sends each call that names the gRPC service `service` to it, and all other calls to `others`.
+/// Routes calls for the gRPC service `S` to `service`, and all other calls to `others`.
 #[derive(Clone)]
-pub(crate) struct Route<S, O> {
+pub(crate) struct ServiceRouter<S, O> {
     pub(crate) service: S,
     pub(crate) others: O,
 }
 
 type ResponseFuture = BoxFuture<Response<Body>, Infallible>;
 
-impl<S, O> Service<Request<Body>> for Route<S, O>
+impl<S, O> Service<Request<Body>> for ServiceRouter<S, O>
 where
     S: Service<Request<Body>, Future = ResponseFuture> + NamedService,
     O: Service<Request<Body>, Future = ResponseFuture>,

@@ -1,4 +1,4 @@
-//! The cluster port: accepts nodes that hold a root key, and hands their calls on.
+//! The server on the cluster port. Accepts authenticated nodes, and dispatches their calls.
 
 mod control_calls;
 mod raft_calls;
@@ -21,85 +21,93 @@ use super::proto::control_service_server::ControlServiceServer;
 use super::proto::key_share_service_server::KeyShareServiceServer;
 use super::proto::raft_service_server::RaftServiceServer;
 use super::refusal::wrong_sender;
-use super::route::Route;
+use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
 use crate::base::limits::{
     CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_CONNECTION_AGE_MAX, CLUSTER_CONNECTION_WINDOW_BYTES,
     CLUSTER_HEADER_LIST_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PING_INTERVAL,
-    CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES, CLUSTER_STREAMS_MAX, DISK_FULL_PAUSE,
-    MEMBERSHIP_TIMEOUT, SHUTDOWN_GRACE,
+    CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES, DISK_FULL_PAUSE, MEMBERSHIP_TIMEOUT,
+    SHUTDOWN_GRACE,
 };
 use crate::crypto::at_rest::RootKeyId;
 use crate::machine::Command;
-use crate::raft::contradiction::RefusedLeader;
-use crate::raft::elections::Elections;
+use crate::raft::elections::CampaignController;
 use crate::raft::error::{ClusterError, ProposeError};
 use crate::raft::handle::Raft;
-use crate::raft::keystore_probe::{KeystoreAnswer, KeystoreProbe};
-use crate::raft::membership::{MembershipError, Removal};
-use crate::raft::messages::Committed;
-use crate::raft::peers::Description;
+use crate::raft::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
+use crate::raft::log_divergence::LeaderRejectionTracker;
+use crate::raft::membership::{MembershipError, RemovalRequest};
+use crate::raft::messages::CommittedBatch;
+use crate::raft::peers::NodeDescription;
 use crate::raft::root_key_request::RootKeyRequest;
-use crate::raft::view::Contact;
-use crate::storage::{Contradiction, LogId, Mark, Member, NodeId, StorageHandle, TypeConfig, Vote};
+use crate::raft::view::QuorumContactTracker;
+use crate::storage::{
+    Contradiction, EntryFingerprint, LogId, Member, NodeId, StorageHandle, TypeConfig, Vote,
+};
 
-/// What a node does when another asks.
+/// Maximum number of concurrent calls on one connection between nodes.
+const CLUSTER_STREAMS_MAX: u32 = 256;
+
+/// Future returned by an RPC handler.
 pub(in crate::raft) type RpcFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What other nodes may ask of this one, beside Raft itself.
+/// Handlers for the calls between nodes that are not part of openraft.
 pub(in crate::raft) trait ControlRpc: Send + Sync + 'static {
-    /// Who this node is.
-    fn describe(&self) -> RpcFuture<'_, Description>;
-    /// Notes that the node `name` belongs to a second cluster with the same id.
-    fn note_duplicate(&self, name: &str);
-    /// Whether this node sees the same external keystore as the one that asks.
-    fn probe_keystore(&self, probe: KeystoreProbe) -> RpcFuture<'_, KeystoreAnswer>;
-    /// A root key that the member `node` has had, encrypted for it.
+    /// Returns this node's ID, addresses and status.
+    fn describe(&self) -> RpcFuture<'_, NodeDescription>;
+    /// Records that the node `name` belongs to a second cluster with the same ID.
+    fn record_duplicate(&self, name: &str);
+    /// Checks whether this node uses the same external keystore as the caller.
+    fn probe_keystore(&self, probe: SharedKeystoreChallenge) -> RpcFuture<'_, KeystoreProbeResult>;
+    /// Returns a root key, encrypted for the member `node`, which must have held it before. Returns `None` if the
+    /// request is refused.
     fn root_key_for(
         &self,
         node: NodeId,
         request: RootKeyRequest,
     ) -> RpcFuture<'_, Result<Option<Vec<u8>>, ClusterError>>;
-    /// The shares of a root key that were entered here, encrypted for `member` and all others that have had it.
+    /// Returns the root key shares entered on this node, encrypted for `member`. Only nodes that previously held the
+    /// root key can decrypt them. Returns `None` if there are no shares.
     fn key_shares(&self, member: &Member, root_key: RootKeyId) -> Option<Vec<u8>>;
-    /// Writes `command`, if this node leads.
+    /// Writes `command` to the log. Fails unless this node is the leader.
     fn propose(
         &self,
         command: Command,
         timeout: Duration,
-    ) -> RpcFuture<'_, Result<Committed, ProposeError>>;
-    /// Up to where one must have applied, if this node leads.
+    ) -> RpcFuture<'_, Result<CommittedBatch, ProposeError>>;
+    /// Returns the log ID that a node must have applied for a linearizable read. Fails unless this node is the leader.
     fn read_index(&self) -> RpcFuture<'_, Result<Option<LogId>, ClusterError>>;
-    /// Admits a node, if this one leads.
+    /// Adds a node to the cluster. Fails unless this node is the leader.
     fn admit(
         &self,
         name: String,
         address: String,
         as_voter: bool,
     ) -> RpcFuture<'_, Result<LogId, MembershipError>>;
-    /// Lets a learner vote, if this node leads; with `force` also if it does not answer.
+    /// Promotes a learner to a voter. If `force` is set, the learner doesn't have to be available. Fails if this node
+    /// is not the leader.
     fn promote(&self, name: String, force: bool) -> RpcFuture<'_, Result<LogId, MembershipError>>;
-    /// Takes a member out, if this node leads.
-    fn remove(&self, removal: Removal) -> RpcFuture<'_, Result<LogId, MembershipError>>;
-    /// Stands for election.
+    /// Removes a member. Fails unless this node is the leader.
+    fn remove(&self, removal: RemovalRequest) -> RpcFuture<'_, Result<LogId, MembershipError>>;
+    /// Makes this node campaign immediately.
     fn trigger_election(&self) -> RpcFuture<'_, Result<(), ClusterError>>;
 }
 
-/// What serves the cluster port.
+/// The server on the cluster port.
 #[derive(Clone)]
 pub(in crate::raft) struct NodeServer {
     pub(in crate::raft) raft: Raft,
     pub(in crate::raft) storage: StorageHandle,
-    pub(in crate::raft) contact: Arc<Contact>,
-    pub(in crate::raft) refused: Arc<RefusedLeader>,
-    pub(in crate::raft) elections: Elections,
+    pub(in crate::raft) contact: Arc<QuorumContactTracker>,
+    pub(in crate::raft) refused: Arc<LeaderRejectionTracker>,
+    pub(in crate::raft) elections: CampaignController,
     pub(in crate::raft) control: Arc<dyn ControlRpc>,
     pub(in crate::raft) tls: ClusterTls,
 }
 
 impl NodeServer {
-    /// Serves `listener` until `stop` is done; then calls under way have [`SHUTDOWN_GRACE`]. Dropping
-    /// the future cuts all connections at once.
+    /// Serves `listener` until `stop` completes, and then gives calls in flight [`SHUTDOWN_GRACE`] to finish. Dropping
+    /// the future closes all connections immediately.
     pub(in crate::raft) async fn serve(
         self,
         listener: TcpListener,
@@ -119,10 +127,10 @@ impl NodeServer {
             stop.await;
             let _ = stopping.send(());
         };
-        // The last one also responds to unknown calls, with the status "unimplemented".
-        let services = Route {
+        // The last service also responds to unknown calls, with the status "unimplemented".
+        let services = ServiceRouter {
             service: raft,
-            others: Route {
+            others: ServiceRouter {
                 service: key_shares,
                 others: control,
             },
@@ -134,7 +142,7 @@ impl NodeServer {
                     tracing::error!("cluster listener failed: {error}");
                 }
             }
-            never = cut_late(stopped, cut) => match never {},
+            never = close_after_grace_period(stopped, cut) => match never {},
         }
     }
 
@@ -142,14 +150,15 @@ impl NodeServer {
         caller(&self.tls, &self.storage, request)
     }
 
-    /// The node that calls, if it is a member: for whatever changes something, or tells what was changed.
+    /// Returns the ID of the calling node, or an error if it is not a member. Required for calls that make or reveal
+    /// changes.
     fn member<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = self.caller(request)?;
         self.ensure_member(caller)?;
         Ok(caller)
     }
 
-    /// Checks that `caller` is a member. Where there are none yet there is nothing to protect.
+    /// Checks that `caller` is a member. Passes if there is no membership yet, since there is nothing to protect.
     fn ensure_member(&self, caller: NodeId) -> Result<(), Status> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -160,8 +169,8 @@ impl NodeServer {
         }
     }
 
-    /// Hands entries to Raft. Without room for them they are not taken: the leader is heard, and
-    /// will offer them again.
+    /// Passes log entries to Raft. If the disk is nearly full, drops the entries and treats the request as a heartbeat.
+    /// The leader then resends them.
     async fn append(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -174,13 +183,14 @@ impl NodeServer {
         let heartbeat = AppendEntriesRequest { entries, ..request };
         let response = self.raft.append_entries(heartbeat).await;
         match response.map_err(stopped)? {
-            // A new leader looks for where the logs part, and openraft knows no match with nothing.
+            // A partial success needs a previous log ID, and there is none at the start of the log. Return an error
+            // instead.
             AppendEntriesResponse::Success if before.is_none() => {
                 let name = self.control.describe().await.member.name;
                 Err(ClusterError::DiskFull(name).into())
             }
             AppendEntriesResponse::Success => {
-                // The leader offers them again at once.
+                // Delay the response, because the leader resends the entries immediately.
                 tokio::time::sleep(DISK_FULL_PAUSE).await;
                 Ok(AppendEntriesResponse::PartialSuccess(before))
             }
@@ -188,12 +198,12 @@ impl NodeServer {
         }
     }
 
-    /// Checks that what a leader sends fits what this node has, before Raft hears of it: Raft would replace
-    /// committed entries. Gives whether the leader is known to have all of them.
-    fn compare(
+    /// Checks that the leader's log doesn't conflict with this node's committed entries, which Raft would otherwise
+    /// overwrite. Returns whether the leader is known to have all of them.
+    fn check_log_divergence(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-        marks: &[Mark],
+        marks: &[EntryFingerprint],
     ) -> Result<bool, Status> {
         let (vote, entries) = (&request.vote, &request.entries);
         self.refused.check_leader(vote)?;
@@ -224,14 +234,14 @@ impl NodeServer {
         }
     }
 
-    /// Notes that whoever leads by `vote` is there, unless there is a later leader.
-    fn hear(&self, vote: &Vote) {
+    /// Records that the leader was heard from. Does nothing if its `vote` is older than this node's.
+    fn record_leader_contact(&self, vote: &Vote) {
         if *vote >= self.raft.metrics().borrow().vote {
-            self.elections.heard_leader();
+            self.elections.record_leader_contact();
         }
     }
 
-    /// Checks that the node of `vote` is the one that calls.
+    /// Checks that `vote` belongs to the calling node.
     fn ensure_sender(vote: &Vote, caller: NodeId) -> Result<(), Status> {
         match vote.leader_id.node_id == caller {
             true => Ok(()),
@@ -240,7 +250,8 @@ impl NodeServer {
     }
 }
 
-/// The node that calls, if its certificate still counts.
+/// Returns the ID of the calling node. Fails if its certificate issuer is no longer trusted, or if a disaster recovery
+/// has excluded it.
 pub(super) fn caller<T>(
     tls: &ClusterTls,
     storage: &StorageHandle,
@@ -257,11 +268,14 @@ pub(super) fn caller<T>(
     }
 }
 
-/// Cuts the connections that outlive the grace period.
-async fn cut_late(stopped: oneshot::Receiver<()>, cut: watch::Sender<bool>) -> Infallible {
+/// Closes the connections that are still open when the shutdown grace period ends.
+async fn close_after_grace_period(
+    stopped: oneshot::Receiver<()>,
+    cut: watch::Sender<bool>,
+) -> Infallible {
     if stopped.await.is_ok() {
         tokio::time::sleep(SHUTDOWN_GRACE).await;
-        // Nobody listens if all are closed.
+        // Ignore the error: it means that all connections are already closed.
         let _ = cut.send(true);
     }
     std::future::pending().await
@@ -278,8 +292,8 @@ pub(super) fn builder() -> Server {
         .max_connection_age(CLUSTER_CONNECTION_AGE_MAX)
 }
 
-/// Ends a call in time, whatever the caller asks for.
-async fn bounded<T>(
+/// Limits a call to `limit`, regardless of the timeout that the caller requested.
+async fn with_time_limit<T>(
     limit: Duration,
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<Response<T>, Status> {

@@ -1,4 +1,6 @@
-//! A snapshot on its way from node to node: a header, the image in chunks, and its digest.
+//! Streams a Raft snapshot between nodes as a header, data chunks and a final digest.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::Snapshot as RaftSnapshot;
@@ -6,31 +8,34 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-use super::convert::{self, ConvertError, Described};
+use super::convert::{self, ConvertError, DecodedSnapshotHeader};
 use super::proto::install_snapshot_request::Part;
 use super::proto::{InstallSnapshotRequest, SnapshotTrailer};
-use super::refusal::damaged;
-use crate::base::limits::{SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_PART_TIMEOUT};
+use super::refusal::damaged_snapshot_status;
+use crate::base::limits::{SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
+use crate::base::task;
 use crate::base::version::VERSION;
 use crate::raft::error::ClusterError;
-use crate::storage::{DbError, Leaders, Snapshot, SnapshotFile, StorageHandle, Vote};
+use crate::storage::{DbError, LeaderHistory, Snapshot, SnapshotFile, StorageHandle, Vote};
 
-/// Parts that are read ahead of the network.
+/// Timeout for receiving the next part of a Raft snapshot.
+const SNAPSHOT_PART_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Number of parts that are read from the file ahead of sending.
 const PARTS_AHEAD: usize = 2;
 
-/// The parts of `snapshot`, read from its file as the network takes them.
-/// `leaders` are those of the log up to its last entry.
+/// Returns a channel that streams `snapshot` from its file, part by part. `leaders` is the leader history up to the
+/// snapshot's last entry.
 pub(super) fn parts(
     vote: &Vote,
     snapshot: &Snapshot,
-    leaders: &Leaders,
+    leaders: &LeaderHistory,
 ) -> mpsc::Receiver<InstallSnapshotRequest> {
     let (send, parts) = mpsc::channel(PARTS_AHEAD);
     let file: SnapshotFile = (*snapshot.snapshot).clone();
     let header = convert::snapshot_header_to(vote, &snapshot.meta, file.bytes(), leaders);
-    tokio::task::spawn_blocking(move || {
-        // Ends early if the receiver is gone, or the file cannot be read: without its trailer the
-        // snapshot is refused.
+    task::spawn_blocking(move || {
+        // Ignore the error: the receiver was dropped or a read failed. The peer rejects an incomplete snapshot.
         let _ = read_parts(&file, header, &send);
     });
     parts
@@ -69,22 +74,23 @@ fn read_parts(
     put(Part::Trailer(SnapshotTrailer { digest }))
 }
 
-/// A whole snapshot.
-pub(super) struct Received {
+/// A Raft snapshot that was received completely and verified.
+pub(super) struct ReceivedSnapshot {
     pub(super) vote: Vote,
     pub(super) snapshot: Snapshot,
-    /// Whether the state in it can come after that of this node.
+    /// Whether the snapshot could be a later version of this node's state.
     pub(super) fits: bool,
-    /// Of the log that it stands for.
-    pub(super) leaders: Leaders,
+    /// History of the leaders that wrote the log entries in the snapshot.
+    pub(super) leaders: LeaderHistory,
 }
 
-/// Receives a snapshot into a file of its own and verifies it. `check` looks at the sender's vote with each part.
+/// Receives a Raft snapshot into a new file, and verifies it. Calls `check` with the sender's vote for the header and
+/// each chunk.
 pub(super) async fn receive(
     parts: &mut Streaming<InstallSnapshotRequest>,
     storage: &StorageHandle,
     check: impl Fn(&Vote) -> Result<(), Status>,
-) -> Result<Received, Status> {
+) -> Result<ReceivedSnapshot, Status> {
     let Part::Header(header) = next(parts).await? else {
         return Err(ConvertError::Missing("the header of the snapshot").into());
     };
@@ -115,32 +121,32 @@ pub(super) async fn receive(
                 if !is_whole {
                     return Err(ConvertError::Invalid("the digest of the snapshot").into());
                 }
-                return verified(header, file, &storage).await;
+                return verify_snapshot(header, file, &storage).await;
             }
             Part::Header(_) => return Err(ConvertError::Invalid("a second header").into()),
         }
     }
 }
 
-/// Raft would take a damaged snapshot for a broken disk, and stop.
-async fn verified(
-    header: Described,
+/// Verifies a received snapshot before Raft sees it. Raft would treat a damaged snapshot as a disk failure, and stop.
+async fn verify_snapshot(
+    header: DecodedSnapshotHeader,
     file: SnapshotFile,
     storage: &StorageHandle,
-) -> Result<Received, Status> {
+) -> Result<ReceivedSnapshot, Status> {
     let (described, own) = (header.meta.clone(), storage.applied().load_full());
-    // That it could not be read is this node's failure; all else is what came.
-    let verified = blocking(move || match file.verify_after(&described, &own) {
+    // An I/O error is this node's failure. Any other error means that the received data is invalid.
+    let verified = blocking(move || match file.verify_as_successor(&described, &own) {
         Ok(fits) => Ok(Ok((file, fits))),
         Err(error @ (DbError::Io { .. } | DbError::Closed)) => Err(error),
         Err(error) => {
-            if error.is_of_newer() {
+            if error.is_from_newer_version() {
                 tracing::error!(
                     "version {VERSION} of this program cannot read a snapshot of the cluster \
                      ({error}); update this node. Its data is not corrupted"
                 );
             }
-            Ok(Err(damaged(error.to_string())))
+            Ok(Err(damaged_snapshot_status(error.to_string())))
         }
     });
     let (file, fits) = verified.await??;
@@ -148,7 +154,7 @@ async fn verified(
         meta: header.meta,
         snapshot: Box::new(file),
     };
-    Ok(Received {
+    Ok(ReceivedSnapshot {
         vote: header.vote,
         snapshot,
         fits,
@@ -169,7 +175,7 @@ async fn blocking<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, Status> {
     let stopped = |reason: String| Status::from(ClusterError::Stopped(reason));
-    match tokio::task::spawn_blocking(work).await {
+    match task::spawn_blocking(work).await {
         Ok(result) => result.map_err(|error| stopped(error.to_string())),
         Err(aborted) => Err(stopped(aborted.to_string())),
     }

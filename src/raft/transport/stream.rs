@@ -1,4 +1,4 @@
-//! A connection of another node, after its handshake.
+//! An incoming connection from another node, after its TLS handshake.
 
 use std::io;
 use std::pin::Pin;
@@ -12,28 +12,28 @@ use tonic::transport::server::Connected;
 
 use super::tls::Peer;
 
-/// Tells that connections are to end.
-type Cut = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// Future that completes when the connection must be closed.
+type CloseSignal = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A connection, and who is at its other end.
+/// An incoming TLS connection and its authenticated peer.
 pub(super) struct NodeStream {
     tls: TlsStream<TcpStream>,
     peer: Peer,
-    /// `None` once it is cut.
-    cut: Option<Cut>,
-    /// One of the connections that there may be.
+    /// Signal to close the connection. `None` once the server has closed it.
+    cut: Option<CloseSignal>,
+    /// Permit that counts this connection towards the connection limit.
     _place: OwnedSemaphorePermit,
 }
 
 impl NodeStream {
-    /// A connection that breaks as soon as `is_cut` says so, or its sender is gone.
+    /// Wraps `tls` in a stream that fails as soon as `is_cut` becomes true or its sender is dropped.
     pub(super) fn new(
         tls: TlsStream<TcpStream>,
         peer: Peer,
         place: OwnedSemaphorePermit,
         mut is_cut: watch::Receiver<bool>,
     ) -> Self {
-        let cut: Cut = Box::pin(async move {
+        let cut: CloseSignal = Box::pin(async move {
             let _ = is_cut.wait_for(|is_cut| *is_cut).await;
         });
         Self {

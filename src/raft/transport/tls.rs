@@ -1,12 +1,12 @@
-//! Mutual TLS between nodes: who holds a secret of the cluster is let in, everybody else is not.
+//! Mutual TLS between nodes. Only nodes that hold one of the cluster's root keys or join secrets are admitted.
 //!
-//! Each node makes its own certificate, signed by the [`Authority`] that follows from that secret, and
-//! renews it while it runs; the key of the certificate never leaves the process. During a root key
-//! rotation several authorities count. What counts and what is shown are replaced as one value; each
-//! new connection takes the current one, and each call asks whether the authority of its connection
-//! still counts.
+//! Each node derives a certificate authority (CA) from that secret; see [`Authority`]. It uses the CA to issue its own
+//! certificate, and renews the certificate while running. The certificate's private key never leaves the process.
 //!
-//! TLS 1.3 only. Sessions are not resumed, which would skip the checks.
+//! During a root key rotation, several CAs are trusted. The trusted CAs and the node's certificate are replaced
+//! together. Each new connection uses the current ones, and each call checks that its connection's CA is still trusted.
+//!
+//! Only TLS 1.3 is supported. Sessions are not resumed, because that would skip the certificate checks.
 
 mod authority;
 mod node_uri;
@@ -26,52 +26,52 @@ use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use rustls::{AlertDescription, ClientConfig, ServerConfig, SignatureScheme, version};
 
 pub use authority::{Authority, AuthorityId};
-pub use verify::{Peer, PeerError};
+pub use verify::{Peer, PeerCertificateError};
 
-use crate::base::snapshot::Published;
+use crate::base::published::Published;
 use crate::crypto::certificate::not_after;
 use crate::crypto::random::RandomError;
 use crate::storage::NodeId;
-use verify::{NodeVerifier, ShownBy, Trust, refusal};
+use verify::{PeerCertificateVerifier, PresentedBy, TrustedAuthorities, rejection_reason};
 
-/// The protocol inside: gRPC.
+/// ALPN ID of HTTP/2, which gRPC uses.
 const ALPN_H2: &[u8] = b"h2";
 
-/// When a node replaces its certificate: a day after it was made, by its clock in either direction, for
-/// a certificate made before the clock was set back by so much would not be valid yet for others.
+/// Age at which a node renews its certificate. It also renews if the clock is set back by this much, because other
+/// nodes would consider the certificate not yet valid.
 pub(super) const RENEWAL_AGE: Duration = Duration::from_secs(24 * 3600);
 
-/// How often the age of the certificate is looked at. Less than an hour, so that a clock that is set
-/// right does not leave a certificate of the wrong time in use for long.
+/// How often a node checks the age of its certificate. Less than an hour, so that after a clock correction, a
+/// certificate with the wrong validity is soon replaced.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
-/// TLS cannot be set up, or a certificate cannot be made.
+/// TLS can't be set up, or a certificate can't be created.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A node without a root key cannot take part.
+    /// No certificate authority was given, because the node has no root key or join secret.
     #[error("no certificate authority for TLS between nodes")]
     NoAuthority,
-    /// The key of the authority cannot be derived.
+    /// The CA key can't be derived.
     #[error("failed to derive the certificate authority of the cluster")]
     Derivation,
-    /// A certificate cannot be made.
+    /// A certificate can't be created.
     #[error("failed to create a certificate: {0}")]
     Certificate(rcgen::Error),
-    /// The certificate of the authority cannot be used.
+    /// The CA certificate can't be used as a trust anchor.
     #[error("failed to read the CA certificate: {0}")]
     Anchor(webpki::Error),
-    /// No random bytes for a key.
+    /// The random number generator failed.
     #[error(transparent)]
     Random(#[from] RandomError),
-    /// The library refuses the settings.
+    /// rustls rejected the settings.
     #[error("failed to set up TLS: {0}")]
     Setup(#[from] rustls::Error),
-    /// There is no wall-clock time.
+    /// The system clock can't be read.
     #[error("failed to read the system clock")]
     NoTime,
 }
 
-/// What this node shows and whom it lets in. Clones share it.
+/// This node's certificate and the certificate authorities (CAs) that it trusts. Clones share their state.
 #[derive(Clone)]
 pub struct ClusterTls(Arc<Shared>);
 
@@ -79,49 +79,49 @@ struct Shared {
     node: NodeId,
     clock: Arc<dyn TimeProvider>,
     provider: Arc<CryptoProvider>,
-    /// Taken while the current state is replaced, so that replacements do not overlap.
+    /// The trusted CAs. Locked while `current` is replaced, so that replacements don't overlap.
     authorities: Mutex<Vec<Arc<Authority>>>,
-    current: Published<Current>,
+    current: Published<TlsGeneration>,
 }
 
-/// Certificate that this node has identified itself with on a connection.
+/// Identifies the certificate that this node presented on a connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Issued {
-    /// Number of the TLS state that the certificate belongs to.
+pub(super) struct PresentedCertificate {
+    /// Generation of the TLS configuration, which increases whenever the certificate is replaced.
     pub(super) generation: u64,
-    /// Authority that signed the certificate.
+    /// CA that signed the certificate.
     pub(super) authority: AuthorityId,
 }
 
-/// One state; replaced as a whole.
-struct Current {
-    /// Counts the states. Connections of former ones are replaced.
+/// The current certificate, trusted CAs and server configuration, which are always replaced together.
+struct TlsGeneration {
+    /// Incremented on each replacement. Connections from earlier generations are reopened.
     generation: u64,
-    /// Authority of the certificate that this node shows.
+    /// CA that issued this node's certificate.
     authority: AuthorityId,
-    trust: Arc<Trust>,
-    shown: Arc<Shown>,
+    trust: Arc<TrustedAuthorities>,
+    shown: Arc<OwnCertificate>,
     issued_at: UnixTime,
-    /// When the certificate and that of its authority expire, in seconds since 1970.
+    /// Expiry times of the node certificate and the CA certificate, as Unix timestamps.
     expiries: [(&'static str, i64); 2],
     server: Arc<ServerConfig>,
 }
 
 impl ClusterTls {
-    /// The TLS of the node `node`, with a fresh certificate of the first authority; all of them count.
+    /// Sets up TLS for `node`. Trusts all CAs in `authorities`, and issues a new certificate from the first.
     ///
     /// # Errors
     ///
-    /// [`TlsError`] if there is no authority, or no certificate can be made.
+    /// [`TlsError`] if `authorities` is empty, or the certificate can't be created.
     pub fn new(node: NodeId, authorities: Vec<Authority>) -> Result<Self, TlsError> {
         Self::with_clock(node, authorities, Arc::new(DefaultTimeProvider))
     }
 
-    /// As [`Self::new`], with a wall clock that tests can move.
+    /// Sets up TLS like [`Self::new`], with a wall clock that tests can control.
     ///
     /// # Errors
     ///
-    /// As [`Self::new`].
+    /// [`TlsError`] in the same cases as [`Self::new`].
     pub fn with_clock(
         node: NodeId,
         authorities: Vec<Authority>,
@@ -129,7 +129,7 @@ impl ClusterTls {
     ) -> Result<Self, TlsError> {
         let authorities: Vec<_> = authorities.into_iter().map(Arc::new).collect();
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let current = Current::new(node, &authorities, &clock, &provider, 1)?;
+        let current = TlsGeneration::new(node, &authorities, &clock, &provider, 1)?;
         Ok(Self(Arc::new(Shared {
             node,
             clock,
@@ -139,23 +139,22 @@ impl ClusterTls {
         })))
     }
 
-    /// This node.
+    /// Returns the ID of this node.
     pub fn node(&self) -> NodeId {
         self.0.node
     }
 
-    /// Replaces the authorities, and the certificate by one of the first of them.
+    /// Replaces the trusted CAs, and issues a new certificate from the first.
     ///
-    /// To rotate the root key: let the new one count on all nodes (old, new), then show certificates of
-    /// the new one (new, old), then let the old one go (new). A connection of an authority that no
-    /// longer counts has none of its calls answered.
+    /// A root key rotation takes three steps, each on all nodes: trust the new CA (old, new), present its certificates
+    /// (new, old), and drop the old CA (new). Calls are rejected once their connection's CA is no longer trusted.
     ///
     /// # Errors
     ///
-    /// [`TlsError`] as [`Self::new`]; nothing has changed then.
+    /// [`TlsError`] in the same cases as [`Self::new`]. Nothing is changed after an error.
     pub fn replace_authorities(&self, authorities: Vec<Authority>) -> Result<(), TlsError> {
         let authorities: Vec<_> = authorities.into_iter().map(Arc::new).collect();
-        let mut held = self.held_authorities();
+        let mut held = self.lock_authorities();
         self.publish(&authorities)?;
         let preferred = |list: &[Arc<Authority>]| list.first().map(|authority| authority.id());
         if let Some(id) = preferred(&authorities)
@@ -171,19 +170,19 @@ impl ClusterTls {
         Ok(())
     }
 
-    /// When the certificate of this node and that of its authority expire, in seconds since 1970.
+    /// Returns the expiry times of the node certificate and the CA certificate, as Unix timestamps.
     pub fn expiries(&self) -> [(&'static str, i64); 2] {
         self.0.current.load().expiries
     }
 
-    /// Replaces the certificate if it is due, and says whether it was.
+    /// Renews this node's certificate if it is due, and returns whether it did.
     ///
     /// # Errors
     ///
-    /// [`TlsError`] if no certificate can be made; the old one stays in use.
+    /// [`TlsError`] if the certificate can't be created. The old one stays in use.
     pub fn renew_if_due(&self) -> Result<bool, TlsError> {
         let now = self.now()?;
-        let held = self.held_authorities();
+        let held = self.lock_authorities();
         let issued_at = self.0.current.load().issued_at;
         if now.as_secs().abs_diff(issued_at.as_secs()) < RENEWAL_AGE.as_secs() {
             return Ok(false);
@@ -192,7 +191,7 @@ impl ClusterTls {
         Ok(true)
     }
 
-    /// Keeps the certificate fresh for as long as it is polled.
+    /// Renews this node's certificate whenever it is due. Never returns.
     pub async fn keep_renewed(self) {
         let mut ticks = tokio::time::interval(RENEWAL_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -210,12 +209,12 @@ impl ClusterTls {
         let shared = &self.0;
         let generation = shared.current.load().generation + 1;
         let (clock, provider) = (&shared.clock, &shared.provider);
-        let next = Current::new(shared.node, authorities, clock, provider, generation)?;
+        let next = TlsGeneration::new(shared.node, authorities, clock, provider, generation)?;
         shared.current.publish(next);
         Ok(())
     }
 
-    fn held_authorities(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Authority>>> {
+    fn lock_authorities(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Authority>>> {
         let lock = self.0.authorities.lock();
         lock.unwrap_or_else(PoisonError::into_inner)
     }
@@ -224,31 +223,31 @@ impl ClusterTls {
         self.0.clock.current_time().ok_or(TlsError::NoTime)
     }
 
-    /// Which state is current: changes whenever the certificate or the authorities do.
+    /// Returns a counter that increases whenever the certificate or the trusted CAs change.
     pub(super) fn generation(&self) -> u64 {
         self.0.current.load().generation
     }
 
-    /// Whether certificates of this authority (still) count.
+    /// Returns whether the given CA is currently trusted.
     pub(super) fn trusts(&self, authority: AuthorityId) -> bool {
         self.0.current.load().trust.contains(authority)
     }
 
-    /// For the next connection to accept.
+    /// Returns the TLS settings for accepting a connection.
     pub(super) fn server_config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.0.current.load().server)
     }
 
-    /// For the next connection to open, to the node `expected` or, if `None`, to any of the cluster;
-    /// and the state that it is of.
+    /// Returns the TLS client configuration, and identifies the certificate that it presents. The configuration accepts
+    /// only the node `expected`, or any cluster node if that is `None`.
     pub(super) fn client_config(
         &self,
         expected: Option<NodeId>,
-    ) -> Result<(Arc<ClientConfig>, Issued), TlsError> {
+    ) -> Result<(Arc<ClientConfig>, PresentedCertificate), TlsError> {
         let shared = &self.0;
         let current = shared.current.load();
         let clock = Arc::clone(&shared.clock);
-        let verifier = NodeVerifier::new(Arc::clone(&current.trust), expected);
+        let verifier = PeerCertificateVerifier::new(Arc::clone(&current.trust), expected);
         let shown: Arc<dyn ResolvesClientCert> = current.shown.clone();
         let mut config = ClientConfig::builder_with_details(Arc::clone(&shared.provider), clock)
             .with_protocol_versions(&[&version::TLS13])?
@@ -258,33 +257,36 @@ impl ClusterTls {
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
-        let issued = Issued {
+        let issued = PresentedCertificate {
             generation: current.generation,
             authority: current.authority,
         };
         Ok((Arc::new(config), issued))
     }
 
-    /// Who is at the other end of a connection whose handshake is done: its server, if `dialed`.
+    /// Verifies the peer's certificate after the handshake, and returns the peer. `dialed` is true if this node is the
+    /// client.
     pub(super) fn peer_of(
         &self,
         connection: &rustls::CommonState,
         dialed: bool,
-    ) -> Result<Peer, PeerError> {
+    ) -> Result<Peer, PeerCertificateError> {
         let shown_by = if dialed {
-            ShownBy::Server
+            PresentedBy::Server
         } else {
-            ShownBy::Client
+            PresentedBy::Client
         };
         let certificates: &[CertificateDer<'_>] = connection.peer_certificates().unwrap_or(&[]);
-        let (own, others) = certificates.split_first().ok_or(PeerError::NoCertificate)?;
+        let (own, others) = certificates
+            .split_first()
+            .ok_or(PeerCertificateError::NoCertificate)?;
         let now = self.now().map_err(|_| webpki::Error::BadDerTime)?;
         let trust = Arc::clone(&self.0.current.load().trust);
         trust.verify(own, others, shown_by, now)
     }
 }
 
-impl Current {
+impl TlsGeneration {
     fn new(
         node: NodeId,
         authorities: &[Arc<Authority>],
@@ -294,13 +296,13 @@ impl Current {
     ) -> Result<Self, TlsError> {
         let issued_at = clock.current_time().ok_or(TlsError::NoTime)?;
         let preferred = authorities.first().ok_or(TlsError::NoAuthority)?;
-        let shown = Arc::new(Shown(Arc::new(preferred.issue(node, issued_at)?)));
+        let shown = Arc::new(OwnCertificate(Arc::new(preferred.issue(node, issued_at)?)));
         let expiries = [
             ("cluster_node", expiry(shown.0.end_entity_cert()?)),
             ("cluster_authority", expiry(preferred.certificate())),
         ];
-        let trust = Arc::new(Trust::new(authorities));
-        let verifier = NodeVerifier::new(Arc::clone(&trust), None);
+        let trust = Arc::new(TrustedAuthorities::new(authorities));
+        let verifier = PeerCertificateVerifier::new(Arc::clone(&trust), None);
         let resolver: Arc<dyn ResolvesServerCert> = shown.clone();
         let mut server =
             ServerConfig::builder_with_details(Arc::clone(provider), Arc::clone(clock))
@@ -322,22 +324,23 @@ impl Current {
     }
 }
 
-/// When a certificate that was made here expires; what cannot be read counts as expired.
+/// Returns when a certificate issued by this node expires, in seconds since 1970. An unparsable certificate counts as
+/// expired.
 fn expiry(certificate: &CertificateDer<'_>) -> i64 {
     not_after(certificate).unwrap_or(0)
 }
 
-/// The certificate of this node, at either end.
+/// This node's certificate, which it presents both as client and as server.
 #[derive(Debug)]
-struct Shown(Arc<CertifiedKey>);
+struct OwnCertificate(Arc<CertifiedKey>);
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for OwnCertificate {
     fn resolve(&self, _: rustls::server::ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0))
     }
 }
 
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for OwnCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0))
     }
@@ -347,30 +350,30 @@ impl ResolvesClientCert for Shown {
     }
 }
 
-/// What stands for the name of a host where the library wants one: nodes are known by their NodeId.
-pub(super) fn no_server_name() -> ServerName<'static> {
+/// Returns a placeholder for the server name that rustls requires. Nodes are identified by their node ID instead.
+pub(super) fn placeholder_server_name() -> ServerName<'static> {
     ServerName::IpAddress(Ipv4Addr::UNSPECIFIED.into())
 }
 
-/// Whether both ends of a connection agreed on gRPC's HTTP/2. A client that does not say may speak
-/// anything.
+/// Returns whether both ends negotiated HTTP/2 with ALPN. A client that doesn't use ALPN may speak any protocol.
 pub(super) fn speaks_h2(connection: &rustls::CommonState) -> bool {
     connection.alpn_protocol() == Some(ALPN_H2)
 }
 
-/// Why a handshake failed, in our words where the reason is ours: the library would show its innards.
+/// Explains a failed handshake to the operator. Known certificate problems get a plain message instead of the internal
+/// error of rustls.
 pub(super) fn handshake_failure(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
     let reason = match inner {
-        Some(rustls::Error::InvalidCertificate(error)) => refusal(error),
-        Some(rustls::Error::AlertReceived(alert)) => refused_by_other(*alert).map(str::to_owned),
+        Some(rustls::Error::InvalidCertificate(error)) => rejection_reason(error),
+        Some(rustls::Error::AlertReceived(alert)) => explain_peer_alert(*alert).map(str::to_owned),
         _ => None,
     };
     reason.unwrap_or_else(|| error.to_string())
 }
 
-/// Why the other node refuses this one, if it says so.
-fn refused_by_other(alert: AlertDescription) -> Option<&'static str> {
+/// Explains the TLS alert with which the other node rejected this one. Returns `None` for alerts without a known cause.
+fn explain_peer_alert(alert: AlertDescription) -> Option<&'static str> {
     match alert {
         AlertDescription::UnknownCA => Some(
             "the other node reports that this node has a different root key or join secret; \
@@ -380,7 +383,7 @@ fn refused_by_other(alert: AlertDescription) -> Option<&'static str> {
             "the other node reports that the certificate of this node is not valid now: the clock \
              of one of the two is wrong",
         ),
-        // An older release says no more.
+        // Older releases send only this generic alert.
         AlertDescription::CertificateUnknown => Some(
             "the other node does not accept the certificate of this node; compare the root keys \
              and clocks of both",

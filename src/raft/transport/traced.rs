@@ -1,7 +1,7 @@
-//! Places in traces on their way from node to node: in the headers of a call, which older nodes ignore.
+//! Propagates trace contexts between nodes in gRPC headers, which older nodes ignore.
 //!
-//! A call on behalf of one request has the standard's own `traceparent`. A message with entries is on
-//! behalf of many: it has a [`PROPOSAL`] for each recorded one.
+//! A call made for one request carries the standard `traceparent` header. A message with log entries serves many
+//! requests, so it carries one [`PROPOSAL_HEADER`] header for each traced proposal.
 
 use tonic::Request;
 use tonic::metadata::{MetadataKey, MetadataMap, MetadataValue};
@@ -12,10 +12,11 @@ use crate::base::trace::{TRACEPARENT, TraceContext};
 use crate::machine::RequestId;
 use crate::telemetry::traces::{child_span, context_of, entry_span, resume};
 
-/// Name of the header `<request id> <traceparent>`, the id in hexadecimal digits.
-const PROPOSAL: &str = "kes-traced-proposal";
+/// Name of the header that carries the trace context of a proposal. Its value is `<request id> <traceparent>`, with the
+/// ID in hexadecimal.
+const PROPOSAL_HEADER: &str = "kes-traced-proposal";
 
-/// The span of a call of `method` of another node, below the current span.
+/// Creates the client span for a call of `method` on another node, as a child of the current span.
 pub(super) fn call_span(method: &'static str, peer: &str, address: &str) -> Span {
     let (host, port) = host_and_port(address);
     child_span!(
@@ -32,8 +33,8 @@ pub(super) fn call_span(method: &'static str, peer: &str, address: &str) -> Span
     )
 }
 
-/// The span of what another node asks for by a call of `method`.
-pub(super) fn served_span<T>(request: &Request<T>, method: &'static str) -> Span {
+/// Creates the server span for a call of `method` from another node, continuing the caller's trace.
+pub(super) fn server_span<T>(request: &Request<T>, method: &'static str) -> Span {
     let place = request.metadata().get(TRACEPARENT);
     let place = place.and_then(|value| TraceContext::parse(value.to_str().ok()?));
     resume(place, || {
@@ -49,17 +50,17 @@ pub(super) fn served_span<T>(request: &Request<T>, method: &'static str) -> Span
     })
 }
 
-/// Puts the place of `span` into the headers of a call.
-pub(super) fn tell_place(span: &Span, headers: &mut MetadataMap) {
-    if let Some(value) = context_of(span).and_then(|place| value_of(&place.to_string())) {
+/// Adds the trace context of `span` to the headers of a call.
+pub(super) fn inject_trace_context(span: &Span, headers: &mut MetadataMap) {
+    if let Some(value) = context_of(span).and_then(|place| to_header_value(&place.to_string())) {
         headers.insert(TRACEPARENT, value);
     }
 }
 
-/// The spans of a message to the node `peer`, one for each recorded proposal in it.
-pub(super) struct Replication(Vec<(RequestId, Span)>);
+/// Tracing spans for one replication message, one per traced proposal.
+pub(super) struct ReplicationSpans(Vec<(RequestId, Span)>);
 
-impl Replication {
+impl ReplicationSpans {
     pub(super) fn begin(
         proposals: Vec<(RequestId, TraceContext)>,
         peer: &str,
@@ -86,21 +87,24 @@ impl Replication {
         Self(spans.collect())
     }
 
-    /// Tells the other node.
-    pub(super) fn tell(&self, headers: &mut MetadataMap) {
+    /// Adds the trace context of each proposal to the headers of the message.
+    pub(super) fn inject_trace_contexts(&self, headers: &mut MetadataMap) {
         for (id, span) in &self.0 {
-            let value = context_of(span).and_then(|place| value_of(&format!("{id:032x} {place}")));
+            let value =
+                context_of(span).and_then(|place| to_header_value(&format!("{id:032x} {place}")));
             if let Some(value) = value {
-                headers.append(MetadataKey::from_static(PROPOSAL), value);
+                headers.append(MetadataKey::from_static(PROPOSAL_HEADER), value);
             }
         }
     }
 }
 
-/// The spans of a message from the leader, one for each recorded proposal in it, with the places of these
-/// spans. Other headers than these are ignored.
-pub(super) fn received<T>(request: &Request<T>) -> Vec<(RequestId, TraceContext, Span)> {
-    let values = request.metadata().get_all(PROPOSAL).into_iter();
+/// Creates a span for each traced proposal in a message from the leader. Returns the spans with their request IDs and
+/// trace contexts. Malformed headers are ignored.
+pub(super) fn received_proposal_spans<T>(
+    request: &Request<T>,
+) -> Vec<(RequestId, TraceContext, Span)> {
+    let values = request.metadata().get_all(PROPOSAL_HEADER).into_iter();
     let proposals = values
         .take(TRACED_PROPOSALS_PER_MESSAGE)
         .filter_map(|value| {
@@ -121,7 +125,7 @@ pub(super) fn received<T>(request: &Request<T>) -> Vec<(RequestId, TraceContext,
     proposals.collect()
 }
 
-fn value_of(text: &str) -> Option<MetadataValue<tonic::metadata::Ascii>> {
+fn to_header_value(text: &str) -> Option<MetadataValue<tonic::metadata::Ascii>> {
     MetadataValue::try_from(text).ok()
 }
 

@@ -1,8 +1,8 @@
-//! Makes the writes of the database engine durable.
+//! Makes the writes of sled durable.
 //!
-//! The engine calls `sync_file_range` after each write, and then overwrites older copies of the data. On Linux, that
-//! function syncs neither the disk's cache nor the length of the file, so a power cut could destroy both copies. This
-//! module defines a function of the same name, which the linker uses instead of that of the C library.
+//! sled calls `sync_file_range` after each write, and then overwrites older copies of the data. On Linux, that function
+//! syncs neither the disk's cache nor the length of the file, so a power cut could destroy both copies. This module
+//! defines a function of the same name, which the linker uses instead of the one in the C library.
 
 #![expect(
     unsafe_code,
@@ -13,15 +13,15 @@ use std::ffi::{c_int, c_uint};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Whether the engine has called [`sync_file_range`] in this process.
+/// Whether sled has called [`sync_file_range`] in this process.
 static IS_CALLED: AtomicBool = AtomicBool::new(false);
 
 unsafe extern "C" {
     safe fn fdatasync(file: c_int) -> c_int;
 }
 
-/// Syncs the whole file. Returns -1 and sets `errno` on failure, as the function of the C library does; the engine then
-/// rejects all further writes.
+/// Syncs the whole file. On failure, returns -1 and sets `errno` like the C library's function; sled then rejects all
+/// further writes.
 #[unsafe(no_mangle)]
 extern "C" fn sync_file_range(file: c_int, _offset: i64, _bytes: i64, _flags: c_uint) -> c_int {
     IS_CALLED.store(true, Ordering::Relaxed);
@@ -33,8 +33,8 @@ extern "C" fn sync_file_range(file: c_int, _offset: i64, _bytes: i64, _flags: c_
     }
 }
 
-/// Returns whether the engine has called the function above at least once. `false` after a write means that the program
-/// was linked without it.
+/// Returns whether sled has called this module's `sync_file_range`. If this is still `false` after a write, the linker
+/// didn't use the override.
 pub(super) fn is_called() -> bool {
     IS_CALLED.load(Ordering::Relaxed)
 }
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_engine_calls_it_and_gets_its_errors() {
+    fn sled_calls_the_sync_override_and_gets_its_errors() {
         let folder = tempfile::tempdir().expect("folder");
         let engine = sled::open(folder.path()).expect("an engine");
         engine.insert("key", "value").expect("written");

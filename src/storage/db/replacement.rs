@@ -1,32 +1,36 @@
-//! A second database, which is filled beside that of a running node and then takes its place: see `storage::renewal`.
+//! A second database that is filled while the node runs and then replaces the node's database. Used by
+//! `storage::renewal`.
 
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{DATA_FILE, DurableDb, Failure, Tables, open_engine, sync_files, until_unlocked};
+use super::{
+    DATA_FILE, DurableDb, EngineOpenFailure, Tables, open_engine, sync_files, wait_for_engine,
+    wait_until_unlocked,
+};
 use crate::storage::dir;
 use crate::storage::error::DbError;
 use crate::storage::working_copy::exchange;
 
-/// An open database that belongs to no node yet.
-pub(in crate::storage) struct Replacement {
+/// An open database that is being prepared to replace the node's database.
+pub(in crate::storage) struct ReplacementDb {
     tables: Tables,
     file: File,
     path: PathBuf,
 }
 
-impl Replacement {
-    /// Opens or creates the one in the directory `path`. Blocks.
+impl ReplacementDb {
+    /// Opens or creates a replacement database in the directory `path`. Blocks.
     pub(in crate::storage) fn open(path: PathBuf) -> Result<Self, DbError> {
         let failed = DbError::io("open a new database");
         let opened = dir::create_directory(&path).map_err(io::Error::other);
-        let opened = opened.and_then(|()| until_unlocked(&path));
+        let opened = opened.and_then(|()| wait_until_unlocked(&path));
         let opened = opened.and_then(|()| {
             open_engine(&path).map_err(|failure| match failure {
-                Failure::Io(reason) | Failure::OtherEngine(reason) | Failure::Damage(reason) => {
-                    io::Error::other(reason)
-                }
+                EngineOpenFailure::Io(reason)
+                | EngineOpenFailure::OtherEngine(reason)
+                | EngineOpenFailure::Damage(reason) => io::Error::other(reason),
             })
         });
         let tables = Tables::open(opened.map_err(failed)?)?;
@@ -38,18 +42,18 @@ impl Replacement {
         &self.tables
     }
 
-    /// As [`DurableDb::barrier`].
+    /// Makes all previous writes durable, like [`DurableDb::barrier`].
     pub(in crate::storage) fn barrier(&self) -> Result<(), DbError> {
         self.tables.sync(&self.file)
     }
 
-    /// Closes it, all of it being durable; gives its directory. No table of it may be in use. Blocks.
+    /// Makes all writes durable, closes the database and returns its directory. None of its tables may be in use.
+    /// Blocks.
     pub(in crate::storage) fn close(self) -> Result<PathBuf, DbError> {
         self.barrier()?;
         let Self { tables, file, path } = self;
         drop(tables);
-        // The engine's threads may still hold its lock for a moment, and have written until then.
-        let closed = file.lock().and_then(|()| file.sync_data());
+        let closed = wait_for_engine(&file).and_then(|()| file.sync_data());
         let closed = closed.and_then(|()| sync_files(&path));
         let closed = closed
             .and_then(|()| dir::sync_directory(&path).map_err(io::Error::other))
@@ -57,34 +61,35 @@ impl Replacement {
         closed.map(|()| path)
     }
 
-    /// Closes it and opens it again, with an empty cache. Blocks.
-    pub(in crate::storage) fn reopened(self) -> Result<Self, DbError> {
+    /// Closes the database and opens it again, with an empty cache. Blocks.
+    pub(in crate::storage) fn reopen(self) -> Result<Self, DbError> {
         Self::open(self.close()?)
     }
 }
 
 impl DurableDb {
-    /// Closes the database, exchanges its directory for `other`, which has a closed database with the same content, and
-    /// opens that. If they cannot be exchanged the old one is opened again, and is told why. `exchanged` is called
-    /// between. Blocks.
+    /// Replaces this database with the closed database in the directory `other`, which must have the same content.
+    /// Calls `exchanged` after swapping the directories, and before opening the new database. Blocks.
+    ///
+    /// If the swap fails, reopens the old database and returns it together with the error.
     ///
     /// # Errors
     ///
-    /// [`DbError`] if no database is open any more.
-    pub(in crate::storage) fn replaced_by(
+    /// [`DbError`] if the failure leaves neither database open.
+    pub(in crate::storage) fn swap_with(
         self,
         other: &Path,
         exchanged: impl FnOnce(),
     ) -> Result<(Self, Result<(), DbError>), DbError> {
         let action = "replace the database";
         self.barrier()?;
-        // It writes nothing more: its paths will be those of the new one.
+        // Close the old database first: after the swap, its paths belong to the new one.
         let (dir, released) = self.release();
         released?;
         let outcome = exchange(other, &dir.database());
         if outcome.is_ok() {
             exchanged();
-            // What is written from now on is in the new one alone.
+            // Make the swap durable, because later writes go only to the new database.
             let synced = dir::sync_directory(dir.path()).map_err(io::Error::other);
             synced.map_err(DbError::io(action))?;
         }

@@ -1,4 +1,4 @@
-//! Who may use which directory.
+//! Tests which data directories are accepted and which are rejected.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -29,7 +29,7 @@ fn a_new_directory_is_private_and_keeps_its_identity() {
 }
 
 #[test]
-fn a_directory_has_one_user() {
+fn a_locked_directory_cannot_be_opened_again() {
     let folder = folder();
     let held = DataDir::open(folder.path()).expect("first");
     let second = DataDir::open(folder.path()).expect_err("second");
@@ -39,7 +39,7 @@ fn a_directory_has_one_user() {
 }
 
 #[test]
-fn what_is_not_ours_is_left_alone() {
+fn a_foreign_directory_is_rejected_and_left_unchanged() {
     let folder = folder();
     write(&folder, "letter.txt", "");
     let refused = DataDir::open(folder.path()).expect_err("foreign");
@@ -52,7 +52,7 @@ fn what_is_not_ours_is_left_alone() {
 }
 
 #[test]
-fn a_check_says_what_an_open_would_and_changes_nothing() {
+fn check_reports_the_same_errors_as_open_and_changes_nothing() {
     let folder = folder();
     let path = folder.path().join("data");
     DataDir::check(&path).expect("not there yet");
@@ -72,7 +72,7 @@ fn a_check_says_what_an_open_would_and_changes_nothing() {
 }
 
 #[test]
-fn an_interrupted_first_use_is_begun_again() {
+fn an_interrupted_initialization_is_repeated() {
     let folder = folder();
     std::fs::create_dir(folder.path().join("lost+found")).expect("folder");
     write(&folder, "VERSION.tmp", "kes");
@@ -139,30 +139,41 @@ fn damaged_identities_and_other_versions_are_refused() {
         matches!(refused, DirError::UnknownVersion { .. }),
         "{refused}"
     );
-    write(&folder, VERSION, version::OF_LEVEL_0);
+    write(&folder, VERSION, version::LEVEL_0_CONTENT);
     DataDir::open(folder.path()).expect("good again");
 }
 
 #[test]
-fn data_of_a_higher_level_keep_older_programs_out() {
+fn older_programs_reject_a_directory_with_a_higher_feature_level() {
     let folder = folder();
     let dir = DataDir::open(folder.path()).expect("new");
-    let own = Requirement::of(supported()).expect("a level above 0");
-    assert!(dir.lacks(&own));
-    dir.require(&own).expect("written");
-    assert!(!dir.lacks(&own));
+    let own = MinimumRelease::of(supported()).expect("a level above 0");
+    assert!(dir.is_below_level(&own));
+    dir.raise_level(&own).expect("written");
+    assert!(!dir.is_below_level(&own));
     drop(dir);
     let dir = DataDir::open(folder.path()).expect("its own level");
-    assert!(!dir.lacks(&own));
-    let later = Requirement {
+    assert!(!dir.is_below_level(&own));
+    let later = MinimumRelease {
         level: own.level + 1,
         release: "7.8.9".to_owned(),
     };
-    dir.require(&later).expect("written");
+    dir.raise_level(&later).expect("written");
     drop(dir);
     let refused = DataDir::open(folder.path()).expect_err("newer").to_string();
     assert!(
         refused.contains("requires 'keswick 7.8.9 or newer'"),
         "{refused}"
     );
+}
+
+#[test]
+fn a_copy_of_the_descriptor_does_not_keep_the_directory_locked() {
+    let folder = tempfile::tempdir().expect("folder");
+    let held = lock(folder.path()).expect("a lock");
+    // Duplicate the descriptor, as happens to a child process between fork and exec.
+    let _copy = held.0.try_clone().expect("a copy");
+    assert!(matches!(lock(folder.path()), Err(DirError::InUse { .. })));
+    drop(held);
+    lock(folder.path()).expect("the directory is unlocked");
 }

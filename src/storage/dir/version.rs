@@ -1,4 +1,4 @@
-//! The file `VERSION`: which programs may use a data directory.
+//! The file `VERSION`, which states the releases that may use a data directory.
 //!
 //! ```text
 //! level 0       keswick data 1
@@ -6,50 +6,51 @@
 //!               keswick data 1, level 1
 //! ```
 //!
-//! The first release shows the first line to whoever starts it with newer data, so that line says what is needed.
+//! When the first release is started on newer data, it prints the first line of the file. That line therefore names the
+//! required release.
 
-use crate::machine::level::{Level, Requirement, supported};
+use crate::machine::level::{Level, MinimumRelease, supported};
 
-/// What a directory of level 0 says.
-pub(super) const OF_LEVEL_0: &str = "keswick data 1\n";
+/// Content of `VERSION` at feature level 0.
+pub(super) const LEVEL_0_CONTENT: &str = "keswick data 1\n";
 
-/// What stands before the number of the level.
-const LEVEL: &str = "keswick data 1, level ";
+/// Text that precedes the feature level in `VERSION`.
+const LEVEL_PREFIX: &str = "keswick data 1, level ";
 
-/// The content of the file for data that `required` says.
-pub(super) fn text(required: &Requirement) -> String {
-    let Requirement { level, release } = required;
-    format!("keswick {release} or newer\n{LEVEL}{level}\n")
+/// Returns the content of `VERSION` for data that needs the feature level `required`.
+pub(super) fn file_content(required: &MinimumRelease) -> String {
+    let MinimumRelease { level, release } = required;
+    format!("keswick {release} or newer\n{LEVEL_PREFIX}{level}\n")
 }
 
-/// The level of a directory whose file says `text`.
+/// Parses the content of `VERSION` and returns the feature level.
 ///
 /// # Errors
 ///
-/// What is needed instead of this program, or the first line if that says nothing.
-pub(super) fn level_of(text: &str) -> Result<Level, Unusable> {
-    if text == OF_LEVEL_0 {
+/// `VersionError` if the level is higher than this program supports, or the format is unknown.
+pub(super) fn parse_level(text: &str) -> Result<Level, VersionError> {
+    if text == LEVEL_0_CONTENT {
         return Ok(0);
     }
     let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
     let level = rest
         .lines()
         .next()
-        .and_then(|line| line.strip_prefix(LEVEL));
+        .and_then(|line| line.strip_prefix(LEVEL_PREFIX));
     let first = first.chars().take(40).collect();
     match level.and_then(|level| level.parse().ok()) {
         Some(level) if level <= supported() => Ok(level),
-        Some(_) => Err(Unusable::Newer(first)),
-        None => Err(Unusable::Unknown(first)),
+        Some(_) => Err(VersionError::Newer(first)),
+        None => Err(VersionError::Unknown(first)),
     }
 }
 
 /// Why this program must not use a directory.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Unusable {
-    /// It needs what this says.
+pub(super) enum VersionError {
+    /// The directory needs a newer release. Contains the first line of `VERSION`, which names that release.
     Newer(String),
-    /// Nobody knows what this is.
+    /// The format of `VERSION` is unknown. Holds its first line.
     Unknown(String),
 }
 
@@ -58,31 +59,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_names_the_release_and_fits_where_the_first_release_shows_it() {
-        let required = Requirement {
+    fn the_first_line_names_the_release_and_fits_the_error_of_the_first_release() {
+        let required = MinimumRelease {
             level: 12,
             release: "1234.5678.9999".to_owned(),
         };
-        let text = text(&required);
+        let text = file_content(&required);
         let first = text.lines().next().expect("a line");
         assert_eq!(first, "keswick 1234.5678.9999 or newer");
         assert!(first.len() <= 40);
-        assert_eq!(level_of(&text), Err(Unusable::Newer(first.to_owned())));
+        assert_eq!(
+            parse_level(&text),
+            Err(VersionError::Newer(first.to_owned()))
+        );
     }
 
     #[test]
-    fn this_program_uses_what_it_writes() {
-        let required = Requirement::of(supported()).expect("a level above 0");
-        assert_eq!(level_of(&text(&required)), Ok(supported()));
-        assert_eq!(level_of(OF_LEVEL_0), Ok(0));
+    fn a_version_file_written_by_this_program_is_accepted() {
+        let required = MinimumRelease::of(supported()).expect("a level above 0");
+        assert_eq!(parse_level(&file_content(&required)), Ok(supported()));
+        assert_eq!(parse_level(LEVEL_0_CONTENT), Ok(0));
         for other in [
             "",
             "keswick data 2\n",
             "x\nkeswick data 1, level x\n",
             "x\n\n",
         ] {
-            let found = level_of(other);
-            assert!(matches!(found, Err(Unusable::Unknown(_))), "{found:?}");
+            let found = parse_level(other);
+            assert!(matches!(found, Err(VersionError::Unknown(_))), "{found:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Order, grouping and failure of the disk thread.
+//! Tests ordering, group commit and failures of the disk thread.
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -6,39 +6,40 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use super::super::dir::DataDir;
 use super::super::log_table::put;
 use super::*;
+use crate::base::task;
 
-/// A disk whose fsyncs tell that they begin, and wait to be let through.
-struct Gate {
+/// Disk hooks that announce each fsync and block it until the test releases it.
+struct FsyncGateHooks {
     begun: Sender<()>,
     released: Mutex<Receiver<io::Result<()>>>,
 }
 
-impl DiskHooks for Gate {
+impl DiskHooks for FsyncGateHooks {
     fn before_fsync(&self, _file: DiskFile) -> io::Result<()> {
         self.begun.send(()).expect("test");
         self.released.lock().expect("lock").recv().expect("test")
     }
 }
 
-struct Gated {
+struct GatedDisk {
     _folder: tempfile::TempDir,
     disk: Disk,
     begun: Receiver<()>,
     release: Sender<io::Result<()>>,
 }
 
-fn gated() -> Gated {
+fn start_gated_disk() -> GatedDisk {
     let folder = tempfile::tempdir().expect("folder");
     let dir = DataDir::open(folder.path()).expect("dir");
     let (begun_sender, begun) = channel();
     let (release, released) = channel();
-    let gate = Gate {
+    let gate = FsyncGateHooks {
         begun: begun_sender,
         released: Mutex::new(released),
     };
     let db = DurableDb::open(dir).expect("db");
     let disk = Disk::start(db, Arc::new(gate)).expect("disk");
-    Gated {
+    GatedDisk {
         _folder: folder,
         disk,
         begun,
@@ -48,9 +49,9 @@ fn gated() -> Gated {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_that_come_during_an_fsync_share_the_next_one() {
-    let gated = gated();
+    let gated = start_gated_disk();
     let disk = gated.disk.clone();
-    let first = tokio::spawn(async move { disk.barrier().await });
+    let first = task::spawn(async move { disk.barrier().await });
     gated.begun.recv().expect("first fsync");
     let mut waiting = Vec::new();
     for number in 0..20_u8 {
@@ -81,8 +82,8 @@ async fn jobs_that_come_during_an_fsync_share_the_next_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_fsync_is_the_end() {
-    let gated = gated();
+async fn a_failed_fsync_fails_the_storage_permanently() {
+    let gated = start_gated_disk();
     gated
         .release
         .send(Err(io::ErrorKind::StorageFull.into()))
@@ -92,7 +93,7 @@ async fn a_failed_fsync_is_the_end() {
         .write_durably(|tables| put(&tables.meta, b"a", b"x"))
         .await;
     assert!(matches!(failed, Err(DbError::Io { .. })), "{failed:?}");
-    // The gate would let the next one through: it is not tried.
+    // The next fsync would succeed, but must not be attempted.
     gated.release.send(Ok(())).expect("thread");
     let refused = gated.disk.barrier().await;
     assert!(matches!(refused, Err(DbError::Failed(_))), "{refused:?}");
@@ -101,7 +102,7 @@ async fn a_failed_fsync_is_the_end() {
         .write(|tables| put(&tables.meta, b"b", b"x"))
         .await;
     assert!(matches!(refused, Err(DbError::Failed(_))), "{refused:?}");
-    let refused = gated.disk.write_aside("write", |_| Ok(())).await;
+    let refused = gated.disk.write_on_state_thread("write", |_| Ok(())).await;
     assert!(matches!(refused, Err(DbError::Failed(_))), "{refused:?}");
     assert_eq!(gated.disk.figures().load().syncs, 1);
     let read = gated
@@ -109,7 +110,7 @@ async fn a_failed_fsync_is_the_end() {
         .read("read", |tables| tables.meta.get(b"b"))
         .await;
     assert_eq!(read.expect("still readable"), None);
-    assert!(gated.disk.failed().borrow().is_some());
+    assert!(gated.disk.watch_failure().borrow().is_some());
     assert!(matches!(gated.disk.close().await, Err(DbError::Failed(_))));
     assert!(matches!(
         gated.disk.barrier().await,
@@ -119,7 +120,7 @@ async fn a_failed_fsync_is_the_end() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_the_database_fails_the_storage() {
-    let gated = gated();
+    let gated = start_gated_disk();
     let failed = gated.disk.write(|_| panic!("as sled does")).await;
     assert!(matches!(failed, Err(DbError::Panicked(_))), "{failed:?}");
     assert!(gated.disk.ensure_healthy().is_err());
@@ -127,8 +128,8 @@ async fn a_panic_in_the_database_fails_the_storage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_closing_everything_says_so() {
-    let gated = gated();
+async fn operations_after_close_return_the_closed_error() {
+    let gated = start_gated_disk();
     gated.release.send(Ok(())).expect("thread");
     gated.disk.close().await.expect("close");
     gated.disk.close().await.expect("close again");

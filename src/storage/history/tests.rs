@@ -1,20 +1,20 @@
-//! Leaders whose logs fit, and whose do not.
+//! Tests with leaders whose logs match this node's log or diverge from it.
 
 use openraft::CommittedLeaderId;
 
 use super::*;
 use crate::base::clock::Timestamp;
 use crate::crypto::at_rest::ClusterId;
-use crate::machine::level::OF_VERSIONS;
+use crate::machine::level::KEY_VERSIONS_LEVEL;
 use crate::machine::{
-    Command, KeyRecord, Op, Proposal, RootEpoch, SealedVersion, VersionRecord, VersionStage,
+    Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion, VersionRecord, VersionStage,
 };
 
 fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term, 1), index)
 }
 
-/// An entry with one request of this id, or none.
+/// Returns an entry with one request, or a blank entry if `request_id` is 0.
 fn entry(term: u64, index: u64, request_id: u128) -> Entry {
     let op = Op::DeleteKey {
         name: "key".to_owned(),
@@ -29,27 +29,29 @@ fn entry(term: u64, index: u64, request_id: u128) -> Entry {
     }
 }
 
-fn marks(entries: &[Entry]) -> Vec<(LogId, Mark)> {
-    let marks = entries.iter().map(|entry| (entry.log_id, mark_of(entry)));
+fn fingerprints(entries: &[Entry]) -> Vec<(LogId, EntryFingerprint)> {
+    let marks = entries
+        .iter()
+        .map(|entry| (entry.log_id, fingerprint_of(entry)));
     marks.collect()
 }
 
-/// Entries 0 to 9 of term 3, of which all up to 6 are committed.
+/// Returns a log with entries 0 to 9 of term 3, committed up to 6.
 fn history() -> (LogHistory, Vec<Entry>) {
     let entries: Vec<Entry> = (0..10).map(|index| entry(3, index, index.into())).collect();
     let history = LogHistory::default();
-    history.voted(Vote::new_committed(3, 1));
-    history.appended(marks(&entries));
-    history.committed(Some(log_id(3, 6)));
+    history.record_vote(Vote::new_committed(3, 1));
+    history.record_appended(fingerprints(&entries));
+    history.record_committed(Some(log_id(3, 6)));
     (history, entries)
 }
 
 #[test]
-fn a_leader_with_the_same_log_fits_and_one_that_goes_on_differently() {
+fn a_leader_whose_log_differs_only_in_uncommitted_entries_is_accepted() {
     let (history, entries) = history();
     let vote = Vote::new_committed(4, 2);
     let compare = |before: Option<LogId>, entries: &[Entry]| {
-        let marks = before.map_or_else(Vec::new, |before| history.marks_up_to(before));
+        let marks = before.map_or_else(Vec::new, |before| history.fingerprints_up_to(before));
         history.compare(&vote, before, &marks, entries)
     };
     assert_eq!(compare(None, &[]), Ok(false));
@@ -57,15 +59,15 @@ fn a_leader_with_the_same_log_fits_and_one_that_goes_on_differently() {
     assert_eq!(compare(None, &entries[..7]), Ok(true));
     assert_eq!(compare(Some(log_id(3, 5)), &[]), Ok(false));
     assert_eq!(compare(Some(log_id(3, 9)), &[]), Ok(true));
-    // What was not committed is replaced.
+    // An uncommitted entry may be replaced.
     assert_eq!(compare(Some(log_id(3, 6)), &[entry(4, 7, 0)]), Ok(true));
-    // Raft goes back to where the logs part: until then, nothing says that they are the same before.
+    // Nothing is confirmed until Raft has gone back to the point where the logs diverge.
     assert_eq!(compare(Some(log_id(4, 8)), &[]), Ok(false));
     assert_eq!(compare(Some(log_id(4, 50)), &[entry(4, 51, 7)]), Ok(false));
 }
 
 #[test]
-fn a_leader_without_what_is_committed_is_noticed() {
+fn a_leader_that_lacks_committed_entries_is_detected() {
     let (history, _) = history();
     let vote = Vote::new_committed(4, 2);
     let found = history.compare(&vote, Some(log_id(3, 4)), &[], &[entry(4, 5, 0)]);
@@ -75,31 +77,31 @@ fn a_leader_without_what_is_committed_is_noticed() {
     let found = history.compare(&vote, Some(log_id(2, 6)), &[], &[]);
     let theirs = log_id(2, 6);
     assert_eq!(found, Err(Contradiction { own, theirs }));
-    // It leads no more, and Raft says so.
-    history.voted(Vote::new(5, 3));
+    // A former leader's message is not a contradiction, because Raft rejects it anyway.
+    history.record_vote(Vote::new(5, 3));
     assert_eq!(
         history.compare(&vote, Some(log_id(2, 6)), &[], &[]),
         Ok(false)
     );
 }
 
-/// It led in term 3 before, its disk has forgotten that, and it did so again.
+/// The leader of term 3 was rolled back to an older disk, and then led term 3 again.
 #[test]
-fn other_entries_at_the_same_positions_are_noticed() {
+fn different_entries_with_the_same_log_id_are_detected() {
     let (history, entries) = history();
     let vote = Vote::new_committed(3, 1);
     let other = LogHistory::default();
     let others: Vec<Entry> = (0..12)
         .map(|index| match index {
-            // The last one is equal, but what stands before it is not.
+            // The last entry is equal, but its predecessor differs.
             0..=7 | 9 => entry(3, index, index.into()),
             _ => entry(3, index, 100 + u128::from(index)),
         })
         .collect();
-    other.appended(marks(&others));
+    other.record_appended(fingerprints(&others));
     for last in [7, 8, 9] {
         let before = log_id(3, last);
-        let found = history.compare(&vote, Some(before), &other.marks_up_to(before), &[]);
+        let found = history.compare(&vote, Some(before), &other.fingerprints_up_to(before), &[]);
         assert_eq!(found.is_ok(), last == 7, "{last}: {found:?}");
         let found = history.compare(
             &vote,
@@ -113,7 +115,7 @@ fn other_entries_at_the_same_positions_are_noticed() {
 }
 
 #[test]
-fn a_snapshot_must_hold_what_is_committed() {
+fn a_snapshot_must_include_all_committed_entries() {
     let (history, _) = history();
     let vote = Vote::new_committed(4, 2);
     for (last, fits) in [
@@ -124,11 +126,11 @@ fn a_snapshot_must_hold_what_is_committed() {
         (log_id(4, 3), false),
         (log_id(2, 5), false),
     ] {
-        let found = history.compare_snapshot(&vote, last, true, Leaders::default());
+        let found = history.compare_snapshot(&vote, last, true, LeaderHistory::default());
         assert_eq!(found.is_ok(), fits, "{last}: {found:?}");
     }
     let compare = |vote: &Vote, fits: bool, leaders: &[LogId]| {
-        let leaders = Leaders::new(leaders.to_vec()).expect("leaders of a log");
+        let leaders = LeaderHistory::new(leaders.to_vec()).expect("leaders of a log");
         history.compare_snapshot(vote, log_id(4, 20), fits, leaders)
     };
     let contradiction = Err(Contradiction {
@@ -138,7 +140,7 @@ fn a_snapshot_must_hold_what_is_committed() {
     assert_eq!(compare(&vote, false, &[]), contradiction);
     let old = Vote::new_committed(2, 2);
     assert_eq!(compare(&old, false, &[]), Ok(()));
-    // Keys that are gone may have been deleted, but the leaders of its log tell where it comes from.
+    // Missing keys could have been deleted, but the list of leaders reveals a diverged log.
     assert_eq!(compare(&vote, true, &[log_id(3, 0), log_id(4, 7)]), Ok(()));
     assert_eq!(
         compare(&vote, true, &[log_id(3, 0), log_id(4, 6)]),
@@ -147,52 +149,52 @@ fn a_snapshot_must_hold_what_is_committed() {
 }
 
 #[test]
-fn the_leaders_of_a_log_outlive_its_entries() {
+fn the_leader_list_is_kept_when_a_snapshot_replaces_the_log() {
     let (history, _) = history();
-    history.appended(marks(&[entry(4, 10, 1), entry(4, 11, 2)]));
+    history.record_appended(fingerprints(&[entry(4, 10, 1), entry(4, 11, 2)]));
     let known = [log_id(3, 0), log_id(4, 10)];
-    assert_eq!(history.leaders_up_to(log_id(4, 11)).firsts(), known);
-    // By the node's own snapshot.
-    history.replaced(log_id(4, 11));
-    assert_eq!(history.leaders_up_to(log_id(4, 11)).firsts(), known);
-    // By one of a leader.
+    assert_eq!(history.leaders_up_to(log_id(4, 11)).first_entries(), known);
+    // The node's own Raft snapshot replaces the log.
+    history.reset_to_snapshot(log_id(4, 11));
+    assert_eq!(history.leaders_up_to(log_id(4, 11)).first_entries(), known);
+    // A Raft snapshot from a leader replaces the log.
     let last = log_id(6, 50);
     let leaders = [known[0], known[1], log_id(5, 20), log_id(6, 40)];
     let vote = Vote::new_committed(6, 2);
-    let others = Leaders::new([&leaders[..], &[log_id(7, 60)]].concat()).expect("leaders");
+    let others = LeaderHistory::new([&leaders[..], &[log_id(7, 60)]].concat()).expect("leaders");
     assert_eq!(history.compare_snapshot(&vote, last, true, others), Ok(()));
-    history.replaced(last);
-    assert_eq!(history.leaders_up_to(last).firsts(), leaders);
-    // By one that says nothing about them.
-    history.replaced(log_id(6, 70));
+    history.reset_to_snapshot(last);
+    assert_eq!(history.leaders_up_to(last).first_entries(), leaders);
+    // A Raft snapshot without a list of leaders replaces the log.
+    history.reset_to_snapshot(log_id(6, 70));
     assert_eq!(
-        history.leaders_up_to(log_id(6, 70)).firsts(),
+        history.leaders_up_to(log_id(6, 70)).first_entries(),
         [log_id(6, 70)]
     );
 }
 
 #[test]
-fn what_is_forgotten_is_compared_no_more() {
+fn dropped_fingerprints_are_not_compared() {
     let (history, _) = history();
     let vote = Vote::new_committed(4, 2);
-    history.truncated(8);
-    assert!(history.marks_up_to(log_id(3, 8)).is_empty());
-    assert_eq!(history.marks_up_to(log_id(3, 7)).len(), 8);
-    assert!(history.marks_up_to(log_id(4, 7)).is_empty());
-    history.replaced(log_id(3, 7));
-    assert!(history.marks_up_to(log_id(3, 7)).is_empty());
+    history.truncate_from(8);
+    assert!(history.fingerprints_up_to(log_id(3, 8)).is_empty());
+    assert_eq!(history.fingerprints_up_to(log_id(3, 7)).len(), 8);
+    assert!(history.fingerprints_up_to(log_id(4, 7)).is_empty());
+    history.reset_to_snapshot(log_id(3, 7));
+    assert!(history.fingerprints_up_to(log_id(3, 7)).is_empty());
     assert_eq!(
         history.compare(&vote, Some(log_id(2, 3)), &[], &[]),
         Ok(false)
     );
-    // A snapshot stands before them.
-    history.appended(marks(&[entry(4, 30, 1), entry(4, 31, 2)]));
-    assert_eq!(history.marks_up_to(log_id(4, 31)).len(), 2);
-    let many = u64::try_from(HISTORY_MARKS_MAX).expect("few");
+    // These entries follow a Raft snapshot.
+    history.record_appended(fingerprints(&[entry(4, 30, 1), entry(4, 31, 2)]));
+    assert_eq!(history.fingerprints_up_to(log_id(4, 31)).len(), 2);
+    let many = u64::try_from(HISTORY_FINGERPRINTS_MAX).expect("few");
     let entries: Vec<Entry> = (32..40 + many).map(|index| entry(4, index, 3)).collect();
-    history.appended(marks(&entries));
-    assert!(history.marks_up_to(log_id(4, 31)).is_empty());
-    assert_eq!(history.marks_up_to(log_id(4, 39 + many)).len(), 8);
+    history.record_appended(fingerprints(&entries));
+    assert!(history.fingerprints_up_to(log_id(4, 31)).is_empty());
+    assert_eq!(history.fingerprints_up_to(log_id(4, 39 + many)).len(), 8);
 }
 
 fn state_after(ops: &[(u128, Op)]) -> State {
@@ -207,12 +209,12 @@ fn state_after(ops: &[(u128, Op)]) -> State {
     state
 }
 
-/// A snapshot of another past lacks more keys than were ever deleted.
+/// A Raft snapshot from a diverged log lacks more keys than were ever deleted.
 #[test]
-fn a_state_can_become_what_changes_make_of_it_and_nothing_else() {
+fn a_successor_state_cannot_lack_more_keys_than_were_deleted() {
     let found = Op::Found {
         cluster_id: ClusterId([1; 16]),
-        root: RootEpoch {
+        root: RootKeyInfo {
             epoch: 1,
             key_id: [2; 8],
             check: [3; 32],
@@ -243,19 +245,19 @@ fn a_state_can_become_what_changes_make_of_it_and_nothing_else() {
     let with = |more: &[(u128, Op)]| state_after(&[&own[..], more].concat());
     let before = with(&[]);
     assert_eq!(before.counts().keys, 2);
-    assert!(can_become(&State::default(), &before));
-    assert!(can_become(&before, &with(&[(4, create("c"))])));
-    assert!(can_become(&before, &with(&[(4, delete("a"))])));
+    assert!(is_possible_successor(&State::default(), &before));
+    assert!(is_possible_successor(&before, &with(&[(4, create("c"))])));
+    assert!(is_possible_successor(&before, &with(&[(4, delete("a"))])));
     let again = [(4, delete("a")), (5, create("a"))];
-    assert!(can_become(&before, &with(&again)));
-    // Other keys than those that were created here.
-    assert!(!can_become(&before, &state_after(&own[..2])));
+    assert!(is_possible_successor(&before, &with(&again)));
+    // Keys are missing or were replaced without a deletion.
+    assert!(!is_possible_successor(&before, &state_after(&own[..2])));
     let other = [own[0].clone(), own[1].clone(), (9, create("b"))];
-    assert!(!can_become(&before, &state_after(&other)));
-    assert!(!can_become(&with(&again), &before));
+    assert!(!is_possible_successor(&before, &state_after(&other)));
+    assert!(!is_possible_successor(&with(&again), &before));
 
-    // Versions are lost only with their key.
-    let level = OF_VERSIONS;
+    // Versions only disappear together with their key.
+    let level = KEY_VERSIONS_LEVEL;
     let rotate = |id: u128, number: u32| {
         let mut sealed = vec![7; 100];
         sealed[..5].copy_from_slice(&[1, 0, 0, 0, 1]);
@@ -276,24 +278,24 @@ fn a_state_can_become_what_changes_make_of_it_and_nothing_else() {
     let raise = (10, Op::RaiseLevel { level });
     let rotated = with(&[raise.clone(), rotate(11, 2), rotate(12, 3)]);
     assert_eq!(rotated.counts().versions, 2);
-    assert!(can_become(&before, &rotated));
-    assert!(!can_become(&rotated, &before));
+    assert!(is_possible_successor(&before, &rotated));
+    assert!(!is_possible_successor(&rotated, &before));
     let other = with(&[raise.clone(), rotate(11, 2), rotate(13, 3)]);
-    assert!(!can_become(&rotated, &other));
+    assert!(!is_possible_successor(&rotated, &other));
     let deleted = with(&[raise.clone(), rotate(11, 2), (14, delete("a"))]);
-    assert!(can_become(&rotated, &deleted));
+    assert!(is_possible_successor(&rotated, &deleted));
     let another = with(&[raise, rotate(11, 2), (14, delete("b"))]);
     assert!(
-        !can_become(&rotated, &another),
+        !is_possible_successor(&rotated, &another),
         "b was deleted, and a lacks a version"
     );
 }
 
-/// What was restored until then is written again, and a snapshot comes in between.
+/// A repeated restore starts from scratch, so a Raft snapshot taken during it may have fewer keys than before.
 #[test]
-fn a_repeated_restore_may_have_less_for_a_while() {
+fn a_state_during_a_repeated_restore_may_have_fewer_keys() {
     let cluster_id = ClusterId([1; 16]);
-    let root = RootEpoch {
+    let root = RootKeyInfo {
         epoch: 1,
         key_id: [2; 8],
         check: [3; 32],
@@ -337,5 +339,5 @@ fn a_repeated_restore_may_have_less_for_a_while() {
     let own = state_after(&interrupted);
     let later = state_after(&[&interrupted[..], &repeated[..]].concat());
     assert_eq!((own.counts().keys, later.counts().keys), (3, 1));
-    assert!(can_become(&own, &later));
+    assert!(is_possible_successor(&own, &later));
 }

@@ -1,4 +1,4 @@
-//! Values in parts.
+//! Tests of values that are split into parts.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ fn put(table: &Table, key: &[u8], value: &[u8]) {
 }
 
 #[test]
-fn values_of_any_length_come_back_and_stored_ones_are_small() {
+fn values_of_any_length_round_trip_in_small_parts() {
     let (_folder, _db, table) = table();
     let lengths = [0, 1, 4093, 4094, 4095, 8188, 8189, 48 << 10, 1 << 20];
     for (key, length) in (0..).zip(&lengths) {
@@ -47,7 +47,7 @@ fn values_of_any_length_come_back_and_stored_ones_are_small() {
 }
 
 #[test]
-fn a_shorter_value_leaves_nothing_of_a_longer_one() {
+fn overwriting_with_a_shorter_value_removes_the_extra_parts() {
     let (_folder, _db, table) = table();
     put(&table, b"key", &value(20_000));
     put(&table, b"key", b"short");
@@ -61,7 +61,7 @@ fn a_shorter_value_leaves_nothing_of_a_longer_one() {
 }
 
 #[test]
-fn keys_that_continue_each_other_stay_apart() {
+fn a_key_does_not_collide_with_its_prefix() {
     let (_folder, _db, table) = table();
     let keys: [&[u8]; 5] = [b"", b"a", b"a\0\0", b"a\0\x01", b"ab"];
     for key in keys {
@@ -76,7 +76,7 @@ fn keys_that_continue_each_other_stay_apart() {
 }
 
 #[test]
-fn a_missing_part_is_damage() {
+fn a_missing_part_is_reported_as_corruption() {
     let (_folder, _db, table) = table();
     for missing in 0..3 {
         put(&table, b"key", &value(10_000));
@@ -89,9 +89,9 @@ fn a_missing_part_is_damage() {
     }
 }
 
-/// The engine has one lock for all databases of the process.
+/// sled has one lock for all databases of the process.
 #[test]
-fn single_changes_hold_up_no_other_database() {
+fn non_atomic_changes_do_not_block_other_databases() {
     let (_folder, _db, large) = table();
     let (_other_folder, _other_db, small) = table();
     let mut batch = Batch::default();
@@ -102,10 +102,10 @@ fn single_changes_hold_up_no_other_database() {
     let started = Instant::now();
     let mut longest = Duration::ZERO;
     std::thread::scope(|scope| {
-        let writing = scope.spawn(|| large.apply_singly(batch));
+        let writing = scope.spawn(|| large.apply_non_atomically(batch));
         while !writing.is_finished() {
             let begun = Instant::now();
-            // Two parts: the engine writes them as a whole.
+            // This value has two parts, so sled writes it as an atomic batch.
             put(&small, b"key", &value(5000));
             longest = longest.max(begun.elapsed());
         }

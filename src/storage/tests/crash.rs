@@ -1,6 +1,6 @@
-//! A crash at every step: the directory is copied at each, and every copy must open with all that
-//! was acknowledged until then. A loss of power takes a part of what was not synced, too; the whole
-//! of that, at every system call, is `scripts/crash/power-cut.sh`.
+//! Simulates a crash at every step by copying the data directory. Each copy must open with everything that was
+//! acknowledged until then. A simulated power loss also drops some unsynced data. `scripts/crash/power-cut.sh` tests a
+//! power loss at every system call.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,7 +9,8 @@ use std::sync::Mutex;
 use openraft::StorageHelper;
 
 use super::*;
-use crate::machine::{Logged, State};
+use crate::base::task;
+use crate::machine::{LoggedCommand, State};
 
 /// Copies a directory as a crash at this moment would leave it.
 pub(super) fn copy_directory(from: &Path, to: &Path) {
@@ -25,29 +26,29 @@ pub(super) fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
-/// What the storage has said yes to.
+/// Writes that the storage has acknowledged.
 #[derive(Clone, Default, Debug)]
-struct Acknowledged {
+struct AcknowledgedWrites {
     vote: Option<Vote>,
     last: Option<LogId>,
-    /// Up to it the state must be, or the log must have the entries.
+    /// Number of entries that the state or the log must cover.
     applied: u64,
 }
 
 const SECTOR_BYTES: usize = 512;
 
-/// What of the database's file a loss of power cannot take.
+/// Simulates a power loss by tracking the durable content of the data file.
 #[derive(Default)]
-struct Power {
+struct PowerLossSimulator {
     durable: Vec<u8>,
-    /// An fsync changes nothing: as if there were none.
+    /// Whether fsyncs have no effect.
     lies: bool,
-    /// Decides which sectors are lost.
+    /// State of the random generator that picks the lost sectors.
     random: u64,
 }
 
-impl Power {
-    /// What is left of `current`: each sector that is not durable is there or not.
+impl PowerLossSimulator {
+    /// Returns what a power loss leaves of `current`. Each unsynced sector may or may not survive.
     fn cut(&mut self, current: &[u8]) -> Vec<u8> {
         let style = self.next() % 4;
         let mut left = self.durable.clone();
@@ -66,7 +67,7 @@ impl Power {
         left
     }
 
-    /// xorshift64.
+    /// Returns the next random number (xorshift64).
     fn next(&mut self) -> u64 {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
@@ -75,17 +76,17 @@ impl Power {
     }
 }
 
-/// Copies the directory at every step.
-struct Crashes {
+/// Hooks that copy the data directory at every step.
+struct CrashHooks {
     from: PathBuf,
     to: PathBuf,
-    /// If it is power that is lost, and not just the process.
-    power: Option<Mutex<Power>>,
-    acknowledged: Mutex<Acknowledged>,
-    copies: Mutex<Vec<(Step, PathBuf, Acknowledged)>>,
+    /// Set to simulate a power loss instead of a killed process.
+    power: Option<Mutex<PowerLossSimulator>>,
+    acknowledged: Mutex<AcknowledgedWrites>,
+    copies: Mutex<Vec<(Step, PathBuf, AcknowledgedWrites)>>,
 }
 
-impl DiskHooks for Crashes {
+impl DiskHooks for CrashHooks {
     fn reached(&self, step: Step) {
         let mut copies = self.copies.lock().expect("lock");
         let path = self.to.join(format!("{}-{step:?}", copies.len()));
@@ -104,7 +105,7 @@ impl DiskHooks for Crashes {
     }
 }
 
-/// Whether an fsync of the database ended right before.
+/// Returns whether `step` directly follows an fsync of the database.
 fn is_synced(step: Step) -> bool {
     matches!(
         step,
@@ -114,28 +115,28 @@ fn is_synced(step: Step) -> bool {
             | Step::PurgeSynced
             | Step::InstallTreeSynced
             | Step::InstallFlipSynced
-            // Another database by then, which was closed before.
+            // At these steps, the data file belongs to the new database, which was synced when it was closed.
             | Step::RenewalExchanged
             | Step::RenewalOldRemoved
     )
 }
 
-impl Crashes {
+impl CrashHooks {
     fn new(folder: &Path) -> Arc<Self> {
         Self::with(folder, None)
     }
 
-    /// Power is lost; if `lies`, fsyncs do nothing.
-    fn of_power(folder: &Path, lies: bool) -> Arc<Self> {
-        let power = Power {
+    /// Simulates power losses. If `lies` is set, fsyncs have no effect.
+    fn with_power_loss(folder: &Path, lies: bool) -> Arc<Self> {
+        let power = PowerLossSimulator {
             lies,
             random: 0x9e37_79b9_7f4a_7c15,
-            ..Power::default()
+            ..PowerLossSimulator::default()
         };
         Self::with(folder, Some(Mutex::new(power)))
     }
 
-    fn with(folder: &Path, power: Option<Mutex<Power>>) -> Arc<Self> {
+    fn with(folder: &Path, power: Option<Mutex<PowerLossSimulator>>) -> Arc<Self> {
         let from = folder.join("node");
         drop(DataDir::open(&from).expect("new"));
         Arc::new(Self {
@@ -151,14 +152,14 @@ impl Crashes {
     fn open(self: &Arc<Self>) -> Storage {
         let storage = open_with(&self.from, Arc::<Self>::clone(self));
         if let Some(power) = &self.power {
-            // What opening made durable.
+            // Opening has made the data file durable.
             let database = std::fs::read(self.from.join("db/db")).expect("database");
             power.lock().expect("lock").durable = database;
         }
         storage
     }
 
-    fn acknowledge(&self, change: impl FnOnce(&mut Acknowledged)) {
+    fn acknowledge(&self, change: impl FnOnce(&mut AcknowledgedWrites)) {
         change(&mut self.acknowledged.lock().expect("lock"));
     }
 
@@ -181,12 +182,12 @@ impl Crashes {
     }
 }
 
-/// The state after each entry of the final log, by the number of entries.
+/// Returns the state after each entry of `log`, keyed by the number of applied entries.
 fn states(log: &[Entry]) -> BTreeMap<u64, State> {
     let mut state = State::default();
     let mut states = BTreeMap::from([(0, state.clone())]);
     for entry in log {
-        if let EntryPayload::Normal(Logged::Known(command)) = &entry.payload {
+        if let EntryPayload::Normal(LoggedCommand::Known(command)) = &entry.payload {
             state.apply(command);
         }
         states.insert(entry.log_id.index + 1, state.clone());
@@ -198,8 +199,8 @@ fn next(log_id: Option<LogId>) -> u64 {
     log_id.map_or(0, |log_id| log_id.index + 1)
 }
 
-/// Opens what a crash left, and lets openraft start on it.
-async fn check(path: &Path, acknowledged: &Acknowledged, states: &BTreeMap<u64, State>) {
+/// Opens the directory that a crash left, checks its content, and runs openraft's startup on it.
+async fn check(path: &Path, acknowledged: &AcknowledgedWrites, states: &BTreeMap<u64, State>) {
     let mut storage = open(path);
     let found = content(&mut storage).await;
     let context = format!("{}: {acknowledged:?}", path.display());
@@ -231,8 +232,8 @@ async fn check(path: &Path, acknowledged: &Acknowledged, states: &BTreeMap<u64, 
     again.handle.close().await.expect("close");
 }
 
-/// Checks all copies. At least the `steps` must have been reached.
-async fn check_all(crashes: &Crashes, states: &BTreeMap<u64, State>, steps: &[Step]) {
+/// Checks all copies, and that each of `steps` was reached.
+async fn check_all(crashes: &CrashHooks, states: &BTreeMap<u64, State>, steps: &[Step]) {
     let copies = std::mem::take(&mut *crashes.copies.lock().expect("lock"));
     for step in steps {
         assert!(
@@ -248,7 +249,7 @@ async fn check_all(crashes: &Crashes, states: &BTreeMap<u64, State>, steps: &[St
 #[tokio::test]
 async fn a_crash_at_any_step_of_the_log_loses_nothing_acknowledged() {
     let folder = tempfile::tempdir().expect("folder");
-    let crashes = Crashes::new(folder.path());
+    let crashes = CrashHooks::new(folder.path());
     let states = write_a_log(&crashes).await;
     check_all(&crashes, &states, &STEPS_OF_THE_LOG).await;
 }
@@ -256,22 +257,22 @@ async fn a_crash_at_any_step_of_the_log_loses_nothing_acknowledged() {
 #[tokio::test]
 async fn a_loss_of_power_at_any_step_of_the_log_loses_nothing_acknowledged() {
     let folder = tempfile::tempdir().expect("folder");
-    let crashes = Crashes::of_power(folder.path(), false);
+    let crashes = CrashHooks::with_power_loss(folder.path(), false);
     let states = write_a_log(&crashes).await;
     check_all(&crashes, &states, &STEPS_OF_THE_LOG).await;
 }
 
-/// Else the test before would prove nothing.
+/// Shows that the simulated power loss can lose data. Otherwise the previous test would prove nothing.
 #[tokio::test]
 async fn without_fsyncs_a_loss_of_power_loses_what_was_acknowledged() {
     let folder = tempfile::tempdir().expect("folder");
-    let crashes = Crashes::of_power(folder.path(), true);
+    let crashes = CrashHooks::with_power_loss(folder.path(), true);
     let states = Arc::new(write_a_log(&crashes).await);
     let copies = std::mem::take(&mut *crashes.copies.lock().expect("lock"));
     let (all, mut lost) = (copies.len(), 0);
     for (_, path, acknowledged) in copies {
         let states = Arc::clone(&states);
-        let checked = tokio::spawn(async move { check(&path, &acknowledged, &states).await });
+        let checked = task::spawn(async move { check(&path, &acknowledged, &states).await });
         lost += usize::from(checked.await.is_err());
     }
     assert!(lost > all / 4, "{lost} of {all}");
@@ -294,8 +295,8 @@ const STEPS_OF_THE_LOG: [Step; 14] = [
     Step::SnapshotStored,
 ];
 
-/// Lets a log grow, be truncated and be removed. Gives its states.
-async fn write_a_log(crashes: &Arc<Crashes>) -> BTreeMap<u64, State> {
+/// Appends to, truncates and purges a log. Returns the state after each entry.
+async fn write_a_log(crashes: &Arc<CrashHooks>) -> BTreeMap<u64, State> {
     let mut storage = crashes.open();
     storage.log.save_vote(&Vote::new(1, 1)).await.expect("vote");
     crashes.acknowledge(|acknowledged| acknowledged.vote = Some(Vote::new(1, 1)));
@@ -313,7 +314,7 @@ async fn write_a_log(crashes: &Arc<Crashes>) -> BTreeMap<u64, State> {
     crashes.commit(&mut storage, entries(2, 40..50)).await;
     build_snapshot(&mut storage).await;
     storage.log.purge(log_id(2, 49)).await.expect("purge");
-    storage.log.until_removed().await;
+    storage.log.wait_for_purged_deletion().await;
     states(&[entries(1, 0..23), entries(2, 23..50)].concat())
 }
 
@@ -324,8 +325,8 @@ const STEPS_OF_A_RENEWAL: [Step; 4] = [
     Step::RenewalOldRemoved,
 ];
 
-/// Renews the database while entries come, and goes on with the new one. Gives its states.
-async fn renew_a_database(crashes: &Arc<Crashes>) -> BTreeMap<u64, State> {
+/// Renews the database while entries arrive, then continues with the new one. Returns the state after each entry.
+async fn renew_a_database(crashes: &Arc<CrashHooks>) -> BTreeMap<u64, State> {
     let mut storage = crashes.open();
     storage.log.save_vote(&Vote::new(1, 1)).await.expect("vote");
     crashes.acknowledge(|acknowledged| acknowledged.vote = Some(Vote::new(1, 1)));
@@ -336,21 +337,22 @@ async fn renew_a_database(crashes: &Arc<Crashes>) -> BTreeMap<u64, State> {
     storage.log.purge(log_id(1, 39)).await.expect("purge");
     crashes.commit(&mut storage, entries(1, 40..45)).await;
     crashes.append(&mut storage, entries(1, 45..50)).await;
-    // Its steps copy the directory, in which files would vanish meanwhile.
-    storage.log.until_removed().await;
+    // Finish the purge first: the test hooks copy the directory at each step, and the renewal would remove files during
+    // a copy.
+    storage.log.wait_for_purged_deletion().await;
     let unfinished = renewal.finish().await.expect("renewed");
     assert!(unfinished.is_none(), "something is in the way");
     storage.log.save_vote(&Vote::new(2, 2)).await.expect("vote");
     crashes.acknowledge(|acknowledged| acknowledged.vote = Some(Vote::new(2, 2)));
     crashes.commit(&mut storage, entries(2, 50..60)).await;
-    storage.log.until_removed().await;
+    storage.log.wait_for_purged_deletion().await;
     states(&[entries(1, 0..50), entries(2, 50..60)].concat())
 }
 
 #[tokio::test]
 async fn a_crash_at_any_step_of_a_renewal_leaves_one_whole_database() {
     let folder = tempfile::tempdir().expect("folder");
-    let crashes = Crashes::new(folder.path());
+    let crashes = CrashHooks::new(folder.path());
     let states = renew_a_database(&crashes).await;
     check_all(&crashes, &states, &STEPS_OF_A_RENEWAL).await;
 }
@@ -358,19 +360,19 @@ async fn a_crash_at_any_step_of_a_renewal_leaves_one_whole_database() {
 #[tokio::test]
 async fn a_loss_of_power_at_any_step_of_a_renewal_leaves_one_whole_database() {
     let folder = tempfile::tempdir().expect("folder");
-    let crashes = Crashes::of_power(folder.path(), false);
+    let crashes = CrashHooks::with_power_loss(folder.path(), false);
     let states = renew_a_database(&crashes).await;
     check_all(&crashes, &states, &STEPS_OF_A_RENEWAL).await;
 }
 
-/// A snapshot at 99 comes over a log that ends before or is another one.
+/// Installs a Raft snapshot at index 99 over a shorter or diverging log, with a crash at every step.
 async fn crash_at_any_step_of_an_installation(own: Vec<Entry>, uncommitted: Vec<Entry>) {
     let folder = tempfile::tempdir().expect("folder");
     let mut leader = open(&folder.path().join("leader"));
     commit(&mut leader, entries(2, 0..100)).await;
     let snapshot = build_snapshot(&mut leader).await;
-    let crashes = Crashes::new(folder.path());
-    let mut storage = open_with(&crashes.from, Arc::<Crashes>::clone(&crashes));
+    let crashes = CrashHooks::new(folder.path());
+    let mut storage = open_with(&crashes.from, Arc::<CrashHooks>::clone(&crashes));
     if !own.is_empty() {
         crashes.commit(&mut storage, own).await;
         build_snapshot(&mut storage).await;
@@ -378,7 +380,7 @@ async fn crash_at_any_step_of_an_installation(own: Vec<Entry>, uncommitted: Vec<
     if !uncommitted.is_empty() {
         crashes.append(&mut storage, uncommitted).await;
     }
-    // What a later leader overrides was never committed.
+    // Entries that a later leader overwrites were never committed, so they may be lost.
     crashes.acknowledge(|acknowledged| acknowledged.last = None);
     let installed = storage
         .state
@@ -391,7 +393,7 @@ async fn crash_at_any_step_of_an_installation(own: Vec<Entry>, uncommitted: Vec<
         acknowledged.applied = 100;
     });
     crashes.commit(&mut storage, entries(4, 100..105)).await;
-    storage.log.until_removed().await;
+    storage.log.wait_for_purged_deletion().await;
     let steps = [
         Step::SnapshotStored,
         Step::InstallTreeWritten,
@@ -416,13 +418,13 @@ async fn a_crash_while_a_new_node_installs_its_first_snapshot() {
     crash_at_any_step_of_an_installation(Vec::new(), Vec::new()).await;
 }
 
-/// The entries that are thrown away are of a later term than the snapshot.
+/// The discarded entries have a later term than the snapshot.
 #[tokio::test]
 async fn a_crash_while_a_snapshot_replaces_entries_that_never_were_committed() {
     crash_at_any_step_of_an_installation(entries(2, 0..30), entries(3, 30..40)).await;
 }
 
-/// Appends and applies entries, and leaves it to the storage when the state is written.
+/// Appends, commits and applies entries without forcing a write of the state.
 async fn commit_only(storage: &mut Storage, entries: Vec<Entry>) {
     let last = entries.last().map(|entry| entry.log_id);
     let appended = storage.log.blocking_append(entries.clone()).await;
@@ -442,7 +444,7 @@ async fn a_kill_before_the_state_is_written_loses_nothing() {
     let killed = folder.path().join("killed");
     copy_directory(&folder.path().join("node"), &killed);
     let mut left = open(&killed);
-    // Even before Raft runs: a root key that is not used any more must not be asked for.
+    // The state must be current before Raft runs, or the node could request a retired root key.
     assert_eq!(content(&mut left).await, before);
     let mut initial = StorageHelper::new(&mut left.log, &mut left.state);
     initial.get_initial_state().await.map(drop).expect("start");
@@ -450,12 +452,12 @@ async fn a_kill_before_the_state_is_written_loses_nothing() {
 }
 
 #[tokio::test]
-async fn entries_are_removed_when_the_state_has_them_on_the_disk() {
+async fn entries_are_purged_only_after_the_state_is_durable() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(&folder.path().join("node"));
     commit_only(&mut storage, entries(1, 0..30)).await;
     storage.log.purge(log_id(1, 25)).await.expect("purge");
-    // Makes durable what was written, as any change does.
+    // Storing a vote makes the earlier writes durable.
     storage.log.save_vote(&Vote::new(2, 2)).await.expect("vote");
     let killed = folder.path().join("killed");
     copy_directory(&folder.path().join("node"), &killed);
@@ -464,10 +466,10 @@ async fn entries_are_removed_when_the_state_has_them_on_the_disk() {
     assert_eq!(found.applied, Some(log_id(1, 29)));
 }
 
-/// Tells when a step is done.
-struct Told(Step, tokio::sync::mpsc::UnboundedSender<()>);
+/// Hooks that send a message when the given step is done.
+struct StepNotifier(Step, tokio::sync::mpsc::UnboundedSender<()>);
 
-impl DiskHooks for Told {
+impl DiskHooks for StepNotifier {
     fn reached(&self, step: Step) {
         if step == self.0 {
             let _ = self.1.send(());
@@ -476,10 +478,10 @@ impl DiskHooks for Told {
 }
 
 #[tokio::test]
-async fn the_state_is_written_without_being_asked_for() {
+async fn the_state_is_written_in_the_background() {
     let folder = tempfile::tempdir().expect("folder");
     let (told, mut written) = tokio::sync::mpsc::unbounded_channel();
-    let mut storage = open_with(folder.path(), Arc::new(Told(Step::Applied, told)));
+    let mut storage = open_with(folder.path(), Arc::new(StepNotifier(Step::Applied, told)));
     for index in 0..3 {
         commit_only(&mut storage, entries(1, index..index + 1)).await;
         written.recv().await.expect("written");

@@ -1,4 +1,4 @@
-//! Disks that fail, fill up, or hand back less than they were given.
+//! Tests with disks that fail, fill up, or lose data.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,14 +10,14 @@ use super::*;
 use crate::base::disk_reads::{disk_reads, folder_on_disk};
 use crate::base::limits::ENCODED_BYTES_MAX;
 
-/// Fails what it is told to.
+/// Hooks that make the configured writes and fsyncs fail.
 #[derive(Default)]
-struct Broken {
+struct FailingDisk {
     write: Mutex<Option<(DiskFile, io::ErrorKind)>>,
     fsync: Mutex<Option<(DiskFile, io::ErrorKind)>>,
 }
 
-impl Broken {
+impl FailingDisk {
     fn fails(at: &Mutex<Option<(DiskFile, io::ErrorKind)>>, file: DiskFile) -> io::Result<()> {
         match *at.lock().expect("lock") {
             Some((broken, kind)) if broken == file => Err(kind.into()),
@@ -26,7 +26,7 @@ impl Broken {
     }
 }
 
-impl DiskHooks for Broken {
+impl DiskHooks for FailingDisk {
     fn before_write(&self, file: DiskFile) -> io::Result<()> {
         Self::fails(&self.write, file)
     }
@@ -36,18 +36,18 @@ impl DiskHooks for Broken {
     }
 }
 
-/// After a failure nothing is acknowledged any more, even if the disk recovers; a restart finds
-/// what was acknowledged before.
-async fn nothing_is_acknowledged_after(breaks: impl FnOnce(&Broken)) {
+/// Checks that nothing is acknowledged after a failure, even if the disk recovers, and that a restart finds what was
+/// acknowledged before.
+async fn nothing_is_acknowledged_after(breaks: impl FnOnce(&FailingDisk)) {
     let folder = tempfile::tempdir().expect("folder");
-    let broken = Arc::new(Broken::default());
-    let mut storage = open_with(folder.path(), Arc::<Broken>::clone(&broken));
+    let broken = Arc::new(FailingDisk::default());
+    let mut storage = open_with(folder.path(), Arc::<FailingDisk>::clone(&broken));
     storage.log.save_vote(&Vote::new(1, 1)).await.expect("vote");
     commit(&mut storage, entries(1, 0..8)).await;
     breaks(&broken);
     let failed = storage.log.blocking_append([entry(1, 8)]).await;
     failed.expect_err("append acknowledged");
-    let reason = storage.handle.failed().await;
+    let reason = storage.handle.wait_for_failure().await;
     *broken.write.lock().expect("lock") = None;
     *broken.fsync.lock().expect("lock") = None;
     let mut refusals = vec![
@@ -98,12 +98,12 @@ async fn a_full_disk_stops_the_storage() {
 }
 
 #[tokio::test]
-async fn a_copy_of_the_state_gets_nothing_that_was_not_stored() {
+async fn a_subscriber_receives_no_changes_that_failed_to_be_stored() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     commit(&mut storage, entries(1, 0..3)).await;
-    let copy = storage.handle.disk.later_changes().follow();
-    // The position has the members in it, and cannot be written with this one.
+    let copy = storage.handle.disk.change_recorder().subscribe();
+    // The position includes the membership, so this oversized member makes storing it fail.
     let member = Member {
         name: "n".repeat(ENCODED_BYTES_MAX),
         ..Member::default()
@@ -124,8 +124,8 @@ async fn a_copy_of_the_state_gets_nothing_that_was_not_stored() {
 #[tokio::test]
 async fn a_vote_is_not_given_if_it_is_not_durable() {
     let folder = tempfile::tempdir().expect("folder");
-    let broken = Arc::new(Broken::default());
-    let mut storage = open_with(folder.path(), Arc::<Broken>::clone(&broken));
+    let broken = Arc::new(FailingDisk::default());
+    let mut storage = open_with(folder.path(), Arc::<FailingDisk>::clone(&broken));
     *broken.fsync.lock().expect("lock") = Some((DiskFile::Database, io::ErrorKind::Other));
     storage
         .log
@@ -139,8 +139,8 @@ async fn a_vote_is_not_given_if_it_is_not_durable() {
 async fn a_snapshot_that_cannot_be_written_stops_the_storage_and_leaves_the_old_one() {
     for fsync in [false, true] {
         let folder = tempfile::tempdir().expect("folder");
-        let broken = Arc::new(Broken::default());
-        let mut storage = open_with(folder.path(), Arc::<Broken>::clone(&broken));
+        let broken = Arc::new(FailingDisk::default());
+        let mut storage = open_with(folder.path(), Arc::<FailingDisk>::clone(&broken));
         commit(&mut storage, entries(1, 0..8)).await;
         let old = build_snapshot(&mut storage).await.meta;
         commit(&mut storage, entries(1, 8..9)).await;
@@ -149,14 +149,14 @@ async fn a_snapshot_that_cannot_be_written_stops_the_storage_and_leaves_the_old_
         let mut builder = storage.state.get_snapshot_builder().await;
         let failed = openraft::RaftSnapshotBuilder::build_snapshot(&mut builder).await;
         failed.map(drop).expect_err("snapshot");
-        storage.handle.failed().await;
+        storage.handle.wait_for_failure().await;
         let _ = storage.handle.close().await;
         assert_eq!(content(&mut open(folder.path())).await.snapshot, Some(old));
     }
 }
 
-/// Fills a storage, closes it, and says what it knows.
-async fn filled(path: &Path) -> Content {
+/// Fills a storage, closes it, and returns its content.
+async fn fill_storage(path: &Path) -> Content {
     let mut storage = open(path);
     storage.log.save_vote(&Vote::new(4, 4)).await.expect("vote");
     for start in (0..300).step_by(30) {
@@ -168,10 +168,10 @@ async fn filled(path: &Path) -> Content {
 }
 
 #[tokio::test]
-async fn damage_in_the_database_is_never_taken_for_less_data() {
+async fn database_corruption_never_causes_silent_data_loss() {
     let folder = tempfile::tempdir().expect("folder");
     let original = folder.path().join("original");
-    let before = filled(&original).await;
+    let before = fill_storage(&original).await;
     let bytes = std::fs::read(original.join("db/db")).expect("database");
     let (mut whole, mut refused) = (0, 0);
     for number in 0..24 {
@@ -183,11 +183,11 @@ async fn damage_in_the_database_is_never_taken_for_less_data() {
             *byte ^= 0x55;
         }
         std::fs::write(path.join("db/db"), damaged).expect("write");
-        match Storage::open(&path, Arc::new(RealDisk)) {
+        match Storage::open(&path, Arc::new(NoopDiskHooks)) {
             Ok(mut storage) => {
                 let after = content(&mut storage).await;
                 assert_eq!(after.vote, before.vote);
-                // The state has them all, if the damage was in the log alone.
+                // If only the log was corrupted, the state still includes all entries.
                 let are_applied = after.entries.is_empty() && after.applied == before.last;
                 assert!(
                     after.entries == before.entries || are_applied,
@@ -197,7 +197,7 @@ async fn damage_in_the_database_is_never_taken_for_less_data() {
                     after.purged,
                     after.applied
                 );
-                // It may be an earlier state, from which the log leads on.
+                // The stored state may be older, so replay the log.
                 apply_rest(&mut storage).await;
                 assert_eq!(content(&mut storage).await.state, before.state);
                 storage.handle.close().await.expect("close");
@@ -214,25 +214,25 @@ async fn damage_in_the_database_is_never_taken_for_less_data() {
 }
 
 #[tokio::test]
-async fn a_database_that_is_gone_or_cut_is_refused() {
+async fn a_missing_or_truncated_database_is_rejected() {
     let folder = tempfile::tempdir().expect("folder");
     let original = folder.path().join("original");
-    filled(&original).await;
+    fill_storage(&original).await;
     let bytes = std::fs::read(original.join("db/db")).expect("database");
     let gone = folder.path().join("gone");
     copy_directory(&original, &gone);
     std::fs::remove_dir_all(gone.join("db")).expect("remove");
-    let refused = refusal(&gone);
+    let refused = open_error_message(&gone);
     assert!(
         refused.contains("a vote cast by this node is missing"),
         "{refused}"
     );
-    assert_eq!(refusal(&gone), refused);
+    assert_eq!(open_error_message(&gone), refused);
     for (number, length) in [0, 100, bytes.len() / 2].into_iter().enumerate() {
         let path = folder.path().join(format!("cut-{number}"));
         copy_directory(&original, &path);
         std::fs::write(path.join("db/db"), &bytes[..length]).expect("write");
-        let refused = refusal(&path);
+        let refused = open_error_message(&path);
         assert!(
             refused.contains("move the data directory away"),
             "{refused}"
@@ -240,15 +240,15 @@ async fn a_database_that_is_gone_or_cut_is_refused() {
     }
 }
 
-/// What happens to the content of a file.
+/// Function that corrupts the content of a file.
 type Damage = fn(&[u8]) -> Vec<u8>;
 
 #[tokio::test]
-async fn damaged_helper_files_of_the_database_are_moved_aside() {
+async fn corrupted_auxiliary_files_are_quarantined() {
     let folder = tempfile::tempdir().expect("folder");
     let original = folder.path().join("original");
-    let before = filled(&original).await;
-    // The engine writes its summary when it opens.
+    let before = fill_storage(&original).await;
+    // sled writes its summary file when it opens.
     open(&original).handle.close().await.expect("close");
     let summary = std::fs::read_dir(original.join("db"))
         .expect("folder")
@@ -287,17 +287,17 @@ async fn damaged_helper_files_of_the_database_are_moved_aside() {
 async fn the_same_directory_is_not_opened_twice() {
     let folder = tempfile::tempdir().expect("folder");
     let storage = open(folder.path());
-    let refused = refusal(folder.path());
+    let refused = open_error_message(folder.path());
     assert!(refused.contains("in use by another process"), "{refused}");
     storage.handle.close().await.expect("close");
     open(folder.path());
 }
 
-/// After a failed write, the page cache has data that the disk lacks.
+/// After a failed write, the page cache may have data that the disk lacks, so a start must read from the disk itself.
 #[tokio::test]
 async fn a_start_compares_the_database_with_the_disk() {
     let folder = folder_on_disk();
-    filled(folder.path()).await;
+    fill_storage(folder.path()).await;
     let file = std::fs::metadata(folder.path().join("db/db")).expect("a database");
     let before = disk_reads();
     open(folder.path());

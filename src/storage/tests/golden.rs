@@ -1,5 +1,5 @@
-//! What is on disks stays readable. The bytes in `testdata/encodings.json` are never changed or
-//! removed, only added: openraft's types are part of the format, too.
+//! Checks that data on existing disks stays readable, including openraft's types, which are part of the format. Only
+//! add to `testdata/encodings.json`; never change or remove its entries.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -9,12 +9,12 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::machine::codec::{decode, encode};
-use crate::storage::clean_mark::Mark;
+use crate::storage::checksum::StateChecksum;
+use crate::storage::clean_mark::LastCleanupRecord;
 use crate::storage::state_table::Position;
-use crate::storage::tally::Tally;
-use crate::storage::witness::Promise;
+use crate::storage::witness::WitnessRecord;
 
-/// Collects what is encoded now, and decodes what was encoded then.
+/// Collects the current encodings, and checks that the recorded ones still decode.
 struct Golden {
     stored: BTreeMap<String, String>,
     found: BTreeMap<String, String>,
@@ -54,7 +54,7 @@ fn membership() -> Membership<NodeId, Member> {
 }
 
 #[tokio::test]
-async fn what_is_on_disks_stays_readable() {
+async fn recorded_encodings_stay_readable() {
     let stored = include_str!("../testdata/encodings.json");
     let mut golden = Golden {
         stored: serde_json::from_str(stored).expect("encodings"),
@@ -69,7 +69,7 @@ async fn what_is_on_disks_stays_readable() {
     golden.check("generation", 300_u64);
     golden.check(
         "clean mark",
-        Mark {
+        LastCleanupRecord {
             epoch: 2,
             key_id: [1; 8],
             purges: 3,
@@ -84,7 +84,7 @@ async fn what_is_on_disks_stays_readable() {
         let log_id = at;
         golden.check(name, Entry { log_id, payload });
     }
-    let mut tally = Tally::default();
+    let mut tally = StateChecksum::default();
     tally.add(b"id", b"value");
     golden.check(
         "position",
@@ -96,7 +96,7 @@ async fn what_is_on_disks_stays_readable() {
     );
     golden.check(
         "promise",
-        Promise {
+        WitnessRecord {
             vote: Some(Vote::new(3, 1)),
             last: Some(at),
         },

@@ -1,4 +1,4 @@
-//! Who follows policies and identities learns of their changes, and of nothing else.
+//! Checks that watchers of policies and identities are notified of those changes, and of no others.
 
 use super::*;
 use crate::machine::{PolicyRecord, RecordId, RecordKind};
@@ -19,14 +19,14 @@ fn policy() -> PolicyRecord {
     }
 }
 
-/// Whether any policy may have changed since `revision`.
+/// Returns whether it is unknown which policies have changed since `revision`.
 fn is_unknown_since(storage: &Storage, revision: u64) -> bool {
     let applied = storage.handle.applied().load();
     applied.policies.since(revision).is_none()
 }
 
 #[tokio::test]
-async fn only_what_is_about_policies_is_told() {
+async fn policy_watchers_are_notified_only_of_policy_changes() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     commit(&mut storage, entries(1, 0..3)).await;
@@ -69,7 +69,7 @@ async fn only_what_is_about_policies_is_told() {
 }
 
 #[tokio::test]
-async fn a_restore_hides_policies_and_shows_them() {
+async fn a_restore_hides_policies_until_it_finishes() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     commit(&mut storage, entries(1, 0..2)).await;

@@ -1,11 +1,11 @@
-//! openraft itself, as the only member of its cluster, on the storage.
+//! Runs openraft on the storage, as a single-node cluster.
 
 use std::time::Duration;
 
 use openraft::{Config, Raft};
 
 use super::*;
-use crate::storage::other_voter::OtherVoter;
+use crate::storage::fake_voter::FakeVoter;
 
 async fn start(storage: Storage) -> Raft<TypeConfig> {
     let config = Config {
@@ -14,22 +14,22 @@ async fn start(storage: Storage) -> Raft<TypeConfig> {
     };
     let config = Arc::new(config.validate().expect("config"));
     let id = storage.handle.node_id();
-    // There is no other.
-    let (_, other) = OtherVoter::new(false);
+    // The network is never used: the cluster has one member.
+    let (_, other) = FakeVoter::new(false);
     let raft = Raft::new(id, config, other, storage.log, storage.state).await;
     raft.expect("raft")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn raft_writes_compacts_and_finds_everything_again() {
-    let patience = Some(Duration::from_secs(60));
+async fn raft_data_survives_compaction_and_a_restart() {
+    let wait_limit = Some(Duration::from_secs(60));
     let folder = tempfile::tempdir().expect("folder");
     let storage = open(folder.path());
     let (id, handle) = (storage.handle.node_id(), storage.handle.clone());
     let raft = start(storage).await;
     let members = std::collections::BTreeMap::from([(id, Member::default())]);
     raft.initialize(members).await.expect("initialize");
-    raft.wait(patience)
+    raft.wait(wait_limit)
         .current_leader(id, "elected")
         .await
         .expect("leader");
@@ -46,7 +46,7 @@ async fn raft_writes_compacts_and_finds_everything_again() {
     }
     let applied = handle.applied().load().last_applied.expect("applied");
     raft.trigger().snapshot().await.expect("trigger");
-    raft.wait(patience)
+    raft.wait(wait_limit)
         .snapshot(applied, "snapshot")
         .await
         .expect("snapshot");
@@ -54,7 +54,7 @@ async fn raft_writes_compacts_and_finds_everything_again() {
         .purge_log(applied.index - 10)
         .await
         .expect("trigger");
-    raft.wait(patience)
+    raft.wait(wait_limit)
         .metrics(|metrics| metrics.purged.is_some(), "purged")
         .await
         .expect("purged");
@@ -66,7 +66,7 @@ async fn raft_writes_compacts_and_finds_everything_again() {
     assert_eq!(storage.handle.node_id(), id);
     let handle = storage.handle.clone();
     let raft = start(storage).await;
-    raft.wait(patience)
+    raft.wait(wait_limit)
         .current_leader(id, "elected again")
         .await
         .expect("leader");

@@ -1,4 +1,4 @@
-//! A new database in the place of the old one: it has the same content, and nothing from before.
+//! Tests of database renewal: the new database has the same content, and no old records.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::crash::copy_directory;
 use super::*;
-use crate::storage::working_copy::{COPY, REPLACED};
+use crate::storage::working_copy::{COPY_DIR, REPLACED_DIR};
 
-/// What the sealed bytes of keys consist of that are gone.
-const GONE: u8 = 0xa7;
+/// Fill byte of the ciphertexts that must disappear from the disk.
+const OLD_FILL_BYTE: u8 = 0xa7;
 
-/// A key with sealed bytes that can be found again, under the root key `epoch`.
+/// Returns a key under the root key `epoch` whose ciphertext repeats `filling`, so that it can be found on disk.
 fn marked_key(epoch: u8, filling: u8) -> KeyRecord {
     let mut sealed = vec![filling; 100];
     sealed[..5].copy_from_slice(&[1, 0, 0, 0, epoch]);
@@ -36,7 +36,7 @@ fn operation(index: u64, op: Op) -> Entry {
     }
 }
 
-/// Files below `path` that have a run of [`GONE`].
+/// Returns the files below `path` that contain a run of [`OLD_FILL_BYTE`] bytes.
 fn files_with_old_records(path: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(path).expect("folder") {
@@ -46,7 +46,7 @@ fn files_with_old_records(path: &Path) -> Vec<PathBuf> {
         } else if std::fs::read(&path)
             .expect("file")
             .windows(32)
-            .any(|part| part == [GONE; 32])
+            .any(|part| part == [OLD_FILL_BYTE; 32])
         {
             found.push(path);
         }
@@ -54,10 +54,10 @@ fn files_with_old_records(path: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Founds a cluster, creates a key and replaces its root key. Ends with the entry 6.
+/// Initializes a cluster, creates and deletes keys, and rotates the root key. The last entry has index 8.
 async fn rotate(storage: &mut Storage) {
     let name = "old".to_owned();
-    let root = RootEpoch {
+    let root = RootKeyInfo {
         epoch: 2,
         key_id: [4; 8],
         check: [5; 32],
@@ -65,8 +65,8 @@ async fn rotate(storage: &mut Storage) {
     let log = vec![
         entry(1, 0),
         entry(1, 1),
-        create(2, "old", marked_key(1, GONE)),
-        create(3, "deleted", marked_key(1, GONE)),
+        create(2, "old", marked_key(1, OLD_FILL_BYTE)),
+        create(3, "deleted", marked_key(1, OLD_FILL_BYTE)),
         operation(4, Op::BeginRootRotation { root }),
         operation(
             5,
@@ -87,12 +87,12 @@ async fn rotate(storage: &mut Storage) {
     .await;
 }
 
-fn old_records(storage: &Storage) -> OldRecords {
+fn old_records(storage: &Storage) -> OldRecordLocation {
     let applied = storage.handle.applied().load_full();
     storage.handle.old_records(&applied.state)
 }
 
-/// Has the log removed as Raft does it, up to the last applied entry.
+/// Builds a Raft snapshot and purges the log up to the last applied entry, as Raft does.
 async fn remove_log(storage: &mut Storage) {
     build_snapshot(storage).await;
     let last = storage.handle.applied().load().last_applied;
@@ -122,12 +122,12 @@ async fn a_renewed_database_has_the_same_content_and_no_older_records() {
         !files_with_old_records(path).is_empty(),
         "the search finds nothing"
     );
-    assert_eq!(old_records(&storage), OldRecords::InDatabase);
+    assert_eq!(old_records(&storage), OldRecordLocation::InDatabase);
 
     let renewal = storage.handle.begin_renewal().await.expect("a copy");
-    // The log has older records yet.
+    // The log still has old records.
     let renewal = renewal.finish().await.expect("asked").expect("too early");
-    // Others go on meanwhile.
+    // Writes continue during the renewal.
     let created = create(9, "meanwhile", marked_key(2, 2));
     let deleted = operation(
         10,
@@ -147,17 +147,17 @@ async fn a_renewed_database_has_the_same_content_and_no_older_records() {
 
     assert_eq!(content(&mut storage).await, before);
     assert_eq!(files_with_old_records(path), Vec::<PathBuf>::new());
-    assert_eq!(old_records(&storage), OldRecords::Nowhere);
-    assert!(!path.join(COPY).exists());
-    storage = reopened(path, storage).await;
-    assert_eq!(old_records(&storage), OldRecords::Nowhere);
+    assert_eq!(old_records(&storage), OldRecordLocation::Nowhere);
+    assert!(!path.join(COPY_DIR).exists());
+    storage = reopen_and_compare(path, storage).await;
+    assert_eq!(old_records(&storage), OldRecordLocation::Nowhere);
     let names = ["later", "meanwhile"];
     let applied = storage.handle.applied().load_full();
     assert!(applied.state.keys_from("").map(|(name, _)| name).eq(names));
-    // Its tables are written on as before.
+    // The new database accepts further writes.
     apply_rest(&mut storage).await;
     commit(&mut storage, vec![create(13, "last", marked_key(2, 5))]).await;
-    reopened(path, storage).await;
+    reopen_and_compare(path, storage).await;
 }
 
 #[tokio::test]
@@ -166,69 +166,73 @@ async fn a_late_record_under_the_old_root_key_is_noticed_and_removed() {
     let mut storage = open(folder.path());
     rotate(&mut storage).await;
     renew(&mut storage).await;
-    assert_eq!(old_records(&storage), OldRecords::Nowhere);
-    // From a node that does not know yet that the root key was rotated. The state refuses it.
-    commit(&mut storage, vec![create(9, "late", marked_key(1, GONE))]).await;
-    assert_eq!(old_records(&storage), OldRecords::InDatabase);
-    storage = reopened(folder.path(), storage).await;
-    assert_eq!(old_records(&storage), OldRecords::InDatabase);
+    assert_eq!(old_records(&storage), OldRecordLocation::Nowhere);
+    // This entry comes from a node that doesn't know of the rotation yet. The state rejects it.
+    commit(
+        &mut storage,
+        vec![create(9, "late", marked_key(1, OLD_FILL_BYTE))],
+    )
+    .await;
+    assert_eq!(old_records(&storage), OldRecordLocation::InDatabase);
+    storage = reopen_and_compare(folder.path(), storage).await;
+    assert_eq!(old_records(&storage), OldRecordLocation::InDatabase);
     renew(&mut storage).await;
-    assert_eq!(old_records(&storage), OldRecords::Nowhere);
+    assert_eq!(old_records(&storage), OldRecordLocation::Nowhere);
     assert_eq!(files_with_old_records(folder.path()), Vec::<PathBuf>::new());
 }
 
 #[tokio::test]
-async fn what_somebody_may_still_need_is_kept_and_named() {
+async fn replaced_and_quarantined_files_are_kept_and_reported() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     rotate(&mut storage).await;
-    let replaced = folder.path().join(REPLACED);
+    let replaced = folder.path().join(REPLACED_DIR);
     let damaged = folder.path().join("quarantine/1-1-1.snap");
     std::fs::create_dir(&replaced).expect("a directory");
     std::fs::create_dir(folder.path().join("quarantine")).expect("a directory");
     std::fs::write(&damaged, "damaged").expect("written");
     renew(&mut storage).await;
     let left = vec![replaced.clone(), damaged.clone()];
-    assert_eq!(old_records(&storage), OldRecords::Left(left));
+    assert_eq!(old_records(&storage), OldRecordLocation::Left(left));
     std::fs::remove_dir(&replaced).expect("removed");
-    storage = reopened(folder.path(), storage).await;
+    storage = reopen_and_compare(folder.path(), storage).await;
     let left = vec![damaged.clone()];
-    assert_eq!(old_records(&storage), OldRecords::Left(left));
+    assert_eq!(old_records(&storage), OldRecordLocation::Left(left));
     std::fs::remove_file(&damaged).expect("removed");
-    storage.handle.look_for_old_files();
-    assert_eq!(old_records(&storage), OldRecords::Nowhere);
+    storage.handle.prune_leftover_paths();
+    assert_eq!(old_records(&storage), OldRecordLocation::Nowhere);
 }
 
-/// As long as nobody has read the new database, the old one may be the only good one.
+/// Until the new database has been read, the old one may be the only intact one.
 #[tokio::test]
 async fn the_replaced_database_is_kept_until_the_new_one_is_read() {
     let folder = tempfile::tempdir().expect("folder");
     let path = folder.path();
-    let (database, other) = (path.join("db"), path.join(COPY));
+    let (database, other) = (path.join("db"), path.join(COPY_DIR));
     let mut storage = open(path);
     rotate(&mut storage).await;
     let before = content(&mut storage).await;
     storage.handle.close().await.expect("close");
-    // As an end right after the exchange leaves it, if the new one is lost.
+    // Simulate a crash right after the swap, with the new database lost.
     std::fs::rename(&database, &other).expect("renamed");
-    let refused = refusal(path);
+    let refused = open_error_message(path);
     assert!(refused.contains("are missing"), "{refused}");
     std::fs::remove_dir_all(&database).expect("removed");
     std::fs::rename(&other, &database).expect("it was kept");
-    // And if it is whole.
+    // Simulate the same crash with the new database intact.
     copy_directory(&database, &other);
     assert_eq!(content(&mut open(path)).await, before);
     assert!(!other.exists());
 }
 
-/// A disk that is full, or fails, as soon as it is told.
+/// Hooks that make the disk full or broken on demand.
 #[derive(Default)]
-struct Unfit {
+struct FaultyDisk {
     is_full: AtomicBool,
     is_broken: AtomicBool,
 }
 
-impl DiskHooks for Unfit {
+impl DiskHooks for FaultyDisk {
     fn before_write(&self, _file: DiskFile) -> io::Result<()> {
         match self.is_broken.load(Ordering::Relaxed) {
             true => Err(io::ErrorKind::StorageFull.into()),
@@ -245,16 +249,19 @@ impl DiskHooks for Unfit {
 }
 
 #[tokio::test]
-async fn a_disk_that_takes_no_copy_keeps_the_database_as_it_is() {
+async fn a_renewal_on_a_full_or_failing_disk_leaves_the_database_unchanged() {
     let folder = tempfile::tempdir().expect("folder");
-    let disk = Arc::new(Unfit::default());
-    let mut storage = open_with(folder.path(), Arc::<Unfit>::clone(&disk));
+    let disk = Arc::new(FaultyDisk::default());
+    let mut storage = open_with(folder.path(), Arc::<FaultyDisk>::clone(&disk));
     rotate(&mut storage).await;
     let before = content(&mut storage).await;
     disk.is_full.store(true, Ordering::Relaxed);
     let refused = storage.handle.begin_renewal().await.err();
     assert!(
-        matches!(refused, Some(RenewalError::NoRoom { free: 0, .. })),
+        matches!(
+            refused,
+            Some(RenewalError::InsufficientSpace { free: 0, .. })
+        ),
         "{refused:?}"
     );
     disk.is_full.store(false, Ordering::Relaxed);
@@ -265,14 +272,14 @@ async fn a_disk_that_takes_no_copy_keeps_the_database_as_it_is() {
     assert!(storage.handle.failure().is_none());
     assert_eq!(content(&mut storage).await, before);
     renew(&mut storage).await;
-    assert_eq!(old_records(&storage), OldRecords::Nowhere);
+    assert_eq!(old_records(&storage), OldRecordLocation::Nowhere);
 }
 
-/// Holds up the thread of the state when it has applied something.
+/// Hooks that block the state thread after it has stored changes.
 #[derive(Default)]
-struct Held(std::sync::Mutex<Option<std::sync::mpsc::Receiver<()>>>);
+struct StateThreadBlocker(std::sync::Mutex<Option<std::sync::mpsc::Receiver<()>>>);
 
-impl DiskHooks for Held {
+impl DiskHooks for StateThreadBlocker {
     fn reached(&self, step: Step) {
         if step == Step::Applied {
             let gate = self.0.lock().expect("lock").take();
@@ -284,8 +291,8 @@ impl DiskHooks for Held {
 #[tokio::test]
 async fn votes_are_written_while_a_renewal_waits_for_the_state() {
     let folder = tempfile::tempdir().expect("folder");
-    let held = Arc::new(Held::default());
-    let mut storage = open_with(folder.path(), Arc::<Held>::clone(&held));
+    let held = Arc::new(StateThreadBlocker::default());
+    let mut storage = open_with(folder.path(), Arc::<StateThreadBlocker>::clone(&held));
     rotate(&mut storage).await;
     let renewal = storage.handle.begin_renewal().await.expect("a copy");
     remove_log(&mut storage).await;
@@ -296,7 +303,7 @@ async fn votes_are_written_while_a_renewal_waits_for_the_state() {
     *held.0.lock().expect("lock") = Some(gate);
     let Storage { log, state, .. } = &mut storage;
     let voting = async {
-        // So many that the renewal has come to wait.
+        // Store many votes, so that the renewal has reached the blocked state thread before the last one.
         for term in 1..=500 {
             log.save_vote(&Vote::new(term, 1)).await.expect("vote");
         }
@@ -307,5 +314,5 @@ async fn votes_are_written_while_a_renewal_waits_for_the_state() {
     let (applied, renewed, ()) = all.expect("votes wait for the state");
     applied.expect("applied");
     assert!(renewed.expect("renewed").is_none());
-    reopened(folder.path(), storage).await;
+    reopen_and_compare(folder.path(), storage).await;
 }

@@ -1,4 +1,4 @@
-//! Snapshots: damaged ones, foreign ones, and those that are installed while the log goes on.
+//! Tests of Raft snapshots: corrupted ones, mismatched ones, and installation concurrent with log operations.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 
 use super::*;
 
-/// A leader with a snapshot at index 99, in a directory of its own.
+/// Returns a leader's storage in `path`, and its Raft snapshot at index 99.
 async fn leader(path: &Path) -> (Storage, Snapshot) {
     let mut leader = open(path);
     commit(&mut leader, entries(2, 0..100)).await;
@@ -15,7 +15,7 @@ async fn leader(path: &Path) -> (Storage, Snapshot) {
     (leader, snapshot)
 }
 
-/// Sends a snapshot as the transport does.
+/// Copies a Raft snapshot in chunks, as the transport does.
 fn send(snapshot: &Snapshot, to: &StorageHandle) -> SnapshotFile {
     let mut received = to.receive_snapshot().expect("file");
     let mut buffer = [0; 1000];
@@ -73,7 +73,7 @@ async fn an_installed_snapshot_replaces_everything_before_it() {
     let changed = follower.handle.applied().load_full();
     assert_eq!(changed.policies.since(10), None);
     follower.log.purge(log_id(2, 99)).await.expect("purge");
-    let mut follower = reopened(&path, follower).await;
+    let mut follower = reopen_and_compare(&path, follower).await;
     let content = content(&mut follower).await;
     assert_eq!(content.state, leader.handle.applied().load().state);
     assert_eq!(content.applied, Some(log_id(2, 99)));
@@ -81,7 +81,7 @@ async fn an_installed_snapshot_replaces_everything_before_it() {
     assert_eq!(content.snapshot, Some(snapshot.meta));
     assert_eq!(files(&path).len(), 1);
     commit(&mut follower, entries(2, 100..110)).await;
-    reopened(&path, follower).await;
+    reopen_and_compare(&path, follower).await;
 }
 
 #[tokio::test]
@@ -95,7 +95,7 @@ async fn equal_states_give_equal_snapshots() {
 }
 
 #[tokio::test]
-async fn damaged_and_mistaken_snapshots_are_refused_and_change_nothing() {
+async fn corrupted_and_mismatched_snapshots_are_rejected_and_change_nothing() {
     let folder = tempfile::tempdir().expect("folder");
     let (_leader, snapshot) = leader(&folder.path().join("leader")).await;
     let path = folder.path().join("follower");
@@ -136,18 +136,18 @@ async fn damaged_and_mistaken_snapshots_are_refused_and_change_nothing() {
     assert_eq!(content(&mut follower).await, before);
     assert!(files(&path).is_empty());
     commit(&mut follower, entries(1, 10..12)).await;
-    reopened(&path, follower).await;
+    reopen_and_compare(&path, follower).await;
 }
 
-/// A kill while a snapshot is being received leaves a part of it.
+/// A process that is killed while receiving a Raft snapshot leaves a partial file.
 #[tokio::test]
-async fn a_restart_while_a_snapshot_is_received_forgets_it_and_takes_the_next() {
+async fn a_restart_discards_a_partial_snapshot_and_accepts_the_next() {
     let folder = tempfile::tempdir().expect("folder");
     let (_leader, snapshot) = leader(&folder.path().join("leader")).await;
     let path = folder.path().join("follower");
     let mut follower = open(&path);
     commit(&mut follower, entries(1, 0..10)).await;
-    // What is known to be committed becomes durable with the next thing that must be.
+    // The committed position becomes durable with the next durable write.
     let vote = follower.log.save_vote(&Vote::new(1, 1)).await;
     vote.expect("vote");
     let mut part = follower.handle.receive_snapshot().expect("file");
@@ -159,7 +159,7 @@ async fn a_restart_while_a_snapshot_is_received_forgets_it_and_takes_the_next() 
     assert_eq!(files(&killed).len(), 1);
     let before = content(&mut follower).await;
     let mut again = open(&killed);
-    // The copy may have an older state, from which the log leads on.
+    // The copy may have an older state, so replay the log.
     apply_rest(&mut again).await;
     assert_eq!(content(&mut again).await, before);
     assert!(files(&killed).is_empty());
@@ -170,7 +170,7 @@ async fn a_restart_while_a_snapshot_is_received_forgets_it_and_takes_the_next() 
         .await;
     installed.expect("install");
     again.log.purge(log_id(2, 99)).await.expect("purge");
-    let mut again = reopened(&killed, again).await;
+    let mut again = reopen_and_compare(&killed, again).await;
     assert_eq!(content(&mut again).await.applied, Some(log_id(2, 99)));
 }
 
@@ -248,7 +248,7 @@ async fn a_snapshot_older_than_the_log_is_built_again() {
 }
 
 #[tokio::test]
-async fn leftovers_are_removed_and_readers_keep_what_they_read() {
+async fn leftover_files_are_removed_and_open_snapshots_stay_readable() {
     let folder = tempfile::tempdir().expect("folder");
     let path = folder.path();
     let mut storage = open(path);
@@ -271,28 +271,28 @@ async fn leftovers_are_removed_and_readers_keep_what_they_read() {
     assert!(!path.join("snapshots/9.tmp").exists());
 }
 
-/// Notes the order of steps.
+/// Hooks that record the order of steps.
 #[derive(Default)]
-struct Notes(Mutex<Vec<Step>>);
+struct StepRecorder(Mutex<Vec<Step>>);
 
-impl DiskHooks for Notes {
+impl DiskHooks for StepRecorder {
     fn reached(&self, step: Step) {
         self.0.lock().expect("lock").push(step);
     }
 }
 
-/// openraft 0.9 asks for the removal right after it has handed over the snapshot.
+/// openraft 0.9 requests the purge as soon as it has passed the snapshot to the state machine.
 #[tokio::test]
 async fn the_log_is_not_removed_before_the_snapshot_is_installed() {
     let folder = tempfile::tempdir().expect("folder");
     let (_leader, snapshot) = leader(&folder.path().join("leader")).await;
-    let notes = Arc::new(Notes::default());
+    let notes = Arc::new(StepRecorder::default());
     let path = folder.path().join("follower");
     let Storage {
         mut log,
         mut state,
         handle,
-    } = open_with(&path, Arc::<Notes>::clone(&notes));
+    } = open_with(&path, Arc::<StepRecorder>::clone(&notes));
     log.blocking_append(entries(1, 0..10))
         .await
         .expect("append");
@@ -300,7 +300,7 @@ async fn the_log_is_not_removed_before_the_snapshot_is_installed() {
     {
         let purge = log.purge(log_id(2, 99));
         tokio::pin!(purge);
-        assert!(polled_once(&mut purge).await.is_none());
+        assert!(poll_once(&mut purge).await.is_none());
         let install = state.install_snapshot(&snapshot.meta, received);
         let (purged, installed) = tokio::join!(purge, install);
         purged.expect("purge");
@@ -310,14 +310,14 @@ async fn the_log_is_not_removed_before_the_snapshot_is_installed() {
     let at = |wanted| steps.iter().position(|step| *step == wanted).expect("step");
     assert!(at(Step::InstallFlipSynced) < at(Step::PurgeSynced));
     assert!(at(Step::PurgeSynced) < at(Step::PurgeMarked));
-    // If the installation fails the state is dropped, and the log must not wait for ever.
+    // A failed installation drops the state machine. The purge must not wait for it forever.
     let purge = log.purge(log_id(2, 200));
     drop(state);
     let ended = tokio::time::timeout(Duration::from_secs(60), purge).await;
     ended.expect("in time").expect_err("never applied");
 }
 
-async fn polled_once<F: Future + OptionalSend + Unpin>(future: &mut F) -> Option<F::Output> {
+async fn poll_once<F: Future + OptionalSend + Unpin>(future: &mut F) -> Option<F::Output> {
     tokio::select! {
         biased;
         output = future => Some(output),

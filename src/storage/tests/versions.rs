@@ -1,9 +1,10 @@
-//! What a newer version of this program wrote is refused by its number, and left as it is.
+//! Checks that data from a newer version of this program is rejected by its version number, and left unchanged.
 
 use super::*;
+use crate::base::task;
 use crate::machine::codec::VERSION;
-use crate::machine::level::{OF_TESTS, supported};
-use crate::machine::{Logged, Requirement};
+use crate::machine::level::{TEST_ONLY_LEVEL, supported};
+use crate::machine::{LoggedCommand, MinimumRelease};
 use crate::storage::db::Tables;
 use crate::storage::error::DbError;
 use crate::storage::log_table::{PURGED, VOTE};
@@ -11,7 +12,7 @@ use crate::storage::table::{Batch, Table};
 
 const NEWER: u8 = 99;
 
-/// Changes the database behind the back of the storage.
+/// Modifies the database directly, bypassing the storage.
 fn edit(path: &Path, change: impl FnOnce(&Tables) -> Result<(), DbError>) {
     let dir = DataDir::open(path).expect("directory");
     let db = DurableDb::open(dir).expect("database");
@@ -20,7 +21,7 @@ fn edit(path: &Path, change: impl FnOnce(&Tables) -> Result<(), DbError>) {
     db.close().expect("close");
 }
 
-/// Gives a stored value another version.
+/// Overwrites the encoding version of a stored value.
 fn set_version(table: &Table, key: &[u8], version: u8) -> Result<(), DbError> {
     let mut value = table.get(key)?.expect("a value");
     value[0] = version;
@@ -29,10 +30,10 @@ fn set_version(table: &Table, key: &[u8], version: u8) -> Result<(), DbError> {
     table.apply(batch)
 }
 
-/// The table and the key of something that is stored.
-type Place = fn(&Tables) -> (Table, Vec<u8>);
+/// Function that returns the table and key of a stored value.
+type ValueLocator = fn(&Tables) -> (Table, Vec<u8>);
 
-const PLACES: [(&str, Place); 5] = [
+const VALUE_LOCATORS: [(&str, ValueLocator); 5] = [
     ("a log entry", |tables| {
         (tables.log.clone(), 15_u64.to_be_bytes().to_vec())
     }),
@@ -51,16 +52,16 @@ const PLACES: [(&str, Place); 5] = [
 ];
 
 #[tokio::test]
-async fn what_a_newer_version_wrote_is_refused_by_its_number_and_not_touched() {
+async fn data_with_a_newer_encoding_version_is_rejected_and_left_unchanged() {
     let folder = tempfile::tempdir().expect("folder");
-    for (number, (what, place)) in PLACES.into_iter().enumerate() {
+    for (number, (what, place)) in VALUE_LOCATORS.into_iter().enumerate() {
         let path = folder.path().join(number.to_string());
         let mut storage = open(&path);
         storage.log.save_vote(&Vote::new(1, 1)).await.expect("vote");
         commit(&mut storage, entries(1, 0..20)).await;
         build_snapshot(&mut storage).await;
         storage.log.purge(log_id(1, 10)).await.expect("purge");
-        storage.log.until_removed().await;
+        storage.log.wait_for_purged_deletion().await;
         let before = content(&mut storage).await;
         storage.handle.close().await.expect("close");
         edit(&path, |tables| {
@@ -68,7 +69,7 @@ async fn what_a_newer_version_wrote_is_refused_by_its_number_and_not_touched() {
             set_version(&table, &key, NEWER)
         });
         for _ in 0..2 {
-            let refused = refusal(&path);
+            let refused = open_error_message(&path);
             let told = format!("{what}: unsupported encoding version {NEWER}");
             assert!(refused.contains(&told), "{refused}");
             assert!(refused.contains("start that version again"), "{refused}");
@@ -77,7 +78,7 @@ async fn what_a_newer_version_wrote_is_refused_by_its_number_and_not_touched() {
                 "{refused}"
             );
         }
-        // Whoever understands it finds everything.
+        // With the version restored, all data is still there.
         edit(&path, |tables| {
             let (table, key) = place(tables);
             set_version(&table, &key, VERSION)
@@ -88,7 +89,7 @@ async fn what_a_newer_version_wrote_is_refused_by_its_number_and_not_touched() {
 }
 
 #[tokio::test]
-async fn a_snapshot_of_a_newer_version_is_refused_by_its_number_and_kept() {
+async fn a_snapshot_with_a_newer_format_version_is_rejected_and_kept() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     commit(&mut storage, entries(1, 0..20)).await;
@@ -113,27 +114,27 @@ async fn a_snapshot_of_a_newer_version_is_refused_by_its_number_and_kept() {
     assert_eq!(std::fs::read(kept).expect("read"), bytes);
 }
 
-/// The first line of the file that says who may use the directory.
-fn needed(path: &Path) -> String {
+/// Returns the first line of `VERSION`.
+fn version_first_line(path: &Path) -> String {
     let text = std::fs::read_to_string(path.join("VERSION")).expect("a version");
     text.lines().next().expect("a line").to_owned()
 }
 
 #[tokio::test]
-async fn the_directory_says_which_release_it_needs_before_anything_new_is_in_it() {
+async fn the_version_file_is_updated_before_newer_data_is_written() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     commit(&mut storage, entries(1, 0..20)).await;
-    assert_eq!(needed(folder.path()), "keswick data 1");
+    assert_eq!(version_first_line(folder.path()), "keswick data 1");
     let level = supported();
     let raised = Entry {
         log_id: log_id(1, 20),
         payload: command(20, Op::RaiseLevel { level }),
     };
     storage.log.blocking_append([raised]).await.expect("append");
-    let own = Requirement::of(level).expect("a requirement");
+    let own = MinimumRelease::of(level).expect("a requirement");
     assert_eq!(
-        needed(folder.path()),
+        version_first_line(folder.path()),
         format!("keswick {} or newer", own.release)
     );
     apply_rest(&mut storage).await;
@@ -144,19 +145,22 @@ async fn the_directory_says_which_release_it_needs_before_anything_new_is_in_it(
     let mut storage = open(folder.path());
     assert_eq!(content(&mut storage).await.state, before.state);
 
-    // A node that gets it as a snapshot.
+    // A node that receives the new level in a Raft snapshot also updates its `VERSION`.
     let other = tempfile::tempdir().expect("folder");
     let mut receiver = open(other.path());
     let installed = receiver
         .state
         .install_snapshot(&snapshot.meta, snapshot.snapshot);
     installed.await.expect("installed");
-    assert_eq!(needed(other.path()), needed(folder.path()));
+    assert_eq!(
+        version_first_line(other.path()),
+        version_first_line(folder.path())
+    );
 }
 
-/// It keeps the change, and neither skips it nor goes on without it.
+/// The node keeps the entry in its log, and applies neither it nor any later entry.
 #[tokio::test]
-async fn a_change_of_a_newer_program_is_kept_and_ends_all_applying() {
+async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     let text = "new".to_owned();
@@ -164,7 +168,7 @@ async fn a_change_of_a_newer_program_is_kept_and_ends_all_applying() {
     let EntryPayload::Normal(note) = note else {
         panic!("no command");
     };
-    let newer = Logged::decode(&note.encode().expect("bytes")).expect("a command");
+    let newer = LoggedCommand::decode(&note.encode().expect("bytes")).expect("a command");
     let newer = Entry {
         log_id: log_id(1, 20),
         payload: EntryPayload::Normal(newer),
@@ -181,10 +185,10 @@ async fn a_change_of_a_newer_program_is_kept_and_ends_all_applying() {
     let Storage {
         mut state, handle, ..
     } = storage;
-    let applying = tokio::spawn(async move { state.apply(all).await });
+    let applying = task::spawn(async move { state.apply(all).await });
     handle.until_outdated().await;
-    let required = Requirement::of(OF_TESTS);
-    assert_eq!(handle.outdated(), required);
+    let required = MinimumRelease::of(TEST_ONLY_LEVEL);
+    assert_eq!(handle.required_update(), required);
     assert_eq!(handle.applied().load().last_applied, Some(log_id(1, 19)));
     let late = handle
         .wait_applied(20)
@@ -201,7 +205,7 @@ async fn a_change_of_a_newer_program_is_kept_and_ends_all_applying() {
     let ended = applying.await.expect_err("it ended");
     assert!(ended.is_cancelled(), "{ended}");
     handle.close().await.expect("close");
-    let refused = refusal(folder.path());
+    let refused = open_error_message(folder.path());
     assert!(
         refused.contains(&format!("requires 'keswick {release} or newer'")),
         "{refused}"

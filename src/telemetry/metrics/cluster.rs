@@ -1,81 +1,80 @@
-//! Metrics of a node's part of the cluster: consensus, and what it keeps on disk.
+//! Metrics of a cluster node: Raft and storage.
 
 use std::time::Duration;
 
 use super::histogram::HistogramView;
-use super::prometheus_model::Families;
+use super::prometheus_model::MetricFamilyBuilder;
 
-/// A node's part of the cluster at one moment.
+/// Cluster statistics of a node at one point in time.
 #[derive(Clone, Debug)]
-pub struct ClusterFigures {
-    /// One of [`ROLES`].
+pub struct ClusterStats {
+    /// Raft role of the node, one of [`ROLES`].
     pub role: &'static str,
     /// Name of the leader, if one is known.
     pub leader: Option<String>,
-    /// The term of the last election that this node knows of.
+    /// Latest Raft term that this node knows.
     pub term: u64,
-    /// The last entry of this node's log.
+    /// Index of the last entry in this node's log.
     pub last_log_index: u64,
-    /// The last entry that this node has applied.
+    /// Index of the last entry that this node has applied.
     pub applied_index: u64,
-    /// Members that vote.
+    /// Number of voters.
     pub voters: u64,
-    /// Members that do not.
+    /// Number of learners.
     pub learners: u64,
-    /// Time since this node knew that it belongs to a quorum; `None` if it never did.
+    /// Time since this node last heard from a quorum, or `None` if it never has.
     pub contact_age: Option<Duration>,
-    /// The other members by name, and how many entries of this node's log each lacks; empty unless this
-    /// node leads.
+    /// Replication lag in log entries for each other member, by name. Empty on non-leaders.
     pub lags: Vec<(String, u64)>,
-    /// Terms that began since the start.
+    /// Number of terms that began since this node started.
     pub elections: u64,
-    /// How often another leader was seen since the start.
+    /// Number of leader changes since this node started.
     pub leader_changes: u64,
-    /// Proposals that wait to be written.
+    /// Number of proposals waiting to be written.
     pub proposals_waiting: u64,
-    /// Time from a proposal to its outcome: those that had one, and those that failed.
+    /// Proposal latency histograms, labeled by outcome (decided or failed).
     pub proposals: [(&'static str, HistogramView); 2],
-    /// How many proposals entries of this node had.
+    /// Histogram of proposals per log entry, for entries that this node wrote as leader.
     pub batches: HistogramView,
-    /// Whether this node would find its root keys if it started now.
+    /// Whether this node could load its root keys if it restarted now.
     pub has_root_keys: bool,
-    /// What is on disk.
-    pub storage: StorageFigures,
-    /// Certificates between nodes, and when they expire in seconds since 1970.
+    /// Storage statistics.
+    pub storage: StorageStats,
+    /// Name and expiry (Unix time) of each certificate used between nodes.
     pub certificates: Vec<(&'static str, i64)>,
 }
 
-/// What a node has on disk, at one moment.
+/// Storage statistics of a node at one point in time.
 #[derive(Clone, Debug)]
-pub struct StorageFigures {
-    /// Time that fsyncs of the database took.
+pub struct StorageStats {
+    /// Durations of the fsyncs of the database.
     pub fsyncs: HistogramView,
-    /// Time that snapshots took to be written.
+    /// Time taken to write each Raft snapshot.
     pub snapshots: HistogramView,
-    /// When the newest snapshot was written, in seconds since 1970; `None` if there is none.
+    /// Unix time at which the newest Raft snapshot was written, or `None` if there is none.
     pub snapshot_written: Option<i64>,
-    /// Size of the snapshot files.
+    /// Total size of the Raft snapshots.
     pub snapshot_bytes: u64,
-    /// Size of the database's files.
+    /// Total size of the database files.
     pub database_bytes: u64,
-    /// What is free on the file system.
+    /// Free space on the file system of the data directory.
     pub free_bytes: u64,
-    /// Whether so little is free that nothing is begun that can be refused.
+    /// Whether the disk is so full that optional writes are rejected.
     pub is_nearly_full: bool,
 }
 
 /// The roles that a node can have.
 pub const ROLES: [&str; 5] = ["leader", "follower", "candidate", "learner", "stopped"];
 
-impl ClusterFigures {
-    pub(super) fn add_to(&self, families: &mut Families) {
-        self.add_standing(families);
+impl ClusterStats {
+    pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
+        self.add_role_metrics(families);
         self.add_log(families);
         self.add_proposals(families);
         self.storage.add_to(families);
     }
 
-    fn add_standing(&self, families: &mut Families) {
+    fn add_role_metrics(&self, families: &mut MetricFamilyBuilder) {
         families.gauges(
             "kes_raft_role",
             "Role of this node: 1 for the current role, 0 for the others.",
@@ -139,7 +138,7 @@ impl ClusterFigures {
         );
     }
 
-    fn add_log(&self, families: &mut Families) {
+    fn add_log(&self, families: &mut MetricFamilyBuilder) {
         families.gauge(
             "kes_raft_last_log_index",
             "The last entry of the log of this node.",
@@ -161,7 +160,7 @@ impl ClusterFigures {
         );
     }
 
-    fn add_proposals(&self, families: &mut Families) {
+    fn add_proposals(&self, families: &mut MetricFamilyBuilder) {
         families.histograms(
             "kes_raft_proposal_seconds",
             "Latency of proposals made by this node until applied locally, by outcome.",
@@ -184,8 +183,8 @@ impl ClusterFigures {
     }
 }
 
-impl StorageFigures {
-    fn add_to(&self, families: &mut Families) {
+impl StorageStats {
+    fn add_to(&self, families: &mut MetricFamilyBuilder) {
         families.histogram(
             "kes_storage_fsync_seconds",
             "Duration of fsyncs of the log.",

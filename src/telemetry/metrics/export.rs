@@ -1,5 +1,5 @@
-//! Sends metrics to an OpenTelemetry receiver at intervals. A task of its own: nobody waits for it, and
-//! one export is under way at most.
+//! Periodically sends metrics to an OpenTelemetry receiver. A background task does so, with at most one export in
+//! flight.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,21 +10,24 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::{Metrics, Snapshot, otlp};
+use super::{Metrics, MetricsSnapshot, otlp};
 use crate::base::clock::Timestamp;
 use crate::base::limits::EXPORT_FLUSH_TIMEOUT;
-use crate::telemetry::otlp::{ExportError, ExportSettings, Failures, MetricsClient};
+use crate::base::task;
+use crate::telemetry::otlp::{
+    ExportFailureLog, ExportSettings, ExportSettingsError, MetricsClient,
+};
 
-/// Where metrics are sent to, and how often.
+/// Destination and interval of the metrics export.
 #[derive(Clone, PartialEq)]
 pub struct MetricExportSettings {
-    /// The receiver.
+    /// Connection settings of the receiver.
     pub export: ExportSettings,
-    /// From one export to the next.
+    /// Time between two exports.
     pub interval: Duration,
 }
 
-/// The task that exports.
+/// Handle to the task that exports metrics.
 pub struct MetricExport {
     settings: MetricExportSettings,
     stopping: watch::Sender<bool>,
@@ -32,19 +35,21 @@ pub struct MetricExport {
 }
 
 impl MetricExport {
-    /// Starts it on `runtime`. What `take` gives is sent, what became of it counted in `metrics`, which
-    /// count since `started_at`.
+    /// Starts the export task on `runtime`.
+    ///
+    /// The task calls `take` for each metrics snapshot, and counts export outcomes in `metrics`. `started_at` is the
+    /// start time for cumulative counters.
     ///
     /// # Errors
     ///
-    /// [`ExportError`] if the settings cannot be used. Whether anybody receives is not known then.
+    /// [`ExportSettingsError`] if the settings are invalid. Doesn't check that the receiver is reachable.
     pub fn start(
         settings: MetricExportSettings,
         metrics: Arc<Metrics>,
         started_at: Timestamp,
-        take: impl Fn() -> Snapshot + Send + 'static,
+        take: impl Fn() -> MetricsSnapshot + Send + 'static,
         runtime: &Handle,
-    ) -> Result<Self, ExportError> {
+    ) -> Result<Self, ExportSettingsError> {
         let client = {
             let _entered = runtime.enter();
             MetricsClient::new(&settings.export)?
@@ -57,10 +62,10 @@ impl MetricExport {
             started_at,
             take,
             metrics,
-            failures: Failures::of("metrics"),
+            failures: ExportFailureLog::new("metrics"),
         };
         let period = settings.interval;
-        let task = runtime.spawn(async move { export.run(period, stop).await });
+        let task = task::spawn_on(runtime, async move { export.run(period, stop).await });
         Ok(Self {
             settings,
             stopping,
@@ -68,22 +73,22 @@ impl MetricExport {
         })
     }
 
-    /// What is in force until the process ends.
+    /// Returns the settings, which stay in effect until the process exits.
     pub fn settings(&self) -> &MetricExportSettings {
         &self.settings
     }
 
-    /// Exports once more, within [`EXPORT_FLUSH_TIMEOUT`].
+    /// Exports one last time and stops, waiting at most [`EXPORT_FLUSH_TIMEOUT`].
     pub async fn stop(mut self) {
         self.stopping.send_replace(true);
-        // In vain: the last interval is lost with the process, as it would be without a receiver.
+        // On timeout, give up: the values of the last interval are lost.
         if timeout(EXPORT_FLUSH_TIMEOUT, &mut self.task).await.is_err() {
             self.task.abort();
         }
     }
 }
 
-/// Registers the counters of exports: of those that were taken, and of the others.
+/// Registers the counters of successful and of failed exports.
 pub(super) fn counters(registry: &Registry) -> Result<[IntCounter; 2], prometheus::Error> {
     let family = IntCounterVec::new(
         Opts::new(
@@ -103,14 +108,14 @@ struct Export<T> {
     started_at: Timestamp,
     take: T,
     metrics: Arc<Metrics>,
-    failures: Failures,
+    failures: ExportFailureLog,
 }
 
-impl<T: Fn() -> Snapshot> Export<T> {
+impl<T: Fn() -> MetricsSnapshot> Export<T> {
     async fn run(&mut self, period: Duration, mut stop: watch::Receiver<bool>) {
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // The first comes at once, when there is nothing to tell yet.
+        // Skip the first tick, which fires immediately, when there is nothing to report.
         ticks.tick().await;
         loop {
             let is_stopping = tokio::select! {
@@ -126,25 +131,27 @@ impl<T: Fn() -> Snapshot> Export<T> {
 
     async fn export(&mut self) {
         let message = {
-            let span = otlp::Span {
+            let span = otlp::TimeRange {
                 start: nanos(self.started_at),
                 end: nanos(Timestamp::now()),
             };
-            otlp::message(&(self.take)(), &self.resource, span)
+            otlp::export_request(&(self.take)(), &self.resource, span)
         };
         let sent = match timeout(self.limit, self.client.send(message)).await {
             Ok(sent) => sent,
             Err(_elapsed) => Err(format!("no answer within {:?}", self.limit)),
         };
-        self.metrics.exported(sent.is_ok());
+        self.metrics.count_export(sent.is_ok());
         match sent {
-            Ok(()) => self.failures.end(),
-            Err(reason) => self.failures.note(1, &reason, self.client.endpoint()),
+            Ok(()) => self.failures.record_success(),
+            Err(reason) => self
+                .failures
+                .record_failure(1, &reason, self.client.endpoint()),
         }
     }
 }
 
-/// Nanoseconds since 1970, as OTLP has them.
+/// Converts `time` to nanoseconds since 1970, as OTLP requires.
 fn nanos(time: Timestamp) -> u64 {
     let seconds = u64::try_from(time.seconds).unwrap_or_default();
     seconds

@@ -1,26 +1,26 @@
-//! In which form metrics are told, and to whom.
+//! Chooses the exposition format of the metrics from the `Accept` header.
 //!
-//! The official client sends no `Accept` and refuses a family with several metrics that it does not
-//! know. So it, and whoever else does not say what it understands, gets the families without labels;
-//! who names a format of Prometheus gets everything.
+//! The MinIO KES client sends no `Accept` header, and rejects an unknown family with several metrics. Clients that name
+//! no format therefore get only the families without labels, plus those of MinIO KES. Clients that request a Prometheus
+//! format get all families.
 
 use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
 
 use super::openmetrics;
 
-/// A form of the metrics.
+/// Exposition format of the metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Format {
-    /// The text of Prometheus with what the official client understands.
+    /// Prometheus text format, limited to the families that the MinIO KES client accepts.
     Basic,
-    /// The text of Prometheus, version 0.0.4.
+    /// Prometheus text format, version 0.0.4.
     Text,
     /// OpenMetrics 1.0.0.
     OpenMetrics,
 }
 
-/// The families of the original that have labels. Its client knows them.
+/// The only metric families with labels that the MinIO KES client accepts.
 const KNOWN_WITH_LABELS: [&str; 3] = [
     "kes_http_request_error",
     "kes_http_request_failure",
@@ -28,8 +28,7 @@ const KNOWN_WITH_LABELS: [&str; 3] = [
 ];
 
 impl Format {
-    /// The form that a client wants that sends this `Accept`: of those that it names the one that it
-    /// likes best, of equals the first.
+    /// Returns the supported format with the highest `q` value in the `Accept` header. On a tie, the first wins.
     pub fn negotiate(accept: Option<&str>) -> Self {
         let mut best = (Self::Basic, 0.0);
         for range in accept.unwrap_or_default().split(',') {
@@ -42,7 +41,7 @@ impl Format {
         best.0
     }
 
-    /// Its `Content-Type`.
+    /// Returns the `Content-Type` of the format.
     pub fn content_type(self) -> &'static str {
         match self {
             Self::Basic | Self::Text => {
@@ -55,10 +54,10 @@ impl Format {
     }
 }
 
-/// All metrics of a node at one moment, sorted by name.
-pub struct Snapshot(Vec<MetricFamily>);
+/// All metrics of a node at one point in time, sorted by name.
+pub struct MetricsSnapshot(Vec<MetricFamily>);
 
-impl Snapshot {
+impl MetricsSnapshot {
     pub(super) fn new(mut families: Vec<MetricFamily>) -> Self {
         families.sort_by(|first, second| first.name().cmp(second.name()));
         Self(families)
@@ -68,7 +67,7 @@ impl Snapshot {
         &self.0
     }
 
-    /// In this form.
+    /// Encodes the metrics in `format`.
     ///
     /// # Errors
     ///
@@ -85,8 +84,8 @@ impl Snapshot {
     }
 }
 
-/// The form that a media range names exactly, and how much it is liked. A range that others match, too,
-/// such as `text/plain` alone, says nothing of Prometheus.
+/// Parses a media range into a format and its `q` value. Returns `None` unless the range names a format exactly: a bare
+/// `text/plain` doesn't indicate a Prometheus client.
 fn parse_range(range: &str) -> Option<(Format, f64)> {
     let mut parts = range.split(';').map(str::trim);
     let media = parts.next()?;
@@ -122,9 +121,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_gets_what_it_names() {
+    fn the_accept_header_selects_the_format() {
         for (accept, format) in [
-            // The official client, and curl.
+            // The MinIO KES client, and curl.
             (None, Format::Basic),
             (Some("*/*"), Format::Basic),
             (Some(""), Format::Basic),
@@ -139,7 +138,7 @@ mod tests {
                 ),
                 Format::OpenMetrics,
             ),
-            // Prometheus 3, which would like protobuf best where native histograms are on.
+            // Prometheus 3, which prefers protobuf if native histograms are enabled.
             (
                 Some(
                     "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;\

@@ -1,11 +1,11 @@
-//! Histograms whose buckets are plain counters.
+//! Histograms whose buckets are atomic counters.
 //!
-//! Hot path: an observation is a search among few bounds and two atomic additions.
+//! Hot path: an observation is a search through a few bounds and two atomic additions.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of buckets, ascending, and how many of their unit make one of the unit that is shown.
+/// Ascending upper bounds of the buckets, and the divisor that converts them to the exported unit.
 #[derive(Debug)]
 pub struct Bounds {
     values: &'static [u64],
@@ -16,8 +16,8 @@ const MICROSECOND: u64 = 1000;
 const MILLISECOND: u64 = 1000 * MICROSECOND;
 const SECOND: u64 = 1000 * MILLISECOND;
 
-/// Times from 10 µs to 10 s, shown in seconds. All bounds of the original's `kes_http_response_time`
-/// are among them, so that one observation serves both.
+/// Latency buckets from 10 µs to 10 s, exported in seconds. They are a superset of the MinIO KES
+/// `kes_http_response_time` buckets, so one observation feeds both histograms.
 pub static LATENCY: Bounds = Bounds {
     values: &[
         10 * MICROSECOND,
@@ -45,23 +45,23 @@ pub static LATENCY: Bounds = Bounds {
     per_shown: 1e9,
 };
 
-/// Numbers of things that were done at once.
+/// Bounds for batch sizes.
 pub static COUNT: Bounds = Bounds {
     values: &[1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024],
     per_shown: 1.0,
 };
 
-/// A histogram that any number of threads may add to.
+/// A histogram that many threads can update concurrently.
 #[derive(Debug)]
 pub struct Histogram {
     bounds: &'static Bounds,
-    /// One for each bound, and one for what is above all of them.
+    /// One bucket per bound, plus one for larger values.
     buckets: Box<[AtomicU64]>,
     sum: AtomicU64,
 }
 
 impl Histogram {
-    /// An empty histogram.
+    /// Creates an empty histogram.
     pub fn new(bounds: &'static Bounds) -> Self {
         let buckets = 0..=bounds.values.len();
         Self {
@@ -71,7 +71,7 @@ impl Histogram {
         }
     }
 
-    /// Adds a value, in the unit of the bounds.
+    /// Records a value, in the unit of the bounds.
     pub fn observe(&self, value: u64) {
         let above = |bound: &u64| value > *bound;
         let index = self.bounds.values.iter().take_while(|bound| above(bound));
@@ -82,12 +82,12 @@ impl Histogram {
         self.sum.fetch_add(value, Ordering::Relaxed);
     }
 
-    /// Adds a time to a histogram of [`LATENCY`].
+    /// Records a duration. Only for histograms with [`LATENCY`] bounds.
     pub fn observe_time(&self, time: Duration) {
         self.observe(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// What is in it. Values that come meanwhile may be missing from one of its parts.
+    /// Returns a copy of the histogram. A concurrent observation may be missing from the buckets or from the sum.
     pub fn view(&self) -> HistogramView {
         let count = |bucket: &AtomicU64| bucket.load(Ordering::Relaxed);
         HistogramView {
@@ -98,7 +98,7 @@ impl Histogram {
     }
 }
 
-/// A histogram at one moment.
+/// A copy of a histogram at one point in time.
 #[derive(Clone, Debug)]
 pub struct HistogramView {
     bounds: &'static Bounds,
@@ -115,22 +115,22 @@ impl PartialEq for HistogramView {
 }
 
 impl HistogramView {
-    /// Nothing.
+    /// Returns an empty histogram.
     pub fn empty(bounds: &'static Bounds) -> Self {
         Histogram::new(bounds).view()
     }
 
-    /// How many values it has.
+    /// Returns the number of observations.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// Their sum, in the unit that is shown.
+    /// Returns the sum of the observations, in the exported unit.
     pub fn sum(&self) -> f64 {
         self.sum as f64 / self.bounds.per_shown
     }
 
-    /// How many values are at most each of the bounds, in the unit that is shown.
+    /// Returns the upper bound of each bucket, in the exported unit, with its cumulative count.
     pub fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
         let mut below = 0;
         self.bounds
@@ -143,7 +143,7 @@ impl HistogramView {
             })
     }
 
-    /// Adds the values of another with the same bounds.
+    /// Adds the observations of `other`, which must have the same bounds.
     pub fn add(&mut self, other: &Self) {
         for (own, other) in self.counts.iter_mut().zip(&other.counts) {
             *own += other;
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bounds_resolve_what_they_should() {
+    fn latency_bounds_are_dense_and_include_those_of_minio_kes() {
         let shown: Vec<f64> = HistogramView::empty(&LATENCY)
             .cumulative()
             .map(|(bound, _)| bound)

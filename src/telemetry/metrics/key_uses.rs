@@ -1,28 +1,28 @@
-//! How often keys were used, name by name. Off unless the configuration asks for it: names of keys
-//! may tell more than whoever reads metrics should know.
+//! Counts uses per key name. Disabled by default, because key names may reveal more than readers of metrics should
+//! know.
 //!
-//! Hot path: without it this is one comparison; with it a lookup in a lock-free map.
+//! Hot path: one comparison if disabled, and a lookup in a lock-free map if enabled.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use papaya::HashMap;
 
-use super::prometheus_model::Families;
+use super::prometheus_model::MetricFamilyBuilder;
 
-/// Stands for all names that found no place. No key can have that name.
-const OTHERS: &str = "<other>";
+/// Label for all keys that don't get their own counter because the limit is reached. It is not a valid key name.
+const OTHER_KEYS_LABEL: &str = "<other>";
 
-/// Uses of keys.
-pub(super) struct KeyUses {
-    /// So many names are told apart.
+/// Use counters by key name.
+pub(super) struct KeyUseCounters {
+    /// Maximum number of names that are counted individually.
     max: AtomicUsize,
     uses: HashMap<Box<str>, AtomicU64>,
-    /// Places that are taken, or are being taken.
+    /// Number of slots in `uses` that are occupied or reserved.
     taken: AtomicUsize,
     others: AtomicU64,
 }
 
-impl KeyUses {
+impl KeyUseCounters {
     pub(super) fn new() -> Self {
         Self {
             max: AtomicUsize::new(0),
@@ -32,13 +32,13 @@ impl KeyUses {
         }
     }
 
-    /// Tells so many names apart from now on; those that have a place keep it, unless it is none.
+    /// Sets how many keys get their own counter. Existing counters are kept, but 0 disables all counting.
     pub(super) fn set_max(&self, max: usize) {
         self.max.store(max, Ordering::Relaxed);
     }
 
-    /// Counts a use of the key `name`, which exists: nobody can take places with names that he makes up.
-    pub(super) fn used(&self, name: &str) {
+    /// Counts a use of the key `name`. The key must exist, so that clients can't fill the slots with invented names.
+    pub(super) fn count_use(&self, name: &str) {
         let max = self.max.load(Ordering::Relaxed);
         if max == 0 {
             return;
@@ -58,13 +58,13 @@ impl KeyUses {
             return;
         }
         if let Err(occupied) = uses.try_insert(name.into(), AtomicU64::new(1)) {
-            // Another thread was first.
+            // Another thread inserted the name first.
             occupied.current.fetch_add(1, Ordering::Relaxed);
             self.taken.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    pub(super) fn add_to(&self, families: &mut Families) {
+    pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
         if self.max.load(Ordering::Relaxed) == 0 {
             return;
         }
@@ -82,7 +82,7 @@ impl KeyUses {
                 for (name, count) in counts {
                     family.add(&[("key", name)], count as f64);
                 }
-                family.add(&[("key", OTHERS)], others as f64);
+                family.add(&[("key", OTHER_KEYS_LABEL)], others as f64);
             },
         );
     }
@@ -94,18 +94,18 @@ mod tests {
 
     #[test]
     fn names_are_bounded_and_no_use_is_lost() {
-        let uses = KeyUses::new();
-        uses.used("before");
+        let uses = KeyUseCounters::new();
+        uses.count_use("before");
         uses.set_max(10);
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 let uses = &uses;
                 scope.spawn(move || {
-                    (0..1000).for_each(|use_of| uses.used(&format!("key-{}", use_of % 50)));
+                    (0..1000).for_each(|use_of| uses.count_use(&format!("key-{}", use_of % 50)));
                 });
             }
         });
-        let mut families = Families::default();
+        let mut families = MetricFamilyBuilder::default();
         uses.add_to(&mut families);
         let families = families.into_inner();
         let metrics = families[0].get_metric();
@@ -116,14 +116,14 @@ mod tests {
             .sum();
         assert_eq!(total, 4000.0);
         let last = metrics[10].get_label();
-        assert_eq!((last[0].name(), last[0].value()), ("key", OTHERS));
+        assert_eq!((last[0].name(), last[0].value()), ("key", OTHER_KEYS_LABEL));
     }
 
     #[test]
-    fn nothing_is_told_unless_it_is_asked_for() {
-        let uses = KeyUses::new();
-        uses.used("secret-project");
-        let mut families = Families::default();
+    fn key_uses_are_not_exported_by_default() {
+        let uses = KeyUseCounters::new();
+        uses.count_use("secret-project");
+        let mut families = MetricFamilyBuilder::default();
         uses.add_to(&mut families);
         assert!(families.into_inner().is_empty());
     }

@@ -1,21 +1,21 @@
-//! OpenMetrics 1.0.0, as in its specification
+//! Encodes metrics as OpenMetrics 1.0.0
 //! (<https://github.com/prometheus/OpenMetrics/blob/v1.0.0/specification/OpenMetrics.md>).
 //!
-//! A counter of OpenMetrics ends in `_total`. Those of the original do not, and a dashboard asks for
-//! them by their names, so they are told with these and as of unknown type.
+//! The name of an OpenMetrics counter must end in `_total`. The counters of MinIO KES lack that suffix, and dashboards
+//! query them by name, so they keep their names and get the type `unknown`.
 
 use std::fmt::Write;
 
 use prometheus::proto::{LabelPair, Metric, MetricFamily, MetricType};
 
-/// The units that names of ours end in.
+/// Units that metric names may end in.
 const UNITS: [&str; 2] = ["seconds", "bytes"];
 
-/// `families`, which are sorted.
+/// Encodes `families`, which must be sorted.
 pub(super) fn encode(families: &[MetricFamily]) -> String {
     let mut text = String::new();
     for family in families {
-        // Nothing is written to but a string, which takes all.
+        // Writing to a `String` cannot fail.
         let _ = write_family(&mut text, family);
     }
     text.push_str("# EOF\n");
@@ -57,7 +57,7 @@ fn write_histogram(text: &mut String, name: &str, metric: &Metric) -> std::fmt::
     let histogram = metric.get_histogram();
     let bucket_name = format!("{name}_bucket");
     for bucket in histogram.get_bucket() {
-        let bound = canonical(bucket.upper_bound());
+        let bound = format_bound(bucket.upper_bound());
         let count = bucket.cumulative_count() as f64;
         write_sample(text, &bucket_name, metric, Some(&bound), count)?;
     }
@@ -103,9 +103,9 @@ fn write_escaped(text: &mut String, value: &str) {
     }
 }
 
-/// A bound as the specification wants it: with a fraction, and with an exponent of at least two digits
-/// where it is below 1e-4.
-fn canonical(bound: f64) -> String {
+/// Formats a bucket bound in canonical OpenMetrics form. Values below 1e-4 use an exponent with at least two digits,
+/// and all others use a decimal point.
+fn format_bound(bound: f64) -> String {
     if bound > 0.0 && bound < 1e-4 {
         let text = format!("{bound:e}");
         return match text.split_once("e-") {

@@ -1,4 +1,4 @@
-//! Metrics as messages of OTLP: the same names, labels and values as in the text of Prometheus.
+//! Converts metrics to OTLP messages, with the same names, labels and values as in the Prometheus format.
 //!
 //! Format: <https://opentelemetry.io/docs/specs/otel/metrics/data-model/>.
 
@@ -14,20 +14,20 @@ use opentelemetry_proto::tonic::metrics::v1::{
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use prometheus::proto::{self, MetricFamily, MetricType};
 
-use super::Snapshot;
+use super::MetricsSnapshot;
 
-/// From when on counters count, and when they were read: nanoseconds since 1970.
+/// Start time and collection time for the counters, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy)]
-pub(super) struct Span {
+pub(super) struct TimeRange {
     pub(super) start: u64,
     pub(super) end: u64,
 }
 
-/// The message for `snapshot`, of the process with these attributes.
-pub(super) fn message(
-    snapshot: &Snapshot,
+/// Builds the export request for `snapshot`. `resource` holds the attributes of this process.
+pub(super) fn export_request(
+    snapshot: &MetricsSnapshot,
     resource: &[(String, String)],
-    span: Span,
+    span: TimeRange,
 ) -> ExportMetricsServiceRequest {
     let attributes = resource.iter().map(|(key, value)| attribute(key, value));
     let metrics = snapshot.families().iter();
@@ -50,8 +50,8 @@ pub(super) fn message(
     }
 }
 
-/// `None` for types that this node has none of.
-fn metric(family: &MetricFamily, span: Span) -> Option<Metric> {
+/// Converts a metric family. Returns `None` for summaries and untyped metrics, which this node doesn't have.
+fn metric(family: &MetricFamily, span: TimeRange) -> Option<Metric> {
     let metrics = family.get_metric().iter();
     let temporality = AggregationTemporality::Cumulative.into();
     let data = match family.get_field_type() {
@@ -64,12 +64,12 @@ fn metric(family: &MetricFamily, span: Span) -> Option<Metric> {
         }),
         MetricType::GAUGE => Data::Gauge(Gauge {
             data_points: metrics
-                // A gauge has no beginning.
+                // A gauge has no start time.
                 .map(|metric| {
                     number(
                         metric,
                         metric.get_gauge().get_value(),
-                        Span { start: 0, ..span },
+                        TimeRange { start: 0, ..span },
                     )
                 })
                 .collect(),
@@ -88,7 +88,7 @@ fn metric(family: &MetricFamily, span: Span) -> Option<Metric> {
     })
 }
 
-fn number(metric: &proto::Metric, value: f64, span: Span) -> NumberDataPoint {
+fn number(metric: &proto::Metric, value: f64, span: TimeRange) -> NumberDataPoint {
     NumberDataPoint {
         attributes: labels(metric),
         start_time_unix_nano: span.start,
@@ -98,8 +98,8 @@ fn number(metric: &proto::Metric, value: f64, span: Span) -> NumberDataPoint {
     }
 }
 
-/// Counts of OTLP are those of each bucket alone, with one more for what is above the last bound.
-fn histogram(metric: &proto::Metric, span: Span) -> HistogramDataPoint {
+/// Converts a histogram. OTLP bucket counts are not cumulative, and include one for values above the last bound.
+fn histogram(metric: &proto::Metric, span: TimeRange) -> HistogramDataPoint {
     let histogram = metric.get_histogram();
     let count = histogram.get_sample_count();
     let finite = histogram.get_bucket().iter();

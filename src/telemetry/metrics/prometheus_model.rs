@@ -1,5 +1,4 @@
-//! Families that are made of figures at the moment at which they are asked for, in the model of the
-//! library.
+//! Builds metric families at scrape time, in the data model of the `prometheus` crate.
 
 use prometheus::proto::{
     Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType,
@@ -7,35 +6,35 @@ use prometheus::proto::{
 
 use super::histogram::HistogramView;
 
-/// Labels of a sample: names and values.
+/// Label names and values of a sample.
 pub(crate) type Labels<'a> = &'a [(&'static str, &'a str)];
 
-/// Families under construction. One without samples is left out: a client may refuse it.
+/// Builder of metric families. A family without samples is omitted, because clients may reject it.
 #[derive(Default)]
-pub(crate) struct Families(Vec<MetricFamily>);
+pub(crate) struct MetricFamilyBuilder(Vec<MetricFamily>);
 
-impl Families {
-    /// Adds a family with one value that may rise and fall.
+impl MetricFamilyBuilder {
+    /// Adds a gauge without labels.
     pub(crate) fn gauge(&mut self, name: &str, help: &str, value: f64) {
         self.gauges(name, help, |family| family.add(&[], value));
     }
 
-    /// Adds a family with one value that only rises.
+    /// Adds a counter without labels.
     pub(crate) fn counter(&mut self, name: &str, help: &str, value: u64) {
         self.counters(name, help, |family| family.add(&[], value as f64));
     }
 
-    /// Adds a family with one histogram.
+    /// Adds a histogram without labels.
     pub(crate) fn histogram(&mut self, name: &str, help: &str, value: &HistogramView) {
         self.histograms(name, help, |family| family.add_histogram(&[], value));
     }
 
-    /// Adds a family of values that may rise and fall.
+    /// Adds a family of gauges.
     pub(crate) fn gauges(&mut self, name: &str, help: &str, fill: impl FnOnce(&mut Family)) {
         self.family(MetricType::GAUGE, name, help, fill);
     }
 
-    /// Adds a family of values that only rise. The name ends in `_total`.
+    /// Adds a family of counters. The name must end in `_total`.
     pub(crate) fn counters(&mut self, name: &str, help: &str, fill: impl FnOnce(&mut Family)) {
         debug_assert!(name.ends_with("_total"), "{name}");
         self.family(MetricType::COUNTER, name, help, fill);
@@ -46,7 +45,7 @@ impl Families {
         self.family(MetricType::HISTOGRAM, name, help, fill);
     }
 
-    /// All of them.
+    /// Returns the families.
     pub(super) fn into_inner(self) -> Vec<MetricFamily> {
         self.0
     }
@@ -69,14 +68,14 @@ impl Families {
     }
 }
 
-/// One family under construction.
+/// Builder of one metric family.
 pub(crate) struct Family {
     kind: MetricType,
     metrics: Vec<Metric>,
 }
 
 impl Family {
-    /// Adds a value.
+    /// Adds a counter or gauge sample.
     pub(crate) fn add(&mut self, labels: Labels<'_>, value: f64) {
         let mut metric = labelled(labels);
         if self.kind == MetricType::COUNTER {
@@ -96,7 +95,7 @@ impl Family {
         self.add_buckets(labels, view, view.cumulative());
     }
 
-    /// Adds a histogram with some of the buckets that it has.
+    /// Adds a histogram with only the given `buckets`.
     pub(super) fn add_buckets(
         &mut self,
         labels: Labels<'_>,

@@ -1,44 +1,44 @@
-//! How requests ended, and how long they took, route by route.
+//! Outcomes and durations of requests, by route.
 //!
-//! Hot path: a request is counted where its route stands in the table; nothing is looked up by name.
+//! Hot path: a request is counted by the index of its route, without a lookup by name.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::RESPONSE_TIME_BUCKETS;
 use super::histogram::{Histogram, HistogramView, LATENCY};
-use super::prometheus_model::Families;
+use super::prometheus_model::MetricFamilyBuilder;
 
-/// A route, as metrics show it.
+/// A route, as it appears in metrics.
 #[derive(Clone, Copy, Debug)]
 pub struct MeasuredRoute {
-    /// Its path, without what a client adds.
+    /// Path of the route, without the resource name that a client appends.
     pub path: &'static str,
-    /// Whether the request metrics of the original count its requests.
+    /// Whether this route is included in the MinIO KES request metrics.
     pub counted: bool,
 }
 
 /// Classes of status codes.
 const CLASSES: [&str; 3] = ["2xx", "4xx", "5xx"];
 
-/// Why a request was turned away before its handler did what it asks for.
+/// Reason why a request was rejected before its handler completed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rejection {
     /// There is no such route, or its path is malformed.
     Route,
-    /// The route has another method.
+    /// The route requires another HTTP method.
     Method,
-    /// The client has no identity, or what a proxy says of it does not hold.
+    /// The client has no identity, or the identity that a proxy forwarded is invalid.
     Identity,
-    /// No policy allows it.
+    /// No policy allows the request.
     Policy,
-    /// A bound is reached: of memory, of a queue, or of calls under way.
+    /// A limit on memory, queue length or concurrent calls was reached.
     Overload,
     /// The body did not arrive in time.
     SlowBody,
-    /// The time of the route was over.
+    /// The request timed out.
     TimedOut,
-    /// The node is going down, or being restored.
+    /// The node is shutting down or being restored.
     NotServing,
 }
 
@@ -53,7 +53,7 @@ const REJECTIONS: [(Rejection, &str); 8] = [
     (Rejection::NotServing, "not_serving"),
 ];
 
-/// The requests of a node.
+/// Request metrics of a node.
 pub(super) struct RequestMetrics {
     routes: Vec<RouteMetrics>,
     rejections: [AtomicU64; REJECTIONS.len()],
@@ -61,7 +61,7 @@ pub(super) struct RequestMetrics {
 
 struct RouteMetrics {
     route: MeasuredRoute,
-    /// One for each of the classes.
+    /// Latency histograms, one per status class.
     times: [Histogram; CLASSES.len()],
 }
 
@@ -77,8 +77,8 @@ impl RequestMetrics {
         }
     }
 
-    /// Counts an answer of the route with this place in the table.
-    pub(super) fn answered(&self, route: usize, status: u16, time: Duration) {
+    /// Records a response's status and latency. `route` is the route index.
+    pub(super) fn record_response(&self, route: usize, status: u16, time: Duration) {
         let class = match status {
             ..400 => 0,
             400..500 => 1,
@@ -89,11 +89,11 @@ impl RequestMetrics {
         }
     }
 
-    pub(super) fn rejected(&self, rejection: Rejection) {
+    pub(super) fn count_rejection(&self, rejection: Rejection) {
         self.rejections[rejection as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn add_to(&self, families: &mut Families) {
+    pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
         let mut all = HistogramView::empty(&LATENCY);
         let mut totals = [0; CLASSES.len()];
         for route in self.routes.iter().filter(|route| route.route.counted) {
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn causes_stand_where_they_are_looked_for() {
+    fn the_rejection_table_is_in_enum_order() {
         for (index, (rejection, _)) in REJECTIONS.iter().enumerate() {
             assert_eq!(*rejection as usize, index);
         }

@@ -1,10 +1,10 @@
-//! The metrics of a node in each form, against what the documentation has.
+//! Tests the metrics in each format, and checks that the documentation lists them.
 
 use std::collections::BTreeMap;
 
 use super::histogram::{COUNT, Histogram, HistogramView, LATENCY};
 use super::*;
-use crate::telemetry::keystore::{CallFigures, RemoteFigures};
+use crate::telemetry::keystore::{KeystoreCallStats, RemoteKeystoreStats};
 
 const ROUTES: [MeasuredRoute; 2] = [
     MeasuredRoute {
@@ -21,27 +21,27 @@ fn metrics() -> Metrics {
     Metrics::new(Uptime::start(), ROUTES.into_iter()).expect("metrics")
 }
 
-/// Everything that a node can tell.
-pub(super) fn full() -> (Metrics, Figures) {
+/// Returns metrics and figures in which every family has a value.
+pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
     let metrics = metrics();
-    let spans = metrics.show_spans(&SpanCounters::default());
+    let spans = metrics.register_span_counters(&SpanCounters::default());
     spans.expect("metrics of spans");
-    metrics.count_keys(1);
+    metrics.set_max_counted_keys(1);
     for key in ["my-key", "another-key"] {
         metrics.key_used(key);
     }
     for status in [200, 404, 503] {
         metrics.request_started();
         metrics.request_ended(Some(status));
-        metrics.answered(0, status, Duration::from_micros(70));
+        metrics.record_response(0, status, Duration::from_micros(70));
     }
-    metrics.answered(1, 200, Duration::from_secs(2));
-    metrics.rejected(Rejection::Policy);
-    metrics.handshake(Handshake::Ok, Duration::from_millis(3));
+    metrics.record_response(1, 200, Duration::from_secs(2));
+    metrics.count_rejection(Rejection::Policy);
+    metrics.record_handshake(HandshakeOutcome::Ok, Duration::from_millis(3));
     metrics.set_certificate_expiry(Some(1_900_000_000));
     let times = Histogram::new(&LATENCY);
     times.observe_time(Duration::from_millis(4));
-    let cluster = ClusterFigures {
+    let cluster = ClusterStats {
         role: "leader",
         leader: Some("node1".to_owned()),
         term: 3,
@@ -57,7 +57,7 @@ pub(super) fn full() -> (Metrics, Figures) {
         proposals: [("decided", times.view()), ("failed", times.view())],
         batches: HistogramView::empty(&COUNT),
         has_root_keys: true,
-        storage: StorageFigures {
+        storage: StorageStats {
             fsyncs: times.view(),
             snapshots: times.view(),
             snapshot_written: Some(1_700_000_000),
@@ -68,20 +68,20 @@ pub(super) fn full() -> (Metrics, Figures) {
         },
         certificates: vec![("cluster_node", 1_800_000_000)],
     };
-    let figures = Figures {
+    let figures = NodeStats {
         phase: Phase::Sealed,
         error_events: 3,
-        keystore: KeystoreFigures {
-            calls: vec![CallFigures {
+        keystore: KeystoreStats {
+            calls: vec![KeystoreCallStats {
                 operation: "get",
                 outcome: "ok",
                 times: times.view(),
             }],
-            remote: Some(RemoteFigures {
+            remote: Some(RemoteKeystoreStats {
                 retries: 1,
                 circuit_opened: 1,
             }),
-            ..KeystoreFigures::default()
+            ..KeystoreStats::default()
         },
         audit_queue: 1,
         audit_file_queue: Some(1),
@@ -90,7 +90,7 @@ pub(super) fn full() -> (Metrics, Figures) {
     (metrics, figures)
 }
 
-fn text(metrics: &Metrics, format: Format, figures: &Figures) -> String {
+fn text(metrics: &Metrics, format: Format, figures: &NodeStats) -> String {
     metrics.snapshot(figures).render(format).expect("text")
 }
 
@@ -101,7 +101,7 @@ fn has_line(text: &str, line: &str) -> bool {
 #[test]
 fn labelled_counters_appear_with_their_first_count() {
     let metrics = metrics();
-    let figures = Figures::default();
+    let figures = NodeStats::default();
     let before = text(&metrics, Format::Basic, &figures);
     assert!(!before.contains("kes_http_request_success{"), "{before}");
     assert!(has_line(
@@ -114,11 +114,11 @@ fn labelled_counters_appear_with_their_first_count() {
     ] {
         metrics.request_started();
         metrics.request_ended(Some(status));
-        metrics.answered(0, status, time);
+        metrics.record_response(0, status, time);
     }
-    // The original does not count it.
-    metrics.answered(1, 200, Duration::from_millis(20));
-    let figures = Figures {
+    // MinIO KES doesn't count this route.
+    metrics.record_response(1, 200, Duration::from_millis(20));
+    let figures = NodeStats {
         error_events: 3,
         ..figures
     };
@@ -141,7 +141,7 @@ fn labelled_counters_appear_with_their_first_count() {
 
 #[test]
 fn routes_have_their_own_times() {
-    let (metrics, figures) = full();
+    let (metrics, figures) = populated_metrics();
     let text = text(&metrics, Format::Text, &figures);
     for line in [
         "kes_request_seconds_bucket{route=\"/v1/key/decrypt/\",code=\"2xx\",le=\"0.00005\"} 0",
@@ -157,7 +157,7 @@ fn routes_have_their_own_times() {
     }
 }
 
-/// Families by name, with their type and the names of their labels.
+/// Parses the families by name, each with its type and its label names.
 fn families(text: &str) -> BTreeMap<String, (String, Vec<String>)> {
     let mut families: BTreeMap<String, (String, Vec<String>)> = BTreeMap::new();
     let mut current = String::new();
@@ -183,10 +183,10 @@ fn families(text: &str) -> BTreeMap<String, (String, Vec<String>)> {
     families
 }
 
-/// The official client refuses what it would be given otherwise.
+/// The MinIO KES client rejects unknown families with several metrics.
 #[test]
-fn who_names_no_format_gets_one_metric_a_family() {
-    let (metrics, figures) = full();
+fn the_default_format_has_one_metric_per_family() {
+    let (metrics, figures) = populated_metrics();
     let all = families(&text(&metrics, Format::Text, &figures));
     let basic = families(&text(&metrics, Format::Basic, &figures));
     for (name, (_, labels)) in &all {
@@ -201,10 +201,10 @@ fn who_names_no_format_gets_one_metric_a_family() {
     assert!(all.contains_key("kes_request_seconds"));
 }
 
-/// The table of the documentation is what there is.
+/// The table in the documentation lists exactly the families that exist.
 #[test]
 fn the_documentation_has_every_family() {
-    let (metrics, figures) = full();
+    let (metrics, figures) = populated_metrics();
     let document = include_str!("../../docs/metrics.md");
     let mut documented = BTreeMap::new();
     for row in document.lines().filter(|line| line.starts_with("| `kes_")) {
@@ -225,10 +225,10 @@ fn the_documentation_has_every_family() {
     }
 }
 
-/// A dashboard asks for a series by its name, whichever form Prometheus got it in.
+/// Dashboards query a series by name, regardless of the format that Prometheus scraped.
 #[test]
-fn both_forms_have_the_same_series() {
-    let (metrics, figures) = full();
+fn text_and_openmetrics_have_the_same_series() {
+    let (metrics, figures) = populated_metrics();
     let series = |format| {
         let text = text(&metrics, format, &figures);
         let lines = text.lines().filter(|line| !line.starts_with('#'));

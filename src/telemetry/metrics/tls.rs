@@ -1,44 +1,44 @@
-//! Connections of clients and their handshakes.
+//! Metrics of client connections and TLS handshakes.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::histogram::{Histogram, LATENCY};
-use super::prometheus_model::Families;
+use super::prometheus_model::MetricFamilyBuilder;
 
-/// How a handshake ended.
+/// Outcome of a TLS handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Handshake {
-    /// Well.
+pub enum HandshakeOutcome {
+    /// The handshake succeeded.
     Ok,
     /// The client presented no certificate.
     NoCertificate,
-    /// The client's certificate is not acceptable.
+    /// The client's certificate was rejected.
     BadCertificate,
-    /// The client did not like something, most often the certificate of this server.
+    /// The client sent an alert, usually because it rejected the server's certificate.
     Alert,
-    /// What came is no TLS, or of no version or cipher in common.
+    /// The client doesn't speak TLS, or has no version or cipher suite in common with the server.
     Protocol,
-    /// The client went away.
+    /// The client disconnected.
     Disconnected,
-    /// It took too long.
+    /// The handshake timed out.
     TimedOut,
 }
 
-const HANDSHAKES: [(Handshake, &str); 7] = [
-    (Handshake::Ok, "ok"),
-    (Handshake::NoCertificate, "no_certificate"),
-    (Handshake::BadCertificate, "bad_certificate"),
-    (Handshake::Alert, "alert"),
-    (Handshake::Protocol, "protocol"),
-    (Handshake::Disconnected, "disconnected"),
-    (Handshake::TimedOut, "timed_out"),
+const HANDSHAKES: [(HandshakeOutcome, &str); 7] = [
+    (HandshakeOutcome::Ok, "ok"),
+    (HandshakeOutcome::NoCertificate, "no_certificate"),
+    (HandshakeOutcome::BadCertificate, "bad_certificate"),
+    (HandshakeOutcome::Alert, "alert"),
+    (HandshakeOutcome::Protocol, "protocol"),
+    (HandshakeOutcome::Disconnected, "disconnected"),
+    (HandshakeOutcome::TimedOut, "timed_out"),
 ];
 
-/// Stands for: there is none.
+/// Sentinel for an unknown expiry time.
 const NO_TIME: i64 = i64::MIN;
 
-/// Connections and handshakes of a node.
+/// Connection and handshake metrics of a node.
 pub(super) struct TlsMetrics {
     handshakes: [AtomicU64; HANDSHAKES.len()],
     times: Histogram,
@@ -56,18 +56,18 @@ impl TlsMetrics {
         }
     }
 
-    pub(super) fn handshake(&self, how: Handshake, time: Duration) {
+    pub(super) fn record_handshake(&self, how: HandshakeOutcome, time: Duration) {
         self.handshakes[how as usize].fetch_add(1, Ordering::Relaxed);
-        if how == Handshake::Ok {
+        if how == HandshakeOutcome::Ok {
             self.times.observe_time(time);
         }
     }
 
-    pub(super) fn opened(&self) {
+    pub(super) fn connection_opened(&self) {
         self.open.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn closed(&self) {
+    pub(super) fn connection_closed(&self) {
         self.open.fetch_sub(1, Ordering::Relaxed);
     }
 
@@ -80,8 +80,12 @@ impl TlsMetrics {
         self.expiry.store(seconds, Ordering::Relaxed);
     }
 
-    /// `others`: certificates that are used elsewhere, and when they expire.
-    pub(super) fn add_to(&self, families: &mut Families, others: &[(&'static str, i64)]) {
+    /// Adds the TLS metrics. `others` are the names and expiry times of the node's other certificates.
+    pub(super) fn add_to(
+        &self,
+        families: &mut MetricFamilyBuilder,
+        others: &[(&'static str, i64)],
+    ) {
         families.gauge(
             "kes_connections_open",
             "Number of open client connections, including handshakes.",
@@ -121,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_stand_where_they_are_looked_for() {
+    fn the_handshake_table_is_in_enum_order() {
         for (index, (handshake, _)) in HANDSHAKES.iter().enumerate() {
             assert_eq!(*handshake as usize, index);
         }

@@ -1,21 +1,24 @@
-//! Keeps the error log readable while a receiver is away.
+//! Rate-limits the log messages about failed exports, so that an unreachable receiver doesn't flood the error log.
+
+use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::limits::EXPORT_FAILURE_LOG_INTERVAL;
+/// Minimum interval between log messages about failed trace or metric exports.
+const EXPORT_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Failures: the first is logged, then one now and then, until there was none for as long.
-pub(in crate::telemetry) struct Failures {
+/// Rate limiter for log messages about failed exports. Logs the first failure, then at most one per interval.
+pub(in crate::telemetry) struct ExportFailureLog {
     what: &'static str,
     logged: Option<Instant>,
     last: Option<Instant>,
-    /// Items that were not taken since.
+    /// Number of items that failed to export since the last log message.
     items: usize,
 }
 
-impl Failures {
-    /// There is none yet. `what` is exported: a plural.
-    pub(in crate::telemetry) fn of(what: &'static str) -> Self {
+impl ExportFailureLog {
+    /// Creates the rate limiter. `what` names the exported data in log messages, such as "traces".
+    pub(in crate::telemetry) fn new(what: &'static str) -> Self {
         Self {
             what,
             logged: None,
@@ -24,11 +27,16 @@ impl Failures {
         }
     }
 
-    /// `items` could not be exported to `endpoint`.
-    pub(in crate::telemetry) fn note(&mut self, items: usize, reason: &str, endpoint: &str) {
+    /// Records a failed export of `items` items, and logs it if the rate limit allows.
+    pub(in crate::telemetry) fn record_failure(
+        &mut self,
+        items: usize,
+        reason: &str,
+        endpoint: &str,
+    ) {
         self.items += items;
         self.last = Some(Instant::now());
-        if self.logged.is_none_or(is_long_ago) {
+        if self.logged.is_none_or(has_log_interval_elapsed) {
             let (what, items) = (self.what, self.items);
             tracing::warn!(endpoint, items, "failed to export {what}: {reason}");
             self.logged = Some(Instant::now());
@@ -36,16 +44,17 @@ impl Failures {
         }
     }
 
-    /// An export went well. A receiver that comes and goes has not come back yet.
-    pub(in crate::telemetry) fn end(&mut self) {
-        if self.last.is_some_and(is_long_ago) {
+    /// Records a successful export. Logs the recovery only after a whole interval without failures, because the
+    /// receiver may be flapping.
+    pub(in crate::telemetry) fn record_success(&mut self) {
+        if self.last.is_some_and(has_log_interval_elapsed) {
             tracing::info!("{} are exported again", self.what);
-            *self = Self::of(self.what);
+            *self = Self::new(self.what);
         }
     }
 }
 
-fn is_long_ago(time: Instant) -> bool {
+fn has_log_interval_elapsed(time: Instant) -> bool {
     time.elapsed() >= EXPORT_FAILURE_LOG_INTERVAL
 }
 
@@ -54,25 +63,25 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::telemetry::error_log::tests::listening;
+    use crate::telemetry::error_log::tests::capture_log_lines;
 
     #[test]
-    fn a_receiver_that_comes_and_goes_is_told_once_a_minute() {
-        let lines = listening(|_| {
+    fn a_flapping_receiver_is_logged_once_a_minute() {
+        let lines = capture_log_lines(|_| {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_time()
                 .start_paused(true)
                 .build();
             runtime.expect("a runtime").block_on(async {
-                let mut failures = Failures::of("traces");
+                let mut failures = ExportFailureLog::new("traces");
                 for _ in 0..90 {
-                    failures.note(1, "refused", "http://collector");
-                    failures.end();
+                    failures.record_failure(1, "refused", "http://collector");
+                    failures.record_success();
                     tokio::time::advance(Duration::from_secs(1)).await;
                 }
                 tokio::time::advance(EXPORT_FAILURE_LOG_INTERVAL).await;
-                failures.end();
-                failures.end();
+                failures.record_success();
+                failures.record_success();
             });
         });
         let [first, second, over] = lines.as_slice() else {

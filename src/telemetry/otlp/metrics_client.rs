@@ -1,5 +1,5 @@
-//! Sends metrics. The exporter of `opentelemetry-otlp` takes only what the sdk has measured itself, so the
-//! messages go over a client of our own.
+//! OTLP client for metrics. The exporter of `opentelemetry-otlp` can't be used, because it only accepts metrics that
+//! the OpenTelemetry SDK has measured.
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
@@ -11,11 +11,13 @@ use prost::Message as _;
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 
-use super::{ExportError, ExportSettings, Protocol, headers, http_client, tls};
-use crate::base::limits::EXPORT_ANSWER_BYTES_MAX;
+use super::{ExportSettings, ExportSettingsError, Protocol, headers, http_client, tls};
 use crate::base::os_error;
 
-/// A client of a receiver of metrics. Time has to be limited by whoever calls it.
+/// Maximum size of a receiver's response.
+const EXPORT_RESPONSE_BYTES_MAX: usize = 64 << 10;
+
+/// Client for an OTLP metrics receiver. The caller must apply a timeout.
 pub(in crate::telemetry) struct MetricsClient {
     endpoint: String,
     headers: HeaderMap,
@@ -28,13 +30,15 @@ enum Transport {
 }
 
 impl MetricsClient {
-    /// A client. Connects to nothing yet; needs a runtime around it.
-    pub(in crate::telemetry) fn new(settings: &ExportSettings) -> Result<Self, ExportError> {
-        let failed = |reason| ExportError::new(settings, reason);
+    /// Creates a client without connecting. Must be called within a Tokio runtime.
+    pub(in crate::telemetry) fn new(
+        settings: &ExportSettings,
+    ) -> Result<Self, ExportSettingsError> {
+        let failed = |reason| ExportSettingsError::new(settings, reason);
         let transport = match settings.protocol {
             Protocol::Grpc => channel(settings).map(|channel| {
                 let client = MetricsServiceClient::new(channel);
-                Transport::Grpc(client.max_decoding_message_size(EXPORT_ANSWER_BYTES_MAX))
+                Transport::Grpc(client.max_decoding_message_size(EXPORT_RESPONSE_BYTES_MAX))
             }),
             Protocol::Http => http_client(settings).map(Transport::Http),
         };
@@ -49,7 +53,7 @@ impl MetricsClient {
         &self.endpoint
     }
 
-    /// Sends `message`; or why the receiver did not take it, or not all of it.
+    /// Sends metrics to the receiver. Fails with a reason if any of them are not accepted.
     pub(in crate::telemetry) async fn send(
         &self,
         message: ExportMetricsServiceRequest,
@@ -100,12 +104,12 @@ impl MetricsClient {
         }
         let mut body = Vec::new();
         while let Some(piece) = answer.chunk().await.map_err(|error| reason_of(&error))? {
-            if body.len() + piece.len() > EXPORT_ANSWER_BYTES_MAX {
+            if body.len() + piece.len() > EXPORT_RESPONSE_BYTES_MAX {
                 return Err("the answer is too long".to_owned());
             }
             body.extend_from_slice(&piece);
         }
-        // Some receivers answer with something else, and have taken everything all the same.
+        // Tolerate a body that can't be decoded: some receivers accept the metrics but don't respond with protobuf.
         Ok(ExportMetricsServiceResponse::decode(&*body).unwrap_or_default())
     }
 }
@@ -123,5 +127,5 @@ fn channel(settings: &ExportSettings) -> Result<Channel, String> {
 }
 
 fn reason_of(error: &reqwest::Error) -> String {
-    os_error::deepest_cause(error).map_or_else(|| error.to_string(), os_error::cause_text)
+    os_error::root_cause(error).map_or_else(|| error.to_string(), os_error::cause_text)
 }

@@ -1,4 +1,4 @@
-//! The OpenTelemetry protocol (OTLP), over gRPC or HTTP: what traces and metrics have in common.
+//! OpenTelemetry protocol (OTLP) support shared by traces and metrics, over gRPC or HTTP.
 //!
 //! Format: <https://opentelemetry.io/docs/specs/otlp/>.
 
@@ -7,7 +7,7 @@ mod metrics_client;
 mod settings;
 mod transport;
 
-pub(super) use failures::Failures;
+pub(super) use failures::ExportFailureLog;
 pub(super) use metrics_client::MetricsClient;
-pub use settings::{ExportError, ExportSettings, Protocol};
+pub use settings::{ExportSettings, ExportSettingsError, Protocol};
 pub(super) use transport::{headers, http_client, tls};

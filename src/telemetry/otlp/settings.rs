@@ -1,32 +1,33 @@
-//! How to reach a receiver.
+//! Connection settings for an OTLP receiver.
 
 use std::time::Duration;
 
 use crate::base::secret::SecretString;
 
-/// How to speak to the receiver.
+/// Transport protocol of the OTLP receiver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Protocol {
-    /// Over gRPC.
+    /// OTLP over gRPC.
     Grpc,
     /// Protobuf over HTTP/1.1 or HTTP/2.
     Http,
 }
 
-/// A receiver, and as what this process comes. There is no `Debug`: headers may hold a password.
+/// Connection settings of an OTLP receiver, and the attributes that identify this process. Doesn't implement `Debug`,
+/// because the headers may contain a password.
 #[derive(Clone)]
 pub struct ExportSettings {
-    /// URL: for gRPC without a path, for HTTP the full one. Checked by whoever read it.
+    /// URL of the receiver: without a path for gRPC, with the full path for HTTP. The caller must have validated it.
     pub endpoint: String,
-    /// How to speak.
+    /// Transport protocol.
     pub protocol: Protocol,
-    /// Headers of each request.
+    /// Headers sent with each request.
     pub headers: Vec<(String, SecretString)>,
-    /// CA certificates to trust, PEM; `None` for those of the system.
+    /// Trusted CA certificates in PEM format, or `None` for the system's.
     pub ca: Option<Vec<u8>>,
-    /// Time for one export.
+    /// Timeout of one export.
     pub timeout: Duration,
-    /// Attributes of this process, `service.name` among them.
+    /// Resource attributes of this process, including `service.name`.
     pub resource: Vec<(String, String)>,
 }
 
@@ -54,15 +55,15 @@ impl PartialEq for ExportSettings {
     }
 }
 
-/// The settings of an exporter cannot be used.
+/// The settings of an exporter are invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to set up the export to {endpoint}: {reason}")]
-pub struct ExportError {
+pub struct ExportSettingsError {
     endpoint: String,
     reason: String,
 }
 
-impl ExportError {
+impl ExportSettingsError {
     pub(in crate::telemetry) fn new(settings: &ExportSettings, reason: String) -> Self {
         Self {
             endpoint: settings.endpoint.clone(),

@@ -1,11 +1,11 @@
-//! The parts that connections to a receiver are made of.
+//! Builds the headers, TLS configuration and HTTP client for connections to an OTLP receiver.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use opentelemetry_otlp::tonic_types::transport::{Certificate, ClientTlsConfig};
 
 use super::ExportSettings;
 
-/// The headers of each request.
+/// Returns the headers to send with each request.
 pub(in crate::telemetry) fn headers(settings: &ExportSettings) -> Result<HeaderMap, String> {
     let headers = settings.headers.iter().map(|(name, value)| {
         let invalid = || format!("the header '{name}' is invalid");
@@ -17,7 +17,7 @@ pub(in crate::telemetry) fn headers(settings: &ExportSettings) -> Result<HeaderM
     headers.collect()
 }
 
-/// TLS of gRPC; `None` if the endpoint wants none.
+/// Returns the TLS configuration for gRPC, or `None` if the endpoint is not `https`.
 pub(in crate::telemetry) fn tls(settings: &ExportSettings) -> Option<ClientTlsConfig> {
     let tls = ClientTlsConfig::new();
     settings
@@ -29,7 +29,7 @@ pub(in crate::telemetry) fn tls(settings: &ExportSettings) -> Option<ClientTlsCo
         })
 }
 
-/// A client for HTTP, which goes where it is told to and nowhere else.
+/// Builds an HTTP client that follows no redirects and uses no proxy.
 pub(in crate::telemetry) fn http_client(
     settings: &ExportSettings,
 ) -> Result<reqwest::Client, String> {

@@ -1,4 +1,4 @@
-//! Places in a trace: between our form of them and that of OpenTelemetry.
+//! Converts between this crate's trace context and that of OpenTelemetry.
 
 use opentelemetry::Context;
 use opentelemetry::trace::{self, SpanContext, TraceContextExt as _, TraceFlags, TraceState};
@@ -8,13 +8,13 @@ use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 use super::ids;
 use crate::base::trace::{SpanId, TraceContext, TraceId};
 
-/// Starts `span`: below `parent`, or as the first of `trace`.
+/// Starts `span` as a child of `parent`. Without a parent, it becomes the root span of `trace`.
 pub(super) fn start(span: Span, trace: TraceId, parent: Option<TraceContext>) -> Span {
     match parent {
         Some(parent) => {
-            // Fails for spans that nobody records.
-            let _ = span.set_parent(remote(parent));
-            // The context exists from here on: others may be told.
+            // Ignore the error: the span is not being recorded.
+            let _ = span.set_parent(remote_context(parent));
+            // Create the span's context now, so that it can be propagated.
             drop(span.context());
         }
         None => ids::in_trace(trace, || drop(span.context())),
@@ -22,7 +22,7 @@ pub(super) fn start(span: Span, trace: TraceId, parent: Option<TraceContext>) ->
     span
 }
 
-/// The place of `span`, for whom is asked on its behalf; `None` if it is not recorded.
+/// Returns the trace context of `span` for outgoing calls, or `None` if the span is not recorded.
 pub fn context_of(span: &Span) -> Option<TraceContext> {
     if span.is_disabled() {
         return None;
@@ -37,7 +37,7 @@ pub fn context_of(span: &Span) -> Option<TraceContext> {
     })
 }
 
-fn remote(place: TraceContext) -> Context {
+fn remote_context(place: TraceContext) -> Context {
     Context::new().with_remote_span_context(SpanContext::new(
         trace::TraceId::from_bytes(place.trace.to_bytes()),
         trace::SpanId::from_bytes(place.span.to_bytes()),

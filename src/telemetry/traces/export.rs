@@ -1,6 +1,6 @@
-//! The way of finished spans to their receiver: a bounded queue, and a task that empties it.
+//! Exports finished spans through a bounded queue and a background task.
 //!
-//! What does not fit into the queue, or is not taken in time by the receiver, is dropped and counted.
+//! Spans are dropped and counted if the queue is full, or if the receiver doesn't accept them in time.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,12 +14,20 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::exporter::Exporter;
-use crate::base::limits::{
-    EXPORT_FLUSH_TIMEOUT, TRACE_BATCH_DELAY, TRACE_BATCH_SPANS, TRACE_QUEUE_SPANS,
-};
-use crate::telemetry::otlp::Failures;
+use crate::base::limits::EXPORT_FLUSH_TIMEOUT;
+use crate::base::task;
+use crate::telemetry::otlp::ExportFailureLog;
 
-/// What has become of spans.
+/// Maximum number of spans queued for export, about a kilobyte each. Further spans are dropped and counted.
+const TRACE_QUEUE_SPANS: usize = 4096;
+
+/// Maximum number of spans per export.
+const TRACE_BATCH_SPANS: usize = 512;
+
+/// Maximum time that a span waits for its batch to fill.
+const TRACE_BATCH_DELAY: Duration = Duration::from_secs(1);
+
+/// Counters of exported and dropped spans.
 #[derive(Clone, Debug)]
 pub struct SpanCounters {
     exported: IntCounter,
@@ -44,11 +52,11 @@ impl Default for SpanCounters {
 }
 
 impl SpanCounters {
-    /// Shows the counters among the metrics of `registry`.
+    /// Registers the counters with `registry`.
     ///
     /// # Errors
     ///
-    /// If it has others of these names.
+    /// If metrics with these names are already registered.
     pub(in crate::telemetry) fn register(
         &self,
         registry: &Registry,
@@ -63,12 +71,12 @@ impl SpanCounters {
     }
 }
 
-/// Where spans go when they end. Clones share it.
+/// Queue of finished spans, shared by all clones.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queue {
-    /// Not there while traces are off.
+    /// Unset while tracing is off.
     sender: Arc<OnceLock<mpsc::Sender<SpanData>>>,
-    /// There are enough for an export. Only this wakes the task, not each span.
+    /// Wakes the export task when a full batch is queued, instead of for every span.
     enough: Arc<Notify>,
     counters: SpanCounters,
 }
@@ -107,14 +115,15 @@ impl SpanProcessor for Queue {
     }
 }
 
-/// The task that exports.
+/// Handle to the task that exports spans.
 pub(super) struct Worker {
     stopping: watch::Sender<bool>,
     stopped: watch::Receiver<bool>,
 }
 
 impl Worker {
-    /// Starts it on `runtime`, once for a queue. An export may take `limit`.
+    /// Starts the export task on `runtime`, with `limit` as the per-export timeout. Does nothing if the queue already
+    /// has a task.
     pub(super) fn start(
         queue: &Queue,
         exporter: Exporter,
@@ -124,7 +133,7 @@ impl Worker {
         let (sender, spans) = mpsc::channel(TRACE_QUEUE_SPANS);
         let (stopping, stop) = watch::channel(false);
         let (done, stopped) = watch::channel(false);
-        // A second queue would have no receiver.
+        // Don't start a second task: no spans would reach it.
         if queue.sender.set(sender).is_ok() {
             let export = Export {
                 spans,
@@ -133,9 +142,9 @@ impl Worker {
                 exporter,
                 limit,
                 counters: queue.counters.clone(),
-                failures: Failures::of("traces"),
+                failures: ExportFailureLog::new("traces"),
             };
-            runtime.spawn(async move {
+            task::spawn_on(runtime, async move {
                 export.run(stop).await;
                 done.send_replace(true);
             });
@@ -143,12 +152,12 @@ impl Worker {
         Self { stopping, stopped }
     }
 
-    /// Exports what is left, within [`EXPORT_FLUSH_TIMEOUT`].
+    /// Exports the remaining spans and stops, waiting at most [`EXPORT_FLUSH_TIMEOUT`].
     pub(super) async fn stop(&self) {
         self.stopping.send_replace(true);
         let mut stopped = self.stopped.clone();
         let ended = stopped.wait_for(|stopped| *stopped);
-        // In vain: what is left is lost with the process, as it would be without a receiver.
+        // Ignore a timeout: the remaining spans are lost.
         let _ = timeout(EXPORT_FLUSH_TIMEOUT, ended).await;
     }
 }
@@ -156,12 +165,12 @@ impl Worker {
 struct Export {
     spans: mpsc::Receiver<SpanData>,
     enough: Arc<Notify>,
-    /// Received and not exported yet.
+    /// Spans taken from the queue and not exported yet.
     batch: Vec<SpanData>,
     exporter: Exporter,
     limit: Duration,
     counters: SpanCounters,
-    failures: Failures,
+    failures: ExportFailureLog,
 }
 
 impl Export {
@@ -176,7 +185,7 @@ impl Export {
             }
             self.export().await;
         }
-        // Spans that end from here on are dropped.
+        // Spans that end from now on are dropped.
         self.spans.close();
         loop {
             let room = TRACE_BATCH_SPANS.saturating_sub(self.batch.len());
@@ -193,8 +202,8 @@ impl Export {
         }
     }
 
-    /// Collects spans until there are enough, or the first has waited long enough. What it has collected
-    /// stays when it is given up.
+    /// Collects spans until the batch is full or the first span has waited `TRACE_BATCH_DELAY`. Cancel-safe: collected
+    /// spans stay in the batch.
     async fn fill(&mut self) {
         if self.batch.is_empty() {
             let received = self.spans.recv_many(&mut self.batch, TRACE_BATCH_SPANS);
@@ -203,7 +212,7 @@ impl Export {
         let deadline = Instant::now() + TRACE_BATCH_DELAY;
         let mut is_due = false;
         while self.batch.len() < TRACE_BATCH_SPANS && !is_due {
-            // It may have been told of spans that were taken since.
+            // A notification may be stale, so the batch may not be full afterwards.
             is_due = timeout_at(deadline, self.enough.notified()).await.is_err();
             while self.batch.len() < TRACE_BATCH_SPANS
                 && let Ok(span) = self.spans.try_recv()
@@ -213,7 +222,7 @@ impl Export {
         }
     }
 
-    /// Exports what is collected.
+    /// Exports the collected batch.
     async fn export(&mut self) {
         let batch = std::mem::take(&mut self.batch);
         let spans = batch.len();
@@ -229,11 +238,12 @@ impl Export {
             Ok(()) => {
                 let spans = u64::try_from(spans).unwrap_or(u64::MAX);
                 self.counters.exported.inc_by(spans);
-                self.failures.end();
+                self.failures.record_success();
             }
             Err(reason) => {
                 self.counters.drop_spans(spans);
-                self.failures.note(spans, &reason, &self.exporter.1);
+                self.failures
+                    .record_failure(spans, &reason, &self.exporter.1);
             }
         }
     }

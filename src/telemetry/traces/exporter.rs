@@ -1,4 +1,4 @@
-//! The exporter of spans.
+//! Builds the OTLP exporter for spans.
 
 use std::collections::HashMap;
 
@@ -10,18 +10,20 @@ use opentelemetry_otlp::{
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SpanExporter as _;
 
-use crate::telemetry::otlp::{ExportError, ExportSettings, Protocol, headers, http_client, tls};
+use crate::telemetry::otlp::{
+    ExportSettings, ExportSettingsError, Protocol, headers, http_client, tls,
+};
 
-/// An exporter and, for messages, where it exports to.
+/// A span exporter, and its endpoint for log messages.
 pub(super) struct Exporter(pub(super) SpanExporter, pub(super) String);
 
-/// An exporter. Connects to nothing yet; needs a runtime around it.
-pub(super) fn build(settings: &ExportSettings) -> Result<Exporter, ExportError> {
+/// Builds an exporter without connecting. Must be called within a Tokio runtime.
+pub(super) fn build(settings: &ExportSettings) -> Result<Exporter, ExportSettingsError> {
     let mut exporter = match settings.protocol {
         Protocol::Grpc => grpc(settings),
         Protocol::Http => http(settings),
     }
-    .map_err(|reason| ExportError::new(settings, reason))?;
+    .map_err(|reason| ExportSettingsError::new(settings, reason))?;
     let attributes = settings.resource.iter();
     let attributes = attributes.map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
     exporter.set_resource(

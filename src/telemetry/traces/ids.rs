@@ -1,4 +1,4 @@
-//! The identifiers of spans: those that the request has already, and new ones.
+//! Generates trace and span IDs, reusing the trace ID that a request already has.
 
 use std::cell::Cell;
 
@@ -8,28 +8,28 @@ use opentelemetry_sdk::trace::IdGenerator;
 use crate::base::trace;
 
 thread_local! {
-    /// The trace of the span that this thread is about to start, if it has no parent.
+    /// Trace ID for the next root span that this thread starts.
     static NEXT: Cell<Option<trace::TraceId>> = const { Cell::new(None) };
 }
 
-/// Runs `start`; a span without a parent that it starts begins the trace `trace`.
+/// Runs the closure `start`, and assigns the given trace ID to the root span that it creates.
 pub(super) fn in_trace(trace: trace::TraceId, start: impl FnOnce()) {
     NEXT.set(Some(trace));
     start();
     NEXT.set(None);
 }
 
-/// Draws identifiers as `base::trace` does, without a system call.
+/// Generates IDs with `base::trace`, which needs no system call.
 #[derive(Debug)]
-pub(super) struct RequestIds;
+pub(super) struct TraceIdGenerator;
 
-impl IdGenerator for RequestIds {
+impl IdGenerator for TraceIdGenerator {
     fn new_trace_id(&self) -> TraceId {
-        let trace = NEXT.take().unwrap_or_else(trace::TraceId::draw);
+        let trace = NEXT.take().unwrap_or_else(trace::TraceId::random);
         TraceId::from_bytes(trace.to_bytes())
     }
 
     fn new_span_id(&self) -> SpanId {
-        SpanId::from_bytes(trace::SpanId::draw().to_bytes())
+        SpanId::from_bytes(trace::SpanId::random().to_bytes())
     }
 }

@@ -1,12 +1,11 @@
-//! Traces: one tree of spans for each sampled request, across nodes, for an OpenTelemetry receiver.
+//! Distributed tracing: one tree of spans per sampled request, across nodes, exported to an OpenTelemetry receiver.
 //!
-//! Spans are those of `tracing`, with the target [`SPAN_TARGET`] and no other. Whether a request is
-//! recorded is decided before its first span is built ([`Traces::begin`]); below a request that is not,
-//! `child_span!` builds none. While traces are off, every place that makes spans is disabled as a
-//! whole, which costs it the load of a flag.
+//! Only `tracing` spans with the target [`SPAN_TARGET`] are recorded. Sampling is decided before the first span of a
+//! request is built ([`TracingState::begin`]), and `child_span!` builds no spans for unsampled requests. While tracing is
+//! off, all span callsites are disabled and cost only the load of a flag.
 //!
-//! What ends goes into a bounded queue, and from there to the receiver by a task of its own
-//! (`export`): nobody ever waits for it.
+//! Finished spans go into a bounded queue, from which a background task (`export`) sends them. Requests never wait for
+//! the export.
 
 mod context;
 mod export;
@@ -25,19 +24,19 @@ use tracing::{Metadata, Span, Subscriber};
 use tracing_opentelemetry::OpenTelemetryLayer;
 use tracing_subscriber::registry::LookupSpan;
 
-use super::otlp::{ExportError, ExportSettings};
+use super::otlp::{ExportSettings, ExportSettingsError};
 use crate::base::trace::{RequestTrace, TraceContext};
 pub use context::context_of;
 pub use export::SpanCounters;
 use export::{Queue, Worker};
-use ids::RequestIds;
+use ids::TraceIdGenerator;
 pub use sampling::Sampling;
 
-/// Target of all spans.
+/// `tracing` target of all spans.
 pub const SPAN_TARGET: &str = "keswick::span";
 
-/// Opens a span below the current one; none if that is not recorded. Takes what `tracing::info_span!`
-/// takes after its target.
+/// Creates a child of the current span, or a disabled span if the current span is not recorded. Takes the same
+/// arguments as `tracing::info_span!`, without the target.
 macro_rules! child_span {
     ($($arguments:tt)*) => {
         if tracing::span_enabled!(target: $crate::telemetry::traces::SPAN_TARGET, tracing::Level::INFO)
@@ -51,7 +50,7 @@ macro_rules! child_span {
 }
 pub(crate) use child_span;
 
-/// Opens a span that [`Traces::begin`] or [`Traces::resume`] puts into its place.
+/// Creates a span without a parent, which [`TracingState::begin`] or `resume` then attaches to its trace.
 macro_rules! entry_span {
     ($($arguments:tt)*) => {
         tracing::info_span!(
@@ -63,41 +62,41 @@ macro_rules! entry_span {
 }
 pub(crate) use entry_span;
 
-/// What is traced, and where to.
+/// Settings for distributed tracing.
 #[derive(Clone, PartialEq)]
 pub struct TraceSettings {
-    /// Which requests.
+    /// Which requests are traced.
     pub sampling: Sampling,
-    /// The receiver.
+    /// Connection settings of the receiver.
     pub export: ExportSettings,
 }
 
-/// The traces of a process. Clones share them.
+/// Tracing state of the process, shared by all clones.
 #[derive(Clone)]
-pub struct Traces(Arc<Shared>);
+pub struct TracingState(Arc<Shared>);
 
 struct Shared {
     tracer: SdkTracer,
-    /// Ends its processors when it is dropped.
+    /// Kept alive because dropping it shuts down the span processors.
     _provider: SdkTracerProvider,
     queue: Queue,
-    running: OnceLock<Running>,
+    running: OnceLock<ActiveTracing>,
 }
 
-/// What is there while traces are on.
-struct Running {
+/// State that exists only while tracing is on.
+struct ActiveTracing {
     settings: TraceSettings,
     worker: Worker,
 }
 
-impl Default for Traces {
-    /// Traces that are off.
+impl Default for TracingState {
+    /// Creates the state with tracing turned off.
     fn default() -> Self {
         let queue = Queue::default();
         let provider = SdkTracerProvider::builder()
-            // Of what is not sampled there is no span.
+            // Sampling is decided earlier: unsampled requests create no spans.
             .with_sampler(Sampler::AlwaysOn)
-            .with_id_generator(RequestIds)
+            .with_id_generator(TraceIdGenerator)
             .with_span_processor(queue.clone())
             .build();
         Self(Arc::new(Shared {
@@ -109,14 +108,18 @@ impl Default for Traces {
     }
 }
 
-impl Traces {
-    /// Switches traces on for the life of the process. A second call has no effect. The export runs on
-    /// `runtime`.
+impl TracingState {
+    /// Turns tracing on for the lifetime of the process, with the export running on `runtime`. A second call has no
+    /// effect.
     ///
     /// # Errors
     ///
-    /// [`ExportError`] if the settings cannot be used. Whether anybody receives is not known then.
-    pub fn start(&self, settings: TraceSettings, runtime: &Handle) -> Result<(), ExportError> {
+    /// [`ExportSettingsError`] if the settings are invalid. Doesn't check that the receiver is reachable.
+    pub fn start(
+        &self,
+        settings: TraceSettings,
+        runtime: &Handle,
+    ) -> Result<(), ExportSettingsError> {
         if self.0.running.get().is_some() {
             return Ok(());
         }
@@ -126,42 +129,43 @@ impl Traces {
         };
         let timeout = settings.export.timeout;
         let worker = Worker::start(&self.0.queue, exporter, timeout, runtime);
-        let started = self.0.running.set(Running { settings, worker });
+        let started = self.0.running.set(ActiveTracing { settings, worker });
         if started.is_ok() {
             tracing::callsite::rebuild_interest_cache();
         }
         Ok(())
     }
 
-    /// Whether `settings` are what is in force; what was started stays until the process ends.
+    /// Returns whether tracing is running with these settings. Pass `None` to check that tracing is off. Settings can't
+    /// change once tracing has started.
     pub fn runs_with(&self, settings: Option<&TraceSettings>) -> bool {
         self.0.running.get().map(|running| &running.settings) == settings
     }
 
-    /// Whether spans are made at all.
+    /// Returns whether tracing is on.
     ///
     /// Hot path: one atomic load.
     pub fn is_on(&self) -> bool {
         self.0.running.get().is_some()
     }
 
-    /// The span of a request that this node received from a client: what `open` opens, if the request
-    /// is sampled, in the trace that `trace` names. A disabled span otherwise.
+    /// Starts the span for a client request. The closure `open` creates the span, which is then attached to the
+    /// request's trace. Returns a disabled span if the request is not sampled.
     pub fn begin(&self, trace: &RequestTrace, open: impl FnOnce() -> Span) -> Span {
         match self.0.running.get() {
-            Some(running) if running.settings.sampling.takes(trace) => {
+            Some(running) if running.settings.sampling.should_sample(trace) => {
                 context::start(open(), trace.trace, trace.parent)
             }
             _ => Span::none(),
         }
     }
 
-    /// What has become of spans so far.
+    /// Returns the counters of exported and dropped spans.
     pub fn counters(&self) -> &SpanCounters {
         self.0.queue.counters()
     }
 
-    /// Exports what has ended, within [`EXPORT_FLUSH_TIMEOUT`]; nothing afterwards.
+    /// Exports the finished spans and stops exporting, waiting at most [`EXPORT_FLUSH_TIMEOUT`].
     ///
     /// [`EXPORT_FLUSH_TIMEOUT`]: crate::base::limits::EXPORT_FLUSH_TIMEOUT
     pub async fn stop(&self) {
@@ -170,12 +174,12 @@ impl Traces {
         }
     }
 
-    /// Whether a span or event of `metadata` is one of the spans of traces that are on.
-    pub(super) fn wants(&self, metadata: &Metadata<'_>) -> bool {
+    /// Returns whether tracing is on and the callsite's target is `SPAN_TARGET`.
+    pub(super) fn is_enabled_for(&self, metadata: &Metadata<'_>) -> bool {
         metadata.target() == SPAN_TARGET && self.is_on()
     }
 
-    /// The layer of the process's subscriber that records spans.
+    /// Returns the subscriber layer that records spans.
     pub(super) fn layer<S>(&self) -> OpenTelemetryLayer<S, SdkTracer>
     where
         S: Subscriber + for<'a> LookupSpan<'a>,
@@ -194,8 +198,10 @@ impl Traces {
     }
 }
 
-/// The span of what another node or an earlier step asked for at `place`: what `open` opens, if that is
-/// recorded and traces are on here. A disabled span otherwise.
+/// Continues a trace from another node or an earlier step.
+///
+/// The closure `open` creates the span, and `place` is its parent context. Returns a disabled span if tracing is off,
+/// or if the parent is missing or not sampled.
 pub fn resume(place: Option<TraceContext>, open: impl FnOnce() -> Span) -> Span {
     match place.filter(|place| place.is_sampled) {
         Some(place) if is_enabled() => context::start(open(), place.trace, Some(place)),
@@ -203,12 +209,12 @@ pub fn resume(place: Option<TraceContext>, open: impl FnOnce() -> Span) -> Span 
     }
 }
 
-/// Whether spans are made at all, asked without a [`Traces`].
+/// Returns whether tracing is on, for callers that have no [`TracingState`].
 pub fn is_enabled() -> bool {
     tracing::span_enabled!(target: SPAN_TARGET, tracing::Level::INFO)
 }
 
-/// The place of the current span, for whom this node asks; `None` if it is not recorded.
-pub fn current_place() -> Option<TraceContext> {
+/// Returns the trace context of the current span for outgoing calls, or `None` if the span is not recorded.
+pub fn current_trace_context() -> Option<TraceContext> {
     is_enabled().then(|| context_of(&Span::current())).flatten()
 }

@@ -1,29 +1,29 @@
-//! Which requests are recorded. Decided by the identifiers of a request alone, before any span is built.
+//! Decides which requests are traced, from their trace context alone and before any span is built.
 
 use crate::base::trace::{RequestTrace, TraceId};
 
-/// Which requests are recorded.
+/// Rule that selects the requests to trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sampling {
-    /// Traces whose [`rank`] is below this.
+    /// Traces whose [`rank`] is below this threshold are sampled.
     below: u64,
-    /// Whether a caller that takes part in tracing has decided already.
+    /// Whether the caller's sampling decision, if there is one, takes precedence.
     follows_caller: bool,
 }
 
-/// Ranks of traces are below this.
+/// Exclusive upper bound for the values that `rank` returns.
 const RANKS: u64 = 1 << 63;
 
-/// As OpenTelemetry's `TraceIdRatioBased` has it in its libraries: services with the same ratio choose the
-/// same traces.
+/// Maps a trace ID to the number that decides sampling. This matches OpenTelemetry's `TraceIdRatioBased` sampler, so
+/// services with the same ratio sample the same traces.
 fn rank(trace: TraceId) -> u64 {
     let [.., a, b, c, d, e, f, g, h] = trace.to_bytes();
     u64::from_be_bytes([a, b, c, d, e, f, g, h]) >> 1
 }
 
 impl Sampling {
-    /// The share `ratio` of requests, 0 to 1; `None` for other numbers. With `follows_caller` a caller's
-    /// own decision counts instead, whatever it is.
+    /// Creates a rule that samples the fraction `ratio` of requests. With `follows_caller`, the caller's decision takes
+    /// precedence. Returns `None` unless `ratio` is between 0 and 1.
     pub fn new(ratio: f64, follows_caller: bool) -> Option<Self> {
         if !(0.0..=1.0).contains(&ratio) {
             return None;
@@ -41,8 +41,8 @@ impl Sampling {
         })
     }
 
-    /// Whether the request is recorded.
-    pub fn takes(self, request: &RequestTrace) -> bool {
+    /// Returns whether `request` is sampled.
+    pub fn should_sample(self, request: &RequestTrace) -> bool {
         match request.parent {
             Some(caller) if self.follows_caller => caller.is_sampled,
             _ => rank(request.trace) < self.below,
@@ -55,14 +55,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_of_requests_is_taken() {
+    fn the_configured_ratio_of_requests_is_sampled() {
         let taken = |ratio| {
             let sampling = Sampling::new(ratio, true).expect("a ratio");
             let requests = (0..10_000).map(|_| RequestTrace::begin(None));
-            requests.filter(|request| sampling.takes(request)).count()
+            requests
+                .filter(|request| sampling.should_sample(request))
+                .count()
         };
         assert_eq!((taken(0.0), taken(1.0)), (0, 10_000));
-        // Ten standard deviations.
+        // The range allows about ten standard deviations.
         assert!((9..=200).contains(&taken(0.01)));
         for none in [-0.1, 1.1, f64::NAN, f64::INFINITY] {
             assert_eq!(Sampling::new(none, true), None, "{none}");
@@ -70,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_decides_only_if_it_is_followed() {
+    fn the_sampling_decision_of_the_caller_applies_only_if_configured() {
         let called = |flags: &str| {
             let header = format!("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-{flags}");
             RequestTrace::begin(Some(&header))
@@ -83,7 +85,7 @@ mod tests {
         ] {
             let sampling = Sampling::new(ratio, follows).expect("a ratio");
             assert_eq!(
-                sampling.takes(&called(flags)),
+                sampling.should_sample(&called(flags)),
                 expected,
                 "{ratio} {follows} {flags}"
             );

@@ -1,18 +1,18 @@
-//! Which spans there are, and in which trace.
+//! Tests which spans are created, and which trace they belong to.
 
 use tracing_subscriber::layer::SubscriberExt as _;
 
 use super::*;
 use crate::base::trace::RequestTrace;
-use crate::telemetry::error_log::tests::subscribed;
+use crate::telemetry::error_log::tests::run_with_subscriber;
 
 const CALLED: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
 #[test]
 fn spans_are_in_the_trace_of_their_request() {
-    let traces = Traces::default();
+    let traces = TracingState::default();
     let subscriber = tracing_subscriber::registry().with(traces.layer());
-    subscribed(subscriber, || {
+    run_with_subscriber(subscriber, || {
         for header in [None, Some(CALLED)] {
             let request = RequestTrace::begin(header);
             let span = context::start(entry_span!("request"), request.trace, request.parent);
@@ -20,7 +20,7 @@ fn spans_are_in_the_trace_of_their_request() {
             assert_eq!(place.trace, request.trace);
             assert!(place.is_sampled);
             let _entered = span.enter();
-            assert_eq!(current_place(), Some(place));
+            assert_eq!(current_trace_context(), Some(place));
             let below = context_of(&child_span!("step")).expect("a recorded span");
             assert_eq!(below.trace, request.trace);
             assert_ne!(below.span, place.span);
@@ -29,10 +29,10 @@ fn spans_are_in_the_trace_of_their_request() {
 }
 
 #[test]
-fn below_what_is_not_recorded_there_is_no_span() {
-    let traces = Traces::default();
+fn an_unrecorded_span_has_no_child_spans() {
+    let traces = TracingState::default();
     let subscriber = tracing_subscriber::registry().with(traces.layer());
-    subscribed(subscriber, || {
+    run_with_subscriber(subscriber, || {
         let built = || panic!("a span is built");
         let request = RequestTrace::begin(Some(CALLED));
         assert!(
@@ -43,6 +43,6 @@ fn below_what_is_not_recorded_there_is_no_span() {
         assert!(resume(unsampled, built).is_disabled());
         assert!(resume(None, built).is_disabled());
         assert!(child_span!("step").is_disabled());
-        assert_eq!(current_place(), None);
+        assert_eq!(current_trace_context(), None);
     });
 }

@@ -1,4 +1,4 @@
-//! Tests of request bodies: Go's leniency, hostile input.
+//! Tests that request bodies are parsed as leniently as in Go, and that hostile input is handled.
 
 use proptest::prelude::*;
 
@@ -82,7 +82,7 @@ fn long_arrays_of_integers_are_read_whole() {
 }
 
 #[test]
-fn every_route_has_its_members() {
+fn every_route_parses_its_fields() {
     let both = br#"{"ciphertext":"YQ==","context":"Yg==","message":"Yw=="}"#;
     let decrypt = parse_decrypt(both).expect("a body");
     assert_eq!(
@@ -104,7 +104,7 @@ fn an_empty_body_is_an_error_on_every_route() {
 }
 
 #[test]
-fn imports_know_both_generations_of_names() {
+fn import_accepts_current_and_legacy_field_names() {
     let new = parse_import(br#"{"key":"YQ==","cipher":"AES256"}"#).expect("a body");
     assert_eq!(
         (new.key.expose(), &*new.cipher, new.is_legacy),
@@ -143,7 +143,7 @@ fn the_client_writes_what_the_sdk_writes() {
 }
 
 #[test]
-fn a_key_is_never_copied_by_growth() {
+fn encoding_a_key_never_reallocates() {
     let body = import(&[7; 32], "ChaCha20");
     let spare = body.capacity() - body.len();
     assert!(spare < 8, "{spare}");
@@ -171,7 +171,7 @@ proptest! {
     }
 
     #[test]
-    fn parsing_undoes_writing(
+    fn request_bodies_round_trip(
         first in proptest::collection::vec(any::<u8>(), 0..300),
         context in proptest::collection::vec(any::<u8>(), 0..300),
         cipher in ".{0,20}",

@@ -1,4 +1,4 @@
-// Package esapi stands in for the calls that create index templates.
+// Package esapi is a stub for the Elasticsearch calls that create index templates.
 package esapi
 
 import (

@@ -1,12 +1,12 @@
-//! Tests of what waits until every member of the cluster knows of a removal.
+//! Tests of operations that wait until every member of the cluster knows of a removal.
 
 use super::*;
 
-/// The replica of a cluster in which another member is cut off, and serves cached keys for up to two hours.
+/// Replica of a cluster in which another member is partitioned and serves cached keys for up to two hours.
 #[derive(Clone, Default)]
-struct WithMemberBehind(OnlyReplica);
+struct ReplicaWithLaggingMember(SingleReplica);
 
-impl Replica for WithMemberBehind {
+impl Replica for ReplicaWithLaggingMember {
     async fn propose(&self, request_id: RequestId, op: Op) -> Result<Outcome, ProposeError> {
         self.0.apply(request_id, op)
     }
@@ -19,8 +19,8 @@ impl Replica for WithMemberBehind {
         self.0.applied_index()
     }
 
-    async fn applied(&self, index: u64) -> bool {
-        self.0.applied(index).await
+    async fn wait_for_applied(&self, index: u64) -> bool {
+        self.0.wait_for_applied(index).await
     }
 
     fn is_leader(&self) -> bool {
@@ -52,10 +52,10 @@ impl Replica for WithMemberBehind {
     }
 }
 
-fn store() -> RaftKeyStore<WithMemberBehind> {
+fn store() -> RaftKeyStore<ReplicaWithLaggingMember> {
     let seals = samples::seals(&[1]);
-    let replica = WithMemberBehind::default();
-    let found = seals.founding(false).expect("random bytes");
+    let replica = ReplicaWithLaggingMember::default();
+    let found = seals.founding_op(false).expect("random bytes");
     let level = supported();
     for (request_id, op) in [(1, found), (2, Op::RaiseLevel { level })] {
         replica.0.apply(request_id, op).expect("a cluster");
@@ -63,68 +63,69 @@ fn store() -> RaftKeyStore<WithMemberBehind> {
     RaftKeyStore::new(replica, Arc::new(seals)).with_rules(RULES)
 }
 
-/// Creates a key, removes its first version, and removes another key of the same name. Returns the id of that key.
-fn remove_some(store: &RaftKeyStore<WithMemberBehind>) -> u128 {
-    now(store.create(name("a"), value())).expect("created");
-    now(store.delete(name("a"))).expect("deleted");
-    now(store.create(name("a"), value())).expect("created");
-    now(store.rotate(name("a"), value())).expect("rotated");
-    for change in [VersionChange::Disable, VersionChange::Remove(0)] {
-        let change = KeyChange::Version(1, change);
-        now(KeyVersions::change(store, name("a"), change)).expect("changed");
+/// Sets up a removed key and, under the same name, a key whose first version is removed. Returns the ID of the removed
+/// key.
+fn remove_key_and_version(store: &RaftKeyStore<ReplicaWithLaggingMember>) -> u128 {
+    expect_ready(store.create(name("a"), value())).expect("created");
+    expect_ready(store.delete(name("a"))).expect("deleted");
+    expect_ready(store.create(name("a"), value())).expect("created");
+    expect_ready(store.rotate(name("a"), value())).expect("rotated");
+    for step in [Change::Disable(Some(1)), Change::Remove(1)] {
+        change(store, "a", step).expect("changed");
     }
     deleted(store)[0]
 }
 
-fn deleted(store: &RaftKeyStore<WithMemberBehind>) -> Vec<u128> {
-    let (deleted, _) = now(store.deleted("", None, 9)).expect("listed");
+fn deleted(store: &RaftKeyStore<ReplicaWithLaggingMember>) -> Vec<u128> {
+    let (deleted, _) = expect_ready(store.list_deleted("", None, 9)).expect("listed");
     deleted.into_iter().map(|deleted| deleted.id).collect()
 }
 
-fn has_first_version(store: &RaftKeyStore<WithMemberBehind>) -> bool {
-    let key = now(store.get_all(name("a"), 1)).expect("a key");
+fn has_first_version(store: &RaftKeyStore<ReplicaWithLaggingMember>) -> bool {
+    let key = expect_ready(store.get_all(name("a"), 1)).expect("a key");
     key.first != VersionState::Erased
 }
 
 #[test]
-fn a_purge_needs_every_member_or_an_order() {
+fn a_purge_needs_all_members_unless_the_check_is_skipped() {
     let store = store();
-    let id = remove_some(&store);
-    for check in [MemberCheck::Required, MemberCheck::Skipped] {
+    let id = remove_key_and_version(&store);
+    for check in [PurgePrecondition::Required, PurgePrecondition::Skipped] {
         let purges = [
-            now(store.erase(name("a"), 1, check)),
-            now(store.purge(name("a"), id, check)),
+            change(&store, "a", Change::Purge(Deleted::Version(1), check)),
+            change(&store, "a", Change::Purge(Deleted::Key(id), check)),
         ];
         for purged in purges {
             match (check, purged) {
-                (MemberCheck::Required, Err(StoreError::Refused(reason))) => {
+                (PurgePrecondition::Required, Err(StoreError::Refused(reason))) => {
                     assert!(reason.contains("node2"), "{reason}");
-                    // A central server's message is cut off after 300 characters.
+                    // An edge server that relays this message truncates it after 300 characters.
                     assert!(reason.len() < 280, "{}", reason.len());
                 }
-                (MemberCheck::Skipped, Ok(_)) => {}
+                (PurgePrecondition::Skipped, Ok(_)) => {}
                 (check, purged) => panic!("{check:?}: {purged:?}"),
             }
         }
-        let is_kept = check == MemberCheck::Required;
+        let is_kept = check == PurgePrecondition::Required;
         assert_eq!(has_first_version(&store), is_kept);
         assert_eq!(deleted(&store).is_empty(), !is_kept);
     }
 }
 
 #[test]
-fn what_a_member_may_still_use_is_erased_later() {
+fn purges_are_postponed_while_a_member_may_serve_cached_keys() {
     let store = store();
-    remove_some(&store);
+    remove_key_and_version(&store);
     let pass_hours = |hours: u32| {
         for _ in 0..hours {
             let hour = store.raft.with_state(State::hours);
-            now(store.make(Op::PassHour { hour })).expect("an hour");
-            now(store.do_what_is_due(&|_: &str| {})).expect("upkeep");
+            expect_ready(store.propose_change(Op::PassHour { hour })).expect("an hour");
+            expect_ready(store.run_due_tasks(&|_: &str| {})).expect("upkeep");
         }
     };
-    // The hour of the removal does not count. Then the member serves what it has for two hours.
-    pass_hours(1 + KEPT + 1);
+    // The hour of the removal doesn't count. After the retention period, the member may serve cached keys for two more
+    // hours.
+    pass_hours(1 + RETENTION_HOURS + 1);
     assert!(has_first_version(&store) && !deleted(&store).is_empty());
     pass_hours(1);
     assert!(!has_first_version(&store) && deleted(&store).is_empty());

@@ -1,17 +1,17 @@
-//! What a cluster must do with keys, written in the plainest way.
+//! Reference model of the key operations of a cluster, written as plainly as possible.
 
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::{Restore, SettingChange, VersionChange};
+use super::{RestoreMode, SettingChange, VersionChange};
 
 pub(super) const NAMES: [&str; 2] = ["a", "b"];
 
-/// How many deleted keys can be part of another.
+/// Maximum number of removed keys that can be added to another key.
 const ADDED_MAX: usize = 4;
 
-/// One thing that is done.
+/// One operation in a test run.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Create(&'static str),
@@ -21,8 +21,8 @@ pub(super) enum Step {
     Version(&'static str, u32, VersionChange),
     Setting(&'static str, SettingChange),
     Erase(&'static str, u32),
-    /// The deleted key in this place among those of the name.
-    Restore(&'static str, usize, Restore),
+    /// Restore the removed key at this index among the keys of the name.
+    Restore(&'static str, usize, RestoreMode),
     Purge(&'static str, usize),
     Hour,
     Raise,
@@ -46,9 +46,9 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         1 => (0..4_u32).prop_map(SettingChange::RotateEvery),
     ];
     let how = prop_oneof![
-        3 => Just(Restore::AsItWas),
-        1 => of().prop_map(|to| Restore::As(to.to_owned())),
-        4 => any::<bool>().prop_map(|gives_hmac| Restore::AddToKey { gives_hmac }),
+        3 => Just(RestoreMode::OriginalName),
+        1 => of().prop_map(|to| RestoreMode::As(to.to_owned())),
+        4 => any::<bool>().prop_map(|gives_hmac| RestoreMode::AddToKey { gives_hmac }),
     ];
     prop_oneof![
         8 => of().prop_map(Step::Create),
@@ -69,7 +69,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Answer {
+pub(super) enum StepResult {
     Done,
     NotFound,
     Exists,
@@ -78,26 +78,26 @@ pub(super) enum Answer {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum KeyVersionStage {
     Enabled,
     Disabled,
-    /// Until that hour.
+    /// Removed, and restorable until this hour.
     Removed(u64),
     Erased,
-    /// An added key had this number.
+    /// The version number was skipped, because an added key (a removed key that is now part of this key) uses it.
     LeftOut,
 }
 
 #[derive(Clone, Debug)]
 struct Key {
-    /// Tells it from all others that there ever were.
+    /// Unique ID among all keys ever created.
     uid: usize,
-    versions: Vec<Stage>,
+    versions: Vec<KeyVersionStage>,
     is_disabled: bool,
-    /// Hours between two rotations, and the next.
+    /// Hours between rotations, and the hour of the next rotation.
     schedule: Option<(u32, u64)>,
     added: Vec<Self>,
-    /// The key that HMACs are made with.
+    /// `uid` of the key that computes HMACs.
     hmac_of: usize,
 }
 
@@ -113,7 +113,7 @@ pub(super) struct Model {
     is_raised: bool,
     hours: u64,
     keys: BTreeMap<&'static str, Key>,
-    /// In the order of their deletion: the name, until when, and the key.
+    /// Removed keys in order of deletion: the name, the hour of the purge, and the key.
     deleted: Vec<(&'static str, u64, Key)>,
     count: usize,
     ciphertexts: Vec<Ciphertext>,
@@ -124,23 +124,24 @@ impl Key {
         let used = self
             .versions
             .iter()
-            .rposition(|stage| *stage == Stage::Enabled);
+            .rposition(|stage| *stage == KeyVersionStage::Enabled);
         used.expect("a version that encrypts") + 1
     }
 
     fn rotate(&mut self, hours: u64) {
         let taken = self.added.iter().map(|added| added.versions.len()).max();
         let taken = taken.unwrap_or_default().max(self.versions.len());
-        self.versions.resize(taken, Stage::LeftOut);
-        self.versions.push(Stage::Enabled);
+        self.versions.resize(taken, KeyVersionStage::LeftOut);
+        self.versions.push(KeyVersionStage::Enabled);
         if let Some((every, next)) = &mut self.schedule {
             *next = hours + u64::from(*every) + 1;
         }
     }
 
-    fn opens(&self, ciphertext: &Ciphertext) -> bool {
+    fn can_decrypt(&self, ciphertext: &Ciphertext) -> bool {
         let opens = |key: &Self| {
-            key.uid == ciphertext.uid && key.versions[ciphertext.version - 1] == Stage::Enabled
+            key.uid == ciphertext.uid
+                && key.versions[ciphertext.version - 1] == KeyVersionStage::Enabled
         };
         opens(self) || self.added.iter().any(opens)
     }
@@ -163,12 +164,12 @@ impl Model {
         &self.ciphertexts
     }
 
-    pub(super) fn opens(&self, name: &str, number: usize) -> bool {
-        self.keys[name].opens(&self.ciphertexts[number])
+    pub(super) fn can_decrypt(&self, name: &str, number: usize) -> bool {
+        self.keys[name].can_decrypt(&self.ciphertexts[number])
     }
 
-    /// Takes note of what the key `name` encrypted.
-    pub(super) fn encrypted(&mut self, name: &str, bytes: Vec<u8>, version: u32) {
+    /// Records a ciphertext of the key `name`.
+    pub(super) fn record_ciphertext(&mut self, name: &str, bytes: Vec<u8>, version: u32) {
         let key = &self.keys[name];
         let version = version as usize;
         assert_eq!(version, key.encrypting(), "{name}");
@@ -180,65 +181,65 @@ impl Model {
         });
     }
 
-    fn place_of(&self, name: &str, place: usize) -> Option<usize> {
+    fn deleted_index(&self, name: &str, place: usize) -> Option<usize> {
         let of_name = self.deleted.iter().enumerate();
         let mut of_name = of_name.filter(|(_, (known, _, _))| *known == name);
         of_name.nth(place).map(|(at, _)| at)
     }
 
     pub(super) fn deleted_uid(&self, name: &str, place: usize) -> Option<usize> {
-        Some(self.deleted[self.place_of(name, place)?].2.uid)
+        Some(self.deleted[self.deleted_index(name, place)?].2.uid)
     }
 
-    /// Does `step`, and tells what is to be answered.
-    pub(super) fn expect(&mut self, step: &Step, kept: u32) -> Answer {
+    /// Applies `step` to the model and returns the expected result.
+    pub(super) fn expect(&mut self, step: &Step, kept: u32) -> StepResult {
         let until = self.hours + u64::from(kept) + 1;
         match step {
-            Step::Create(name) if self.has(name) => Answer::Exists,
+            Step::Create(name) if self.has(name) => StepResult::Exists,
             Step::Create(name) => {
                 let uid = self.count;
                 self.count += 1;
                 let key = Key {
                     uid,
-                    versions: vec![Stage::Enabled],
+                    versions: vec![KeyVersionStage::Enabled],
                     is_disabled: false,
                     schedule: None,
                     added: Vec::new(),
                     hmac_of: uid,
                 };
                 self.keys.insert(name, key);
-                Answer::Done
+                StepResult::Done
             }
             Step::Delete(name) => match self.keys.remove(name) {
                 Some(key) => {
                     if self.is_raised {
                         self.deleted.push((name, until, key));
                     }
-                    Answer::Done
+                    StepResult::Done
                 }
-                None => Answer::NotFound,
+                None => StepResult::NotFound,
             },
             Step::Raise => {
                 self.is_raised = true;
-                Answer::Done
+                StepResult::Done
             }
             Step::Hour => {
                 self.pass_hour();
-                Answer::Done
+                StepResult::Done
             }
-            Step::Encrypt(_) | Step::Snapshot | Step::Backup | Step::RotateRoot => Answer::Done,
+            Step::Encrypt(_) | Step::Snapshot | Step::Backup | Step::RotateRoot => StepResult::Done,
             _ if !self.is_raised => match step {
-                // Nothing can be changed without a key either.
-                Step::Rotate(name) if !self.has(name) => Answer::NotFound,
-                _ => Answer::Unsupported,
+                // A rotation reports a missing key before it checks the feature level.
+                Step::Rotate(name) if !self.has(name) => StepResult::NotFound,
+                _ => StepResult::Unsupported,
             },
             Step::Restore(name, place, how) => self.restore(name, *place, how),
-            Step::Purge(name, place) => match self.place_of(name, *place) {
+            Step::Purge(name, place) => match self.deleted_index(name, *place) {
                 Some(at) => {
                     self.deleted.remove(at);
-                    Answer::Done
+                    StepResult::Done
                 }
-                None => Answer::NotFound,
+                None => StepResult::NotFound,
             },
             Step::Rotate(name)
             | Step::Version(name, _, _)
@@ -247,7 +248,7 @@ impl Model {
                 let hours = self.hours;
                 match self.keys.get_mut(name) {
                     Some(key) => change(key, step, hours, until),
-                    None => Answer::NotFound,
+                    None => StepResult::NotFound,
                 }
             }
         }
@@ -264,36 +265,36 @@ impl Model {
                 key.rotate(hours);
             }
             for stage in &mut key.versions {
-                if matches!(stage, Stage::Removed(until) if *until <= hours) {
-                    *stage = Stage::Erased;
+                if matches!(stage, KeyVersionStage::Removed(until) if *until <= hours) {
+                    *stage = KeyVersionStage::Erased;
                 }
             }
         }
         self.deleted.retain(|(_, until, _)| *until > hours);
     }
 
-    fn restore(&mut self, name: &'static str, place: usize, how: &Restore) -> Answer {
-        let Some(at) = self.place_of(name, place) else {
-            return Answer::NotFound;
+    fn restore(&mut self, name: &'static str, place: usize, how: &RestoreMode) -> StepResult {
+        let Some(at) = self.deleted_index(name, place) else {
+            return StepResult::NotFound;
         };
         let to = match how {
-            Restore::AsItWas => name,
-            Restore::As(to) => {
+            RestoreMode::OriginalName => name,
+            RestoreMode::As(to) => {
                 let to = NAMES.iter().find(|known| *known == to);
                 to.expect("one of the names")
             }
-            Restore::AddToKey { gives_hmac } => {
+            RestoreMode::AddToKey { gives_hmac } => {
                 let Some(key) = self.keys.get_mut(name) else {
-                    return Answer::NotFound;
+                    return StepResult::NotFound;
                 };
                 let deleted = &self.deleted[at].2;
                 if key.added.len() + deleted.added.len() + 1 > ADDED_MAX {
-                    return Answer::Refused;
+                    return StepResult::Refused;
                 }
                 let mut deleted = self.deleted.remove(at).2;
                 for stage in &mut deleted.versions {
-                    if *stage == Stage::Disabled {
-                        *stage = Stage::Enabled;
+                    if *stage == KeyVersionStage::Disabled {
+                        *stage = KeyVersionStage::Enabled;
                     }
                 }
                 if *gives_hmac {
@@ -301,27 +302,27 @@ impl Model {
                 }
                 key.added.append(&mut deleted.added);
                 key.added.push(deleted);
-                return Answer::Done;
+                return StepResult::Done;
             }
         };
         if self.has(to) {
-            return Answer::Exists;
+            return StepResult::Exists;
         }
-        if matches!(how, Restore::As(_)) && !self.deleted[at].2.added.is_empty() {
-            return Answer::Refused;
+        if matches!(how, RestoreMode::As(_)) && !self.deleted[at].2.added.is_empty() {
+            return StepResult::Refused;
         }
         let key = self.deleted.remove(at).2;
         self.keys.insert(to, key);
-        Answer::Done
+        StepResult::Done
     }
 }
 
-/// Changes a key that exists.
-fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> Answer {
+/// Applies `step` to an existing key.
+fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> StepResult {
     let (number, change) = match step {
         Step::Rotate(_) => {
             key.rotate(hours);
-            return Answer::Done;
+            return StepResult::Done;
         }
         Step::Setting(_, change) => {
             match change {
@@ -332,7 +333,7 @@ fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> Answer {
                     key.schedule = Some((*every, hours + u64::from(*every) + 1));
                 }
             }
-            return Answer::Done;
+            return StepResult::Done;
         }
         Step::Version(_, number, change) => (*number as usize, Some(change)),
         Step::Erase(_, number) => (*number as usize, None),
@@ -340,23 +341,29 @@ fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> Answer {
     };
     let encrypting = key.encrypting();
     let known = key.versions.get_mut(number - 1);
-    let Some(stage) = known.filter(|stage| **stage != Stage::LeftOut) else {
-        return Answer::NotFound;
+    let Some(stage) = known.filter(|stage| **stage != KeyVersionStage::LeftOut) else {
+        return StepResult::NotFound;
     };
     *stage = match (change, *stage) {
-        (None, Stage::Removed(_)) => Stage::Erased,
-        (None, Stage::Erased) => Stage::Erased,
-        (None, _) => return Answer::Refused,
-        (_, Stage::Erased) => return Answer::NotFound,
-        (Some(VersionChange::Disable), Stage::Enabled) if number == encrypting => {
-            return Answer::Refused;
+        (None, KeyVersionStage::Removed(_)) => KeyVersionStage::Erased,
+        (None, KeyVersionStage::Erased) => KeyVersionStage::Erased,
+        (None, _) => return StepResult::Refused,
+        (_, KeyVersionStage::Erased) => return StepResult::NotFound,
+        (Some(VersionChange::Disable), KeyVersionStage::Enabled) if number == encrypting => {
+            return StepResult::Refused;
         }
-        (Some(VersionChange::Disable), Stage::Enabled | Stage::Disabled)
-        | (Some(VersionChange::Restore), Stage::Disabled | Stage::Removed(_)) => Stage::Disabled,
-        (Some(VersionChange::Enable), Stage::Enabled | Stage::Disabled) => Stage::Enabled,
-        (Some(VersionChange::Remove(_)), Stage::Disabled) => Stage::Removed(until),
-        (Some(VersionChange::Remove(_)), removed @ Stage::Removed(_)) => removed,
-        _ => return Answer::Refused,
+        (Some(VersionChange::Disable), KeyVersionStage::Enabled | KeyVersionStage::Disabled)
+        | (Some(VersionChange::Restore), KeyVersionStage::Disabled | KeyVersionStage::Removed(_)) => {
+            KeyVersionStage::Disabled
+        }
+        (Some(VersionChange::Enable), KeyVersionStage::Enabled | KeyVersionStage::Disabled) => {
+            KeyVersionStage::Enabled
+        }
+        (Some(VersionChange::Remove(_)), KeyVersionStage::Disabled) => {
+            KeyVersionStage::Removed(until)
+        }
+        (Some(VersionChange::Remove(_)), removed @ KeyVersionStage::Removed(_)) => removed,
+        _ => return StepResult::Refused,
     };
-    Answer::Done
+    StepResult::Done
 }

@@ -1,8 +1,9 @@
 //! Tests of keys with several versions.
 
 use super::*;
-use crate::keystore::versions::VersionState;
-use crate::keystore::versions::{KeyVersions as _, StoredKey};
+use crate::base::task;
+use crate::keystore::memory::Rotate as _;
+use crate::keystore::versions::{StoredKey, VersionState};
 
 fn name(name: &str) -> KeyName<'_> {
     KeyName::parse(name).expect("a name")
@@ -12,8 +13,8 @@ fn value(text: &str) -> SecretBytes {
     SecretBytes::new(text.into())
 }
 
-/// Rotates `key` as soon as the cluster has the level for it, which it gets after its first start.
-async fn rotate(store: &Lone, key: &str, text: &str) -> u32 {
+/// Rotates `key`, retrying until the cluster has reached the required feature level after its first start.
+async fn rotate(store: &SingleNodeCluster, key: &str, text: &str) -> u32 {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         match store.store.rotate(name(key), value(text)).await {
@@ -28,7 +29,7 @@ async fn rotate(store: &Lone, key: &str, text: &str) -> u32 {
     }
 }
 
-async fn all_of(store: &Lone, key: &str) -> StoredKey {
+async fn get_all_versions(store: &SingleNodeCluster, key: &str) -> StoredKey {
     store.store.get_all(name(key), 1).await.expect("a key")
 }
 
@@ -43,10 +44,10 @@ fn texts(key: &StoredKey) -> Vec<(u32, Vec<u8>, bool)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn versions_are_durable_and_go_with_their_key() {
+async fn versions_are_durable_and_are_deleted_with_their_key() {
     let root = tempfile::tempdir().expect("a directory");
     {
-        let store = Lone::open(root.path());
+        let store = SingleNodeCluster::open(root.path());
         store
             .create(name("key"), value("one"))
             .await
@@ -56,9 +57,9 @@ async fn versions_are_durable_and_go_with_their_key() {
         let absent = store.store.rotate(name("none"), value("x")).await;
         assert!(matches!(absent, Err(StoreError::NotFound)));
     }
-    let store = Lone::open(root.path());
+    let store = SingleNodeCluster::open(root.path());
     let expected = [(2, b"two".to_vec(), true), (3, b"three".to_vec(), true)];
-    let key = all_of(&store, "key").await;
+    let key = get_all_versions(&store, "key").await;
     assert!(key.value == value("one"));
     assert_eq!(texts(&key), expected);
     let first = store.get(name("key")).await.expect("a key");
@@ -66,21 +67,21 @@ async fn versions_are_durable_and_go_with_their_key() {
         first == value("one"),
         "who knows no versions gets the first"
     );
-    // It asks the cluster, and there is none.
+    // Requesting the unknown version 4 makes the node catch up with the leader, but the version still doesn't exist.
     let key = store.store.get_all(name("key"), 4).await.expect("a key");
-    assert!(!key.has(4) && key.has(3));
+    assert!(!key.has_version(4) && key.has_version(3));
     store.delete(name("key")).await.expect("deleted");
     store
         .create(name("key"), value("new"))
         .await
         .expect("created");
-    assert!(all_of(&store, "key").await.later.is_empty());
+    assert!(get_all_versions(&store, "key").await.later.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn concurrent_rotations_give_each_a_version_of_its_own() {
+async fn concurrent_rotations_create_distinct_versions() {
     let root = tempfile::tempdir().expect("a directory");
-    let store = Arc::new(Lone::open(root.path()));
+    let store = Arc::new(SingleNodeCluster::open(root.path()));
     store
         .create(name("key"), value("one"))
         .await
@@ -88,11 +89,11 @@ async fn concurrent_rotations_give_each_a_version_of_its_own() {
     rotate(&store, "key", "two").await;
     let rotations = (0..8_u8).map(|number| {
         let store = Arc::clone(&store);
-        tokio::spawn(async move {
+        task::spawn(async move {
             let text = format!("by {number}");
             match store.store.rotate(name("key"), value(&text)).await {
                 Ok(version) => Some((version, text.into_bytes(), true)),
-                // Others were faster each time.
+                // Every attempt lost the race against a concurrent rotation.
                 Err(StoreError::Unavailable { .. }) => None,
                 Err(error) => panic!("{error}"),
             }
@@ -105,6 +106,6 @@ async fn concurrent_rotations_give_each_a_version_of_its_own() {
         .collect();
     rotated.sort();
     assert!(!rotated.is_empty());
-    let known = texts(&all_of(&store, "key").await);
+    let known = texts(&get_all_versions(&store, "key").await);
     assert_eq!(known[1..], rotated);
 }

@@ -1,4 +1,5 @@
-//! Whoever follows the changes one by one, and misses many, has what is built anew from the whole state.
+//! Tests that incremental policy updates, even if many revisions are skipped, give the same result as a rebuild from
+//! the whole state.
 
 use super::*;
 use crate::authz::policy_set::PolicySet;
@@ -11,7 +12,7 @@ fn one_of<'a>(random: &mut fastrand::Rng, all: &[&'a str]) -> &'a str {
     all[random.usize(..all.len())]
 }
 
-/// A configuration with a policy of its own, 'ops', for `identity`.
+/// Returns a configuration that assigns its own policy, `ops`, to `identity`.
 fn configured(identity: &str) -> PolicySet {
     let ops = (
         "ops".to_owned(),
@@ -22,7 +23,7 @@ fn configured(identity: &str) -> PolicySet {
     PolicySet::new("root".into(), Timestamp::ZERO, std::iter::once(ops)).expect("policies")
 }
 
-/// A node's state, and what it knows of its changes.
+/// The state of a node, and its record of policy changes.
 struct Node {
     state: State,
     changes: PolicyChanges,
@@ -31,7 +32,7 @@ struct Node {
 }
 
 impl Node {
-    /// As storage does it for an entry of the log.
+    /// Applies `ops` as the storage layer applies a log entry.
     fn apply(&mut self, ops: Vec<Op>) {
         let proposals = ops.into_iter().map(|op| {
             self.requests += 1;
@@ -41,22 +42,22 @@ impl Node {
         let command = Command {
             proposals: proposals.collect(),
         };
-        let was_hidden = self.state.restoring().is_some();
+        let was_hidden = self.state.restore_in_progress().is_some();
         let (_, changes) = self.state.apply(&command);
         self.revision += 1;
-        match was_hidden == self.state.restoring().is_some() {
-            true => self.changes.note(self.revision, &changes),
+        match was_hidden == self.state.restore_in_progress().is_some() {
+            true => self.changes.record_changes(self.revision, &changes),
             false => self.changes = PolicyChanges::unknown_until(self.revision),
         }
     }
 
-    /// As after a start or an installed snapshot, which may be of a later state.
+    /// Drops the record of changes, as after a restart or after installing a Raft snapshot.
     fn reload(&mut self) {
         self.changes = PolicyChanges::unknown_until(self.revision);
     }
 
     fn random_ops(&self, random: &mut fastrand::Rng) -> Vec<Op> {
-        let Some(restore_id) = self.state.restoring() else {
+        let Some(restore_id) = self.state.restore_in_progress() else {
             if random.usize(..25) == 0 {
                 return self.begin_restore();
             }
@@ -88,7 +89,7 @@ impl Node {
         ]
     }
 
-    /// Only an empty cluster takes a backup.
+    /// Empties the cluster and begins a restore, because only an empty cluster can be restored.
     fn begin_restore(&self) -> Vec<Op> {
         let policies = self.state.policies().map(|(name, _)| name.to_owned());
         let mut ops: Vec<Op> = policies.map(|name| Op::DeletePolicy { name }).collect();
@@ -100,7 +101,7 @@ impl Node {
         ops
     }
 
-    /// What the rules are, told without a policy set.
+    /// Computes the expected authorization decision without a `PolicySet`.
     fn allows(&self, configured_identity: &str, identity: &str, path: &str) -> bool {
         if identity == configured_identity {
             return path == "/v1/metrics";
@@ -111,7 +112,7 @@ impl Node {
             .filter(|assigned| !is_overruled(&assigned.policy))
             .and_then(|assigned| self.state.policy(&assigned.policy));
         let is_allowed = policy.is_some_and(|policy| policy.allow.iter().any(|rule| rule == path));
-        is_allowed && self.state.restoring().is_none()
+        is_allowed && self.state.restore_in_progress().is_none()
     }
 }
 
@@ -143,8 +144,8 @@ fn random_op(random: &mut fastrand::Rng) -> Op {
     }
 }
 
-/// Puts an update in force, as the authorization does it.
-fn updated(set: &PolicySet, update: ReplicatedUpdate) -> PolicySet {
+/// Applies an update as the authorizer does.
+fn apply_update(set: &PolicySet, update: ReplicatedUpdate) -> PolicySet {
     let replicated = match update {
         ReplicatedUpdate::All(replicated) => replicated,
         ReplicatedUpdate::Changes(changes) => {
@@ -159,7 +160,7 @@ fn updated(set: &PolicySet, update: ReplicatedUpdate) -> PolicySet {
 }
 
 #[test]
-fn followed_changes_lead_to_what_is_built_anew() {
+fn incremental_updates_match_a_full_rebuild() {
     let (mut steps, mut builds) = (0, 0);
     for seed in 0..200 {
         let mut random = fastrand::Rng::with_seed(seed);
@@ -182,7 +183,7 @@ fn followed_changes_lead_to_what_is_built_anew() {
                     let replicated = set.replicated().clone();
                     set = configured(configured_identity).with_replicated(replicated);
                 }
-                // Nobody looks after each change.
+                // Skip the update, so that several changes accumulate.
                 2..10 => continue,
                 _ => {}
             }
@@ -191,7 +192,7 @@ fn followed_changes_lead_to_what_is_built_anew() {
                 ReplicatedUpdate::Changes(_) => steps += 1,
                 ReplicatedUpdate::All(_) => builds += 1,
             }
-            set = updated(&set, update);
+            set = apply_update(&set, update);
             known = Some(node.changes.revision());
 
             let anew = configured(configured_identity);
@@ -202,7 +203,7 @@ fn followed_changes_lead_to_what_is_built_anew() {
                 "seed {seed}: {set:?}"
             );
             for identity in IDENTITIES {
-                let assigned = set.assigned(&identity.into());
+                let assigned = set.assigned_policy(&identity.into());
                 for path in PATHS {
                     let allows = assigned.is_some_and(|assigned| assigned.policy.allows(path));
                     let expected = node.allows(configured_identity, identity, path);

@@ -1,4 +1,4 @@
-//! Tests of backups: what was not written as a whole is not read as a whole.
+//! Tests of snapshot file encryption. Only a complete, unmodified file may decrypt without an error.
 
 use proptest::prelude::*;
 
@@ -18,12 +18,14 @@ fn sealer(root: u8, cluster_id: ClusterId, epoch: Epoch) -> Sealer {
     )
 }
 
-fn ours() -> Sealer {
+fn default_sealer() -> Sealer {
     sealer(1, CLUSTER, 3)
 }
 
 fn seal(plaintext: &[u8]) -> Vec<u8> {
-    let mut writer = ours().seal_backup(Vec::new(), &RANDOM).expect("a header");
+    let mut writer = default_sealer()
+        .seal_backup(Vec::new(), &RANDOM)
+        .expect("a header");
     writer.write_all(plaintext).expect("chunks");
     writer.flush().expect("memory");
     writer.finish().expect("the last chunk")
@@ -36,7 +38,7 @@ fn open_with(sealer: &Sealer, mut backup: &[u8]) -> Result<Vec<u8>, BackupError>
     match reader.read_to_end(&mut plaintext) {
         Ok(_) => Ok(plaintext),
         Err(error) => {
-            // It does not go on after that.
+            // The reader keeps failing after an error.
             assert_eq!(error.kind(), io::ErrorKind::InvalidData);
             assert!(reader.read(&mut [0]).is_err());
             Err(BackupError::NotAuthentic)
@@ -45,17 +47,17 @@ fn open_with(sealer: &Sealer, mut backup: &[u8]) -> Result<Vec<u8>, BackupError>
 }
 
 fn open(backup: &[u8]) -> Result<Vec<u8>, BackupError> {
-    open_with(&ours(), backup)
+    open_with(&default_sealer(), backup)
 }
 
-/// Bytes that tell their chunk.
+/// Returns a plaintext whose content differs from chunk to chunk.
 fn plaintext(length: usize) -> Vec<u8> {
     let number = |at: usize| u8::try_from(at / CHUNK_BYTES + at % 251 % 7).expect("small");
     (0..length).map(number).collect()
 }
 
-/// The bytes were computed by another program (Python's `hmac`, and AES-GCM of OpenSSL) from the
-/// description in this module.
+/// The vectors were computed independently from this module's format description, with Python's `hmac` and OpenSSL's
+/// AES-GCM.
 #[test]
 fn the_format_does_not_change() {
     for vector in vectors::load(include_str!("../../testdata/backups.json")) {
@@ -66,7 +68,7 @@ fn the_format_does_not_change() {
 }
 
 #[test]
-fn backups_of_any_length_are_read_as_written() {
+fn backups_of_any_length_round_trip() {
     for length in [
         0,
         1,
@@ -87,7 +89,7 @@ fn backups_of_any_length_are_read_as_written() {
 }
 
 #[test]
-fn another_root_key_does_not_open_it() {
+fn another_root_key_cannot_decrypt_a_backup() {
     let backup = seal(b"secret");
     for other in [
         sealer(2, CLUSTER, 3),
@@ -96,9 +98,9 @@ fn another_root_key_does_not_open_it() {
     ] {
         let opened = open_with(&other, &backup);
         assert!(matches!(opened, Err(BackupError::OtherRootKey)));
-        // Not either if the header is made to say so.
+        // Decryption also fails if the header is forged to name the other key.
         let mut forged = other
-            .chunks(&BackupHeader {
+            .chunk_cipher(&BackupHeader {
                 root_key_id: other.root_key_id(),
                 epoch: other.epoch(),
                 cluster_id: other.cluster_id(),
@@ -112,7 +114,7 @@ fn another_root_key_does_not_open_it() {
 }
 
 #[test]
-fn every_changed_or_missing_byte_of_a_small_one_is_noticed() {
+fn any_modification_or_truncation_of_a_small_backup_is_detected() {
     let backup = seal(b"secret");
     for at in 0..backup.len() {
         assert!(open(&backup[..at]).is_err(), "cut at {at}");
@@ -163,23 +165,25 @@ fn chunks_cannot_be_cut_changed_or_moved() {
     }
 }
 
-/// Chunks of another backup under the same root key do not fit either.
+/// Chunks of another snapshot file are rejected, even if the root key is the same.
 #[test]
 fn chunks_of_two_backups_do_not_mix() {
     let first = seal(b"secret");
     let mut random = RANDOM;
     random[0] ^= 1;
-    let mut writer = ours().seal_backup(Vec::new(), &random).expect("a header");
+    let mut writer = default_sealer()
+        .seal_backup(Vec::new(), &random)
+        .expect("a header");
     writer.write_all(b"secret").expect("memory");
     let second = writer.finish().expect("the last chunk");
     let mixed = [&first[..HEADER_BYTES], &second[HEADER_BYTES..]].concat();
     assert!(matches!(open(&mixed), Err(BackupError::NotAuthentic)));
 }
 
-/// An output that takes some bytes, fails once, and then would take more.
-struct Failing(usize);
+/// A writer that accepts a given number of bytes, fails once, and then accepts everything.
+struct FailOnceWriter(usize);
 
-impl Write for Failing {
+impl Write for FailOnceWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self.0.checked_sub(bytes.len()) {
             Some(left) => self.0 = left,
@@ -197,10 +201,14 @@ impl Write for Failing {
 }
 
 #[test]
-fn nothing_follows_a_failed_chunk() {
-    assert!(ours().seal_backup(Failing(0), &RANDOM).is_err());
-    let mut writer = ours()
-        .seal_backup(Failing(HEADER_BYTES), &RANDOM)
+fn no_chunk_is_written_after_a_write_error() {
+    assert!(
+        default_sealer()
+            .seal_backup(FailOnceWriter(0), &RANDOM)
+            .is_err()
+    );
+    let mut writer = default_sealer()
+        .seal_backup(FailOnceWriter(HEADER_BYTES), &RANDOM)
         .expect("a header");
     assert!(writer.write_all(&plaintext(CHUNK_BYTES + 1)).is_err());
     let later = writer.write_all(&plaintext(CHUNK_BYTES + 1));
@@ -209,7 +217,7 @@ fn nothing_follows_a_failed_chunk() {
 }
 
 #[test]
-fn what_is_no_backup_is_named() {
+fn input_that_is_not_a_backup_is_reported() {
     let error = |bytes: &[u8]| open(bytes).expect_err("an error").to_string();
     assert_eq!(error(b""), "not a snapshot of a cluster");
     assert_eq!(error(b"kes-imag\x01"), "not a snapshot of a cluster");
@@ -221,7 +229,7 @@ fn what_is_no_backup_is_named() {
 
 proptest! {
     #[test]
-    fn byte_soup_is_no_reason_to_panic(bytes: Vec<u8>) {
+    fn reading_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
         prop_assert!(open(&bytes).is_err());
         let mut backup = seal(b"")[..HEADER_BYTES].to_vec();
         backup.extend_from_slice(&bytes);
@@ -229,11 +237,11 @@ proptest! {
     }
 
     #[test]
-    fn how_it_is_written_and_read_makes_no_difference(
+    fn write_and_read_sizes_do_not_affect_the_result(
         parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..9),
         step in 1..50_usize,
     ) {
-        let mut writer = ours().seal_backup(Vec::new(), &RANDOM).expect("a header");
+        let mut writer = default_sealer().seal_backup(Vec::new(), &RANDOM).expect("a header");
         for part in &parts {
             writer.write_all(part).expect("memory");
         }
@@ -241,7 +249,7 @@ proptest! {
         prop_assert_eq!(&backup, &seal(&parts.concat()));
         let mut rest = backup.as_slice();
         let header = BackupHeader::read(&mut rest).expect("a header");
-        let mut reader = ours().open_backup(&header, rest).expect("the key");
+        let mut reader = default_sealer().open_backup(&header, rest).expect("the key");
         let mut opened = Vec::new();
         let mut buffer = vec![0; step];
         loop {

@@ -1,44 +1,44 @@
-//! The store when the network or the service fails.
+//! Tests of the AWS keystore with network and service failures.
 
 use serde_json::json;
 
 use super::{create, failure, get, name};
 use crate::keystore::aws::fake::{FakeAws, error, is_for};
-use crate::keystore::faults;
+use crate::keystore::fault_checks;
 use crate::keystore::remote::CircuitPhase;
-use crate::keystore::remote::fake::{FakeAnswer, Fault};
+use crate::keystore::remote::fake::{FakeResponse, Fault};
 use crate::keystore::{KeyStore, StoreError};
 
 #[tokio::test]
-async fn faults_are_what_they_are() {
+async fn faults_are_classified_correctly() {
     let aws = FakeAws::start();
     let odd = [
-        FakeAnswer::empty(404),
-        FakeAnswer::json(404, &json!({ "message": "no route" })),
-        FakeAnswer::json(404, &json!("ResourceNotFoundException")),
+        FakeResponse::empty(404),
+        FakeResponse::json(404, &json!({ "message": "no route" })),
+        FakeResponse::json(404, &json!("ResourceNotFoundException")),
         error(400, "AccessDeniedException", "not authorized"),
         error(400, "DecryptionFailure", "the KMS key is disabled"),
         error(400, "InvalidRequestException", "no"),
         error(400, "ThrottlingException", "Rate exceeded"),
-        FakeAnswer::json(200, &json!({})),
-        FakeAnswer::json(302, &json!({})),
+        FakeResponse::json(200, &json!({})),
+        FakeResponse::json(302, &json!({})),
         error(500, "InternalServiceError", "An error occurred"),
     ];
-    faults::check(&aws.server, &odd, async || aws.open().await).await;
+    fault_checks::check(&aws.server, &odd, async || aws.open().await).await;
 }
 
 #[tokio::test]
-async fn a_service_that_fails_is_left_alone_for_a_while() {
+async fn a_failing_service_opens_the_circuit_breaker() {
     let aws = FakeAws::start();
     let store = aws.open().await;
-    faults::check_circuit(&aws.server, &store, "aws: ").await;
+    fault_checks::check_circuit(&aws.server, &store, "aws: ").await;
     drop(aws);
-    faults::check_gone(&store, "aws: ").await;
+    fault_checks::check_unreachable(&store, "aws: ").await;
 }
 
-/// Services that do not know repetitions, such as moto, say that it exists.
+/// Services that don't recognize retries, such as moto, report that the secret already exists.
 #[tokio::test]
-async fn a_repetition_that_meets_the_own_success_is_settled() {
+async fn a_retried_create_recognizes_its_own_earlier_success() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     let exists = error(400, "ResourceExistsException", "exists");
@@ -56,7 +56,7 @@ async fn a_repetition_that_meets_the_own_success_is_settled() {
 }
 
 #[tokio::test]
-async fn half_a_listing_is_none() {
+async fn a_partial_listing_is_an_error() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     for number in 0..250 {
@@ -74,7 +74,7 @@ async fn half_a_listing_is_none() {
 }
 
 #[tokio::test]
-async fn throttling_that_passes_is_not_noticed() {
+async fn transient_throttling_is_retried() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     create(&store, "key", "value").await.expect("created");
@@ -85,7 +85,7 @@ async fn throttling_that_passes_is_not_noticed() {
             "com.amazonaws#ThrottlingException:http://x",
             "no",
         )),
-        Fault::Answer(FakeAnswer::empty(429).header("Retry-After", "0")),
+        Fault::Answer(FakeResponse::empty(429).header("Retry-After", "0")),
         Fault::Answer(error(500, "InternalServiceError", "")),
     ];
     for fault in &faults {
@@ -94,9 +94,9 @@ async fn throttling_that_passes_is_not_noticed() {
     }
 }
 
-/// Throttling is no failure of the service: it must not open the circuit for everybody.
+/// Throttling is not a service failure, so it must not open the circuit breaker for all requests.
 #[tokio::test]
-async fn throttling_that_lasts_is_unavailable_and_bounded() {
+async fn persistent_throttling_fails_as_unavailable_after_bounded_retries() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     create(&store, "key", "value").await.expect("created");
@@ -116,7 +116,7 @@ async fn throttling_that_lasts_is_unavailable_and_bounded() {
 }
 
 #[tokio::test]
-async fn a_missing_permission_is_told_with_what_to_look_at() {
+async fn a_missing_permission_is_reported_with_a_hint() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     create(&store, "key", "value").await.expect("created");
@@ -153,7 +153,7 @@ async fn a_missing_permission_is_told_with_what_to_look_at() {
     );
 }
 
-/// Of an absent secret, only a delete that may have deleted it is a success.
+/// "Not found" only counts as a successful delete if an earlier attempt may have deleted the secret.
 #[tokio::test]
 async fn a_repeated_delete_succeeds() {
     let aws = FakeAws::start();

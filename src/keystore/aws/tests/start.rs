@@ -1,4 +1,4 @@
-//! Opening the store, and credentials that are not, or no longer, good.
+//! Tests of opening the AWS keystore, and of invalid or expired credentials.
 
 use serde_json::json;
 
@@ -6,7 +6,7 @@ use super::{create, failure, get};
 use crate::base::secret::SecretString;
 use crate::keystore::aws::fake::{FakeAws, SECRET, error};
 use crate::keystore::aws::{AwsSettings, AwsStore, StaticCredentials};
-use crate::keystore::remote::fake::{FakeAnswer, FakeServer, Fault};
+use crate::keystore::remote::fake::{FakeResponse, FakeServer, Fault};
 
 async fn problem(settings: AwsSettings) -> String {
     let opened = AwsStore::open(settings).await;
@@ -26,7 +26,7 @@ fn with_credentials(aws: &FakeAws, access: &str, secret: &str, token: &str) -> A
 }
 
 #[tokio::test]
-async fn an_endpoint_that_is_none_is_named() {
+async fn an_invalid_endpoint_is_reported() {
     let aws = FakeAws::start();
     for endpoint in [
         "",
@@ -49,7 +49,7 @@ async fn an_endpoint_that_is_none_is_named() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = free.local_addr().expect("an address").port();
     drop(free);
-    // Without a scheme it is TLS.
+    // An endpoint without a scheme uses HTTPS.
     settings.endpoint = format!("127.0.0.1:{port}");
     let text = problem(settings).await;
     let expected = format!("https://127.0.0.1:{port}: failed to connect");
@@ -57,13 +57,13 @@ async fn an_endpoint_that_is_none_is_named() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_another_is_refused() {
+async fn an_endpoint_that_is_not_secrets_manager_is_rejected() {
     let aws = FakeAws::start();
     for answer in [
-        FakeAnswer::empty(200),
-        FakeAnswer::empty(403),
-        FakeAnswer::json(404, &json!({ "errors": [] })),
-        FakeAnswer::json(200, &json!({ "data": {} })),
+        FakeResponse::empty(200),
+        FakeResponse::empty(403),
+        FakeResponse::json(404, &json!({ "errors": [] })),
+        FakeResponse::json(200, &json!({ "data": {} })),
     ] {
         let other = FakeServer::start(move |_| answer.clone());
         let mut settings = aws.settings();
@@ -77,7 +77,7 @@ async fn a_server_that_is_another_is_refused() {
 }
 
 #[tokio::test]
-async fn wrong_credentials_and_regions_are_named_and_not_shown() {
+async fn wrong_credentials_and_regions_are_reported_without_leaking_secrets() {
     let aws = FakeAws::start();
     let text = problem(with_credentials(&aws, "AKIDOTHER", SECRET, "")).await;
     assert!(
@@ -109,7 +109,7 @@ async fn wrong_credentials_and_regions_are_named_and_not_shown() {
 }
 
 #[tokio::test]
-async fn a_session_token_is_shown_to_the_service() {
+async fn the_session_token_is_sent_to_the_service() {
     let aws = FakeAws::start();
     aws.state().session_token = Some("session");
     let settings = with_credentials(&aws, super::super::fake::ACCESS, SECRET, "session");
@@ -127,7 +127,7 @@ async fn the_permission_to_list_is_not_needed_to_start() {
     create(&store, "key", "value").await.expect("created");
 }
 
-/// The service refuses credentials whose time is over, with whatever status.
+/// The service may reject expired credentials with different status codes.
 #[tokio::test]
 async fn credentials_that_have_expired_are_looked_up_again() {
     let aws = FakeAws::start();
@@ -141,7 +141,7 @@ async fn credentials_that_have_expired_are_looked_up_again() {
         aws.server.inject(&expired, 1);
         assert_eq!(get(&store, "key").await.expect("a value"), "value");
     }
-    // If that does not help, it is an error, after one more attempt.
+    // If new credentials don't help, the call fails after one more attempt.
     let before = aws.server.count("POST /");
     let expired = Fault::Answer(error(403, "ExpiredTokenException", "expired"));
     aws.server.inject(&expired, 2);

@@ -1,4 +1,4 @@
-//! What is stored, to the byte, and what is made of foreign secrets.
+//! Tests of the exact stored format, and of secrets that other programs created.
 
 use std::time::Duration;
 
@@ -39,9 +39,9 @@ async fn a_secret_is_named_like_the_key_and_has_the_value_as_its_text() {
     );
 }
 
-/// Every value that the original can read is served as it is, as a text and as binary content.
+/// Every value that MinIO KES can read is returned unchanged, whether it is stored as a string or as binary.
 #[tokio::test]
-async fn values_of_the_original_are_served() {
+async fn values_written_by_minio_kes_are_read() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     let vectors = include_str!("../../../crypto/testdata/stored_keys.json");
@@ -68,7 +68,7 @@ async fn values_of_the_original_are_served() {
 }
 
 #[tokio::test]
-async fn a_secret_that_is_no_key_is_an_error_and_not_absent() {
+async fn an_invalid_secret_is_an_error_instead_of_a_missing_key() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     let odd = [
@@ -95,10 +95,10 @@ async fn a_secret_that_is_no_key_is_an_error_and_not_absent() {
 }
 
 #[tokio::test]
-async fn what_is_scheduled_for_deletion_is_neither_absent_nor_replaced() {
+async fn a_secret_scheduled_for_deletion_is_neither_missing_nor_replaced() {
     let aws = FakeAws::start();
     let mut store = aws.open().await;
-    store.deletion_takes = Duration::ZERO;
+    store.deletion_timeout = Duration::ZERO;
     create(&store, "key", "value").await.expect("created");
     aws.state().scheduled.push("key".to_owned());
     for refused in [
@@ -114,7 +114,7 @@ async fn what_is_scheduled_for_deletion_is_neither_absent_nor_replaced() {
     assert_eq!(get(&store, "key").await.expect("restored"), "value");
 }
 
-/// AWS deletes in the background, even what is deleted for good.
+/// AWS deletes secrets in the background, even without a recovery window.
 #[tokio::test]
 async fn a_name_can_be_used_again_although_its_secret_is_still_being_deleted() {
     let aws = FakeAws::start();
@@ -130,9 +130,9 @@ async fn a_name_can_be_used_again_although_its_secret_is_still_being_deleted() {
     assert_eq!(get(&store, "key").await.expect("a value"), "second");
 }
 
-/// Reads are only consistent in the end.
+/// Reads are only eventually consistent.
 #[tokio::test]
-async fn a_key_that_does_not_show_yet_is_not_absent() {
+async fn a_key_that_is_not_visible_yet_is_read_again() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     create(&store, "key", "value").await.expect("created");
@@ -144,9 +144,9 @@ async fn a_key_that_does_not_show_yet_is_not_absent() {
     ));
 }
 
-/// A migration has to know that a listing does not have all keys yet.
+/// A migration needs to know that a listing may lack recently created keys.
 #[tokio::test]
-async fn a_new_key_is_read_at_once_and_listed_late() {
+async fn a_new_key_is_readable_before_it_appears_in_listings() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     for key in ["old", "new"] {
@@ -156,5 +156,5 @@ async fn a_new_key_is_read_at_once_and_listed_late() {
     let page = store.list("", None, 10).await.expect("a listing");
     assert_eq!(page.names, ["old"]);
     assert_eq!(get(&store, "new").await.expect("a value"), "value");
-    assert!(!store.listing_lag().is_zero());
+    assert!(!store.properties().listing_lag.is_zero());
 }

@@ -1,4 +1,4 @@
-//! Deleting for good, and creating on a name that was deleted.
+//! Tests of permanent deletion, and of creating a key whose name was deleted.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ async fn a_deleted_key_is_purged() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     create(&store, "key", "value").await.expect("created");
-    vault.state().deletion_takes = 2;
+    vault.state().deletion_timeout = 2;
     store.delete(name("key")).await.expect("deleted");
     assert!(vault.state().deleted.is_empty() && vault.state().secrets.is_empty());
     assert!(matches!(
@@ -23,12 +23,12 @@ async fn a_deleted_key_is_purged() {
 }
 
 #[tokio::test]
-async fn a_name_that_others_deleted_is_purged_and_created() {
+async fn create_purges_a_secret_that_another_client_deleted() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     vault.add("key", "1", 1_700_000_000, "old");
     vault.state().deleted.insert("key".to_owned());
-    vault.state().deletion_takes = 1;
+    vault.state().deletion_timeout = 1;
     assert!(matches!(
         get(&store, "key").await,
         Err(StoreError::NotFound)
@@ -38,7 +38,7 @@ async fn a_name_that_others_deleted_is_purged_and_created() {
 }
 
 #[tokio::test]
-async fn what_may_not_be_purged_is_deleted_and_in_the_way() {
+async fn a_secret_that_cannot_be_purged_is_deleted_and_blocks_its_name() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     create(&store, "key", "value").await.expect("created");
@@ -56,16 +56,16 @@ async fn what_may_not_be_purged_is_deleted_and_in_the_way() {
     assert!(text.contains("ForbiddenByPolicy"), "{text}");
 }
 
-/// The service may take longer than anybody waits.
+/// A deletion in the service may take longer than a request can wait.
 #[tokio::test]
-async fn a_deletion_without_an_end_is_no_hang() {
+async fn a_deletion_that_never_completes_does_not_hang() {
     let vault = FakeVault::start();
-    let mut circumstances = vault.circumstances();
-    circumstances.deletion_takes = Duration::from_millis(300);
-    let opened = AzureStore::open_under(vault.config(), circumstances).await;
+    let mut circumstances = vault.internal_settings();
+    circumstances.deletion_timeout = Duration::from_millis(300);
+    let opened = AzureStore::open_with_settings(vault.config(), circumstances).await;
     let store = opened.unwrap_or_else(|error| panic!("{error}"));
     create(&store, "key", "value").await.expect("created");
-    vault.state().deletion_takes = usize::MAX;
+    vault.state().deletion_timeout = usize::MAX;
     store.delete(name("key")).await.expect("under way");
     assert!(matches!(
         get(&store, "key").await,
@@ -75,17 +75,17 @@ async fn a_deletion_without_an_end_is_no_hang() {
     assert!(matches!(created, Err(StoreError::Unavailable { .. })));
 }
 
-/// Until then the key could be recovered.
+/// A deleted key stays recoverable until it is purged.
 #[tokio::test]
-async fn what_takes_long_to_delete_is_purged_later() {
+async fn a_slow_deletion_is_purged_in_the_background() {
     let vault = FakeVault::start();
-    let mut circumstances = vault.circumstances();
-    circumstances.deletion_takes = Duration::ZERO;
+    let mut circumstances = vault.internal_settings();
+    circumstances.deletion_timeout = Duration::ZERO;
     circumstances.purge_pause = Duration::from_millis(10);
-    let opened = AzureStore::open_under(vault.config(), circumstances).await;
+    let opened = AzureStore::open_with_settings(vault.config(), circumstances).await;
     let store = opened.unwrap_or_else(|error| panic!("{error}"));
     create(&store, "key", "value").await.expect("created");
-    vault.state().deletion_takes = 5;
+    vault.state().deletion_timeout = 5;
     store.delete(name("key")).await.expect("under way");
     let began = tokio::time::Instant::now();
     while !vault.state().deleted.is_empty() {
@@ -95,9 +95,9 @@ async fn what_takes_long_to_delete_is_purged_later() {
     assert!(vault.state().secrets.is_empty());
 }
 
-/// A delete whose answer got lost is repeated, and finds nothing: that was the caller's.
+/// A delete whose response was lost is retried and finds nothing. That counts as success.
 #[tokio::test]
-async fn an_own_delete_is_not_taken_for_an_absent_key() {
+async fn a_retried_delete_recognizes_its_own_earlier_success() {
     use crate::keystore::remote::fake::Fault;
     let vault = FakeVault::start();
     let store = vault.open().await;

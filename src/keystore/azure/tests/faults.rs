@@ -1,28 +1,28 @@
-//! The store when the network or the vault fails.
+//! Tests of the Azure keystore with network and vault failures.
 
 use std::time::Duration;
 
 use serde_json::json;
 
 use super::{create, failure, get};
-use crate::keystore::azure::fake::{FakeVault, problem};
-use crate::keystore::remote::fake::{FakeAnswer, Fault};
+use crate::keystore::azure::fake::{FakeVault, error_response};
+use crate::keystore::remote::fake::{FakeResponse, Fault};
 use crate::keystore::{KeyStore, StoreError};
 
 #[tokio::test]
-async fn no_fault_makes_a_key_absent() {
+async fn no_fault_is_reported_as_a_missing_key() {
     let vault = FakeVault::start();
     let faults = [
-        Fault::Answer(FakeAnswer::empty(404)),
-        Fault::Answer(FakeAnswer::json(404, &json!("not found"))),
-        Fault::Answer(problem(404, "ResourceNotFound", None)),
-        Fault::Answer(FakeAnswer::json(200, &json!({}))),
-        Fault::Answer(FakeAnswer::json(200, &json!({ "value": null }))),
-        Fault::Answer(FakeAnswer::json(302, &json!({}))),
-        Fault::Answer(problem(403, "Forbidden", Some("ForbiddenByPolicy"))),
-        Fault::Answer(FakeAnswer::empty(429)),
-        Fault::Answer(FakeAnswer::empty(500)),
-        Fault::Answer(FakeAnswer::empty(503)),
+        Fault::Answer(FakeResponse::empty(404)),
+        Fault::Answer(FakeResponse::json(404, &json!("not found"))),
+        Fault::Answer(error_response(404, "ResourceNotFound", None)),
+        Fault::Answer(FakeResponse::json(200, &json!({}))),
+        Fault::Answer(FakeResponse::json(200, &json!({ "value": null }))),
+        Fault::Answer(FakeResponse::json(302, &json!({}))),
+        Fault::Answer(error_response(403, "Forbidden", Some("ForbiddenByPolicy"))),
+        Fault::Answer(FakeResponse::empty(429)),
+        Fault::Answer(FakeResponse::empty(500)),
+        Fault::Answer(FakeResponse::empty(503)),
         Fault::Reset,
         Fault::Truncate,
     ];
@@ -31,14 +31,14 @@ async fn no_fault_makes_a_key_absent() {
         let store = vault.open().await;
         vault.server.inject(fault, 3);
         failure(get(&store, "key").await);
-        vault.server.heal();
+        vault.server.clear_faults();
         vault.server.inject(fault, 3);
         failure(store.list("", None, 10).await);
-        vault.server.heal();
+        vault.server.clear_faults();
         vault.server.inject(fault, 3);
         failure(create(&store, "key", "value").await);
-        vault.server.heal();
-        // And it is known that it is absent when it is, and what is there when it is.
+        vault.server.clear_faults();
+        // Once the fault is gone, both missing and existing keys are reported correctly.
         assert!(matches!(
             get(&store, "key").await,
             Err(StoreError::NotFound)
@@ -47,36 +47,36 @@ async fn no_fault_makes_a_key_absent() {
     }
 }
 
-/// Between the two requests of a read.
+/// The fault occurs after listing the versions, when the value is read.
 #[tokio::test]
-async fn a_version_that_cannot_be_read_is_not_absent() {
+async fn an_unreadable_version_is_not_reported_as_missing() {
     let vault = FakeVault::start();
     vault.add("key", "1", 1_700_000_000, "value");
     for answer in [
-        FakeAnswer::empty(404),
-        problem(404, "SecretNotFound", None),
-        problem(403, "Forbidden", Some("SecretDisabled")),
-        FakeAnswer::json(200, &json!({ "value": 7 })),
+        FakeResponse::empty(404),
+        error_response(404, "SecretNotFound", None),
+        error_response(403, "Forbidden", Some("SecretDisabled")),
+        FakeResponse::json(200, &json!({ "value": 7 })),
     ] {
         let store = vault.open().await;
         let is_read =
             |request: &crate::keystore::remote::fake::FakeRequest| request.path.ends_with("/key/1");
         vault.server.inject_for(is_read, &Fault::Answer(answer), 10);
         failure(get(&store, "key").await);
-        vault.server.heal();
+        vault.server.clear_faults();
     }
 }
 
 #[tokio::test]
-async fn passing_faults_are_mended_by_repetition() {
+async fn transient_faults_are_retried() {
     let vault = FakeVault::start();
     vault.add("key", "1", 1_700_000_000, "value");
     let store = vault.open().await;
     for fault in [
-        Fault::Answer(FakeAnswer::empty(429).header("Retry-After", "0")),
-        Fault::Answer(FakeAnswer::empty(500)),
-        Fault::Answer(FakeAnswer::empty(503)),
-        Fault::Answer(problem(401, "Unauthorized", None)),
+        Fault::Answer(FakeResponse::empty(429).header("Retry-After", "0")),
+        Fault::Answer(FakeResponse::empty(500)),
+        Fault::Answer(FakeResponse::empty(503)),
+        Fault::Answer(error_response(401, "Unauthorized", None)),
         Fault::Reset,
         Fault::Truncate,
         Fault::Delay(Duration::from_millis(100)),
@@ -90,9 +90,9 @@ async fn passing_faults_are_mended_by_repetition() {
     }
 }
 
-/// The connection stays open and silent.
+/// The connection stays open but the vault never responds.
 #[tokio::test]
-async fn a_vault_that_is_silent_is_unreachable_within_its_time() {
+async fn an_unresponsive_vault_times_out_as_unreachable() {
     let vault = FakeVault::start();
     vault.add("key", "1", 1_700_000_000, "value");
     let store = vault.open().await;
@@ -101,12 +101,12 @@ async fn a_vault_that_is_silent_is_unreachable_within_its_time() {
     let silent = get(&store, "key").await;
     assert!(matches!(silent, Err(StoreError::Unreachable { .. })));
     assert!(began.elapsed() < Duration::from_secs(12));
-    vault.server.heal();
+    vault.server.clear_faults();
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
 }
 
 #[tokio::test]
-async fn a_vault_that_is_gone_is_unreachable() {
+async fn a_stopped_vault_is_unreachable() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     drop(vault);
@@ -125,11 +125,11 @@ async fn a_vault_that_is_gone_is_unreachable() {
 }
 
 #[tokio::test]
-async fn no_error_repeats_a_secret() {
+async fn errors_do_not_leak_secrets() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     vault.add("key", "1", 1_700_000_000, "streng-geheim");
-    let torn = FakeAnswer::json(
+    let torn = FakeResponse::json(
         200,
         &json!({ "value": "streng-geheim", "attributes": "odd" }),
     );

@@ -1,27 +1,27 @@
-//! As whom the store comes, and how it stays logged in.
+//! Tests of credential selection and token renewal.
 
 use std::time::Duration;
 
 use super::{create, failure, get};
 use crate::base::polling;
 use crate::base::secret::SecretString;
-use crate::keystore::azure::config::Circumstances;
+use crate::keystore::azure::config::AzureInternalSettings;
 use crate::keystore::azure::fake::{CLIENT_SECRET, FakeVault};
-use crate::keystore::azure::{AzureConfig, AzureEnvironment, AzureLogin, AzureStore};
-use crate::keystore::remote::fake::{FakeAnswer, FakeRequest, FakeServer, Fault};
+use crate::keystore::azure::{AzureAuthMethod, AzureConfig, AzureEnvironment, AzureStore};
+use crate::keystore::remote::fake::{FakeRequest, FakeResponse, FakeServer, Fault};
 
 async fn open(
     vault: &FakeVault,
-    login: AzureLogin,
+    login: AzureAuthMethod,
     change: impl FnOnce(&mut AzureEnvironment),
 ) -> Result<AzureStore, String> {
-    let mut circumstances: Circumstances = vault.circumstances();
+    let mut circumstances: AzureInternalSettings = vault.internal_settings();
     change(&mut circumstances.environment);
     let config = AzureConfig {
         endpoint: vault.server.url(),
         login,
     };
-    let opened = AzureStore::open_under(config, circumstances).await;
+    let opened = AzureStore::open_with_settings(config, circumstances).await;
     opened.map_err(|error| error.to_string())
 }
 
@@ -36,9 +36,9 @@ fn last_log_in(vault: &FakeVault) -> String {
 }
 
 #[tokio::test]
-async fn a_managed_identity_is_asked_for_by_the_metadata_service() {
+async fn a_managed_identity_gets_its_token_from_the_metadata_service() {
     let vault = FakeVault::start();
-    let login = || AzureLogin::ManagedIdentity {
+    let login = || AzureAuthMethod::ManagedIdentity {
         client_id: "my identity".to_owned(),
     };
     let store = open(&vault, login(), |_| {}).await.expect("open");
@@ -59,41 +59,41 @@ async fn a_managed_identity_is_asked_for_by_the_metadata_service() {
     assert!(last_log_in(&vault).starts_with("GET /msi/token?api-version=2019-08-01&"));
 }
 
-/// While it is updated it says that it is not there.
+/// During an update, the metadata service responds with 404 or 410.
 #[tokio::test]
-async fn a_metadata_service_that_is_updated_is_waited_for() {
+async fn startup_waits_for_an_update_of_the_metadata_service() {
     for status in [404, 410] {
         let vault = FakeVault::start();
-        // More than one log-in asks.
-        let updated = Fault::Answer(FakeAnswer::empty(status));
+        // Inject enough faults to outlast the retries of a single login.
+        let updated = Fault::Answer(FakeResponse::empty(status));
         let is_for_token = |request: &FakeRequest| request.path.starts_with("/metadata");
         vault.server.inject_for(is_for_token, &updated, 4);
-        let mut circumstances = vault.circumstances();
-        circumstances.patience = Duration::from_secs(60);
+        let mut circumstances = vault.internal_settings();
+        circumstances.startup_timeout = Duration::from_secs(60);
         let config = AzureConfig {
             endpoint: vault.server.url(),
-            login: AzureLogin::Ambient,
+            login: AzureAuthMethod::Ambient,
         };
-        let opened = AzureStore::open_under(config, circumstances).await;
+        let opened = AzureStore::open_with_settings(config, circumstances).await;
         let store = opened.unwrap_or_else(|error| panic!("{status}: {error}"));
         assert_eq!(vault.state().log_ins.len(), 1, "it has a token");
         create(&store, "key", "value").await.expect("created");
     }
 }
 
-/// App Service says when a token ends, and not for how long it is good.
+/// App Service reports a token's expiry time instead of its lifetime.
 #[tokio::test]
-async fn a_token_that_ends_at_a_time_is_replaced_ahead() {
+async fn a_token_with_an_expiry_time_is_renewed_before_it_expires() {
     let vault = FakeVault::start();
     vault.state().token_life = Duration::from_secs(2);
     let url = vault.server.url();
-    let store = open(&vault, AzureLogin::Ambient, |environment| {
+    let store = open(&vault, AzureAuthMethod::Ambient, |environment| {
         let header = SecretString::new("header".to_owned());
         environment.identity_service = Some((format!("{url}/msi/token"), header));
     });
     let _store = store.await.expect("open");
     let began = tokio::time::Instant::now();
-    // Nobody asks for anything meanwhile.
+    // Tokens are renewed even though there are no requests.
     while vault.state().log_ins.len() < 3 {
         assert!(began.elapsed() < Duration::from_secs(20), "not replaced");
         polling::pause().await;
@@ -101,9 +101,9 @@ async fn a_token_that_ends_at_a_time_is_replaced_ahead() {
 }
 
 #[tokio::test]
-async fn the_environment_tells_who_comes_if_the_configuration_does_not() {
+async fn credentials_come_from_the_environment_if_none_are_configured() {
     let vault = FakeVault::start();
-    open(&vault, AzureLogin::Ambient, |_| {})
+    open(&vault, AzureAuthMethod::Ambient, |_| {})
         .await
         .expect("the host's own identity");
     assert!(!last_log_in(&vault).contains("client_id"));
@@ -111,7 +111,7 @@ async fn the_environment_tells_who_comes_if_the_configuration_does_not() {
         environment.tenant_id = Some("tenant".to_owned());
         environment.client_id = Some("client".to_owned());
     };
-    open(&vault, AzureLogin::Ambient, |environment| {
+    open(&vault, AzureAuthMethod::Ambient, |environment| {
         application(environment);
         environment.client_secret = Some(SecretString::new(CLIENT_SECRET.to_owned()));
     })
@@ -121,7 +121,7 @@ async fn the_environment_tells_who_comes_if_the_configuration_does_not() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("token");
     std::fs::write(&file, "assertion\n").expect("written");
-    open(&vault, AzureLogin::Ambient, |environment| {
+    open(&vault, AzureAuthMethod::Ambient, |environment| {
         application(environment);
         environment.federated_token_file = Some(file);
     })
@@ -131,7 +131,7 @@ async fn the_environment_tells_who_comes_if_the_configuration_does_not() {
 }
 
 #[test]
-fn the_environment_is_that_of_azures_own_tools() {
+fn the_standard_azure_environment_variables_are_read() {
     let environment = AzureEnvironment::read(|name| match name {
         "AZURE_TENANT_ID" | "IDENTITY_ENDPOINT" | "IDENTITY_HEADER" => Some(name.to_owned()),
         "AZURE_CLIENT_ID" => Some(String::new()),
@@ -143,7 +143,7 @@ fn the_environment_is_that_of_azures_own_tools() {
 }
 
 #[tokio::test]
-async fn what_azures_own_libraries_know_and_this_store_does_not_is_named() {
+async fn unsupported_login_methods_are_reported() {
     let vault = FakeVault::start();
     let cases = [
         (
@@ -168,10 +168,10 @@ async fn what_azures_own_libraries_know_and_this_store_does_not_is_named() {
         ),
     ];
     for (variables, expected) in cases {
-        let opened = open(&vault, AzureLogin::Ambient, |environment| {
+        let opened = open(&vault, AzureAuthMethod::Ambient, |environment| {
             let found = |name: &str| variables.contains(&name).then(|| "x".to_owned());
             *environment = AzureEnvironment {
-                // Nobody else is asked.
+                // Keep the fake's addresses, so that no real service is contacted.
                 authority_host: environment.authority_host.take(),
                 metadata_host: environment.metadata_host.take(),
                 ..AzureEnvironment::read(found)
@@ -184,9 +184,9 @@ async fn what_azures_own_libraries_know_and_this_store_does_not_is_named() {
 }
 
 #[tokio::test]
-async fn wrong_settings_are_told_at_the_start_and_name_the_setting() {
+async fn wrong_settings_are_reported_by_name_at_startup() {
     let vault = FakeVault::start();
-    let wrong = AzureLogin::Client {
+    let wrong = AzureAuthMethod::Client {
         tenant_id: "tenant".to_owned(),
         client_id: "client".to_owned(),
         client_secret: SecretString::new("streng-geheim".to_owned()),
@@ -200,7 +200,7 @@ async fn wrong_settings_are_told_at_the_start_and_name_the_setting() {
         text.contains("AADSTS7000215") && !text.contains("streng"),
         "{text}"
     );
-    let unknown = AzureLogin::ManagedIdentity {
+    let unknown = AzureAuthMethod::ManagedIdentity {
         client_id: "unknown".to_owned(),
     };
     let text = open(&vault, unknown, |_| {}).await.err().expect("refused");
@@ -208,7 +208,7 @@ async fn wrong_settings_are_told_at_the_start_and_name_the_setting() {
         text.starts_with("keystore.azure.keyvault.managed_identity: "),
         "{text}"
     );
-    // The credentials go to no host that only the vault names.
+    // Credentials must not be sent to an unknown login host that the vault's challenge names.
     let text = open(&vault, vault.config().login, |environment| {
         environment.authority_host = None;
     });
@@ -217,8 +217,8 @@ async fn wrong_settings_are_told_at_the_start_and_name_the_setting() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_no_vault_is_told_at_the_start() {
-    let other = FakeServer::start(|_| FakeAnswer::empty(200));
+async fn an_endpoint_that_is_not_a_vault_is_reported_at_startup() {
+    let other = FakeServer::start(|_| FakeResponse::empty(200));
     let vault = FakeVault::start();
     for endpoint in [
         other.url(),
@@ -229,7 +229,7 @@ async fn a_server_that_is_no_vault_is_told_at_the_start() {
             endpoint,
             ..vault.config()
         };
-        let opened = AzureStore::open_under(config, vault.circumstances()).await;
+        let opened = AzureStore::open_with_settings(config, vault.internal_settings()).await;
         let text = opened.err().expect("refused").to_string();
         assert!(
             text.starts_with("keystore.azure.keyvault.endpoint: "),
@@ -239,23 +239,23 @@ async fn a_server_that_is_no_vault_is_told_at_the_start() {
 }
 
 #[tokio::test]
-async fn a_vault_that_is_not_there_yet_is_no_obstacle_and_found_later() {
+async fn an_unreachable_vault_does_not_prevent_startup_and_is_found_later() {
     let vault = FakeVault::start();
-    let (_held, address) = FakeServer::hold_address();
+    let (_held, address) = FakeServer::reserve_address();
     let url = format!("http://localhost:{}", address.port());
     let config = AzureConfig {
         endpoint: url.clone(),
         ..vault.config()
     };
-    let store = AzureStore::open_under(config, vault.circumstances()).await;
+    let store = AzureStore::open_with_settings(config, vault.internal_settings()).await;
     let store = store.unwrap_or_else(|error| panic!("{error}"));
     let text = failure(get(&store, "key").await);
     assert!(text.contains("unreachable"), "{text}");
-    // Whatever it is, it answers now: the store notices.
+    // Start a server at the vault's address. The keystore must notice that the address is reachable now.
     let later = FakeServer::start_at(
         address,
         None,
-        std::sync::Arc::new(|_: &_| FakeAnswer::empty(400)),
+        std::sync::Arc::new(|_: &_| FakeResponse::empty(400)),
     );
     let began = tokio::time::Instant::now();
     while !failure(get(&store, "key").await).contains("Key Vault") {
@@ -266,7 +266,7 @@ async fn a_vault_that_is_not_there_yet_is_no_obstacle_and_found_later() {
 }
 
 #[tokio::test]
-async fn a_token_that_is_not_good_any_more_is_replaced_once() {
+async fn a_rejected_token_is_renewed_once() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     create(&store, "key", "value").await.expect("created");
@@ -276,7 +276,7 @@ async fn a_token_that_is_not_good_any_more_is_replaced_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_that_live_for_seconds_are_replaced_in_time() {
+async fn short_lived_tokens_are_renewed_in_time() {
     let vault = FakeVault::start();
     vault.state().token_life = Duration::from_secs(2);
     let store = vault.open().await;

@@ -1,5 +1,5 @@
-//! Two servers that create the same keys at the same time, each with a store of its own, as two
-//! processes have.
+//! Tests of two servers that create the same keys concurrently. Each has its own keystore instance, like separate
+//! processes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,26 +8,29 @@ use tokio::task::JoinSet;
 
 use super::{create, get};
 use crate::base::clock::Timestamp;
-use crate::base::limits::AZURE_CREATE_SETTLES;
+use crate::base::limits::AZURE_CREATE_SETTLE_TIME;
 use crate::base::polling;
 use crate::keystore::StoreError;
 use crate::keystore::azure::AzureStore;
 use crate::keystore::azure::fake::FakeVault;
 use crate::keystore::remote::fake::Fault;
 
-async fn patient(vault: &FakeVault) -> Arc<AzureStore> {
-    let mut circumstances = vault.circumstances();
-    circumstances.settles = AZURE_CREATE_SETTLES;
-    let opened = AzureStore::open_under(vault.config(), circumstances).await;
+async fn open_with_real_create_delay(vault: &FakeVault) -> Arc<AzureStore> {
+    let mut circumstances = vault.internal_settings();
+    circumstances.settles = AZURE_CREATE_SETTLE_TIME;
+    let opened = AzureStore::open_with_settings(vault.config(), circumstances).await;
     Arc::new(opened.unwrap_or_else(|error| panic!("{error}")))
 }
 
-/// Each name is created by both, and read by both all the while: one succeeds, and nobody ever gets
-/// another value than the one that stays.
+/// Both servers create and read each name concurrently. Exactly one create succeeds, and no read ever returns the
+/// losing value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_processes_one_creates_a_key_and_no_other_value_is_ever_served() {
+async fn one_of_two_concurrent_creates_wins_and_only_its_value_is_served() {
     let vault = FakeVault::start();
-    let (one, two) = (patient(&vault).await, patient(&vault).await);
+    let (one, two) = (
+        open_with_real_create_delay(&vault).await,
+        open_with_real_create_delay(&vault).await,
+    );
     let mut races = JoinSet::new();
     for number in 0..100 {
         let (one, two) = (Arc::clone(&one), Arc::clone(&two));
@@ -66,11 +69,11 @@ async fn of_two_processes_one_creates_a_key_and_no_other_value_is_ever_served() 
     assert!(raced > 0, "nothing was tested: no two wrote the same key");
 }
 
-/// The other's version is listed first and was made in the same second, after ours was seen alone.
+/// Another server writes a version later within the same second, and the vault lists that version first.
 #[tokio::test]
 async fn a_version_of_the_same_second_that_comes_later_can_still_win() {
     let vault = FakeVault::start();
-    let store = patient(&vault).await;
+    let store = open_with_real_create_delay(&vault).await;
     let ours = create(&*store, "key", "ours");
     let theirs = async {
         loop {
@@ -88,12 +91,12 @@ async fn a_version_of_the_same_second_that_comes_later_can_still_win() {
     assert_eq!(get(&*store, "key").await.expect("a value"), "theirs");
 }
 
-/// A reader does not believe a version as long as another may come to be the first.
+/// A read doesn't return a version while another version could still become the first.
 #[tokio::test]
-async fn a_young_version_is_not_served_before_it_is_certain() {
+async fn a_recent_version_is_not_served_until_it_is_known_to_be_the_first() {
     let vault = FakeVault::start();
-    let store = patient(&vault).await;
-    // Ahead of this host's clock, so that it is young however slow this test is.
+    let store = open_with_real_create_delay(&vault).await;
+    // Use a time ahead of the local clock, so that the version counts as new even if the test is slow.
     let now = Timestamp::now().seconds + 1;
     vault.add("key", "2", now, "first seen");
     let asked = vault.server.log().len();
@@ -107,9 +110,9 @@ async fn a_young_version_is_not_served_before_it_is_certain() {
     assert_eq!(value.expect("a value"), "the key");
 }
 
-/// A write whose answers got lost is the caller's success, and not another's.
+/// A write whose responses were lost counts as the caller's success, not as another server's key.
 #[tokio::test]
-async fn an_own_success_is_not_taken_for_anothers() {
+async fn a_retried_create_recognizes_its_own_earlier_success() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     for (index, (fault, times)) in [
@@ -129,7 +132,7 @@ async fn an_own_success_is_not_taken_for_anothers() {
         create(&store, &key, "mine")
             .await
             .unwrap_or_else(|error| panic!("{fault:?}: {error}"));
-        vault.server.heal();
+        vault.server.clear_faults();
         assert_eq!(get(&store, &key).await.expect("a value"), "mine");
         assert!(matches!(
             create(&store, &key, "mine").await,
@@ -138,9 +141,9 @@ async fn an_own_success_is_not_taken_for_anothers() {
     }
 }
 
-/// Nothing arrived: it is not known that the key is there.
+/// If the write never reached the vault, the create must fail.
 #[tokio::test]
-async fn a_write_that_never_arrived_is_no_success() {
+async fn a_create_fails_if_its_write_never_arrived() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     vault

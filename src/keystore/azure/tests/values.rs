@@ -1,14 +1,14 @@
-//! What is stored, to the byte, and what is made of foreign secrets.
+//! Tests of the exact stored format, and of secrets that other programs created.
 
 use serde_json::json;
 
 use super::{create, failure, get, name};
 use crate::base::clock::Timestamp;
 use crate::keystore::azure::fake::FakeVault;
-use crate::keystore::{KeyStore, StoreError, interchange};
+use crate::keystore::{KeyStore, StoreError, minio_compatibility};
 
 #[tokio::test]
-async fn values_are_those_of_the_original() {
+async fn stored_values_are_compatible_with_minio_kes() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     let put = |key: &str, value: &str| vault.add(key, "1", 1_700_000_000, value);
@@ -20,7 +20,7 @@ async fn values_are_those_of_the_original() {
             .collect();
         versions.concat()
     };
-    interchange::check(&store, put, stored).await;
+    minio_compatibility::check(&store, put, stored).await;
 }
 
 #[tokio::test]
@@ -44,7 +44,7 @@ async fn the_oldest_version_is_the_key_however_many_there_are() {
 }
 
 #[tokio::test]
-async fn what_is_disabled_or_out_of_time_is_an_error_and_not_absent() {
+async fn a_disabled_or_expired_secret_is_an_error_instead_of_a_missing_key() {
     let vault = FakeVault::start();
     let store = vault.open().await;
     let now = Timestamp::now().seconds;
@@ -86,7 +86,7 @@ async fn thousands_of_keys_are_listed_page_by_page() {
 }
 
 #[tokio::test]
-async fn a_listing_does_not_lead_to_another_server() {
+async fn a_listing_does_not_follow_links_to_another_server() {
     let vault = FakeVault::start();
     for number in 0..30 {
         vault.add(&format!("key-{number}"), "1", 1_700_000_000, "value");
@@ -95,7 +95,7 @@ async fn a_listing_does_not_lead_to_another_server() {
     let store = vault.open().await;
     let text = failure(store.list("", None, 100).await);
     assert!(text.contains("a different server"), "{text}");
-    // Not even half of it is one.
+    // The failed listing returned no partial result. With correct links, the listing is complete.
     vault.state().link_host = None;
     assert_eq!(
         store

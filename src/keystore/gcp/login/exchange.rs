@@ -1,5 +1,5 @@
-//! Workload identity federation: a token of another identity provider is exchanged for one of Google's,
-//! and that for one of a service account, if there is one to take the part of.
+//! Workload identity federation: exchanges a third-party identity token for a Google access token. The access token can
+//! optionally be used to impersonate a service account.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,45 +10,45 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::oauth::{Endpoint, TokenAnswer};
+use super::oauth::{Endpoint, TokenResponse};
 use super::{CredentialsError, DEFAULT_SCOPE, unusable};
 use crate::base::clock::Timestamp;
 use crate::base::os_error;
 use crate::base::secret::SecretString;
 use crate::keystore::gcp::api::with_token;
-use crate::keystore::remote::{Issued, RemoteError, SecretText};
+use crate::keystore::remote::{IssuedToken, RemoteError, SecretText};
 
-/// An identity of another provider.
+/// Credentials from an identity provider other than Google.
 pub(super) struct ExternalAccount {
     audience: String,
     token_type: String,
     source: SubjectSource,
-    /// Name of the member with the token, if the source gives JSON.
+    /// Name of the JSON field that holds the token. `None` if the source contains only the token.
     member: Option<String>,
     exchange: Endpoint,
     impersonation: Option<Endpoint>,
     scopes: Vec<String>,
 }
 
-/// Where the other provider's token is.
+/// Source of the external provider's token.
 enum SubjectSource {
-    /// In a file, which is read each time: others replace it.
+    /// A file. It is read at each login, because another process rotates it.
     File(PathBuf),
     Url(Box<Endpoint>, Vec<(HeaderName, String)>),
 }
 
-/// A credentials file of this kind.
+/// Contents of a credentials file of type `external_account`.
 #[derive(Deserialize)]
-pub(super) struct ExternalFile {
+pub(super) struct ExternalAccountFile {
     audience: String,
     subject_token_type: String,
     token_url: String,
     service_account_impersonation_url: Option<String>,
-    credential_source: SourceFile,
+    credential_source: RawCredentialSource,
 }
 
 #[derive(Deserialize)]
-struct SourceFile {
+struct RawCredentialSource {
     file: Option<PathBuf>,
     url: Option<String>,
     #[serde(default)]
@@ -65,19 +65,22 @@ struct Format {
 }
 
 #[derive(Serialize)]
-struct Impersonate<'a> {
+struct ImpersonationRequest<'a> {
     scope: &'a [String],
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Impersonated {
+struct ImpersonationResponse {
     access_token: SecretText,
     expire_time: String,
 }
 
 impl ExternalAccount {
-    pub(super) fn new(file: ExternalFile, scopes: &[&str]) -> Result<Self, CredentialsError> {
+    pub(super) fn new(
+        file: ExternalAccountFile,
+        scopes: &[&str],
+    ) -> Result<Self, CredentialsError> {
         let source = file.credential_source;
         let member = match source.format {
             Some(format) if format.kind == "json" => {
@@ -115,9 +118,9 @@ impl ExternalAccount {
         })
     }
 
-    pub(super) async fn issue(&self) -> Result<Issued, RemoteError> {
+    pub(super) async fn issue(&self) -> Result<IssuedToken, RemoteError> {
         let subject = self.subject().await?;
-        // Whoever takes another's part needs the right to do that, whatever the other may.
+        // Impersonation itself needs the default scope, regardless of the scopes requested for the service account.
         let scope = match &self.impersonation {
             Some(_) => DEFAULT_SCOPE.to_owned(),
             None => self.scopes.join(" "),
@@ -138,9 +141,9 @@ impl ExternalAccount {
         ];
         let what = "exchange the token of the external account";
         let answer = self.exchange.post_form(what, &fields).await?;
-        let token: TokenAnswer = answer.json()?;
+        let token: TokenResponse = answer.json()?;
         match &self.impersonation {
-            None => Ok(token.issued()),
+            None => Ok(token.into_issued_token()),
             Some(endpoint) => {
                 self.impersonate(endpoint, token.access_token.0.expose())
                     .await
@@ -148,18 +151,22 @@ impl ExternalAccount {
         }
     }
 
-    async fn impersonate(&self, endpoint: &Endpoint, token: &str) -> Result<Issued, RemoteError> {
+    async fn impersonate(
+        &self,
+        endpoint: &Endpoint,
+        token: &str,
+    ) -> Result<IssuedToken, RemoteError> {
         let request = endpoint.request(Method::POST);
-        let request = request.json(&Impersonate {
+        let request = request.json(&ImpersonationRequest {
             scope: &self.scopes,
         })?;
         let request = with_token(request, token)?;
         let what = "impersonate the service account";
-        let answer: Impersonated = endpoint.send(what, &request).await?.json()?;
+        let answer: ImpersonationResponse = endpoint.send(what, &request).await?.json()?;
         let expiry = Timestamp::parse_rfc3339(&answer.expire_time)
             .ok_or_else(|| RemoteError::Malformed(format!("{what}: token has no expiry")))?;
         let left = expiry.seconds.saturating_sub(Timestamp::now().seconds);
-        Ok(Issued {
+        Ok(IssuedToken {
             secret: answer.access_token.0,
             lifetime: Some(Duration::from_secs(u64::try_from(left).unwrap_or(0))),
             renewable: false,
@@ -187,7 +194,7 @@ impl ExternalAccount {
         };
         let bytes = crate::base::text::utf8(&bytes);
         let text = match &self.member {
-            Some(member) => member_of(&bytes, member),
+            Some(member) => json_string_field(&bytes, member),
             None => std::str::from_utf8(&bytes)
                 .ok()
                 .map(|text| text.trim().to_owned()),
@@ -199,7 +206,7 @@ impl ExternalAccount {
     }
 }
 
-fn member_of(json: &[u8], member: &str) -> Option<String> {
+fn json_string_field(json: &[u8], member: &str) -> Option<String> {
     match serde_json::from_slice::<Value>(json)
         .ok()?
         .get_mut(member)?

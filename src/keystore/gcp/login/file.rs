@@ -1,4 +1,4 @@
-//! Credentials in a file, of whatever kind.
+//! Loads GCP credentials files of all supported types.
 
 use std::path::Path;
 
@@ -6,9 +6,9 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
-use super::exchange::{ExternalAccount, ExternalFile};
+use super::exchange::{ExternalAccount, ExternalAccountFile};
 use super::oauth::UserAccount;
-use super::service_account::SelfSigned;
+use super::service_account::ServiceAccountSigner;
 use super::{CredentialsError, Source, unusable};
 use crate::base::os_error;
 use crate::keystore::remote::SecretText;
@@ -35,7 +35,7 @@ struct UserFile {
     token_uri: Option<String>,
 }
 
-/// The credentials in the file at `path`, and the project that their calls count for, if it names one.
+/// Loads the credentials file at `path`. Also returns its quota project, if it names one.
 pub(super) fn load(
     path: &Path,
     scopes: &[&str],
@@ -52,8 +52,12 @@ fn parse(bytes: &[u8], scopes: &[&str]) -> Result<(Source, Option<String>), Cred
         "service_account" => {
             let file: ServiceAccountFile = json(bytes)?;
             let key = file.private_key.0.expose();
-            let account =
-                SelfSigned::with_key(&file.client_email, &file.private_key_id, key, scopes);
+            let account = ServiceAccountSigner::with_key(
+                &file.client_email,
+                &file.private_key_id,
+                key,
+                scopes,
+            );
             Source::ServiceAccount(account?)
         }
         "authorized_user" => {
@@ -63,7 +67,7 @@ fn parse(bytes: &[u8], scopes: &[&str]) -> Result<(Source, Option<String>), Cred
             Source::User(UserAccount::new(file.client_id, secret, token, uri)?)
         }
         "external_account" => {
-            let file: ExternalFile = json(bytes)?;
+            let file: ExternalAccountFile = json(bytes)?;
             Source::External(Box::new(ExternalAccount::new(file, scopes)?))
         }
         other => {
@@ -77,7 +81,7 @@ fn parse(bytes: &[u8], scopes: &[&str]) -> Result<(Source, Option<String>), Cred
     Ok((source, quota_project.filter(|project| !project.is_empty())))
 }
 
-/// Where it does not fit, and nothing of the content.
+/// Parses a credentials file as JSON. Errors report only the line and column, because the content is secret.
 fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CredentialsError> {
     serde_json::from_slice(bytes).map_err(|error| {
         let (line, column) = (error.line(), error.column());

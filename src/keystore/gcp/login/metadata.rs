@@ -1,17 +1,17 @@
-//! The service account of the machine, the container or the pod, by its metadata server.
+//! Fetches service account tokens from the GCP metadata server of a VM, container or pod.
 
 use http::Method;
 use http::header::HeaderName;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::CredentialsError;
-use super::oauth::{Endpoint, TokenAnswer};
-use crate::keystore::remote::{Issued, RemoteError};
+use super::oauth::{Endpoint, TokenResponse};
+use crate::keystore::remote::{IssuedToken, RemoteError};
 
 const HOST: &str = "metadata.google.internal";
 const FLAVOR: HeaderName = HeaderName::from_static("metadata-flavor");
 
-/// A metadata server.
+/// Client of the GCP metadata server.
 pub(super) struct MetadataServer {
     endpoint: Endpoint,
 }
@@ -24,12 +24,12 @@ impl MetadataServer {
             "http://{}/computeMetadata/v1/instance/service-accounts/default/token?scopes={scopes}",
             host.unwrap_or(HOST)
         );
-        // It is beside this machine: a proxy would have another's, or none.
+        // Bypass any proxy, because it can't reach this machine's metadata server.
         let endpoint = Endpoint::new(&url, false)?;
         Ok(Self { endpoint })
     }
 
-    pub(super) async fn issue(&self) -> Result<Issued, RemoteError> {
+    pub(super) async fn issue(&self) -> Result<IssuedToken, RemoteError> {
         let request = self
             .endpoint
             .request(Method::GET)
@@ -46,6 +46,6 @@ impl MetadataServer {
             },
             other => other,
         })?;
-        Ok(answer.json::<TokenAnswer>()?.issued())
+        Ok(answer.json::<TokenResponse>()?.into_issued_token())
     }
 }

@@ -1,5 +1,5 @@
-//! Where the access tokens come from: a service account of the configuration, or Application Default
-//! Credentials: a file, or the metadata server of the machine.
+//! Obtains GCP access tokens, either for a configured service account or through Application Default Credentials (a
+//! credentials file or the metadata server).
 
 mod exchange;
 mod file;
@@ -8,16 +8,18 @@ mod oauth;
 mod service_account;
 
 use super::{AmbientCredentials, GcpSettings};
-use crate::keystore::remote::{Issued, LogIn, LogInFuture, RemoteAnswer, RemoteError};
+use crate::keystore::remote::{
+    Authenticator, IssuedToken, LogInFuture, RemoteError, RemoteResponse,
+};
 use exchange::ExternalAccount;
 use metadata::MetadataServer;
 use oauth::UserAccount;
-use service_account::SelfSigned;
+use service_account::ServiceAccountSigner;
 
-/// The scope of everything, as permissions decide.
+/// OAuth scope that covers all GCP APIs. Access is then controlled by IAM permissions alone.
 const DEFAULT_SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
 
-/// Credentials that cannot be used. Names what they lack, and never shows them.
+/// Error for unusable credentials. Describes the problem without revealing secrets.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct CredentialsError(String);
@@ -26,21 +28,21 @@ fn unusable(problem: impl Into<String>) -> CredentialsError {
     CredentialsError(problem.into())
 }
 
-/// Gets tokens for the service.
-pub(super) struct GcpLogIn {
+/// Obtains access tokens for GCP APIs.
+pub(super) struct GcpAuthenticator {
     source: Source,
-    /// The project that calls count for, if the credentials name one.
+    /// Project to charge for quota and billing, if the credentials name one.
     pub(super) quota_project: Option<String>,
 }
 
 enum Source {
-    ServiceAccount(SelfSigned),
+    ServiceAccount(ServiceAccountSigner),
     User(UserAccount),
     External(Box<ExternalAccount>),
     Metadata(MetadataServer),
 }
 
-impl GcpLogIn {
+impl GcpAuthenticator {
     pub(super) fn new(settings: &GcpSettings) -> Result<Self, CredentialsError> {
         let given = settings.scopes.iter().map(|scope| scope.trim());
         let mut scopes: Vec<&str> = given.filter(|scope| !scope.is_empty()).collect();
@@ -49,10 +51,10 @@ impl GcpLogIn {
         }
         let (source, quota_project) = match &settings.service_account {
             Some(account) => {
-                let account = SelfSigned::new(account, &scopes)?;
+                let account = ServiceAccountSigner::new(account, &scopes)?;
                 (Source::ServiceAccount(account), None)
             }
-            None => ambient(&settings.ambient, &scopes)?,
+            None => find_default_credentials(&settings.ambient, &scopes)?,
         };
         Ok(Self {
             source,
@@ -60,12 +62,12 @@ impl GcpLogIn {
         })
     }
 
-    /// Whether the tokens come from the machine itself.
-    pub(super) fn asks_metadata_server(&self) -> bool {
+    /// Returns whether the tokens come from the metadata server.
+    pub(super) fn uses_metadata_server(&self) -> bool {
         matches!(self.source, Source::Metadata(_))
     }
 
-    async fn issue(&self) -> Result<Issued, RemoteError> {
+    async fn issue(&self) -> Result<IssuedToken, RemoteError> {
         match &self.source {
             Source::ServiceAccount(account) => account.issue(),
             Source::User(account) => account.issue().await,
@@ -75,8 +77,9 @@ impl GcpLogIn {
     }
 }
 
-/// Application Default Credentials, in Google's order, and the project that their calls count for.
-fn ambient(
+/// Looks up Application Default Credentials in the order that Google specifies. Also returns their quota project, if
+/// any.
+fn find_default_credentials(
     ambient: &AmbientCredentials,
     scopes: &[&str],
 ) -> Result<(Source, Option<String>), CredentialsError> {
@@ -92,13 +95,13 @@ fn ambient(
     }
 }
 
-impl LogIn for GcpLogIn {
+impl Authenticator for GcpAuthenticator {
     fn log_in(&self) -> LogInFuture<'_> {
         Box::pin(self.issue())
     }
 
-    /// With 403 the service says that a good token lacks a permission.
-    fn is_refusal(&self, answer: &RemoteAnswer) -> bool {
+    /// Only 401 means that the token was rejected. 403 means that a valid token lacks a permission.
+    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
         answer.status == 401
     }
 }

@@ -1,5 +1,4 @@
-//! Servers that give tokens, and the account of a user, as `gcloud auth application-default login`
-//! leaves it behind.
+//! OAuth token endpoint client. Also logs in with user credentials from `gcloud auth application-default login`.
 
 use std::time::Duration;
 
@@ -14,13 +13,14 @@ use super::{CredentialsError, unusable};
 use crate::base::secret::{self, SecretString};
 use crate::keystore::gcp::api::STORE;
 use crate::keystore::remote::{
-    ClientSettings, HttpClient, Issued, RemoteAnswer, RemoteError, Repeat, Request, SecretText,
+    ClientSettings, HttpClient, IssuedToken, RemoteError, RemoteResponse, Request, RetryPolicy,
+    SecretText,
 };
 
-/// Where a user's tokens are renewed.
-const GOOGLE: &str = "https://oauth2.googleapis.com/token";
+/// Default token endpoint for user credentials.
+const GOOGLE_TOKEN_URL: &str = "https://oauth2.googleapis.com/token";
 
-/// One address to ask.
+/// HTTP client for one token URL.
 pub(super) struct Endpoint {
     client: HttpClient,
     path: String,
@@ -46,30 +46,30 @@ impl Endpoint {
         Ok(Self { client, path })
     }
 
-    /// A request to this address.
+    /// Creates a retryable request to this endpoint.
     pub(super) fn request(&self, method: Method) -> Request {
-        Request::new(method, self.path.clone()).repeat(Repeat::Always)
+        Request::new(method, self.path.clone()).retry_policy(RetryPolicy::Always)
     }
 
-    /// Sends `request` and gives the answer if it is a good one; `what` is being done.
+    /// Sends `request` and expects status 200. `what` describes the operation for error messages.
     pub(super) async fn send(
         &self,
         what: &str,
         request: &Request,
-    ) -> Result<RemoteAnswer, RemoteError> {
+    ) -> Result<RemoteResponse, RemoteError> {
         let answer = self.client.send(request).await?;
         match answer.status {
             200 => Ok(answer),
-            _ => Err(answer.refused(what, explain)),
+            _ => Err(answer.refused(what, extract_error_message)),
         }
     }
 
-    /// Posts a form.
+    /// Posts `fields` as a URL-encoded form.
     pub(super) async fn post_form(
         &self,
         what: &str,
         fields: &[(&str, &str)],
-    ) -> Result<RemoteAnswer, RemoteError> {
+    ) -> Result<RemoteResponse, RemoteError> {
         let request = self.request(Method::POST).body(form(fields));
         let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded")?;
         self.send(what, &request).await
@@ -91,19 +91,19 @@ fn form(fields: &[(&str, &str)]) -> Zeroizing<Vec<u8>> {
     body
 }
 
-/// What a server for tokens says about a failure: its own form, or that of Google's other services.
-fn explain(answer: &RemoteAnswer) -> Option<String> {
+/// Extracts the error message from a token endpoint's response, in either the OAuth or the Google API format.
+fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
     #[derive(Deserialize)]
-    struct Short {
+    struct OAuthErrorBody {
         error: String,
         error_description: Option<String>,
     }
-    let Ok(Short {
+    let Ok(OAuthErrorBody {
         error,
         error_description,
     }) = answer.json()
     else {
-        return crate::keystore::gcp::wire::explain(answer);
+        return crate::keystore::gcp::wire::extract_error_message(answer);
     };
     Some(match error_description {
         Some(description) => format!("{error}: {description}"),
@@ -111,17 +111,17 @@ fn explain(answer: &RemoteAnswer) -> Option<String> {
     })
 }
 
-/// A token as all of them give it.
+/// Response body of an OAuth token endpoint or the metadata server.
 #[derive(Deserialize)]
-pub(super) struct TokenAnswer {
+pub(super) struct TokenResponse {
     pub(super) access_token: SecretText,
-    /// Seconds.
+    /// Lifetime of the token in seconds.
     expires_in: Option<u64>,
 }
 
-impl TokenAnswer {
-    pub(super) fn issued(self) -> Issued {
-        Issued {
+impl TokenResponse {
+    pub(super) fn into_issued_token(self) -> IssuedToken {
+        IssuedToken {
             secret: self.access_token.0,
             lifetime: self.expires_in.map(Duration::from_secs),
             renewable: false,
@@ -129,7 +129,7 @@ impl TokenAnswer {
     }
 }
 
-/// A user who has logged in.
+/// OAuth credentials of a user.
 pub(super) struct UserAccount {
     client_id: String,
     client_secret: SecretString,
@@ -148,11 +148,11 @@ impl UserAccount {
             client_id,
             client_secret,
             refresh_token,
-            endpoint: Endpoint::new(token_uri.unwrap_or(GOOGLE), true)?,
+            endpoint: Endpoint::new(token_uri.unwrap_or(GOOGLE_TOKEN_URL), true)?,
         })
     }
 
-    pub(super) async fn issue(&self) -> Result<Issued, RemoteError> {
+    pub(super) async fn issue(&self) -> Result<IssuedToken, RemoteError> {
         let fields = [
             ("grant_type", "refresh_token"),
             ("client_id", self.client_id.as_str()),
@@ -163,6 +163,6 @@ impl UserAccount {
             .endpoint
             .post_form("log in as the user", &fields)
             .await?;
-        Ok(answer.json::<TokenAnswer>()?.issued())
+        Ok(answer.json::<TokenResponse>()?.into_issued_token())
     }
 }

@@ -1,4 +1,4 @@
-//! Tokens of a service account: it signs them itself, so that nobody has to be asked for them
+//! Creates self-signed service account JWTs, which avoid a request to a token endpoint
 //! (<https://google.aip.dev/auth/4111>).
 
 use std::time::Duration;
@@ -17,16 +17,16 @@ use crate::base::clock::Timestamp;
 use crate::base::secret::SecretString;
 use crate::crypto::pem;
 use crate::keystore::gcp::ServiceAccount;
-use crate::keystore::remote::{Issued, RemoteError};
+use crate::keystore::remote::{IssuedToken, RemoteError};
 
-/// The longest that Google allows.
+/// Token lifetime. This is the maximum that Google allows.
 const LIFETIME: Duration = Duration::from_secs(3600);
 
 /// How far the clock of this host may be ahead of Google's.
 const CLOCK_TOLERANCE_SECONDS: i64 = 10;
 
 /// A service account with its private key.
-pub(super) struct SelfSigned {
+pub(super) struct ServiceAccountSigner {
     email: String,
     key_id: String,
     key: KeyPair,
@@ -45,15 +45,17 @@ struct Claims<'a> {
     iss: &'a str,
     sub: &'a str,
     scope: &'a str,
-    /// Seconds since 1970.
+    /// Issue time in seconds since the Unix epoch.
     iat: i64,
     exp: i64,
 }
 
-impl SelfSigned {
+impl ServiceAccountSigner {
+    /// Creates a token signer for a configured service account.
+    ///
     /// # Errors
     ///
-    /// In the words of the original, what is missing.
+    /// If the private key is unusable or a field is empty. The message for an empty field matches MinIO KES.
     pub(super) fn new(account: &ServiceAccount, scopes: &[&str]) -> Result<Self, CredentialsError> {
         let parts = [
             (account.client_email.as_str(), "no client email provided"),
@@ -95,7 +97,7 @@ impl SelfSigned {
         })
     }
 
-    pub(super) fn issue(&self) -> Result<Issued, RemoteError> {
+    pub(super) fn issue(&self) -> Result<IssuedToken, RemoteError> {
         let now = Timestamp::now().seconds - CLOCK_TOLERANCE_SECONDS;
         let lifetime = LIFETIME.as_secs().try_into().unwrap_or(i64::MAX);
         let header = Header {
@@ -110,7 +112,11 @@ impl SelfSigned {
             iat: now,
             exp: now.saturating_add(lifetime),
         };
-        let mut token = format!("{}.{}", encoded(&header)?, encoded(&claims)?);
+        let mut token = format!(
+            "{}.{}",
+            encode_jwt_part(&header)?,
+            encode_jwt_part(&claims)?
+        );
         let mut signature = vec![0; self.key.public_modulus_len()];
         let signed = self.key.sign(
             &RSA_PKCS1_SHA256,
@@ -120,11 +126,11 @@ impl SelfSigned {
         );
         signed
             .map_err(|_| RemoteError::Unusable("failed to sign with the private key".to_owned()))?;
-        // Room for what follows, so that no copy of the whole is left behind.
+        // Reserve space for the signature, so that no reallocation leaves a copy of the complete token in memory.
         token.reserve(1 + signature.len().div_ceil(3) * 4);
         token.push('.');
         URL_SAFE_NO_PAD.encode_string(&signature, &mut token);
-        Ok(Issued {
+        Ok(IssuedToken {
             secret: SecretString::new(token),
             lifetime: Some(LIFETIME),
             renewable: false,
@@ -142,7 +148,7 @@ fn rsa_key(mut der: PrivateKeyDer<'static>) -> Result<KeyPair, CredentialsError>
     key.map_err(|error| unusable(format!("the private key is not a usable RSA key: {error}")))
 }
 
-fn encoded(part: &impl Serialize) -> Result<String, RemoteError> {
+fn encode_jwt_part(part: &impl Serialize) -> Result<String, RemoteError> {
     let json = serde_json::to_vec(part);
     let json = json.map_err(|error| RemoteError::Unusable(error.to_string()))?;
     Ok(URL_SAFE_NO_PAD.encode(json))

@@ -1,4 +1,4 @@
-//! Every source of tokens, and tokens that are not, or no longer, good.
+//! Tests of all token sources, and of invalid and expired tokens.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use super::{create, failure, get};
 use crate::base::base64;
 use crate::base::secret::SecretString;
 use crate::keystore::KeyStore as _;
-use crate::keystore::gcp::fake::{FakeGcp, error, is_call};
+use crate::keystore::gcp::fake::{FakeGcp, error, is_api_call};
 use crate::keystore::gcp::{GcpSettings, GcpStore, ServiceAccount};
-use crate::keystore::remote::fake::{FakeAnswer, FakeRequest, Fault};
+use crate::keystore::remote::fake::{FakeRequest, FakeResponse, Fault};
 
 fn new_key() -> (KeyPair, String) {
     let key = KeyPair::generate(KeySize::Rsa2048).expect("a key");
@@ -38,7 +38,7 @@ fn account(private_key: &str) -> ServiceAccount {
     }
 }
 
-/// Settings with a credentials file.
+/// Writes `content` to a credentials file and returns settings that use it.
 fn with_file(gcp: &FakeGcp, folder: &TempDir, content: &Value) -> GcpSettings {
     let path = folder.path().join("credentials.json");
     std::fs::write(&path, content.to_string()).expect("written");
@@ -47,12 +47,12 @@ fn with_file(gcp: &FakeGcp, folder: &TempDir, content: &Value) -> GcpSettings {
     settings
 }
 
-async fn problem(settings: GcpSettings) -> String {
+async fn open_error(settings: GcpSettings) -> String {
     let opened = GcpStore::open(settings).await;
     opened.err().expect("not opened").to_string()
 }
 
-/// The parts of a token, whose signature must be that of `key`.
+/// Verifies that `key` signed the JWT `token`, and returns its header and claims.
 fn claims(token: &str, key: &KeyPair) -> (Value, Value) {
     let (signed, signature) = token.rsplit_once('.').expect("a signature");
     let (header, claims) = signed.split_once('.').expect("two parts");
@@ -116,7 +116,7 @@ async fn a_service_account_signs_its_own_tokens() {
 }
 
 #[tokio::test]
-async fn an_incomplete_service_account_is_refused_in_the_words_of_the_original() {
+async fn an_incomplete_service_account_is_rejected_with_the_minio_kes_message() {
     let gcp = FakeGcp::start();
     let (_, pem) = new_key();
     type Change = fn(&mut ServiceAccount);
@@ -153,7 +153,7 @@ async fn an_incomplete_service_account_is_refused_in_the_words_of_the_original()
             service_account: Some(account),
             ..gcp.settings()
         };
-        let text = problem(settings).await;
+        let text = open_error(settings).await;
         let start = format!("keystore.gcp.secretmanager.credentials: {expected}");
         assert!(text.starts_with(&start), "{text}");
         assert!(!text.contains("geheim"), "{text}");
@@ -173,21 +173,21 @@ async fn the_metadata_server_gives_tokens() {
     assert_eq!(asked.parameter("scopes"), Some("a%20b%2Cc"));
 }
 
-/// That of GKE needs some seconds on a new pod.
+/// On a new pod, the GKE metadata server takes a few seconds to become ready.
 #[tokio::test]
 async fn a_metadata_server_that_is_slow_at_first_is_waited_for() {
     let gcp = FakeGcp::start();
     let is_for_token = |request: &FakeRequest| request.path.contains("computeMetadata");
-    // More than one log-in asks.
+    // Inject enough faults to exhaust the retries of one login.
     gcp.server.inject_for(is_for_token, &Fault::Reset, 4);
     let mut settings = gcp.settings();
-    settings.ambient.patience = Duration::from_secs(60);
+    settings.ambient.startup_timeout = Duration::from_secs(60);
     let store = GcpStore::open(settings).await.expect("open");
     create(&store, "key", "value").await.expect("created");
 }
 
 #[tokio::test]
-async fn a_user_renews_his_token() {
+async fn user_credentials_refresh_the_access_token() {
     let gcp = FakeGcp::start();
     let folder = TempDir::new().expect("a folder");
     let file = json!({
@@ -199,7 +199,7 @@ async fn a_user_renews_his_token() {
         "token_uri": format!("{}/token", gcp.server.url()),
     });
     let mut settings = with_file(&gcp, &folder, &file);
-    // As the file that gcloud leaves behind.
+    // Pass the file as gcloud's user credentials file.
     settings.ambient.user_file = settings.ambient.file.take();
     let store = GcpStore::open(settings).await.expect("open");
     create(&store, "key", "value").await.expect("created");
@@ -213,7 +213,7 @@ async fn a_user_renews_his_token() {
     );
 }
 
-/// The token of another provider is in a file that others replace, or at a URL.
+/// Covers both sources of the external token: a file and a URL.
 #[tokio::test]
 async fn an_external_account_exchanges_its_token() {
     let gcp = FakeGcp::start();
@@ -267,15 +267,15 @@ async fn an_external_account_exchanges_its_token() {
         "type": "external_account", "audience": "a", "subject_token_type": "t",
         "token_url": format!("{url}/v1/token"), "credential_source": sources[0],
     });
-    let text = problem(with_file(&gcp, &folder, &file)).await;
+    let text = open_error(with_file(&gcp, &folder, &file)).await;
     assert!(text.contains("subject.json"), "{text}");
     file["credential_source"] = json!({ "environment_id": "aws1", "url": "http://x" });
-    let text = problem(with_file(&gcp, &folder, &file)).await;
+    let text = open_error(with_file(&gcp, &folder, &file)).await;
     assert!(text.contains("only the sources 'file' and 'url'"), "{text}");
 }
 
 #[tokio::test]
-async fn files_that_are_none_are_named_and_not_shown() {
+async fn errors_name_an_invalid_credentials_file_without_its_content() {
     let gcp = FakeGcp::start();
     let folder = TempDir::new().expect("a folder");
     for content in [
@@ -284,7 +284,7 @@ async fn files_that_are_none_are_named_and_not_shown() {
         json!({ "type": "service_account", "private_key": "geheim" }),
         json!({ "type": "authorized_user", "refresh_token": 1, "client_id": "geheim" }),
     ] {
-        let text = problem(with_file(&gcp, &folder, &content)).await;
+        let text = open_error(with_file(&gcp, &folder, &content)).await;
         assert!(
             text.starts_with("keystore.gcp.secretmanager.credentials: '"),
             "{text}"
@@ -296,13 +296,17 @@ async fn files_that_are_none_are_named_and_not_shown() {
     }
     let mut settings = gcp.settings();
     settings.ambient.file = Some(PathBuf::from("/nonexistent/file.json"));
-    assert!(problem(settings).await.contains("/nonexistent/file.json"));
+    assert!(
+        open_error(settings)
+            .await
+            .contains("/nonexistent/file.json")
+    );
 }
 
 #[tokio::test]
-async fn credentials_that_are_refused_are_named_and_not_shown() {
+async fn errors_name_rejected_credentials_without_revealing_them() {
     let gcp = FakeGcp::start();
-    let refused = FakeAnswer::json(
+    let refused = FakeResponse::json(
         400,
         &json!({ "error": "invalid_grant", "error_description": "Token has been expired" }),
     );
@@ -311,7 +315,7 @@ async fn credentials_that_are_refused_are_named_and_not_shown() {
         &Fault::Answer(refused),
         1,
     );
-    let text = problem(gcp.settings()).await;
+    let text = open_error(gcp.settings()).await;
     assert!(
         text.starts_with("keystore.gcp.secretmanager.credentials: "),
         "{text}"
@@ -320,10 +324,10 @@ async fn credentials_that_are_refused_are_named_and_not_shown() {
         text.contains("invalid_grant: Token has been expired"),
         "{text}"
     );
-    // Without any source, all of them are named.
+    // If no credentials are found, the error names all places that were searched.
     let mut settings = gcp.settings();
     settings.ambient.metadata_host = Some("127.0.0.1:1".to_owned());
-    let text = problem(settings).await;
+    let text = open_error(settings).await;
     assert!(text.contains("GOOGLE_APPLICATION_CREDENTIALS"), "{text}");
 }
 
@@ -335,9 +339,9 @@ async fn a_token_that_is_refused_is_replaced() {
     gcp.state().revoke();
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
     assert_eq!(gcp.state().log_ins.len(), 2);
-    // If that does not help, it is an error, after one more attempt.
+    // If the new token is rejected too, the request fails without further retries.
     let expired = Fault::Answer(error(401, "UNAUTHENTICATED", "expired"));
-    gcp.server.inject_for(is_call, &expired, 2);
+    gcp.server.inject_for(is_api_call, &expired, 2);
     let text = failure(get(&store, "key").await);
     assert!(
         text.contains("check keystore.gcp.secretmanager.credentials"),
@@ -345,9 +349,9 @@ async fn a_token_that_is_refused_is_replaced() {
     );
 }
 
-/// A token is replaced before it ends, while requests go on.
+/// A token is replaced before it expires, without interrupting requests.
 #[tokio::test]
-async fn a_token_is_replaced_before_its_end() {
+async fn a_token_is_replaced_before_it_expires() {
     let gcp = FakeGcp::start();
     gcp.state().token_life = 1;
     let store = gcp.open().await;

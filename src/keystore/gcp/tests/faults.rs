@@ -1,67 +1,68 @@
-//! The store when the network or the service fails.
+//! Tests of the keystore under network and service failures.
 
 use serde_json::json;
 
 use super::{create, failure, get, name};
-use crate::keystore::faults;
-use crate::keystore::gcp::fake::{FakeGcp, adds_version, error, is_call, makes_secret};
-use crate::keystore::remote::fake::{FakeAnswer, FakeRequest, Fault};
+use crate::keystore::fault_checks;
+use crate::keystore::gcp::fake::{FakeGcp, adds_version, creates_secret, error, is_api_call};
+use crate::keystore::remote::fake::{FakeRequest, FakeResponse, Fault};
 use crate::keystore::{KeyStore, StoreError};
 
-const LOST: [Fault; 3] = [Fault::ResetAfter, Fault::Truncate, Fault::Reset];
+const CONNECTION_FAULTS: [Fault; 3] = [Fault::ResetAfter, Fault::Truncate, Fault::Reset];
 
 #[tokio::test]
-async fn faults_are_what_they_are() {
+async fn faults_are_classified_correctly() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
     create(&store, "there", "value").await.expect("created");
     let no_project = "Project 'my-project' not found or deleted.";
     let odd = [
-        FakeAnswer::empty(404),
-        FakeAnswer::json(404, &json!({ "error": "NOT_FOUND" })),
+        FakeResponse::empty(404),
+        FakeResponse::json(404, &json!({ "error": "NOT_FOUND" })),
         error(404, "NOT_FOUND", no_project),
         error(403, "PERMISSION_DENIED", "denied"),
         error(400, "FAILED_PRECONDITION", "DISABLED"),
-        FakeAnswer::json(302, &json!({})),
+        FakeResponse::json(302, &json!({})),
         error(429, "RESOURCE_EXHAUSTED", "Quota exceeded"),
         error(500, "INTERNAL", "internal"),
         error(503, "UNAVAILABLE", "unavailable"),
     ];
-    faults::check_reads(&gcp.server, &odd, &store, &async || gcp.open().await).await;
+    fault_checks::check_reads(&gcp.server, &odd, &store, &async || gcp.open().await).await;
 }
 
 #[tokio::test]
-async fn a_version_without_a_value_is_no_absence() {
+async fn a_version_without_a_payload_is_an_error_and_not_a_missing_key() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
-    let empty = FakeAnswer::json(200, &json!({ "payload": {} }));
-    gcp.server.inject_for(is_call, &Fault::Answer(empty), 1);
+    let empty = FakeResponse::json(200, &json!({ "payload": {} }));
+    gcp.server.inject_for(is_api_call, &Fault::Answer(empty), 1);
     failure(get(&store, "key").await);
 }
 
 #[tokio::test]
-async fn a_service_that_fails_is_left_alone_for_a_while() {
+async fn repeated_failures_open_the_circuit_breaker() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
-    faults::check_circuit(&gcp.server, &store, "gcp: ").await;
+    fault_checks::check_circuit(&gcp.server, &store, "gcp: ").await;
     drop(gcp);
-    faults::check_gone(&store, "gcp: ").await;
+    fault_checks::check_unreachable(&store, "gcp: ").await;
 }
 
-/// A step that was done although its answer got lost is the caller's success, not another's.
+/// If a step of a create takes effect but its response is lost, the create succeeds instead of reporting that the key
+/// exists.
 #[tokio::test]
-async fn an_own_success_is_not_taken_for_anothers() {
+async fn a_retried_create_does_not_conflict_with_its_first_attempt() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
-    let steps: [fn(&FakeRequest) -> bool; 2] = [makes_secret, adds_version];
+    let steps: [fn(&FakeRequest) -> bool; 2] = [creates_secret, adds_version];
     for (step, is_step) in steps.into_iter().enumerate() {
-        for (index, fault) in LOST.iter().enumerate() {
+        for (index, fault) in CONNECTION_FAULTS.iter().enumerate() {
             let key = format!("key-{step}-{index}");
             gcp.server.inject_for(is_step, fault, 1);
             create(&store, &key, "mine")
                 .await
                 .unwrap_or_else(|error| panic!("{fault:?}: {error}"));
-            gcp.server.heal();
+            gcp.server.clear_faults();
             assert_eq!(get(&store, &key).await.expect("a value"), "mine");
             let again = create(&store, &key, "mine").await;
             assert!(matches!(again, Err(StoreError::Exists)), "{fault:?}");
@@ -69,9 +70,9 @@ async fn an_own_success_is_not_taken_for_anothers() {
     }
 }
 
-/// All attempts at a step end without an answer: what is there decides.
+/// If no attempt of a step gets a response, the stored value decides the result.
 #[tokio::test]
-async fn a_create_without_any_answer_is_settled_by_what_is_stored() {
+async fn a_create_without_a_response_is_resolved_by_reading_the_key() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
     gcp.server.inject_for(adds_version, &Fault::ResetAfter, 3);
@@ -85,7 +86,7 @@ async fn a_create_without_any_answer_is_settled_by_what_is_stored() {
     assert!(matches!(absent, Err(StoreError::NotFound)));
 }
 
-/// A version that is refused takes its secret with it.
+/// If adding the version is refused, the new secret is deleted again.
 #[tokio::test]
 async fn a_refused_version_leaves_no_secret_behind() {
     let gcp = FakeGcp::start();
@@ -103,7 +104,7 @@ async fn a_refused_version_leaves_no_secret_behind() {
 }
 
 #[tokio::test]
-async fn half_a_listing_is_none() {
+async fn a_partial_listing_is_an_error() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
     for number in 0..2500 {
@@ -113,13 +114,13 @@ async fn half_a_listing_is_none() {
     let denied = Fault::Answer(error(403, "PERMISSION_DENIED", "no"));
     gcp.server.inject_for(is_last_page, &denied, 2);
     failure(store.list("", None, 10).await);
-    gcp.server.heal();
+    gcp.server.clear_faults();
     let page = store.list("", None, usize::MAX).await.expect("a listing");
     assert_eq!(page.names.len(), 2500);
 }
 
 #[tokio::test]
-async fn a_missing_permission_is_told_with_what_to_look_at() {
+async fn a_permission_error_names_what_to_check() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
     create(&store, "key", "value").await.expect("created");
@@ -139,7 +140,7 @@ async fn a_missing_permission_is_told_with_what_to_look_at() {
     assert_eq!(gcp.state().log_ins.len(), 1, "the token is good");
 }
 
-/// Of an absent secret, only a delete that may have deleted it is a success.
+/// Deleting a missing secret succeeds only if an earlier attempt of the same request may have deleted it.
 #[tokio::test]
 async fn a_repeated_delete_succeeds() {
     let gcp = FakeGcp::start();
@@ -147,7 +148,7 @@ async fn a_repeated_delete_succeeds() {
     let deleted = store.delete(name("key")).await;
     assert!(matches!(deleted, Err(StoreError::NotFound)));
     create(&store, "key", "value").await.expect("created");
-    gcp.server.inject_for(is_call, &Fault::ResetAfter, 1);
+    gcp.server.inject_for(is_api_call, &Fault::ResetAfter, 1);
     store.delete(name("key")).await.expect("deleted");
     assert!(gcp.state().secrets.is_empty());
 }

@@ -1,34 +1,34 @@
-//! Opening the store with settings that do not fit.
+//! Tests of opening the keystore with wrong settings.
 
 use serde_json::json;
 
 use super::create;
 use crate::keystore::gcp::fake::FakeGcp;
 use crate::keystore::gcp::{GcpSettings, GcpStore};
-use crate::keystore::remote::fake::{FakeAnswer, FakeServer};
+use crate::keystore::remote::fake::{FakeResponse, FakeServer};
 
-async fn problem(settings: GcpSettings) -> String {
+async fn open_error(settings: GcpSettings) -> String {
     let opened = GcpStore::open(settings).await;
     opened.err().expect("not opened").to_string()
 }
 
 #[tokio::test]
-async fn an_endpoint_that_is_none_is_named() {
+async fn errors_name_an_invalid_endpoint() {
     let gcp = FakeGcp::start();
     for endpoint in ["http://", "ftp://host", "https://user@host", "a b"] {
         let mut settings = gcp.settings();
         settings.endpoint = endpoint.to_owned();
-        let text = problem(settings).await;
+        let text = open_error(settings).await;
         assert!(
             text.starts_with("keystore.gcp.secretmanager.endpoint: '"),
             "{text}"
         );
         assert!(!text.contains("user"), "{text}");
     }
-    // The form that the original documents: host and port, and it is TLS.
+    // MinIO KES documents the form `host:port`, which implies TLS.
     let mut settings = gcp.settings();
     settings.endpoint = "127.0.0.1:1".to_owned();
-    let text = problem(settings).await;
+    let text = open_error(settings).await;
     assert!(
         text.contains("https://127.0.0.1:1: failed to connect"),
         "{text}"
@@ -36,18 +36,18 @@ async fn an_endpoint_that_is_none_is_named() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_another_is_refused() {
+async fn a_server_that_is_not_secret_manager_is_rejected() {
     let gcp = FakeGcp::start();
     for answer in [
-        FakeAnswer::empty(200),
-        FakeAnswer::empty(404),
-        FakeAnswer::json(404, &json!({ "errors": [] })),
-        FakeAnswer::json(200, &json!([])),
+        FakeResponse::empty(200),
+        FakeResponse::empty(404),
+        FakeResponse::json(404, &json!({ "errors": [] })),
+        FakeResponse::json(200, &json!([])),
     ] {
         let other = FakeServer::start(move |_| answer.clone());
         let mut settings = gcp.settings();
         settings.endpoint = other.url();
-        let text = problem(settings).await;
+        let text = open_error(settings).await;
         assert!(
             text.starts_with("keystore.gcp.secretmanager.endpoint: "),
             "{text}"
@@ -55,9 +55,9 @@ async fn a_server_that_is_another_is_refused() {
     }
 }
 
-/// A project that does not exist and one that is another's look alike: nothing is absent there.
+/// GCP responds the same way for a missing project and an inaccessible one. Neither may be reported as "key not found".
 #[tokio::test]
-async fn the_secrets_of_another_project_are_not_absent() {
+async fn an_inaccessible_project_is_an_error_and_not_a_missing_key() {
     let gcp = FakeGcp::start();
     let mut settings = gcp.settings();
     settings.project_id = "another".to_owned();

@@ -1,4 +1,4 @@
-//! What is stored, to the byte, and what is made of foreign secrets.
+//! Tests of the exact stored format, and of secrets that other programs wrote.
 
 use serde_json::json;
 
@@ -13,19 +13,22 @@ async fn version_1_of_a_secret_holds_the_value() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
     create(&store, "my-key", "CiQKIA==").await.expect("created");
-    assert_eq!(gcp.state().first("my-key").as_deref(), Some("CiQKIA=="));
+    assert_eq!(
+        gcp.state().first_payload("my-key").as_deref(),
+        Some("CiQKIA==")
+    );
     let expected = [
         json!({ "replication": { "automatic": {} } }),
         json!({ "payload": { "data": base64::encode(b"CiQKIA==") } }),
     ];
     assert_eq!(gcp.state().writes, expected);
-    // Whatever else is added, the first counts.
+    // Only the first version is read.
     gcp.state().put("my-key", &["first", "second"]);
     assert_eq!(get(&store, "my-key").await.expect("a value"), "first");
 }
 
 #[tokio::test]
-async fn values_of_the_original_are_served() {
+async fn reads_values_written_by_minio_kes() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
     let vectors = include_str!("../../../crypto/testdata/stored_keys.json");
@@ -49,7 +52,7 @@ async fn values_of_the_original_are_served() {
 }
 
 #[tokio::test]
-async fn a_secret_that_is_no_key_is_an_error_and_not_absent() {
+async fn an_invalid_secret_is_an_error_and_not_a_missing_key() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
     for data in [None, Some("not base64!".to_owned())] {
@@ -65,7 +68,7 @@ async fn a_secret_that_is_no_key_is_an_error_and_not_absent() {
     }
 }
 
-/// A create that ended between its two steps leaves nothing that is in the way for long.
+/// A create that failed between its two steps blocks the name only briefly.
 #[tokio::test]
 async fn an_abandoned_secret_is_absent_and_completed_by_the_next_create() {
     let gcp = FakeGcp::start();
@@ -77,10 +80,10 @@ async fn an_abandoned_secret_is_absent_and_completed_by_the_next_create() {
         get(&store, "key").await,
         Err(StoreError::NotFound)
     ));
-    // It may still get its version.
+    // The secret is recent, so its create may still add the version.
     let early = create(&store, "key", "mine").await;
     assert!(matches!(early, Err(StoreError::Exists)));
-    assert_eq!(gcp.state().first("key"), None);
+    assert_eq!(gcp.state().first_payload("key"), None);
     let abandoned = Secret {
         versions: Vec::new(),
         made_at: LONG_AGO,
@@ -90,9 +93,9 @@ async fn an_abandoned_secret_is_absent_and_completed_by_the_next_create() {
     assert_eq!(get(&store, "key").await.expect("a value"), "mine");
 }
 
-/// Of two that complete the same secret, one has created the key.
+/// If two clients complete the same abandoned secret, only the one that adds version 1 succeeds.
 #[tokio::test]
-async fn whoever_adds_version_1_has_created_the_key() {
+async fn only_the_create_that_adds_version_1_succeeds() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
     let abandoned = Secret {
@@ -106,9 +109,9 @@ async fn whoever_adds_version_1_has_created_the_key() {
     assert_eq!(get(&store, "key").await.expect("a value"), "another's");
 }
 
-/// A migration has to know that a listing does not have all keys yet.
+/// The keystore must report its listing lag, so that a migration knows that a listing may be incomplete.
 #[tokio::test]
-async fn a_new_key_is_read_at_once_and_listed_late() {
+async fn a_new_key_is_readable_before_it_is_listed() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
     for key in ["old", "new"] {
@@ -118,12 +121,13 @@ async fn a_new_key_is_read_at_once_and_listed_late() {
     let page = store.list("", None, 10).await.expect("a listing");
     assert_eq!(page.names, ["old"]);
     assert_eq!(get(&store, "new").await.expect("a value"), "value");
-    assert!(!store.listing_lag().is_zero());
+    assert!(!store.properties().listing_lag.is_zero());
 }
 
-/// The name gets free a moment later, and nothing is lost meanwhile.
+/// The name of a deleted key stays taken until GCP has applied the deletion. Until then a create must fail, or its key
+/// would be lost.
 #[tokio::test]
-async fn a_deletion_that_shows_late_keeps_the_name_taken() {
+async fn a_delayed_deletion_keeps_the_name_taken() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
     create(&store, "key", "first").await.expect("created");

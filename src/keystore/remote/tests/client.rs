@@ -1,4 +1,4 @@
-//! The client against faults.
+//! Tests of the HTTP client under faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,17 +6,17 @@ use std::time::Duration;
 use http::Method;
 use tokio::time::Instant;
 
-use super::{client, get, settings, well};
+use super::{client, get, respond_ok, settings};
 use crate::base::limits::{
     CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX, REMOTE_ATTEMPTS_MAX, REMOTE_REQUESTS_MAX,
 };
 use crate::base::polling;
 use crate::keystore::remote::circuit::CircuitPhase;
-use crate::keystore::remote::fake::{FakeAnswer, FakeServer, Fault};
-use crate::keystore::remote::{ClientSettings, HttpClient, RemoteError, Repeat, Request};
+use crate::keystore::remote::fake::{FakeResponse, FakeServer, Fault};
+use crate::keystore::remote::{ClientSettings, HttpClient, RemoteError, Request, RetryPolicy};
 
-/// A client that soon asks again where nothing comes.
-fn hasty_client(servers: &[&FakeServer]) -> HttpClient {
+/// Returns a client with a short attempt timeout, so that it retries a hanging request soon.
+fn short_timeout_client(servers: &[&FakeServer]) -> HttpClient {
     let settings = ClientSettings {
         attempt_timeout: Duration::from_secs(2),
         ..settings(servers)
@@ -25,13 +25,13 @@ fn hasty_client(servers: &[&FakeServer]) -> HttpClient {
 }
 
 #[tokio::test]
-async fn a_single_fault_is_not_noticed() {
-    let server = FakeServer::start(well);
-    let client = hasty_client(&[&server]);
+async fn a_retry_hides_a_single_fault() {
+    let server = FakeServer::start(respond_ok);
+    let client = short_timeout_client(&[&server]);
     let faults = [
-        Fault::Answer(FakeAnswer::empty(429).header("Retry-After", "0")),
-        Fault::Answer(FakeAnswer::empty(500)),
-        Fault::Answer(FakeAnswer::empty(503)),
+        Fault::Answer(FakeResponse::empty(429).header("Retry-After", "0")),
+        Fault::Answer(FakeResponse::empty(500)),
+        Fault::Answer(FakeResponse::empty(503)),
         Fault::Hang,
         Fault::HangAfter,
         Fault::Reset,
@@ -49,8 +49,8 @@ async fn a_single_fault_is_not_noticed() {
 }
 
 #[tokio::test]
-async fn connections_are_kept() {
-    let server = FakeServer::start(well);
+async fn connections_are_reused() {
+    let server = FakeServer::start(respond_ok);
     let client = client(&[&server]);
     for _ in 0..20 {
         assert_eq!(client.send(&get("/")).await.expect("an answer").status, 200);
@@ -59,9 +59,9 @@ async fn connections_are_kept() {
 }
 
 #[tokio::test]
-async fn a_repetition_does_not_use_a_kept_connection() {
-    let server = FakeServer::start(well);
-    let client = hasty_client(&[&server]);
+async fn a_retry_uses_a_new_connection() {
+    let server = FakeServer::start(respond_ok);
+    let client = short_timeout_client(&[&server]);
     server.inject(&Fault::Delay(Duration::from_millis(50)), 2);
     let (one, two) = (get("/one"), get("/two"));
     let both = tokio::join!(client.send(&one), client.send(&two));
@@ -73,17 +73,17 @@ async fn a_repetition_does_not_use_a_kept_connection() {
 }
 
 #[tokio::test]
-async fn the_last_answer_is_given_when_repetitions_do_not_help() {
-    let server = FakeServer::start(well);
+async fn the_last_response_is_returned_when_all_retries_fail() {
+    let server = FakeServer::start(respond_ok);
     let client = client(&[&server]);
-    server.inject(&Fault::Answer(FakeAnswer::empty(500)), 10);
+    server.inject(&Fault::Answer(FakeResponse::empty(500)), 10);
     assert_eq!(client.send(&get("/")).await.expect("an answer").status, 500);
     assert_eq!(server.count("GET"), REMOTE_ATTEMPTS_MAX);
 }
 
 #[tokio::test]
-async fn what_may_have_been_done_is_repeated_only_where_that_is_harmless() {
-    let server = FakeServer::start(well);
+async fn a_request_with_an_unknown_outcome_is_retried_only_if_safe() {
+    let server = FakeServer::start(respond_ok);
     let client = client(&[&server]);
     let post = Request::new(Method::POST, "/");
     server.inject(&Fault::ResetAfter, 1);
@@ -92,24 +92,24 @@ async fn what_may_have_been_done_is_repeated_only_where_that_is_harmless() {
     assert!(broken.may_have_been_done());
     assert_eq!(server.count("POST"), 1);
 
-    server.inject(&Fault::Answer(FakeAnswer::empty(429)), 1);
+    server.inject(&Fault::Answer(FakeResponse::empty(429)), 1);
     let answer = client.send(&post).await.expect("an answer");
     assert_eq!((answer.status, answer.may_have_been_done), (200, false));
 
     server.inject(&Fault::ResetAfter, 1);
     let answer = client
-        .send(&post.repeat(Repeat::Always))
+        .send(&post.retry_policy(RetryPolicy::Always))
         .await
         .expect("an answer");
     assert!(answer.may_have_been_done);
 }
 
 #[tokio::test]
-async fn what_may_have_been_done_is_remembered_when_the_last_attempt_cannot_connect() {
+async fn the_outcome_stays_unknown_if_the_last_attempt_cannot_connect() {
     let (server, gone, gone_too) = (
-        FakeServer::start(well),
-        FakeServer::start(well),
-        FakeServer::start(well),
+        FakeServer::start(respond_ok),
+        FakeServer::start(respond_ok),
+        FakeServer::start(respond_ok),
     );
     let client = client(&[&server, &gone, &gone_too]);
     drop((gone, gone_too));
@@ -126,20 +126,20 @@ async fn what_may_have_been_done_is_remembered_when_the_last_attempt_cannot_conn
 }
 
 #[tokio::test]
-async fn a_service_that_asks_for_more_time_than_there_is_gets_no_repetition() {
-    let server = FakeServer::start(well);
+async fn a_request_is_not_retried_if_retry_after_is_too_long() {
+    let server = FakeServer::start(respond_ok);
     let client = client(&[&server]);
-    let busy = FakeAnswer::empty(429).header("Retry-After", "120");
+    let busy = FakeResponse::empty(429).header("Retry-After", "120");
     server.inject(&Fault::Answer(busy), 5);
     assert_eq!(client.send(&get("/")).await.expect("an answer").status, 429);
     assert_eq!(server.count("GET"), 1);
 }
 
 #[tokio::test]
-async fn answers_are_bounded() {
-    let server = FakeServer::start(well);
+async fn the_response_size_is_limited() {
+    let server = FakeServer::start(respond_ok);
     let client = client(&[&server]);
-    let large = client.send(&get("/").answer_bytes_max(10)).await;
+    let large = client.send(&get("/").response_bytes_max(10)).await;
     let error = large.err().expect("too large");
     assert!(
         matches!(error, RemoteError::TooLarge { limit: 10, .. }),
@@ -148,8 +148,8 @@ async fn answers_are_bounded() {
 }
 
 #[tokio::test]
-async fn a_request_ends_in_its_time() {
-    let server = FakeServer::start(well);
+async fn a_request_ends_within_its_timeout() {
+    let server = FakeServer::start(respond_ok);
     let mut settings = settings(&[&server]);
     settings.request_timeout = Duration::from_secs(1);
     let limit = settings.attempt_timeout;
@@ -162,16 +162,16 @@ async fn a_request_ends_in_its_time() {
 }
 
 #[tokio::test]
-async fn another_address_answers_when_one_fails() {
-    let (first, second) = (FakeServer::start(well), FakeServer::start(well));
+async fn requests_fail_over_to_another_address() {
+    let (first, second) = (FakeServer::start(respond_ok), FakeServer::start(respond_ok));
     let client = client(&[&first, &second]);
-    first.inject(&Fault::Answer(FakeAnswer::empty(503)), 1000);
+    first.inject(&Fault::Answer(FakeResponse::empty(503)), 1000);
     for _ in 0..5 {
         assert_eq!(client.send(&get("/")).await.expect("an answer").status, 200);
     }
     assert_eq!((first.count("GET"), second.count("GET")), (1, 5));
     drop(second);
-    first.heal();
+    first.clear_faults();
     assert_eq!(client.send(&get("/")).await.expect("an answer").status, 200);
     assert_eq!(
         client.preferred_address().port(),
@@ -180,9 +180,9 @@ async fn another_address_answers_when_one_fails() {
 }
 
 #[tokio::test]
-async fn a_service_that_is_gone_is_given_up_and_noticed_when_it_is_back() {
-    let (_held, address) = FakeServer::hold_address();
-    let server = FakeServer::start_at(address, None, Arc::new(well));
+async fn the_circuit_opens_during_an_outage_and_closes_after_recovery() {
+    let (_held, address) = FakeServer::reserve_address();
+    let server = FakeServer::start_at(address, None, Arc::new(respond_ok));
     let client = client(&[&server]);
     drop(server);
     for _ in 0..CIRCUIT_FAILURES {
@@ -196,7 +196,7 @@ async fn a_service_that_is_gone_is_given_up_and_noticed_when_it_is_back() {
         let error = client.send(&get("/")).await.err().expect("nobody there");
         let is_given_up = matches!(
             error,
-            RemoteError::GivenUp {
+            RemoteError::CircuitOpen {
                 is_unreachable: true,
                 ..
             }
@@ -204,12 +204,12 @@ async fn a_service_that_is_gone_is_given_up_and_noticed_when_it_is_back() {
         if is_given_up && asked.elapsed() < Duration::from_millis(300) {
             break;
         }
-        // It is tried again after a pause, which a slow machine may have slept through.
+        // The circuit breaker lets a probe through after a pause, which may already have passed on a slow machine.
         assert!(began.elapsed() < CIRCUIT_PAUSE_MAX, "{error}");
     }
     assert_eq!(client.circuit().phase, CircuitPhase::Open);
 
-    let server = FakeServer::start_at(address, None, Arc::new(well));
+    let server = FakeServer::start_at(address, None, Arc::new(respond_ok));
     let back = Instant::now();
     while client.send(&get("/")).await.is_err() {
         assert!(back.elapsed() < CIRCUIT_PAUSE_MAX * 2, "not noticed");
@@ -220,10 +220,10 @@ async fn a_service_that_is_gone_is_given_up_and_noticed_when_it_is_back() {
 }
 
 #[tokio::test]
-async fn a_service_that_says_that_it_cannot_is_unavailable_not_unreachable() {
-    let server = FakeServer::start(well);
+async fn a_service_that_responds_with_errors_is_unavailable_not_unreachable() {
+    let server = FakeServer::start(respond_ok);
     let client = client(&[&server]);
-    server.inject(&Fault::Answer(FakeAnswer::empty(503)), 1000);
+    server.inject(&Fault::Answer(FakeResponse::empty(503)), 1000);
     for _ in 0..CIRCUIT_FAILURES {
         assert_eq!(client.send(&get("/")).await.expect("an answer").status, 503);
     }
@@ -231,7 +231,7 @@ async fn a_service_that_says_that_it_cannot_is_unavailable_not_unreachable() {
     assert!(
         matches!(
             error,
-            RemoteError::GivenUp {
+            RemoteError::CircuitOpen {
                 is_unreachable: false,
                 ..
             }
@@ -239,7 +239,7 @@ async fn a_service_that_says_that_it_cannot_is_unavailable_not_unreachable() {
         "{error}"
     );
     let good = client
-        .ask_each(&get("/"), |answer| answer.status == 200)
+        .probe_addresses(&get("/"), |answer| answer.status == 200)
         .await;
     assert_eq!(
         good.expect("an answer").status,
@@ -249,10 +249,10 @@ async fn a_service_that_says_that_it_cannot_is_unavailable_not_unreachable() {
 }
 
 #[tokio::test]
-async fn redirects_are_followed_once_and_only_where_they_are_meant() {
-    let target = FakeServer::start(well);
+async fn redirects_are_followed_once_and_only_if_enabled() {
+    let target = FakeServer::start(respond_ok);
     let location = format!("{}/there", target.url());
-    let source = FakeServer::start(move |_| FakeAnswer::empty(307).header("Location", &location));
+    let source = FakeServer::start(move |_| FakeResponse::empty(307).header("Location", &location));
     let strict = client(&[&source]);
     assert_eq!(strict.send(&get("/")).await.expect("an answer").status, 307);
     let mut following = settings(&[&source]);
@@ -264,8 +264,8 @@ async fn redirects_are_followed_once_and_only_where_they_are_meant() {
 }
 
 #[tokio::test]
-async fn errors_name_no_more_of_an_address_than_its_host() {
-    let server = FakeServer::start(well);
+async fn errors_show_only_the_origin_of_an_address() {
+    let server = FakeServer::start(respond_ok);
     let mut settings = settings(&[&server]);
     let port = server.address().port();
     let url = format!("http://user:geheim@localhost:{port}/base?key=geheim");
@@ -284,9 +284,9 @@ async fn errors_name_no_more_of_an_address_than_its_host() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_more_requests_than_allowed_are_under_way() {
-    let server = FakeServer::start(well);
-    // All wait for each other in one queue: their time is not what is tested.
+async fn concurrent_requests_are_limited() {
+    let server = FakeServer::start(respond_ok);
+    // All requests wait in one queue. This test is not about their latency.
     let client = Arc::new(client(&[&server]));
     server.inject(&Fault::Delay(Duration::from_millis(30)), 300);
     let mut tasks = tokio::task::JoinSet::new();
@@ -297,7 +297,7 @@ async fn no_more_requests_than_allowed_are_under_way() {
     while let Some(status) = tasks.join_next().await {
         assert_eq!(status.expect("no panic").expect("an answer"), 200);
     }
-    // Not the connections: one may be given back just after the next request was begun.
-    let most = server.most_under_way();
+    // Count requests, not connections: a connection may return to the pool just after the next request has started.
+    let most = server.peak_in_flight();
     assert!((2..=REMOTE_REQUESTS_MAX).contains(&most), "{most}");
 }

@@ -1,4 +1,4 @@
-//! The session: who logs in, when, and how often.
+//! Tests of when and how often a session logs in.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,26 +11,27 @@ use zeroize::Zeroizing;
 
 use crate::base::secret::SecretString;
 use crate::keystore::remote::{
-    IsKnownFuture, Issued, LogIn, LogInFuture, RemoteAnswer, RemoteError, Session, Token,
+    Authenticator, IssuedToken, LogInFuture, RemoteError, RemoteResponse, Session, Token,
+    TokenCheckFuture,
 };
 
-/// A service that issues tokens named after the number of the log-in.
+/// Fake service that names each token after the number of its login.
 struct Service {
     log_ins: AtomicUsize,
     renewals: AtomicUsize,
     lifetime: Option<Duration>,
-    /// Lifetimes that renewals give; then they are refused. `None` for tokens that are not renewable.
+    /// Lifetimes that successive renewals grant. Further renewals fail. `None` makes tokens non-renewable.
     renewable_for: Option<Vec<Duration>>,
-    /// What renewals are refused with.
+    /// Error of a failed renewal.
     renewal_failure: RemoteError,
-    /// Log-ins that may end. Others wait.
+    /// Each login consumes a permit, and blocks while there is none.
     permits: Semaphore,
-    /// Log-ins up to this number fail.
+    /// Logins fail until their count exceeds this number.
     failing_until: AtomicUsize,
     failure: RemoteError,
-    /// Whether a token that it refuses is good all the same.
+    /// Result of `Authenticator::is_token_valid`.
     is_known: bool,
-    /// How long it wants to be left alone after a refusal.
+    /// Result of `Authenticator::pause_after`.
     own_pause: Option<Duration>,
 }
 
@@ -60,9 +61,9 @@ impl Service {
     }
 }
 
-struct ServiceLogIn(Arc<Service>);
+struct FakeServiceAuthenticator(Arc<Service>);
 
-impl LogIn for ServiceLogIn {
+impl Authenticator for FakeServiceAuthenticator {
     fn log_in(&self) -> LogInFuture<'_> {
         Box::pin(async {
             let number = self.0.log_ins.fetch_add(1, Ordering::SeqCst) + 1;
@@ -70,7 +71,7 @@ impl LogIn for ServiceLogIn {
             if number <= self.0.failing_until.load(Ordering::SeqCst) {
                 return Err(self.0.failure.clone());
             }
-            Ok(Issued {
+            Ok(IssuedToken {
                 secret: SecretString::new(format!("token-{number}")),
                 lifetime: self.0.lifetime,
                 renewable: self.0.renewable_for.is_some(),
@@ -82,7 +83,7 @@ impl LogIn for ServiceLogIn {
         self.0.own_pause
     }
 
-    fn is_known<'a>(&'a self, _token: &'a SecretString) -> IsKnownFuture<'a> {
+    fn is_token_valid<'a>(&'a self, _token: &'a SecretString) -> TokenCheckFuture<'a> {
         Box::pin(async { self.0.is_known })
     }
 
@@ -91,7 +92,7 @@ impl LogIn for ServiceLogIn {
             let number = self.0.renewals.fetch_add(1, Ordering::SeqCst);
             match self.0.renewable_for.iter().flatten().nth(number) {
                 None => Err(self.0.renewal_failure.clone()),
-                Some(lifetime) => Ok(Issued {
+                Some(lifetime) => Ok(IssuedToken {
                     secret: token.clone(),
                     lifetime: Some(*lifetime),
                     renewable: true,
@@ -116,14 +117,14 @@ fn refused(status: u16) -> RemoteError {
     }
 }
 
-fn session(service: Service) -> (Arc<Service>, Arc<Session<ServiceLogIn>>) {
+fn session(service: Service) -> (Arc<Service>, Arc<Session<FakeServiceAuthenticator>>) {
     let service = Arc::new(service);
-    let session = Session::new("test", ServiceLogIn(Arc::clone(&service)));
+    let session = Session::new("test", FakeServiceAuthenticator(Arc::clone(&service)));
     (service, Arc::new(session))
 }
 
-fn answer(status: u16) -> RemoteAnswer {
-    RemoteAnswer {
+fn response_with_status(status: u16) -> RemoteResponse {
+    RemoteResponse {
         status,
         headers: HeaderMap::new(),
         body: Zeroizing::default(),
@@ -132,7 +133,7 @@ fn answer(status: u16) -> RemoteAnswer {
     }
 }
 
-async fn token(session: &Session<ServiceLogIn>) -> String {
+async fn token(session: &Session<FakeServiceAuthenticator>) -> String {
     let token = session
         .token()
         .await
@@ -140,15 +141,15 @@ async fn token(session: &Session<ServiceLogIn>) -> String {
     token.expose().to_owned()
 }
 
-/// Lets background tasks run without moving the clock.
-async fn settle() {
+/// Lets background tasks run without advancing the clock.
+async fn run_background_tasks() {
     for _ in 0..50 {
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_who_need_a_token_make_one_log_in() {
+async fn concurrent_requests_share_one_login() {
     let (service, session) = session(Service::new(None));
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..1000 {
@@ -197,27 +198,27 @@ async fn a_failed_log_in_is_shared_and_followed_by_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_start_waits_for_a_service_that_does_not_answer_yet() {
-    let (patience, began) = (Duration::from_secs(30), Instant::now());
+async fn startup_waits_for_a_service_that_does_not_respond_yet() {
+    let (startup_timeout, began) = (Duration::from_secs(30), Instant::now());
     let mut service = Service::new(None);
     service.failing_until = AtomicUsize::new(10);
     let (_, at_last) = session(service);
-    at_last.first_token(patience).await.expect("a token");
-    assert!(began.elapsed() < patience);
+    at_last.first_token(startup_timeout).await.expect("a token");
+    assert!(began.elapsed() < startup_timeout);
     for (failure, waits) in [(unreachable(), true), (refused(403), false)] {
         let mut service = Service::new(None);
         service.failure = failure.clone();
         let (service, session) = session(service);
         service.fail_from_now_on(true);
         let began = Instant::now();
-        let refused = session.first_token(patience).await;
+        let refused = session.first_token(startup_timeout).await;
         assert_eq!(refused.err(), Some(failure));
-        assert_eq!(began.elapsed() >= patience, waits);
+        assert_eq!(began.elapsed() >= startup_timeout, waits);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn refused_credentials_are_tried_seldom() {
+async fn rejected_credentials_are_retried_with_a_long_backoff() {
     let mut service = Service::new(None);
     service.failure = refused(400);
     let (service, session) = session(service);
@@ -235,7 +236,7 @@ async fn refused_credentials_are_tried_seldom() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_locks_out_is_left_alone_for_as_long_as_it_wants() {
+async fn logins_are_suspended_for_the_lockout_pause_of_the_service() {
     let mut service = Service::new(None);
     service.failure = refused(400);
     service.own_pause = Some(Duration::from_secs(3600));
@@ -249,32 +250,32 @@ async fn a_service_that_locks_out_is_left_alone_for_as_long_as_it_wants() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_is_replaced_ahead_and_used_until_then() {
+async fn a_token_is_refreshed_early_and_used_until_it_is_replaced() {
     let (service, session) = session(Service::new(Some(Duration::from_secs(100))));
     assert_eq!(token(&session).await, "token-1");
-    settle().await;
+    run_background_tasks().await;
     advance(Duration::from_secs(60)).await;
-    settle().await;
+    run_background_tasks().await;
     assert_eq!(token(&session).await, "token-1");
-    // The next log-in hangs: the old token goes on.
+    // While the next login hangs, the old token stays in use.
     service.permits.forget_permits(usize::MAX);
     advance(Duration::from_secs(25)).await;
-    settle().await;
+    run_background_tasks().await;
     assert_eq!(service.log_ins(), 2);
     assert_eq!(token(&session).await, "token-1");
     service.permits.add_permits(100);
-    settle().await;
+    run_background_tasks().await;
     assert_eq!(token(&session).await, "token-2");
     assert_eq!(service.log_ins(), 2);
 }
 
-/// So it looks if the clock of this host is ahead.
+/// A token appears to have no time left if this host's clock is ahead.
 #[tokio::test(start_paused = true)]
-async fn a_token_without_time_left_makes_no_storm() {
+async fn a_token_with_zero_lifetime_causes_no_login_flood() {
     let (service, session) = session(Service::new(Some(Duration::ZERO)));
     for _ in 0..600 {
         token(&session).await;
-        settle().await;
+        run_background_tasks().await;
         advance(Duration::from_secs(1)).await;
     }
     assert!(service.log_ins() < 5, "{}", service.log_ins());
@@ -284,30 +285,30 @@ async fn a_token_without_time_left_makes_no_storm() {
 async fn an_expired_token_is_not_used() {
     let (service, session) = session(Service::new(Some(Duration::from_secs(100))));
     assert_eq!(token(&session).await, "token-1");
-    settle().await;
+    run_background_tasks().await;
     service.fail_from_now_on(true);
     advance(Duration::from_secs(94)).await;
-    settle().await;
+    run_background_tasks().await;
     assert_eq!(token(&session).await, "token-1");
     advance(Duration::from_secs(2)).await;
     assert!(session.token().await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewals_end_in_a_log_in_before_the_token_does() {
+async fn a_login_replaces_a_token_before_its_maximum_age() {
     let mut service = Service::new(Some(Duration::from_secs(100)));
     service.renewable_for = Some(vec![Duration::from_secs(100), Duration::from_secs(30)]);
     let (service, session) = session(service);
     assert_eq!(token(&session).await, "token-1");
-    settle().await;
+    run_background_tasks().await;
     let began = Instant::now();
     while service.log_ins() == 1 {
         advance(Duration::from_secs(1)).await;
-        settle().await;
+        run_background_tasks().await;
         assert!(session.token().await.is_ok());
         assert!(began.elapsed() < Duration::from_secs(200), "no log-in");
     }
-    // The second renewal gave so little that the next refresh was a log-in.
+    // The second renewal granted so little time that the next refresh was a login.
     assert_eq!(service.renewals.load(Ordering::SeqCst), 2);
     assert_eq!(token(&session).await, "token-2");
     assert!(began.elapsed() > Duration::from_secs(150));
@@ -315,16 +316,16 @@ async fn renewals_end_in_a_log_in_before_the_token_does() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_renewal_is_followed_by_a_log_in_at_once() {
-    // Vault says 500 if the token has reached the longest life that it may have.
+    // Vault responds with 500 if the token has reached its maximum lifetime.
     for status in [400, 403, 500] {
         let mut service = Service::new(Some(Duration::from_secs(100)));
         service.renewable_for = Some(Vec::new());
         service.renewal_failure = refused(status);
         let (service, session) = session(service);
         token(&session).await;
-        settle().await;
+        run_background_tasks().await;
         advance(Duration::from_secs(85)).await;
-        settle().await;
+        run_background_tasks().await;
         assert_eq!(token(&session).await, "token-2", "{status}");
         assert_eq!(service.log_ins(), 2);
         assert_eq!(service.renewals.load(Ordering::SeqCst), 1);
@@ -332,35 +333,35 @@ async fn a_refused_renewal_is_followed_by_a_log_in_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_that_gets_no_answer_is_tried_again() {
+async fn a_renewal_without_a_response_is_retried() {
     for failure in [unreachable(), refused(503)] {
         let mut service = Service::new(Some(Duration::from_secs(100)));
         service.renewable_for = Some(Vec::new());
         service.renewal_failure = failure;
         let (service, session) = session(service);
         token(&session).await;
-        settle().await;
+        run_background_tasks().await;
         for _ in 0..940 {
             advance(Duration::from_millis(100)).await;
-            settle().await;
+            run_background_tasks().await;
             assert_eq!(token(&session).await, "token-1");
         }
         let renewals = service.renewals.load(Ordering::SeqCst);
         assert!((5..60).contains(&renewals), "{renewals}");
         assert_eq!(service.log_ins(), 1);
-        // Then somebody needs a new one.
+        // After the token has expired, the next request logs in.
         advance(Duration::from_secs(3)).await;
         assert_eq!(token(&session).await, "token-2");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_is_answered_with_one_new_log_in_for_all() {
+async fn a_rejected_token_causes_one_shared_login() {
     let (service, session) = session(Service::new(None));
     token(&session).await;
     let good_only = |token: Arc<Token>| async move {
         tokio::task::yield_now().await;
-        Ok(answer(if token.expose() == "token-1" {
+        Ok(response_with_status(if token.expose() == "token-1" {
             403
         } else {
             200
@@ -378,12 +379,14 @@ async fn a_refusal_is_answered_with_one_new_log_in_for_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_that_no_log_in_mends_makes_no_storm() {
+async fn persistent_rejections_cause_no_login_flood() {
     let (service, session) = session(Service::new(None));
     let began = Instant::now();
     let mut calls = 0;
     while began.elapsed() < Duration::from_secs(60) {
-        let refused = session.call(|_| async { Ok(answer(403)) }).await;
+        let refused = session
+            .call(|_| async { Ok(response_with_status(403)) })
+            .await;
         assert_eq!(refused.map(|answer| answer.status), Ok(403));
         calls += 1;
         advance(Duration::from_millis(10)).await;
@@ -394,18 +397,22 @@ async fn a_refusal_that_no_log_in_mends_makes_no_storm() {
         "{}",
         service.log_ins()
     );
-    // The session is used all the same for what it may do.
-    let allowed = session.call(|_| async { Ok(answer(200)) }).await;
+    // Requests that the token permits still succeed.
+    let allowed = session
+        .call(|_| async { Ok(response_with_status(200)) })
+        .await;
     assert_eq!(allowed.map(|answer| answer.status), Ok(200));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_that_the_service_knows_is_not_replaced() {
+async fn a_token_that_is_still_valid_is_not_replaced() {
     let mut service = Service::new(None);
     service.is_known = true;
     let (service, session) = session(service);
     for _ in 0..100 {
-        let refused = session.call(|_| async { Ok(answer(403)) }).await;
+        let refused = session
+            .call(|_| async { Ok(response_with_status(403)) })
+            .await;
         assert_eq!(refused.map(|answer| answer.status), Ok(403));
         advance(Duration::from_secs(1)).await;
     }
@@ -413,11 +420,11 @@ async fn a_token_that_the_service_knows_is_not_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_refreshed_after_the_end() {
+async fn a_closed_session_does_not_refresh_its_token() {
     let (service, session) = session(Service::new(Some(Duration::from_secs(10))));
     token(&session).await;
     session.close().await;
     advance(Duration::from_secs(1000)).await;
-    settle().await;
+    run_background_tasks().await;
     assert_eq!(service.log_ins(), 1);
 }

@@ -1,13 +1,17 @@
-//! Whom the client trusts, and as whom it comes.
+//! Tests of server verification and client certificates.
 
-use super::{get, settings, well};
+use super::{get, respond_ok, settings};
 use crate::keystore::remote::fake::FakeServer;
-use crate::keystore::remote::pki::Pki;
+use crate::keystore::remote::pki::TempCertificateDirectory;
 use crate::keystore::remote::{HttpClient, RemoteError, Roots, TlsOptions};
 
-/// The status of a request to a server of `pki`.
-async fn status(pki: &Pki, wants_client: bool, tls: TlsOptions) -> Result<u16, RemoteError> {
-    let server = FakeServer::start_tls(pki.server(wants_client), well);
+/// Sends a request to a TLS server with a certificate from `pki`, and returns the status.
+async fn status(
+    pki: &TempCertificateDirectory,
+    wants_client: bool,
+    tls: TlsOptions,
+) -> Result<u16, RemoteError> {
+    let server = FakeServer::start_tls(pki.server(wants_client), respond_ok);
     let mut settings = settings(&[&server]);
     settings.tls = tls;
     let client = HttpClient::new(settings).expect("a client");
@@ -15,8 +19,8 @@ async fn status(pki: &Pki, wants_client: bool, tls: TlsOptions) -> Result<u16, R
 }
 
 #[tokio::test]
-async fn a_server_needs_a_certificate_of_an_authority_that_is_trusted() {
-    let pki = Pki::new();
+async fn the_server_certificate_must_be_from_a_trusted_ca() {
+    let pki = TempCertificateDirectory::new();
     let of = |roots| TlsOptions {
         roots,
         client_certificate: None,
@@ -47,8 +51,8 @@ async fn a_server_needs_a_certificate_of_an_authority_that_is_trusted() {
 }
 
 #[tokio::test]
-async fn the_client_shows_its_certificate() {
-    let pki = Pki::new();
+async fn the_client_presents_its_certificate() {
+    let pki = TempCertificateDirectory::new();
     let roots = Roots::Only(pki.path("ca.pem"));
     let anonymous = TlsOptions {
         roots: roots.clone(),
@@ -64,8 +68,8 @@ async fn the_client_shows_its_certificate() {
 }
 
 #[test]
-fn files_that_cannot_be_used_are_named() {
-    let pki = Pki::new();
+fn errors_name_unusable_tls_files() {
+    let pki = TempCertificateDirectory::new();
     pki.write("empty.pem", "");
     std::fs::create_dir(pki.path("none")).expect("a directory");
     let error = |roots, client_certificate| {

@@ -1,4 +1,4 @@
-//! A real OpenBao for the tests of the store.
+//! Runs a real OpenBao server for the keystore tests.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -15,10 +15,10 @@ use crate::keystore::free_port::free_port;
 use crate::keystore::remote::{ClientSettings, HttpClient, Request, TlsOptions};
 use crate::keystore::vault::VaultStore;
 use crate::keystore::vault::api::with_token;
-use crate::keystore::vault::config::{VaultConfig, VaultLogin};
+use crate::keystore::vault::config::{VaultAuthMethod, VaultConfig};
 
 const ROOT: &str = "root";
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const POLICY: &str = r#"
     path "kv1/*" { capabilities = ["create", "update", "read", "delete", "list"] }
     path "kv2/*" { capabilities = ["create", "update", "read", "delete", "list"] }
@@ -26,7 +26,7 @@ pub(super) const POLICY: &str = r#"
     path "transit/decrypt/wrap" { capabilities = ["update"] }
 "#;
 
-/// A running OpenBao with both engines, transit, and roles. Stopped when dropped.
+/// A running OpenBao with both K/V versions, transit and roles. Stops when dropped.
 pub(super) struct Bao {
     server: Child,
     admin: HttpClient,
@@ -35,7 +35,7 @@ pub(super) struct Bao {
 }
 
 impl Bao {
-    /// A development server, set up; `None` if none is asked for.
+    /// Starts and configures a development server. Returns `None` if `KES_TEST_OPENBAO` is not set.
     pub(super) async fn start() -> Option<Self> {
         let program = program()?;
         let port = free_port();
@@ -65,28 +65,28 @@ impl Bao {
             url,
             token: ROOT.to_owned(),
         };
-        bao.until_it_answers().await;
+        bao.wait_until_ready().await;
         bao
     }
 
-    async fn until_it_answers(&mut self) {
+    async fn wait_until_ready(&mut self) {
         let began = Instant::now();
         let health = Request::new(Method::GET, "/v1/sys/health?uninitcode=299&sealedcode=299");
         while self
             .admin
-            .ask_each(&health, |answer| answer.status < 300)
+            .probe_addresses(&health, |answer| answer.status < 300)
             .await
             .map_or(true, |answer| answer.status >= 300)
         {
             let ended = self.server.try_wait().expect("a process");
             assert!(ended.is_none(), "the server ended: {ended:?}");
-            assert!(began.elapsed() < PATIENCE, "the server does not answer");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "the server does not answer");
             polling::pause().await;
         }
     }
 
-    /// Calls the API as root; the answer must be a success.
-    pub(super) async fn ask(&self, method: Method, path: &str, body: Value) -> Value {
+    /// Calls the API with the root token. Panics unless the call succeeds.
+    pub(super) async fn call_as_root(&self, method: Method, path: &str, body: Value) -> Value {
         let request = Request::new(method, format!("/v1/{path}")).json(&body);
         let request = with_token(request.expect("JSON"), &self.token).expect("a token");
         let answer = self.admin.send(&request).await.expect("an answer");
@@ -96,7 +96,7 @@ impl Bao {
     }
 
     pub(super) async fn put(&self, path: &str, body: Value) -> Value {
-        self.ask(Method::PUT, path, body).await
+        self.call_as_root(Method::PUT, path, body).await
     }
 
     async fn set_up(&self) {
@@ -113,7 +113,7 @@ impl Bao {
             .await;
         self.role("kes", json!({ "token_policies": "kes", "token_ttl": "1h" }))
             .await;
-        // An engine of version 2 is made ready in the background.
+        // Wait for the K/V version 2 engine, which initializes in the background.
         let began = Instant::now();
         loop {
             let config = self.config("v2", self.app_role("kes").await);
@@ -124,15 +124,15 @@ impl Bao {
                 .await
             {
                 Ok(_) => break,
-                Err(error) => assert!(began.elapsed() < PATIENCE, "{error}"),
+                Err(error) => assert!(began.elapsed() < WAIT_TIMEOUT, "{error}"),
             }
         }
     }
 
-    /// How many tokens there are.
+    /// Returns the number of live tokens.
     pub(super) async fn tokens(&self) -> usize {
         let path = "auth/token/accessors?list=true";
-        let listed = self.ask(Method::GET, path, json!(null)).await;
+        let listed = self.call_as_root(Method::GET, path, json!(null)).await;
         listed["data"]["keys"].as_array().expect("accessors").len()
     }
 
@@ -140,16 +140,16 @@ impl Bao {
         self.put(&format!("auth/approle/role/{name}"), role).await;
     }
 
-    pub(super) async fn app_role(&self, role: &str) -> VaultLogin {
+    pub(super) async fn app_role(&self, role: &str) -> VaultAuthMethod {
         let path = format!("auth/approle/role/{role}");
         let id = self
-            .ask(Method::GET, &format!("{path}/role-id"), json!(null))
+            .call_as_root(Method::GET, &format!("{path}/role-id"), json!(null))
             .await;
         let secret = self.put(&format!("{path}/secret-id"), json!({})).await;
         let text = |answer: &Value, key: &str| {
             SecretString::new(answer["data"][key].as_str().expect("a text").to_owned())
         };
-        VaultLogin::AppRole {
+        VaultAuthMethod::AppRole {
             engine: "approle".to_owned(),
             namespace: String::new(),
             id: text(&id, "role_id"),
@@ -157,7 +157,7 @@ impl Bao {
         }
     }
 
-    pub(super) fn config(&self, version: &str, login: VaultLogin) -> VaultConfig {
+    pub(super) fn config(&self, version: &str, login: VaultAuthMethod) -> VaultConfig {
         let engine = if version == "v1" { "kv1" } else { "kv2" };
         VaultConfig {
             endpoints: vec![self.url.clone()],

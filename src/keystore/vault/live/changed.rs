@@ -1,4 +1,4 @@
-//! What operators do to a Vault while it is in use.
+//! Tests of changes that operators make to a real Vault while the keystore is open.
 
 use http::Method;
 use serde_json::json;
@@ -15,7 +15,7 @@ fn failure<T>(result: Result<T, StoreError>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_engine_that_was_made_anew_is_not_an_empty_one() {
+async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
     let Some(bao) = Bao::start().await else {
         return;
     };
@@ -23,7 +23,8 @@ async fn an_engine_that_was_made_anew_is_not_an_empty_one() {
     let created = store.create(name("key"), value("value")).await;
     created.expect("created");
     for version in ["1", "2"] {
-        bao.ask(Method::DELETE, "sys/mounts/kv2", json!(null)).await;
+        bao.call_as_root(Method::DELETE, "sys/mounts/kv2", json!(null))
+            .await;
         let mount = json!({ "type": "kv", "options": { "version": version } });
         bao.put("sys/mounts/kv2", mount).await;
         for text in [
@@ -34,7 +35,7 @@ async fn an_engine_that_was_made_anew_is_not_an_empty_one() {
         ] {
             let expected = match version {
                 "1" => "the engine 'kv2' has version v1, not v2",
-                // For a moment it is made ready, which it says itself.
+                // A new engine responds with 400 while it initializes.
                 _ if text.contains("HTTP 400") => continue,
                 _ => "disabled and enabled again",
             };
@@ -44,7 +45,7 @@ async fn an_engine_that_was_made_anew_is_not_an_empty_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_whose_first_version_was_displaced_can_be_repaired() {
+async fn a_key_whose_first_version_was_pruned_can_be_repaired() {
     let Some(bao) = Bao::start().await else {
         return;
     };
@@ -62,9 +63,11 @@ async fn a_key_whose_first_version_was_displaced_can_be_repaired() {
     ] {
         assert!(text.contains("if version 11 has the same"), "{text}");
     }
-    // As the message says.
-    let latest = bao.ask(Method::GET, "kv2/data/key", json!(null)).await;
-    bao.ask(Method::DELETE, "kv2/metadata/key", json!(null))
+    // Follow the repair steps in the error message.
+    let latest = bao
+        .call_as_root(Method::GET, "kv2/data/key", json!(null))
+        .await;
+    bao.call_as_root(Method::DELETE, "kv2/metadata/key", json!(null))
         .await;
     bao.put("kv2/data/key", json!({ "data": latest["data"]["data"] }))
         .await;
@@ -81,13 +84,15 @@ async fn a_key_that_vault_would_delete_is_not_created() {
     bao.put("kv2/config", after("1h")).await;
     let text = failure(store.create(name("key"), value("value")).await);
     assert!(text.contains("delete_version_after"), "{text}");
-    // One that was created before, or by others, can be kept.
+    // A key that already has a deletion time can be kept by undeleting it.
     bao.put("kv2/data/old", json!({ "data": { "old": "value" } }))
         .await;
     bao.put("kv2/config", after("0s")).await;
     bao.put("kv2/undelete/old", json!({ "versions": [1] }))
         .await;
-    let old = bao.ask(Method::GET, "kv2/data/old", json!(null)).await;
+    let old = bao
+        .call_as_root(Method::GET, "kv2/data/old", json!(null))
+        .await;
     assert_eq!(old["data"]["metadata"]["deletion_time"], "");
     let created = store.create(name("key"), value("value")).await;
     created.expect("created");

@@ -1,11 +1,12 @@
-//! Vault is changed underneath: engines made anew, histories cut, keys that are to vanish.
+//! Tests of changes in Vault while the keystore is open: recreated engines, pruned histories, expiring keys, stale
+//! standbys.
 
 use super::{create, failure, get};
 use crate::keystore::vault::fake::FakeVault;
 use crate::keystore::{KeyStore, StoreError};
 
 #[tokio::test]
-async fn an_engine_that_was_made_anew_is_not_an_empty_one() {
+async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
     for (version, other) in [("v2", 1), ("v2", 2), ("v1", 1)] {
         let vault = FakeVault::start();
         let store = vault.open(version).await;
@@ -32,10 +33,10 @@ async fn an_engine_that_was_made_anew_is_not_an_empty_one() {
 }
 
 #[tokio::test]
-async fn a_create_that_no_version_answers_is_none() {
+async fn a_create_fails_if_the_response_has_no_version() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
-    let silent = crate::keystore::remote::fake::FakeAnswer::empty(204);
+    let silent = crate::keystore::remote::fake::FakeResponse::empty(204);
     let fault = crate::keystore::remote::fake::Fault::Answer(silent);
     vault
         .server
@@ -45,7 +46,7 @@ async fn a_create_that_no_version_answers_is_none() {
 }
 
 #[tokio::test]
-async fn a_key_whose_first_version_is_gone_is_named_and_kept() {
+async fn a_key_with_a_pruned_first_version_is_reported_and_not_deleted() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     create(&store, "key", "value").await.expect("created");
@@ -65,7 +66,7 @@ async fn a_key_whose_first_version_is_gone_is_named_and_kept() {
         assert!(text.contains("if version 11 has the same"), "{text}");
     }
     assert!(vault.state().entries.contains_key("kv2/key"));
-    // A later version alone does no harm.
+    // Later versions are harmless as long as version 1 exists.
     vault.state().later.insert("kv2/key".to_owned(), (3, true));
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
     store.delete(super::name("key")).await.expect("deleted");
@@ -84,9 +85,9 @@ async fn a_key_that_vault_would_delete_is_not_created() {
     create(&store, "key", "value").await.expect("created");
 }
 
-/// Standbys answer reads from data that are behind.
+/// Standbys may serve reads from stale data.
 #[tokio::test]
-async fn a_standby_that_is_behind_makes_no_key_absent() {
+async fn a_stale_standby_does_not_make_a_key_appear_missing() {
     for (version, engine) in [("v1", "kv"), ("v2", "kv2")] {
         for tells_index in [true, false] {
             let vault = FakeVault::start();
@@ -113,9 +114,9 @@ async fn a_standby_that_is_behind_makes_no_key_absent() {
     }
 }
 
-/// Standbys still have a key for a moment that was deleted.
+/// A standby may briefly still have a deleted key.
 #[tokio::test]
-async fn a_standby_that_is_behind_brings_no_deleted_key_back() {
+async fn a_stale_standby_does_not_bring_back_a_deleted_key() {
     for version in ["v1", "v2"] {
         for tells_index in [true, false] {
             let vault = FakeVault::start();
@@ -141,9 +142,9 @@ async fn a_standby_that_is_behind_brings_no_deleted_key_back() {
     }
 }
 
-/// The active node cannot be reached at its own address, and a standby answers: it may be behind.
+/// The active node is unreachable at its advertised address, and the standby that responds may be stale.
 #[tokio::test]
-async fn without_the_active_node_no_key_is_absent() {
+async fn without_the_active_node_no_key_is_reported_as_missing() {
     let vault = FakeVault::start();
     let standby = vault.standby(false);
     let mut config = vault.config("v2");
@@ -162,7 +163,7 @@ async fn without_the_active_node_no_key_is_absent() {
         text.contains("reach the active node at its api_addr"),
         "{text}"
     );
-    // An address that always leads to the active node is as good.
+    // The keystore also works if the configured address always leads to the active node.
     let mut config = vault.config("v2");
     config.endpoints = vec![vault.server.url()];
     let store = crate::keystore::vault::VaultStore::open(config).await;

@@ -1,4 +1,4 @@
-//! The store when the network or Vault fails.
+//! Tests of the keystore under network and Vault failures.
 
 use std::time::Duration;
 
@@ -6,23 +6,23 @@ use serde_json::json;
 
 use super::{create, failure, get};
 use crate::base::polling;
-use crate::keystore::remote::fake::{FakeAnswer, FakeRequest, Fault};
+use crate::keystore::remote::fake::{FakeRequest, FakeResponse, Fault};
 use crate::keystore::vault::VaultStore;
 use crate::keystore::vault::fake::{FakeVault, error};
 use crate::keystore::{KeyStore, StoreError};
 
-/// A create that was done although its answer got lost is the caller's success, not another's.
+/// If a create takes effect but its response is lost, it succeeds instead of reporting that the key exists.
 #[tokio::test]
-async fn an_own_success_is_not_taken_for_anothers() {
+async fn a_retried_create_does_not_conflict_with_its_first_attempt() {
     let vault = FakeVault::start();
     let lost = [
         Fault::ResetAfter,
         Fault::Truncate,
         Fault::Reset,
-        Fault::Answer(FakeAnswer::empty(500)),
+        Fault::Answer(FakeResponse::empty(500)),
     ];
     for (round, version) in ["v1", "v2", "v2"].into_iter().enumerate() {
-        // What policies made for the original allow.
+        // In the last round, forbid updates, as policies written for MinIO KES do.
         vault.state().may_update = round < 2;
         let store = vault.open(version).await;
         for (index, fault) in lost.iter().enumerate() {
@@ -33,7 +33,7 @@ async fn an_own_success_is_not_taken_for_anothers() {
                 .await
                 .unwrap_or_else(|error| panic!("{fault:?}: {error}"));
             assert_eq!(get(&store, &key).await.expect("a value"), "mine");
-            vault.server.heal();
+            vault.server.clear_faults();
             let again = create(&store, &key, "mine").await;
             assert!(
                 matches!(again, Err(StoreError::Exists)),
@@ -43,9 +43,9 @@ async fn an_own_success_is_not_taken_for_anothers() {
     }
 }
 
-/// All attempts are done and none is answered: what is there decides.
+/// If no attempt gets a response, the stored value decides the result.
 #[tokio::test]
-async fn a_create_without_any_answer_is_settled_by_what_is_stored() {
+async fn a_create_without_a_response_is_resolved_by_reading_the_key() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     let is_put = |request: &FakeRequest| request.method == "PUT";
@@ -53,8 +53,8 @@ async fn a_create_without_any_answer_is_settled_by_what_is_stored() {
     create(&store, "mine", "value").await.expect("it is there");
 
     create(&store, "other", "value").await.expect("created");
-    // It was there before, although the look before the create did not see it.
-    let nothing = FakeAnswer::json(404, &json!({ "errors": [] }));
+    // The key already exists, but the read before the write misses it.
+    let nothing = FakeResponse::json(404, &json!({ "errors": [] }));
     let is_look =
         |request: &FakeRequest| request.method == "GET" && request.path.contains("/data/");
     vault.server.inject_for(is_look, &Fault::Answer(nothing), 1);
@@ -67,16 +67,16 @@ async fn a_create_without_any_answer_is_settled_by_what_is_stored() {
     assert!(matches!(unknown, Err(StoreError::Unreachable { .. })));
 }
 
-/// Two servers that look at the same time both see that there is nothing.
+/// When two servers create a key concurrently, both initially find that it doesn't exist.
 #[tokio::test]
-async fn a_create_that_is_beaten_is_told_so() {
+async fn a_create_that_loses_a_race_reports_that_the_key_exists() {
     let vault = FakeVault::start();
     for (round, may_update) in [true, false].into_iter().enumerate() {
         vault.state().may_update = may_update;
         let store = vault.open("v2").await;
         let key = format!("key-{round}");
         create(&store, &key, "others").await.expect("created");
-        let nothing = FakeAnswer::json(404, &json!({ "errors": [] }));
+        let nothing = FakeResponse::json(404, &json!({ "errors": [] }));
         let is_look = |request: &FakeRequest| request.query == "version=1";
         vault.server.inject_for(is_look, &Fault::Answer(nothing), 1);
         let beaten = create(&store, &key, "mine").await;
@@ -86,22 +86,22 @@ async fn a_create_that_is_beaten_is_told_so() {
 }
 
 #[tokio::test]
-async fn no_fault_makes_a_key_absent() {
+async fn no_fault_is_reported_as_a_missing_key() {
     let vault = FakeVault::start();
     let faults = [
-        Fault::Answer(FakeAnswer::empty(404)),
-        Fault::Answer(FakeAnswer::json(404, &json!("not found"))),
-        Fault::Answer(FakeAnswer::json(
+        Fault::Answer(FakeResponse::empty(404)),
+        Fault::Answer(FakeResponse::json(404, &json!("not found"))),
+        Fault::Answer(FakeResponse::json(
             404,
             &json!({ "errors": ["no handler for route"] }),
         )),
-        Fault::Answer(FakeAnswer::json(200, &json!({ "data": null }))),
-        Fault::Answer(FakeAnswer::json(200, &json!({}))),
-        Fault::Answer(FakeAnswer::json(302, &json!({}))),
-        Fault::Answer(FakeAnswer::empty(410)),
-        Fault::Answer(FakeAnswer::empty(429)),
-        Fault::Answer(FakeAnswer::empty(500)),
-        Fault::Answer(FakeAnswer::empty(503)),
+        Fault::Answer(FakeResponse::json(200, &json!({ "data": null }))),
+        Fault::Answer(FakeResponse::json(200, &json!({}))),
+        Fault::Answer(FakeResponse::json(302, &json!({}))),
+        Fault::Answer(FakeResponse::empty(410)),
+        Fault::Answer(FakeResponse::empty(429)),
+        Fault::Answer(FakeResponse::empty(500)),
+        Fault::Answer(FakeResponse::empty(503)),
         Fault::Reset,
         Fault::Truncate,
     ];
@@ -110,11 +110,11 @@ async fn no_fault_makes_a_key_absent() {
             let store = vault.open(version).await;
             vault.server.inject(fault, 3);
             failure(get(&store, "key").await);
-            vault.server.heal();
+            vault.server.clear_faults();
             vault.server.inject(fault, 3);
             failure(store.list("", None, 10).await);
-            vault.server.heal();
-            // And it is known that it is absent when it is.
+            vault.server.clear_faults();
+            // Without the fault, the key is reported as not found.
             let absent = get(&store, "key").await;
             assert!(matches!(absent, Err(StoreError::NotFound)));
         }
@@ -122,7 +122,7 @@ async fn no_fault_makes_a_key_absent() {
 }
 
 #[tokio::test]
-async fn a_sealed_server_is_unavailable_and_noticed_when_it_is_unsealed() {
+async fn a_sealed_server_is_unavailable_until_it_is_unsealed() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     create(&store, "key", "value").await.expect("created");
@@ -144,7 +144,7 @@ async fn a_sealed_server_is_unavailable_and_noticed_when_it_is_unsealed() {
 }
 
 #[tokio::test]
-async fn states_of_the_server() {
+async fn the_status_check_reports_the_server_state() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     vault.state().standby = true;
@@ -154,7 +154,7 @@ async fn states_of_the_server() {
     vault.state().initialized = true;
     vault
         .server
-        .inject(&Fault::Answer(FakeAnswer::empty(500)), 1);
+        .inject(&Fault::Answer(FakeResponse::empty(500)), 1);
     failure(store.status().await);
     store.status().await.expect("works");
     drop(vault);
@@ -165,7 +165,7 @@ async fn states_of_the_server() {
 }
 
 #[tokio::test]
-async fn another_server_answers_for_one_that_is_sealed_or_gone() {
+async fn requests_fail_over_from_a_sealed_or_stopped_server() {
     let (first, second) = (FakeVault::start(), FakeVault::start());
     let mut config = first.config("v2");
     config.endpoints.push(second.server.url());
@@ -174,7 +174,7 @@ async fn another_server_answers_for_one_that_is_sealed_or_gone() {
     let entries = first.state().entries.clone();
     second.state().entries = entries;
     first.state().sealed = true;
-    // Its token is not known to the second fake, so that it logs in there.
+    // The second fake doesn't know the token, so the keystore logs in there.
     assert_eq!(get(&store, "key").await.expect("a value"), "first");
     store.status().await.expect("one works");
     drop(first);
@@ -182,9 +182,9 @@ async fn another_server_answers_for_one_that_is_sealed_or_gone() {
     store.status().await.expect("one works");
 }
 
-/// Its data may be behind those of the active node for a moment.
+/// A node may briefly lag behind the active node.
 #[tokio::test]
-async fn a_node_that_lacks_a_new_token_is_asked_again() {
+async fn a_request_is_retried_if_the_node_lacks_a_new_token() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     create(&store, "key", "value").await.expect("created");
@@ -195,7 +195,7 @@ async fn a_node_that_lacks_a_new_token_is_asked_again() {
 }
 
 #[tokio::test]
-async fn another_server_answers_for_one_without_a_leader() {
+async fn requests_fail_over_from_a_server_without_a_leader() {
     let vault = FakeVault::start();
     let standby = vault.standby(true);
     let said = "local node not active but active cluster node not found";
@@ -208,12 +208,12 @@ async fn another_server_answers_for_one_without_a_leader() {
 }
 
 #[tokio::test]
-async fn a_standby_may_send_to_the_active_server() {
+async fn a_standby_may_redirect_to_the_active_server() {
     let active = FakeVault::start();
     let location = active.server.url();
     let standby = crate::keystore::remote::fake::FakeServer::start(move |request| {
         let to = format!("{location}{}?{}", request.path, request.query);
-        FakeAnswer::empty(307).header("Location", to.trim_end_matches('?'))
+        FakeResponse::empty(307).header("Location", to.trim_end_matches('?'))
     });
     let mut config = active.config("v2");
     config.endpoints = vec![standby.url()];

@@ -1,4 +1,4 @@
-//! The session of the store: expiry, refusal, renewal, namespaces.
+//! Tests of the Vault session: token expiry, rejection, renewal, namespaces.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use super::{create, failure, get};
 use crate::base::polling;
 use crate::base::secret::SecretString;
 use crate::keystore::KeyStore;
-use crate::keystore::remote::fake::{FakeAnswer, FakeRequest, Fault};
-use crate::keystore::vault::config::{VaultLogin, VaultToken};
+use crate::keystore::remote::fake::{FakeRequest, FakeResponse, Fault};
+use crate::keystore::vault::config::{KubernetesTokenSource, VaultAuthMethod};
 use crate::keystore::vault::fake::{FakeVault, error};
 use crate::keystore::vault::{VaultConfig, VaultStore};
 
@@ -23,12 +23,12 @@ async fn a_revoked_token_is_replaced_without_a_failed_request() {
     }
 }
 
-/// Its data may be behind: the credentials are good if they are so a moment later.
+/// A lagging standby may reject valid credentials, so the login is retried after a pause.
 #[tokio::test]
-async fn what_a_standby_refuses_is_asked_again() {
+async fn a_login_rejected_by_a_standby_is_retried() {
     let vault = FakeVault::start();
     let standby = vault.standby(true);
-    let denied = FakeAnswer::json(403, &serde_json::json!({ "errors": ["permission denied"] }));
+    let denied = FakeResponse::json(403, &serde_json::json!({ "errors": ["permission denied"] }));
     let fault = Fault::Answer(denied);
     let is_log_in = |request: &FakeRequest| request.path.ends_with("/login");
     for server in [&standby, &vault.server] {
@@ -38,13 +38,13 @@ async fn what_a_standby_refuses_is_asked_again() {
     config.endpoints = vec![standby.url()];
     let store = VaultStore::open(config).await.expect("a store");
     create(&store, "key", "value").await.expect("created");
-    // The active node knows.
+    // A rejection by the active node is final.
     let refused = VaultStore::open(vault.config("v2")).await;
     let refused = refused.err().expect("an error").to_string();
     assert!(refused.contains("permission denied"), "{refused}");
 }
 
-/// Other servers use the same role.
+/// Locking the role would also lock out the other servers that use it.
 #[tokio::test]
 async fn an_expired_secret_id_does_not_lock_the_role() {
     let vault = FakeVault::start();
@@ -63,7 +63,7 @@ async fn an_expired_secret_id_does_not_lock_the_role() {
 }
 
 #[tokio::test]
-async fn what_the_policies_do_not_allow_is_an_error_without_another_log_in() {
+async fn a_missing_permission_is_an_error_without_a_new_login() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     let denied = Fault::Answer(error(403, "permission denied"));
@@ -78,9 +78,9 @@ async fn what_the_policies_do_not_allow_is_an_error_without_another_log_in() {
     assert_eq!(vault.state().log_ins, 1);
 }
 
-/// A role without the default policy may not ask whether its token is good.
+/// A role without the default policy can't look up its own token, so the session logs in again needlessly.
 #[tokio::test]
-async fn a_token_that_is_replaced_for_nothing_is_revoked() {
+async fn a_needlessly_replaced_token_is_revoked() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     let denied = Fault::Answer(error(403, "permission denied"));
@@ -98,7 +98,7 @@ async fn a_token_that_is_replaced_for_nothing_is_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn short_lived_tokens_are_replaced_ahead() {
+async fn short_lived_tokens_are_replaced_before_they_expire() {
     for renewable in [true, false] {
         let vault = FakeVault::start();
         vault.state().token_life = 1;
@@ -113,16 +113,16 @@ async fn short_lived_tokens_are_replaced_ahead() {
         while replaced() < 4 {
             assert_eq!(get(&store, "key").await.expect("a value"), "value");
         }
-        // Half of its life is over before each.
+        // At least half of the token's lifetime passes before each replacement.
         let least = Duration::from_millis(500) * 4;
         assert!(began.elapsed() >= least, "{:?}", began.elapsed());
     }
 }
 
-fn kubernetes(vault: &FakeVault, token: VaultToken, namespace: &str) -> VaultConfig {
+fn kubernetes(vault: &FakeVault, token: KubernetesTokenSource, namespace: &str) -> VaultConfig {
     let mut config = vault.config("v2");
     config.namespace = "team".to_owned();
-    config.login = VaultLogin::Kubernetes {
+    config.login = VaultAuthMethod::Kubernetes {
         engine: "kubernetes".to_owned(),
         namespace: namespace.to_owned(),
         role: "kes".to_owned(),
@@ -136,7 +136,7 @@ async fn the_token_of_the_service_account_is_read_at_each_log_in() {
     let vault = FakeVault::start();
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), "a.b.c\n").expect("written");
-    let token = VaultToken::File(file.path().to_owned());
+    let token = KubernetesTokenSource::File(file.path().to_owned());
     let store = VaultStore::open(kubernetes(&vault, token, ""))
         .await
         .expect("open");
@@ -150,7 +150,7 @@ async fn the_token_of_the_service_account_is_read_at_each_log_in() {
 async fn a_log_in_may_have_a_namespace_of_its_own() {
     for (own, expected) in [("", Some("team")), ("/", None), ("auth", Some("auth"))] {
         let vault = FakeVault::start();
-        let token = VaultToken::Literal(SecretString::new("a.b.c".to_owned()));
+        let token = KubernetesTokenSource::Literal(SecretString::new("a.b.c".to_owned()));
         let store = VaultStore::open(kubernetes(&vault, token, own))
             .await
             .expect("open");
@@ -167,7 +167,7 @@ async fn a_log_in_may_have_a_namespace_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_store_that_is_closed_leaves_no_token() {
+async fn closing_the_keystore_revokes_its_token() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     assert_eq!(vault.state().tokens.len(), 1);
@@ -176,8 +176,8 @@ async fn a_store_that_is_closed_leaves_no_token() {
 }
 
 #[tokio::test]
-async fn closing_waits_for_no_server_and_fails_for_none() {
-    let denied = FakeAnswer::json(403, &serde_json::json!({ "errors": ["denied"] }));
+async fn closing_neither_hangs_nor_fails_if_the_server_is_down() {
+    let denied = FakeResponse::json(403, &serde_json::json!({ "errors": ["denied"] }));
     for fault in [Fault::Answer(denied), Fault::Reset, Fault::Hang] {
         let vault = FakeVault::start();
         let store = vault.open("v2").await;

@@ -1,10 +1,10 @@
-//! What is wrong shows at the start, and names the setting.
+//! Tests that wrong settings fail at startup with an error that names the setting.
 
 use serde_json::json;
 
 use crate::base::secret::SecretString;
-use crate::keystore::remote::fake::{FakeAnswer, FakeServer};
-use crate::keystore::vault::config::{VaultLogin, VaultToken};
+use crate::keystore::remote::fake::{FakeResponse, FakeServer};
+use crate::keystore::vault::config::{KubernetesTokenSource, VaultAuthMethod};
 use crate::keystore::vault::fake::FakeVault;
 use crate::keystore::vault::{VaultConfig, VaultStore};
 
@@ -13,7 +13,7 @@ async fn error(config: VaultConfig) -> String {
     opened.err().expect("refused").to_string()
 }
 
-/// Spoils a configuration.
+/// Function that makes a configuration invalid.
 type Change = fn(&mut VaultConfig);
 
 fn secret(text: &str) -> SecretString {
@@ -21,7 +21,7 @@ fn secret(text: &str) -> SecretString {
 }
 
 #[tokio::test]
-async fn wrong_settings_are_named() {
+async fn startup_errors_name_the_wrong_setting() {
     let vault = FakeVault::start();
     let changed = |change: Change| {
         let mut config = vault.config("v2");
@@ -73,8 +73,8 @@ async fn wrong_settings_are_named() {
     }
 }
 
-fn approle(id: &str) -> VaultLogin {
-    VaultLogin::AppRole {
+fn approle(id: &str) -> VaultAuthMethod {
+    VaultAuthMethod::AppRole {
         engine: "approle".to_owned(),
         namespace: String::new(),
         id: secret("role-id"),
@@ -82,17 +82,17 @@ fn approle(id: &str) -> VaultLogin {
     }
 }
 
-fn kubernetes(path: &str) -> VaultLogin {
-    VaultLogin::Kubernetes {
+fn kubernetes(path: &str) -> VaultAuthMethod {
+    VaultAuthMethod::Kubernetes {
         engine: "kubernetes".to_owned(),
         namespace: String::new(),
         role: String::new(),
-        token: VaultToken::File(path.into()),
+        token: KubernetesTokenSource::File(path.into()),
     }
 }
 
 #[tokio::test]
-async fn a_server_that_is_sealed_gone_or_none_is_named() {
+async fn startup_reports_a_server_that_is_sealed_stopped_or_not_vault() {
     let vault = FakeVault::start();
     vault.state().sealed = true;
     let sealed = error(vault.config("v2")).await;
@@ -109,7 +109,7 @@ async fn a_server_that_is_sealed_gone_or_none_is_named() {
         "{gone}"
     );
 
-    let other = FakeServer::start(|_| FakeAnswer::json(200, &json!({ "hello": "world" })));
+    let other = FakeServer::start(|_| FakeResponse::json(200, &json!({ "hello": "world" })));
     let mut config = FakeVault::start().config("v2");
     config.endpoints = vec![other.url()];
     let none = error(config).await;
@@ -120,9 +120,9 @@ async fn a_server_that_is_sealed_gone_or_none_is_named() {
 }
 
 #[tokio::test]
-async fn an_engine_that_does_not_say_what_it_is_is_taken_as_it_is() {
+async fn an_engine_without_a_mount_description_is_accepted() {
     let vault = FakeVault::start();
-    let silent = FakeAnswer::json(404, &json!({ "errors": [] }));
+    let silent = FakeResponse::json(404, &json!({ "errors": [] }));
     let fault = crate::keystore::remote::fake::Fault::Answer(silent);
     vault
         .server

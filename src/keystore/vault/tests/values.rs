@@ -1,4 +1,4 @@
-//! What is stored, to the byte, and what is made of foreign entries.
+//! Tests of the exact stored format, and of entries that other programs wrote.
 
 use serde_json::json;
 
@@ -30,7 +30,7 @@ async fn an_entry_has_one_field_named_like_the_key() {
 }
 
 #[tokio::test]
-async fn entries_of_others_are_read() {
+async fn entries_written_by_other_programs_are_read() {
     let vault = FakeVault::start();
     let legacy = r#"{"bytes":"AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="}"#;
     for (version, mount) in [("v1", "kv"), ("v2", "kv2")] {
@@ -45,7 +45,7 @@ async fn entries_of_others_are_read() {
 }
 
 #[tokio::test]
-async fn an_entry_that_is_no_key_is_an_error_and_not_absent() {
+async fn an_invalid_entry_is_an_error_and_not_a_missing_key() {
     let vault = FakeVault::start();
     let odd = [
         json!({}),
@@ -94,7 +94,7 @@ async fn values_are_wrapped_and_stay_readable_after_a_rotation() {
     for (key, value) in [("plain", "value-0"), ("old", "value-1"), ("new", "value-2")] {
         assert_eq!(get(&store, key).await.expect(key), value);
     }
-    // Without transit, or with another key, it is an error, and never the text itself.
+    // Without transit, or with the wrong transit key, the read fails instead of returning the ciphertext.
     let text = failure(get(&plain, "new").await);
     assert!(text.contains("keystore.vault.transit"), "{text}");
     let other = VaultStore::open(with_transit(vault.config("v2"), "other"))
@@ -105,7 +105,7 @@ async fn values_are_wrapped_and_stay_readable_after_a_rotation() {
 }
 
 #[tokio::test]
-async fn what_was_deleted_by_hand_is_absent_but_in_the_way() {
+async fn a_soft_deleted_entry_is_unreadable_and_blocks_its_name() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     create(&store, "key", "value").await.expect("created");
@@ -119,7 +119,7 @@ async fn what_was_deleted_by_hand_is_absent_but_in_the_way() {
 }
 
 #[tokio::test]
-async fn a_missing_or_different_engine_is_not_an_empty_one() {
+async fn a_missing_or_different_engine_is_not_treated_as_empty() {
     let vault = FakeVault::start();
     for version in ["v1", "v2"] {
         let store = vault.open(version).await;
@@ -145,7 +145,7 @@ async fn a_missing_or_different_engine_is_not_an_empty_one() {
 }
 
 #[tokio::test]
-async fn what_is_no_text_is_refused() {
+async fn a_value_that_is_not_utf8_is_rejected() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     let value = crate::base::secret::SecretBytes::new(vec![0xff, 0xfe]);

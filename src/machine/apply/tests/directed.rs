@@ -1,36 +1,38 @@
-//! Tests of applying: cases that the random ones are not likely to meet.
+//! Tests of `State::apply` for cases that the randomized tests are unlikely to reach.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::apply_one;
-use crate::base::limits::{
-    CLUSTER_ANSWERS_MAX, CLUSTER_POLICIES_MAX, CLUSTER_ROOTS_MAX, RECORD_BYTES_MAX,
-};
+use crate::base::limits::{CLUSTER_POLICIES_MAX, CLUSTER_RESPONSES_MAX, RECORD_BYTES_MAX};
 use crate::crypto::at_rest::ClusterId;
+use crate::machine::apply::CLUSTER_ROOTS_MAX;
 use crate::machine::codec;
 use crate::machine::samples::{
-    CLUSTER, assignment, claim, command, founding, founding_at, key, policy, proposal, put_claim,
-    reservation, root, sealed,
+    CLUSTER, assignment, claim, command, founding_proposal, founding_proposal_with, key, policy,
+    proposal, put_claim, reservation, root, sealed,
 };
 use crate::machine::{
-    MigrationStep, Op, Outcome, Place, Proposal, Rejection, ReservedChange, RootEpoch, Sealed,
-    State,
+    KeyLocation, MigrationStep, Op, Outcome, PendingKeyChange, Proposal, Rejection, RootKeyInfo,
+    Sealed, State,
 };
 
-fn founded() -> State {
+fn bootstrapped_state() -> State {
     let mut state = State::default();
-    assert_eq!(run(&mut state, founding().op), Outcome::Founded);
+    assert_eq!(run(&mut state, founding_proposal().op), Outcome::Founded);
     state
 }
 
-/// Keys are elsewhere.
-fn fronting() -> State {
+/// Returns a bootstrapped cluster whose keys are in an external keystore.
+fn external_keystore_state() -> State {
     let mut state = State::default();
-    assert_eq!(run(&mut state, founding_at(true).op), Outcome::Founded);
+    assert_eq!(
+        run(&mut state, founding_proposal_with(true).op),
+        Outcome::Founded
+    );
     state
 }
 
-/// Applies `op` as a request that was never made before.
+/// Applies `op` with a fresh request ID.
 fn run(state: &mut State, op: Op) -> Outcome {
     static REQUESTS: AtomicU64 = AtomicU64::new(1000);
     let request_id = REQUESTS.fetch_add(1, Ordering::Relaxed);
@@ -47,8 +49,8 @@ fn create(name: &str, record: crate::machine::KeyRecord) -> Op {
 }
 
 #[test]
-fn a_cluster_is_founded_once() {
-    let mut state = founded();
+fn a_cluster_is_bootstrapped_once() {
+    let mut state = bootstrapped_state();
     assert_eq!(state.cluster_id(), Some(CLUSTER));
     assert_eq!(state.current_root(), Some(&root(1)));
     let other_cluster = Op::Found {
@@ -58,7 +60,7 @@ fn a_cluster_is_founded_once() {
     };
     let other_root = Op::Found {
         cluster_id: CLUSTER,
-        root: RootEpoch {
+        root: RootKeyInfo {
             check: [9; 32],
             ..root(1)
         },
@@ -84,8 +86,8 @@ fn a_cluster_is_founded_once() {
 }
 
 #[test]
-fn the_second_of_two_creations_learns_that_it_lost() {
-    let mut state = founded();
+fn the_second_of_two_creations_is_rejected() {
+    let mut state = bootstrapped_state();
     let ours = proposal(5, create("k", key(1, 1)));
     let theirs = proposal(6, create("k", key(1, 2)));
     let (outcomes, _) = state.apply(&command(&[ours.clone(), theirs, ours]));
@@ -104,11 +106,11 @@ fn the_second_of_two_creations_learns_that_it_lost() {
 
 #[test]
 fn a_root_rotation_ends_when_everything_is_sealed_again() {
-    let mut state = founded();
+    let mut state = bootstrapped_state();
     run(&mut state, create("old", key(1, 1)));
     let begin = Op::BeginRootRotation { root: root(2) };
     assert_eq!(run(&mut state, begin), Outcome::Done);
-    // A proposer that does not know of the rotation yet.
+    // This proposer doesn't know about the root key rotation yet.
     assert_eq!(run(&mut state, create("late", key(1, 1))), Outcome::Created);
     let end = Op::EndRootRotation { epoch: 2 };
     let older = rejected(Rejection::RecordsOfOlderEpoch);
@@ -130,8 +132,8 @@ fn a_root_rotation_ends_when_everything_is_sealed_again() {
 }
 
 #[test]
-fn claims_hold_up_the_end_of_a_rotation() {
-    let mut state = fronting();
+fn claims_block_the_end_of_a_root_key_rotation() {
+    let mut state = external_keystore_state();
     let reserve = Op::Reserve {
         name: "k".to_owned(),
         reservation: reservation(1, 1),
@@ -149,15 +151,15 @@ fn claims_hold_up_the_end_of_a_rotation() {
     };
     assert_eq!(run(&mut state, release), Outcome::Done);
     assert_eq!(run(&mut state, end), Outcome::Done);
-    // The claim is not made again by a proposal of it that comes late.
+    // A late duplicate of the proposal doesn't recreate the released claim.
     let late = apply_one(&mut state, &reserve).0;
     assert_eq!(late, rejected(Rejection::Changed));
     assert_eq!(state.reservation("k"), None);
 }
 
 #[test]
-fn a_claim_is_held_by_one_at_a_time() {
-    let mut state = fronting();
+fn a_claim_has_one_holder_at_a_time() {
+    let mut state = external_keystore_state();
     let reserve = |change| Op::Reserve {
         name: "k".to_owned(),
         reservation: claim(change),
@@ -176,14 +178,14 @@ fn a_claim_is_held_by_one_at_a_time() {
         Outcome::Reserved { own: false },
     );
     assert_eq!(step(1, take_over(9)), rejected(Rejection::NotFound));
-    let create = reserve(ReservedChange::Create(sealed(1, 1)));
+    let create = reserve(PendingKeyChange::Create(sealed(1, 1)));
     assert_eq!(step(2, create.clone()), own);
-    assert_eq!(step(3, reserve(ReservedChange::Delete)), others);
-    // Two take it over from the same holder: one of them has it.
+    assert_eq!(step(3, reserve(PendingKeyChange::Delete)), others);
+    // Two nodes try to take the claim over from the same holder, and only one succeeds.
     assert_eq!(step(4, take_over(2)), own);
     assert_eq!(step(5, take_over(2)), rejected(Rejection::Changed));
     assert_eq!(step(4, take_over(2)), own, "a retry");
-    // Who lost it can do nothing with it.
+    // The former holder can no longer use or release the claim.
     assert_eq!(step(2, create.clone()), others);
     assert_eq!(step(6, release(2)), rejected(Rejection::Changed));
     assert_eq!(step(7, release(4)), Outcome::Done);
@@ -193,11 +195,11 @@ fn a_claim_is_held_by_one_at_a_time() {
 }
 
 #[test]
-fn the_end_of_a_claimed_deletion_counts_as_one() {
-    let mut state = fronting();
+fn releasing_a_deletion_claim_increments_the_delete_epoch_once() {
+    let mut state = external_keystore_state();
     let reserve = Op::Reserve {
         name: "k".to_owned(),
-        reservation: claim(ReservedChange::Delete),
+        reservation: claim(PendingKeyChange::Delete),
     };
     assert_eq!(
         apply_one(&mut state, &proposal(1, reserve)).0,
@@ -217,7 +219,7 @@ fn the_end_of_a_claimed_deletion_counts_as_one() {
 
 #[test]
 fn claims_are_sealed_again_like_keys() {
-    let mut state = fronting();
+    let mut state = external_keystore_state();
     let reserve = Op::Reserve {
         name: "k".to_owned(),
         reservation: reservation(1, 1),
@@ -249,8 +251,8 @@ fn claims_are_sealed_again_like_keys() {
 }
 
 #[test]
-fn late_proposals_hit_no_other_key() {
-    let mut state = founded();
+fn late_proposals_do_not_affect_a_newer_key_with_the_same_name() {
+    let mut state = bootstrapped_state();
     let name = "k".to_owned();
     let create_first = proposal(1, create("k", key(1, 1)));
     let delete = proposal(2, Op::DeleteKey { name });
@@ -273,29 +275,29 @@ fn late_proposals_hit_no_other_key() {
 }
 
 #[test]
-fn the_older_half_of_the_answers_is_forgotten() {
-    let mut state = founded();
+fn the_older_half_of_the_remembered_outcomes_is_dropped() {
+    let mut state = bootstrapped_state();
     let put = |request: usize| {
         let (name, policy) = ("p".to_owned(), policy("/v1/*"));
         proposal(request as u128, Op::PutPolicy { name, policy })
     };
-    let many: Vec<Proposal> = (1..CLUSTER_ANSWERS_MAX).map(put).collect();
+    let many: Vec<Proposal> = (1..CLUSTER_RESPONSES_MAX).map(put).collect();
     state.apply(&command(&many));
-    assert_eq!(state.answers.size(), CLUSTER_ANSWERS_MAX - 1);
-    let (_, changes) = apply_one(&mut state, &put(CLUSTER_ANSWERS_MAX));
-    let half = CLUSTER_ANSWERS_MAX / 2;
+    assert_eq!(state.answers.size(), CLUSTER_RESPONSES_MAX - 1);
+    let (_, changes) = apply_one(&mut state, &put(CLUSTER_RESPONSES_MAX));
+    let half = CLUSTER_RESPONSES_MAX / 2;
     assert_eq!(state.answers.size(), half);
     let removed = changes.iter().filter(|change| change.value.is_none());
     assert_eq!(removed.count(), half);
     for (request, is_known) in [(half, false), (half + 1, true)] {
-        let name = crate::machine::record::RememberedAnswer::name(request as u128);
+        let name = crate::machine::record::StoredRequestOutcome::name(request as u128);
         assert_eq!(state.answers.contains_key(&name), is_known);
     }
 }
 
 #[test]
-fn a_deleted_key_is_not_resealed_into_life() {
-    let mut state = founded();
+fn resealing_does_not_recreate_a_deleted_key() {
+    let mut state = bootstrapped_state();
     run(&mut state, create("k", key(1, 1)));
     let name = "k".to_owned();
     run(&mut state, Op::DeleteKey { name: name.clone() });
@@ -311,8 +313,8 @@ fn a_deleted_key_is_not_resealed_into_life() {
 }
 
 #[test]
-fn deleting_a_policy_takes_it_from_everybody() {
-    let mut state = founded();
+fn deleting_a_policy_removes_all_its_assignments() {
+    let mut state = bootstrapped_state();
     for name in ["p", "q"] {
         let name = name.to_owned();
         let policy = policy("/v1/*");
@@ -338,8 +340,8 @@ fn deleting_a_policy_takes_it_from_everybody() {
 }
 
 #[test]
-fn limits_are_kept() {
-    let mut state = founded();
+fn limits_are_enforced() {
+    let mut state = bootstrapped_state();
     let put = |number: usize| {
         let name = format!("p{number}");
         let policy = policy("/v1/*");
@@ -362,8 +364,8 @@ fn limits_are_kept() {
     assert_eq!(begun, Some(CLUSTER_ROOTS_MAX - 1));
 }
 
-/// What a node proposes to restore the backup `of`.
-fn restoring(of: &State, restore_id: u128) -> Vec<Proposal> {
+/// Returns the proposals that restore a snapshot file taken from the given state.
+fn restore_proposals(of: &State, restore_id: u128) -> Vec<Proposal> {
     let mut ops = vec![Op::BeginRestore {
         restore_id,
         cluster_id: of.cluster_id().expect("a founded cluster"),
@@ -395,9 +397,9 @@ fn restoring(of: &State, restore_id: u128) -> Vec<Proposal> {
     requests.map(|(id, op)| proposal(id, op)).collect()
 }
 
-/// A cluster with one of everything, in the middle of a rotation.
-fn backed_up() -> State {
-    let mut state = founded();
+/// Returns a cluster with keys, a policy, an identity and a claim, in the middle of a root key rotation.
+fn state_to_back_up() -> State {
+    let mut state = bootstrapped_state();
     let old = proposal(77, create("old", key(1, 1)));
     assert_eq!(apply_one(&mut state, &old).0, Outcome::Created);
     let name = || "p".to_owned();
@@ -424,8 +426,8 @@ fn backed_up() -> State {
     state
 }
 
-/// A fresh cluster that is to take over.
-fn fresh() -> State {
+/// Returns an empty cluster to restore into.
+fn empty_restore_target() -> State {
     let mut state = State::default();
     let found = Op::Found {
         cluster_id: ClusterId([9; 16]),
@@ -438,20 +440,20 @@ fn fresh() -> State {
 
 #[test]
 fn a_restored_cluster_is_the_one_that_was_backed_up() {
-    let source = backed_up();
-    let mut state = fresh();
-    let proposals = restoring(&source, 4);
+    let source = state_to_back_up();
+    let mut state = empty_restore_target();
+    let proposals = restore_proposals(&source, 4);
     let (outcomes, _) = state.apply(&command(&proposals));
     assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done));
     assert_eq!(state.content_digest(), source.content_digest());
     assert_eq!(state.cluster_id(), source.cluster_id());
     assert_eq!(state.roots(), source.roots());
     assert!(state.keys_from("").eq(source.keys_from("")));
-    assert_eq!(state.restoring(), None);
-    // A key that was created before the backup is still known by its request.
+    assert_eq!(state.restore_in_progress(), None);
+    // A retry of a creation that preceded the snapshot file is still recognized by its request ID.
     let retried = apply_one(&mut state, &proposal(77, create("old", key(1, 1)))).0;
     assert_eq!(retried, Outcome::Created);
-    // What comes late, or twice, harms nothing.
+    // Late or duplicate proposals of the restore change nothing.
     let after = state.clone();
     for (proposal, outcome) in [
         (&proposals[0], Outcome::Done),
@@ -461,7 +463,7 @@ fn a_restored_cluster_is_the_one_that_was_backed_up() {
         assert_eq!(apply_one(&mut state, proposal).0, outcome);
         assert_eq!(state, after);
     }
-    let another = &restoring(&source, 5)[0];
+    let another = &restore_proposals(&source, 5)[0];
     assert_eq!(
         apply_one(&mut state, another).0,
         rejected(Rejection::NotEmpty)
@@ -470,20 +472,20 @@ fn a_restored_cluster_is_the_one_that_was_backed_up() {
 
 #[test]
 fn an_incomplete_restore_does_not_end_but_can_begin_again() {
-    let source = backed_up();
-    let mut state = fresh();
-    let mut proposals = restoring(&source, 4);
+    let source = state_to_back_up();
+    let mut state = empty_restore_target();
+    let mut proposals = restore_proposals(&source, 4);
     proposals.remove(proposals.len() - 2);
     let (mut outcomes, _) = state.apply(&command(&proposals));
     let last = outcomes.pop();
     assert_eq!(last, Some(rejected(Rejection::DigestMismatch)));
     assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done));
-    assert_eq!(state.restoring(), Some(4));
+    assert_eq!(state.restore_in_progress(), Some(4));
     let create = run(&mut state, create("k", key(1, 1)));
     assert_eq!(create, rejected(Rejection::RestoreInProgress));
-    // Nothing of the first one is left, of whatever kind.
-    let nearly_empty = founded();
-    let (outcomes, _) = state.apply(&command(&restoring(&nearly_empty, 5)));
+    // A new restore discards all records of the unfinished one.
+    let nearly_empty = bootstrapped_state();
+    let (outcomes, _) = state.apply(&command(&restore_proposals(&nearly_empty, 5)));
     assert_eq!(outcomes, [Outcome::Done, Outcome::Done]);
     assert_eq!(state.counts(), Default::default());
     assert_eq!(state.content_digest(), nearly_empty.content_digest());
@@ -494,7 +496,8 @@ fn debug_shows_no_ciphertext() {
     let shown = format!("{:?}", proposal(1, create("k", key(1, 0xab))));
     assert!(shown.contains("Sealed(60 bytes)"), "{shown}");
     assert!(!shown.contains("171"), "{shown}");
-    let (_, changes) = founded().apply(&command(&[proposal(1, create("k", key(1, 0xab)))]));
+    let (_, changes) =
+        bootstrapped_state().apply(&command(&[proposal(1, create("k", key(1, 0xab)))]));
     assert!(!format!("{changes:?}").contains("171"));
 }
 
@@ -503,13 +506,13 @@ fn begin(state: &mut State, id: u128, into_cluster: bool) -> Outcome {
 }
 
 fn step_of(state: &State) -> MigrationStep {
-    match state.place() {
-        Place::Migrating(migration) => migration.step,
+    match state.key_location() {
+        KeyLocation::Migrating(migration) => migration.step,
         place => panic!("{place:?}"),
     }
 }
 
-fn claimed(state: &mut State, id: u128) -> Outcome {
+fn acquire_claim(state: &mut State, id: u128) -> Outcome {
     let reserve = Op::Reserve {
         name: "k".to_owned(),
         reservation: reservation(1, 1),
@@ -519,13 +522,13 @@ fn claimed(state: &mut State, id: u128) -> Outcome {
 
 #[test]
 fn a_migration_waits_for_claims_when_it_begins_and_ends() {
-    let mut state = fronting();
+    let mut state = external_keystore_state();
     let own = Outcome::Reserved { own: true };
     let release = |holder| Op::Release {
         name: "k".to_owned(),
         holder,
     };
-    assert_eq!(claimed(&mut state, 1), own);
+    assert_eq!(acquire_claim(&mut state, 1), own);
     assert_eq!(begin(&mut state, 2, true), Outcome::Done);
     assert_eq!(step_of(&state), MigrationStep::Starting);
     let other = Op::Reserve {
@@ -546,19 +549,19 @@ fn a_migration_waits_for_claims_when_it_begins_and_ends() {
         run(&mut state, Op::CompleteMigration { id: 2 }),
         Outcome::Done
     );
-    assert_eq!(claimed(&mut state, 3), own);
+    assert_eq!(acquire_claim(&mut state, 3), own);
     assert_eq!(run(&mut state, end(2, true)), Outcome::Done);
     assert_eq!(step_of(&state), MigrationStep::CuttingOver);
     assert_eq!(run(&mut state, other.clone()), paused);
     assert_eq!(run(&mut state, release(3)), Outcome::Done);
-    assert_eq!(state.place(), Place::InCluster);
+    assert_eq!(state.key_location(), KeyLocation::InCluster);
     assert_eq!(run(&mut state, other), rejected(Rejection::OtherPlace));
     assert_eq!(run(&mut state, create("new", key(1, 1))), Outcome::Created);
 }
 
 #[test]
-fn keys_are_changed_in_the_cluster_only_where_they_are() {
-    let mut state = founded();
+fn key_changes_must_match_the_location_of_the_keys() {
+    let mut state = bootstrapped_state();
     assert_eq!(run(&mut state, create("k", key(1, 1))), Outcome::Created);
     let late = proposal(7, create("late", key(1, 1)));
     assert_eq!(apply_one(&mut state, &late).0, Outcome::Created);
@@ -569,7 +572,7 @@ fn keys_are_changed_in_the_cluster_only_where_they_are() {
         name: "k".to_owned(),
     };
     assert_eq!(run(&mut state, delete), other_place);
-    // A repetition of what was done before is answered as then.
+    // A retry of a creation that preceded the migration gets its original outcome.
     assert_eq!(apply_one(&mut state, &late).0, Outcome::Created);
     let copy = |holder| Op::CreateCopy {
         holder,
@@ -583,7 +586,7 @@ fn keys_are_changed_in_the_cluster_only_where_they_are() {
     assert_eq!(run(&mut state, copy(holder + 1)), changed, "not the holder");
     assert_eq!(run(&mut state, copy(holder)), Outcome::Created);
     assert_eq!(state.for_backup(), state, "they are all here");
-    // The way back forgets nothing that was created meanwhile.
+    // The rollback keeps the keys that were created during the migration.
     let end = Op::EndMigration {
         id: 2,
         cut_over: false,
@@ -594,13 +597,13 @@ fn keys_are_changed_in_the_cluster_only_where_they_are() {
         holder,
     };
     assert_eq!(run(&mut state, release), Outcome::Done);
-    assert_eq!(state.place(), Place::InCluster);
+    assert_eq!(state.key_location(), KeyLocation::InCluster);
     assert_eq!(state.counts().keys, 3);
 }
 
 #[test]
-fn what_moved_out_of_the_cluster_does_not_stay_in_it() {
-    let mut state = founded();
+fn keys_migrated_out_are_removed_from_the_cluster() {
+    let mut state = bootstrapped_state();
     run(&mut state, create("k", key(1, 1)));
     begin(&mut state, 2, false);
     run(&mut state, Op::CompleteMigration { id: 2 });
@@ -609,15 +612,18 @@ fn what_moved_out_of_the_cluster_does_not_stay_in_it() {
         cut_over: true,
     };
     assert_eq!(run(&mut state, end), Outcome::Done);
-    assert_eq!(state.place(), Place::Elsewhere);
+    assert_eq!(state.key_location(), KeyLocation::Elsewhere);
     assert_eq!(state.counts().keys, 0);
 }
 
 #[test]
-fn a_backup_has_no_copies_that_may_not_be_all() {
-    let mut state = fronting();
+fn a_backup_omits_the_key_copies_of_an_unfinished_migration() {
+    let mut state = external_keystore_state();
     begin(&mut state, 2, true);
-    assert_eq!(claimed(&mut state, 3), Outcome::Reserved { own: true });
+    assert_eq!(
+        acquire_claim(&mut state, 3),
+        Outcome::Reserved { own: true }
+    );
     let copy = Op::CreateCopy {
         holder: 3,
         name: "k".to_owned(),
@@ -634,9 +640,12 @@ fn a_record_may_be_as_large_as_the_limit_and_no_larger() {
         let policy = policy(&"a".repeat(letters));
         let bytes = codec::encode(&policy).expect("an encoding").len();
         let name = "p".to_owned();
-        (bytes, run(&mut founded(), Op::PutPolicy { name, policy }))
+        (
+            bytes,
+            run(&mut bootstrapped_state(), Op::PutPolicy { name, policy }),
+        )
     };
-    // Lengths are written with as many bytes from 251 letters on as at the limit.
+    // The length prefix has the same size for all lengths from 251 up to the limit.
     let others = put(1000).0 - 1000;
     let largest = RECORD_BYTES_MAX - others;
     assert_eq!(put(largest), (RECORD_BYTES_MAX, Outcome::Done));

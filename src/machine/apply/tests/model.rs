@@ -1,34 +1,34 @@
-//! What [`State::apply`] must do, written again in the plainest way: one proposal at a time, over
-//! maps of the standard library.
+//! Reference model of [`State::apply`], kept as simple as possible: one proposal at a time, on standard library maps.
 
 use std::collections::BTreeMap;
 
 use crate::base::name::is_valid_name;
 use crate::crypto::at_rest::Epoch;
 use crate::machine::{
-    AssignmentRecord, KeyRecord, Op, Outcome, Place, PolicyRecord, Proposal, Rejection, RequestId,
-    Reservation, ReservedChange, RootEpoch, Sealed, State, VersionRecord, VersionStage,
+    AssignmentRecord, KeyLocation, KeyRecord, Op, Outcome, PendingKeyChange, PolicyRecord,
+    Proposal, Rejection, RequestId, Reservation, RootKeyInfo, Sealed, State, VersionRecord,
+    VersionStage,
 };
 
-type Applied = Result<Outcome, Rejection>;
+type ApplyResult = Result<Outcome, Rejection>;
 
 #[derive(Default)]
 pub(super) struct Model {
-    founder: Option<RootEpoch>,
+    founder: Option<RootKeyInfo>,
     restored: bool,
     epochs: Vec<Epoch>,
     deletions: u64,
     restoring: Option<u128>,
     has_versions: bool,
     elsewhere: bool,
-    /// The migration under way: by which request, into the cluster or not, and how far it is.
+    /// The migration in progress: its request ID, whether it goes into the cluster, and its step.
     migration: Option<(RequestId, bool, &'static str)>,
     keys: BTreeMap<String, KeyRecord>,
     versions: BTreeMap<(String, u32), VersionRecord>,
     policies: BTreeMap<String, PolicyRecord>,
     identities: BTreeMap<String, AssignmentRecord>,
     reservations: BTreeMap<String, Reservation>,
-    /// Never forgets.
+    /// Remembered outcomes. Unlike the real state, the model never drops any.
     answers: BTreeMap<RequestId, Outcome>,
 }
 
@@ -37,7 +37,7 @@ impl Model {
         if let Some(answer) = self.answers.get(&proposal.request_id) {
             return answer.clone();
         }
-        match self.answer(proposal) {
+        match self.compute_outcome(proposal) {
             Ok(outcome) => {
                 let repeatable = matches!(
                     proposal.op,
@@ -73,20 +73,20 @@ impl Model {
         assert_eq!(epochs, self.epochs);
         assert_eq!(state.cluster_id().is_some(), self.founder.is_some());
         assert_eq!(state.delete_epoch(), self.deletions);
-        assert_eq!(state.restoring(), self.restoring);
+        assert_eq!(state.restore_in_progress(), self.restoring);
         let place = match self.migration {
             Some((id, into_cluster, step)) => {
-                let Place::Migrating(migration) = state.place() else {
-                    panic!("{:?}", state.place());
+                let KeyLocation::Migrating(migration) = state.key_location() else {
+                    panic!("{:?}", state.key_location());
                 };
                 assert_eq!((id, into_cluster), (migration.id, migration.into_cluster));
                 assert_eq!(step, format!("{:?}", migration.step));
-                state.place()
+                state.key_location()
             }
-            None if self.elsewhere => Place::Elsewhere,
-            None => Place::InCluster,
+            None if self.elsewhere => KeyLocation::Elsewhere,
+            None => KeyLocation::InCluster,
         };
-        assert_eq!(state.place(), place);
+        assert_eq!(state.key_location(), place);
         assert!(state.keys_from("").eq(named(&self.keys)));
         let versions = self.versions.iter();
         let versions = versions.map(|((name, number), record)| (name.as_str(), *number, record));
@@ -106,14 +106,14 @@ impl Model {
         assert_eq!(state.counts().reservations, self.reservations.len());
     }
 
-    fn answer(&mut self, proposal: &Proposal) -> Applied {
+    fn compute_outcome(&mut self, proposal: &Proposal) -> ApplyResult {
         if let Op::Found {
             root,
             keys_elsewhere,
             ..
         } = &proposal.op
         {
-            return self.found(root, *keys_elsewhere);
+            return self.bootstrap_cluster(root, *keys_elsewhere);
         }
         if self.founder.is_none() {
             return Err(Rejection::NotFounded);
@@ -152,7 +152,7 @@ impl Model {
             }
             _ => self.change(id, op)?,
         };
-        self.go_on();
+        self.advance_migration();
         Ok(outcome)
     }
 
@@ -188,7 +188,7 @@ impl Model {
         }
     }
 
-    fn migrate(&mut self, request: RequestId, op: &Op) -> Applied {
+    fn migrate(&mut self, request: RequestId, op: &Op) -> ApplyResult {
         let (next, id) = match (op, self.migration) {
             (
                 Op::BeginMigration {
@@ -228,8 +228,8 @@ impl Model {
         }
     }
 
-    /// What waits for the end of all claims.
-    fn go_on(&mut self) {
+    /// Advances a migration that is waiting for all claims to be released.
+    fn advance_migration(&mut self) {
         let Some((id, into_cluster, step)) = self.migration else {
             return;
         };
@@ -251,7 +251,7 @@ impl Model {
         }
     }
 
-    fn found(&mut self, root: &RootEpoch, elsewhere: bool) -> Applied {
+    fn bootstrap_cluster(&mut self, root: &RootKeyInfo, elsewhere: bool) -> ApplyResult {
         match &self.founder {
             None if root.epoch == 1 => {
                 self.founder = Some(root.clone());
@@ -273,7 +273,7 @@ impl Model {
         }
     }
 
-    fn change(&mut self, id: RequestId, op: &Op) -> Applied {
+    fn change(&mut self, id: RequestId, op: &Op) -> ApplyResult {
         match op.clone() {
             Op::CreateKey { name, mut record }
             | Op::CreateCopy {
@@ -312,7 +312,7 @@ impl Model {
                 Ok(Outcome::Deleted)
             }
             Op::Reserve { name, reservation } => self.reserve(id, name, reservation),
-            op @ (Op::Release { .. } | Op::TakeOver { .. }) => self.held(id, op),
+            op @ (Op::Release { .. } | Op::TakeOver { .. }) => self.apply_claim_op(id, op),
             Op::AddVersion {
                 name,
                 key,
@@ -335,7 +335,7 @@ impl Model {
         version: (String, u32),
         key: RequestId,
         mut record: VersionRecord,
-    ) -> Applied {
+    ) -> ApplyResult {
         self.check_created_by(&version.0, key)?;
         if let Some(known) = self.versions.get(&version) {
             return match known.request_id == id {
@@ -363,8 +363,8 @@ impl Model {
         }
     }
 
-    /// What concerns the holder of a claim.
-    fn held(&mut self, id: RequestId, op: Op) -> Applied {
+    /// Applies `Release` or `TakeOver` to a claim.
+    fn apply_claim_op(&mut self, id: RequestId, op: Op) -> ApplyResult {
         let (Op::Release { name, holder } | Op::TakeOver { name, holder }) = &op else {
             panic!("unknown to the model: {op:?}");
         };
@@ -376,7 +376,7 @@ impl Model {
         } else if is_holder {
             let ended = Outcome::Rejected(Rejection::Changed);
             self.answers.insert(claim.request_id, ended);
-            self.deletions += u64::from(claim.change == ReservedChange::Delete);
+            self.deletions += u64::from(claim.change == PendingKeyChange::Delete);
             return Ok(Outcome::Done);
         }
         self.reservations.insert(name.clone(), claim);
@@ -386,11 +386,11 @@ impl Model {
         }
     }
 
-    fn rotate(&mut self, op: Op) -> Applied {
+    fn rotate(&mut self, op: Op) -> ApplyResult {
         let current = *self.epochs.last().expect("a founded cluster");
         match op {
             Op::BeginRootRotation { root } => {
-                // All roots of one epoch are the same in the samples.
+                // In the samples, all root keys with the same epoch are equal.
                 if root.epoch != current {
                     let next = current + 1;
                     (root.epoch == next)
@@ -447,7 +447,7 @@ impl Model {
                         return Err(Rejection::WrongEpoch);
                     }
                     check_length(&sealed)?;
-                    claim.change = ReservedChange::Create(sealed);
+                    claim.change = PendingKeyChange::Create(sealed);
                 }
                 Ok(Outcome::Done)
             }
@@ -473,7 +473,7 @@ impl Model {
         }
     }
 
-    fn restore(&mut self, op: &Op) -> Applied {
+    fn restore(&mut self, op: &Op) -> ApplyResult {
         if let Op::BeginRestore {
             restore_id, roots, ..
         } = op
@@ -517,12 +517,12 @@ impl Model {
                 assignment,
                 ..
             } => self.assign(identity, assignment),
-            // The samples have no digest that fits.
+            // The samples never contain a matching digest.
             _ => Err(Rejection::DigestMismatch),
         }
     }
 
-    fn begin_restore(&mut self, id: u128, roots: &[RootEpoch]) -> Applied {
+    fn begin_restore(&mut self, id: u128, roots: &[RootKeyInfo]) -> ApplyResult {
         if self.restoring == Some(id) {
             return Ok(Outcome::Done);
         }
@@ -550,13 +550,13 @@ impl Model {
         Ok(Outcome::Done)
     }
 
-    fn put_policy(&mut self, name: String, policy: PolicyRecord) -> Applied {
+    fn put_policy(&mut self, name: String, policy: PolicyRecord) -> ApplyResult {
         check_name(&name)?;
         self.policies.insert(name, policy);
         Ok(Outcome::Done)
     }
 
-    fn assign(&mut self, identity: String, assignment: AssignmentRecord) -> Applied {
+    fn assign(&mut self, identity: String, assignment: AssignmentRecord) -> ApplyResult {
         if !self.policies.contains_key(&assignment.policy) {
             return Err(Rejection::PolicyNotFound);
         }
@@ -565,7 +565,7 @@ impl Model {
         Ok(Outcome::Done)
     }
 
-    fn reserve(&mut self, id: RequestId, name: String, mut claim: Reservation) -> Applied {
+    fn reserve(&mut self, id: RequestId, name: String, mut claim: Reservation) -> ApplyResult {
         if let Some(known) = self.reservations.get(&name) {
             return Ok(Outcome::Reserved {
                 own: known.holder == id,
@@ -617,7 +617,8 @@ fn check_name(name: &str) -> Result<(), Rejection> {
     }
 }
 
-/// The samples are far from the limit, on either side.
+/// Checks the size of a ciphertext. The threshold need not be exact, because all samples are far below or far above the
+/// real limit.
 fn check_length(sealed: &Sealed) -> Result<(), Rejection> {
     match sealed.len() > 16_000 {
         true => Err(Rejection::TooLarge),

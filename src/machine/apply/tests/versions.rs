@@ -1,10 +1,12 @@
-//! Tests of versions of keys: cases that the random ones are not likely to meet.
+//! Tests of key versions for cases that the randomized tests are unlikely to reach.
 
 use super::apply_one;
 use crate::base::clock::Timestamp;
 use crate::base::limits::{KEY_DELETED_MAX, KEY_VERSIONS_MAX};
 use crate::crypto::at_rest::ClusterId;
-use crate::machine::samples::{command, founding, key, proposal, raising, root, sealed, version};
+use crate::machine::samples::{
+    command, founding_proposal, key, proposal, raise_level_proposal, root, sealed, version,
+};
 use crate::machine::{
     Op, Outcome, Proposal, Rejection, RequestId, Sealed, SettingChange, State, VersionRecord,
     VersionStage,
@@ -20,7 +22,7 @@ fn delete(id: RequestId, name: &str) -> Proposal {
     proposal(id, Op::DeleteKey { name })
 }
 
-/// The request `id` adds a version to the key `k` that the request `key` has created.
+/// Builds the proposal `id` that adds version `number` to the key `k`, which the request `key` created.
 fn add(id: RequestId, key: RequestId, number: u32) -> Proposal {
     let filling = u8::try_from(number % 256).expect("a byte");
     let (name, record) = ("k".to_owned(), version(1, filling));
@@ -38,10 +40,14 @@ fn use_version(id: RequestId, key: RequestId, number: u32) -> Proposal {
     proposal(id, Op::UseVersion { name, key, number })
 }
 
-/// With the key `k` of request 1.
+/// Returns a state with the key `k`, created by request 1.
 fn with_key() -> State {
     let mut state = State::default();
-    let (outcomes, _) = state.apply(&command(&[founding(), raising(), create(1, "k")]));
+    let (outcomes, _) = state.apply(&command(&[
+        founding_proposal(),
+        raise_level_proposal(),
+        create(1, "k"),
+    ]));
     assert_eq!(
         outcomes,
         [Outcome::Founded, Outcome::Done, Outcome::Created]
@@ -58,11 +64,11 @@ fn rejected(rejection: Rejection) -> Outcome {
 }
 
 #[test]
-fn one_number_has_one_version() {
+fn a_version_number_is_assigned_only_once() {
     let mut state = with_key();
     assert_eq!(state.latest_version("k"), Some(1));
     assert_eq!(run(&mut state, &add(2, 1, 2)), Outcome::Done);
-    // Two nodes rotate at the same time.
+    // Two nodes rotate the key at the same time.
     assert_eq!(run(&mut state, &add(3, 1, 2)), rejected(Rejection::Changed));
     assert_eq!(run(&mut state, &add(3, 1, 3)), Outcome::Done);
     let before = state.clone();
@@ -80,7 +86,7 @@ fn one_number_has_one_version() {
 }
 
 #[test]
-fn a_version_encrypts_only_after_it_is_used_and_stays_so() {
+fn a_version_encrypts_only_after_activation_and_stays_active() {
     let mut state = with_key();
     run(&mut state, &add(2, 1, 2));
     assert_eq!(
@@ -114,7 +120,7 @@ fn an_interrupted_rotation_is_still_due() {
 }
 
 #[test]
-fn a_late_rotation_does_not_hit_another_key_of_the_name() {
+fn a_late_rotation_does_not_affect_a_newer_key_with_the_same_name() {
     let mut state = with_key();
     run(&mut state, &add(2, 1, 2));
     run(&mut state, &use_version(3, 1, 2));
@@ -133,7 +139,7 @@ fn a_late_rotation_does_not_hit_another_key_of_the_name() {
     assert_eq!(state.latest_version("k"), Some(1));
 }
 
-/// The HMAC key of a deleted key may be that of one that was added to it.
+/// A removed key may get its HMAC key from another removed key that was added to it.
 #[test]
 fn a_repeated_addition_changes_no_hmac_key() {
     let mut state = with_key();
@@ -162,13 +168,13 @@ fn a_repeated_addition_changes_no_hmac_key() {
     for _ in 0..2 {
         assert_eq!(run(&mut state, &add_deleted(7, 3, 6)), Outcome::Done);
         let first = state.deleted_key("k", 1).expect("a deleted key");
-        assert!(first.gives_hmac());
+        assert!(first.provides_hmac_key());
     }
 }
 
-/// Names that begin with the name of another key.
+/// Uses key names that start with the name of another key.
 #[test]
-fn versions_are_those_of_their_key_alone() {
+fn keys_with_a_common_name_prefix_have_separate_versions() {
     let mut state = with_key();
     for (id, name) in [(10, "k-2"), (11, "k2"), (12, "k_"), (13, "K")] {
         run(&mut state, &create(id, name));
@@ -185,7 +191,7 @@ fn versions_are_those_of_their_key_alone() {
     assert_eq!(state.versions_of("k").count(), 0);
     let several = |state: &State| {
         state
-            .keys_of_several_parts()
+            .multi_value_key_names()
             .into_iter()
             .map(str::to_owned)
             .collect::<Vec<_>>()
@@ -196,16 +202,16 @@ fn versions_are_those_of_their_key_alone() {
 }
 
 #[test]
-fn below_the_level_there_are_no_versions() {
+fn versions_are_rejected_below_their_feature_level() {
     let mut state = State::default();
-    state.apply(&command(&[founding(), create(1, "k")]));
+    state.apply(&command(&[founding_proposal(), create(1, "k")]));
     for late in [add(2, 1, 2), use_version(3, 1, 2)] {
         assert_eq!(run(&mut state, &late), rejected(Rejection::LevelTooLow));
     }
 }
 
 #[test]
-fn a_version_that_was_not_used_is_not_used_when_it_is_enabled() {
+fn enabling_a_version_that_was_never_active_does_not_activate_it() {
     use crate::machine::VersionChange;
     let mut state = with_key();
     run(&mut state, &add(2, 1, 2));
@@ -223,7 +229,7 @@ fn a_version_that_was_not_used_is_not_used_when_it_is_enabled() {
 }
 
 #[test]
-fn a_rotated_key_does_not_leave_the_cluster() {
+fn a_rotated_key_prevents_migration_out_of_the_cluster() {
     let mut state = with_key();
     run(&mut state, &add(2, 1, 2));
     let begin = |id| {
@@ -238,7 +244,7 @@ fn a_rotated_key_does_not_leave_the_cluster() {
 }
 
 #[test]
-fn only_who_wants_that_purges_a_key_before_its_time() {
+fn only_an_explicit_purge_ignores_the_retention_period() {
     let mut state = with_key();
     let retired = Op::RetireKey {
         name: "k".to_owned(),
@@ -340,9 +346,9 @@ fn a_restored_version_needs_its_key() {
     assert_eq!(state.version("k", 2), Some(&used));
 }
 
-/// Who creates and deletes a key again and again leaves as many as can be listed, the latest.
+/// Repeatedly creating and removing a key keeps only the latest `KEY_DELETED_MAX` removed keys.
 #[test]
-fn the_oldest_deleted_keys_of_a_name_make_room_for_others() {
+fn the_oldest_deleted_keys_of_a_name_are_purged_at_the_limit() {
     let mut state = with_key();
     let retire = |id: RequestId| {
         let (deleted_at, hours) = (Timestamp::ZERO, 2);

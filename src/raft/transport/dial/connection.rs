@@ -1,4 +1,4 @@
-//! Opens a connection to a node: TCP, TLS in which both prove who they are, HTTP/2.
+//! Opens a connection to a node: TCP, mutual TLS and HTTP/2.
 
 use std::io;
 use std::pin::Pin;
@@ -15,24 +15,25 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 
-use super::DialMap;
+use super::DialAddressMapper;
 use crate::base::limits::{
     CLUSTER_CONNECT_TIMEOUT, CLUSTER_CONNECTION_AGE_MAX, CLUSTER_CONNECTION_WINDOW_BYTES,
     CLUSTER_HEADER_LIST_BYTES_MAX, CLUSTER_PING_INTERVAL, CLUSTER_PING_TIMEOUT,
     CLUSTER_STREAM_WINDOW_BYTES,
 };
 use crate::raft::transport::tls::{
-    ClusterTls, Issued, Peer, PeerError, TlsError, handshake_failure, no_server_name, speaks_h2,
+    ClusterTls, Peer, PeerCertificateError, PresentedCertificate, TlsError, handshake_failure,
+    placeholder_server_name, speaks_h2,
 };
 use crate::storage::NodeId;
 
-/// The authority of the requests. It means nothing: nodes are known by their certificates.
+/// Placeholder origin for requests. It has no effect, because nodes are identified by their certificates.
 const ORIGIN: &str = "http://kes-node";
 
-/// Calls that wait for their turn on a connection.
+/// Maximum number of calls queued on one connection.
 const BUFFERED_CALLS: usize = 256;
 
-/// There is no connection to a node.
+/// Reason why a connection to a node can't be opened.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DialError {
     #[error("failed to connect to {0}: {1}")]
@@ -46,19 +47,19 @@ pub(super) enum DialError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
-    Peer(#[from] PeerError),
+    Peer(#[from] PeerCertificateError),
     #[error("failed to start HTTP/2: {0}")]
     Http2(#[from] tonic::transport::Error),
     #[error("connection attempt cancelled")]
-    GivenUp,
+    CircuitOpen,
 }
 
-/// Where to connect, and whom to expect there.
+/// The address to connect to, and the node expected there.
 #[derive(Clone)]
 pub(super) struct Route {
     pub(super) tls: ClusterTls,
-    pub(super) map: Arc<dyn DialMap>,
-    /// `None`: any node of the cluster.
+    pub(super) map: Arc<dyn DialAddressMapper>,
+    /// ID that the peer must prove. `None` accepts any node of the cluster.
     pub(super) expected: Option<NodeId>,
     pub(super) address: String,
 }
@@ -67,22 +68,22 @@ pub(super) struct Route {
 #[derive(Clone)]
 pub(super) struct Connection {
     pub(super) channel: Channel,
-    /// Who is at the other end.
+    /// The authenticated node at the other end.
     pub(super) peer: Peer,
     is_open: Arc<AtomicBool>,
-    /// Certificate that this node has shown.
-    issued: Issued,
+    /// Certificate that this node presented.
+    issued: PresentedCertificate,
     opened_at: Instant,
 }
 
 impl Connection {
-    /// Whether it has neither broken nor gone out of date.
+    /// Returns whether the connection is open and uses this node's current certificate.
     pub(super) fn is_current(&self, tls: &ClusterTls) -> bool {
         self.is_open() && self.issued.generation == tls.generation()
     }
 
-    /// Returns whether calls may use the connection until its successor is open: it is not broken, the authorities of
-    /// both certificates still count, and it is not too old.
+    /// Returns whether this connection may still be used while its replacement is being opened. It must be open and
+    /// within its maximum age. The CAs of both peers must still be trusted.
     pub(super) fn is_usable(&self, tls: &ClusterTls) -> bool {
         self.is_open()
             && tls.trusts(self.peer.authority)
@@ -90,7 +91,8 @@ impl Connection {
             && !self.time_left().is_zero()
     }
 
-    /// Returns for how long the connection can be used, so that it does not outlive its certificates for long.
+    /// Returns the remaining lifetime of the connection. The lifetime is limited so that a connection doesn't outlive
+    /// its certificates for long.
     pub(super) fn time_left(&self) -> Duration {
         CLUSTER_CONNECTION_AGE_MAX.saturating_sub(self.opened_at.elapsed())
     }
@@ -101,16 +103,17 @@ impl Connection {
 }
 
 impl Route {
-    /// Opens a connection, within [`CLUSTER_CONNECT_TIMEOUT`] for each address.
+    /// Opens a connection, trying the fallback address if the first one fails. Each attempt is limited to
+    /// [`CLUSTER_CONNECT_TIMEOUT`].
     pub(super) async fn open(&self) -> Result<Connection, DialError> {
-        let opened = self.open_in_time(&self.map.route(&self.address)).await;
+        let opened = self.open_with_timeout(&self.map.route(&self.address)).await;
         match (opened, self.map.moved_to(&self.address)) {
-            (Err(error), Some(other)) => self.open_in_time(&other).await.or(Err(error)),
+            (Err(error), Some(other)) => self.open_with_timeout(&other).await.or(Err(error)),
             (opened, _) => opened,
         }
     }
 
-    async fn open_in_time(&self, address: &str) -> Result<Connection, DialError> {
+    async fn open_with_timeout(&self, address: &str) -> Result<Connection, DialError> {
         match tokio::time::timeout(CLUSTER_CONNECT_TIMEOUT, self.open_at(address)).await {
             Ok(opened) => opened,
             Err(_elapsed) => Err(DialError::Late(address.to_owned())),
@@ -120,11 +123,11 @@ impl Route {
     async fn open_at(&self, address: &str) -> Result<Connection, DialError> {
         let failed = |error| DialError::Tcp(address.to_owned(), error);
         let tcp = TcpStream::connect(address).await.map_err(failed)?;
-        // Messages are small, and each is waited for.
+        // Disable Nagle's algorithm, because messages are small and the sender waits for each.
         tcp.set_nodelay(true).map_err(failed)?;
         let (config, issued) = self.tls.client_config(self.expected)?;
         let stream = TlsConnector::from(config)
-            .connect(no_server_name(), tcp)
+            .connect(placeholder_server_name(), tcp)
             .await
             .map_err(|error| DialError::Handshake(address.to_owned(), error))?;
         let connection = stream.get_ref().1;
@@ -147,8 +150,8 @@ impl Route {
     }
 }
 
-/// A channel over this one connection: it is never opened anew, so that nobody but [`Route::open`]
-/// decides when, and to whom.
+/// Creates a gRPC channel over `stream` that never reconnects, so that only [`Route::open`] decides when and where to
+/// connect.
 async fn channel_over(stream: DialedStream) -> Result<Channel, tonic::transport::Error> {
     let mut stream = Some(TokioIo::new(stream));
     let once = tower::service_fn(move |_: http::Uri| {
@@ -167,7 +170,7 @@ async fn channel_over(stream: DialedStream) -> Result<Channel, tonic::transport:
         .await
 }
 
-/// The bytes of a connection; tells when it is closed.
+/// TLS stream of an outgoing connection. Clears `is_open` when it is dropped.
 struct DialedStream {
     tls: TlsStream<TcpStream>,
     is_open: Arc<AtomicBool>,

@@ -1,5 +1,4 @@
-//! The way to one node: its current connection, or the one attempt to open one that all who need it
-//! share.
+//! The link to one node: its current connection, or a single connection attempt that all callers share.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,52 +13,56 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use super::connection::{Connection, DialError, Route};
-use super::pause::Pause;
-use crate::base::limits::CLUSTER_SUCCESSOR_PATIENCE;
+use super::pause::DialBackoff;
+use crate::base::task;
 use crate::raft::transport::refusal::is_exclusion;
 
-/// A call has no answer.
+/// How long calls wait for a new connection after the certificates are renewed, before they fall back to the old
+/// connection.
+const REPLACEMENT_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Reason why a call to another node failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(in super::super) enum CallError {
-    /// There is no connection to the node: it heard nothing of the call.
+    /// No connection could be opened, so the node didn't receive the call.
     #[error("the node cannot be reached: {0}")]
     Unreachable(String),
-    /// No answer in this time. The node may have done what it was asked, or may yet.
+    /// The call timed out. The node may have executed it, or may still do so.
     #[error("no answer within {0:?}")]
     TimedOut(Duration),
-    /// The node refused, or the connection to it broke; then it may have done what it was asked.
+    /// The node returned an error, or the connection broke. In the second case, the node may have executed the call.
     #[error("{0}")]
     Failed(Status),
 }
 
 type Attempt = Shared<BoxFuture<'static, Result<Connection, Arc<DialError>>>>;
 
-/// Connection to a node, and the one that it replaces.
+/// The current connection to a node, and the previous one while it is being replaced.
 #[derive(Default)]
 struct Connections {
-    /// The last attempt to connect: in progress, failed, or the connection.
+    /// The last connection attempt, which may be in progress, failed or successful.
     last: Option<Attempt>,
-    /// Connection that uses certificates from before the last renewal, until its successor is open.
-    former: Option<Former>,
+    /// The connection from before the last certificate renewal. Kept until its replacement is open.
+    former: Option<OldConnection>,
 }
 
 /// An open connection that is to be replaced.
 #[derive(Clone)]
-struct Former {
+struct OldConnection {
     connection: Connection,
-    /// Until then, calls wait for the successor.
+    /// Time until which calls wait for the new connection.
     successor_due_at: Instant,
-    /// Whether the log says that the successor can't be opened.
+    /// Whether the failure to open the new connection has been logged.
     is_reported: bool,
 }
 
-/// One connection to a node, opened when it is needed.
+/// One connection to a node, opened on demand.
 pub(in super::super) struct Link {
     route: Route,
     runtime: Handle,
     connections: Mutex<Connections>,
-    pause: Arc<Mutex<Pause>>,
-    /// Set when the node, which is a member, says that the cluster went on without this one.
+    pause: Arc<Mutex<DialBackoff>>,
+    /// Set when the peer reports that a disaster recovery excluded this node.
     is_excluded: Arc<watch::Sender<bool>>,
 }
 
@@ -74,11 +77,11 @@ impl Link {
             route,
             runtime,
             connections: Mutex::default(),
-            pause: Arc::new(Mutex::new(Pause::default())),
+            pause: Arc::new(Mutex::new(DialBackoff::default())),
         }
     }
 
-    /// Makes a call within `timeout`, of which `connect_timeout` may pass until there is a connection.
+    /// Makes an RPC with an overall `timeout`. Opening a connection may take up to `connect_timeout` of that time.
     pub(in super::super) async fn call<T, F>(
         &self,
         connect_timeout: Duration,
@@ -90,13 +93,13 @@ impl Link {
     {
         let deadline = Instant::now() + timeout;
         let (attempt, former) = self.connections();
-        let patience = former.as_ref().map_or(connect_timeout, |former| {
+        let wait_limit = former.as_ref().map_or(connect_timeout, |former| {
             let left = former.successor_due_at;
             let left = left.saturating_duration_since(Instant::now());
             left.min(connect_timeout / 2)
         });
-        let opened = tokio::time::timeout(patience, attempt).await;
-        // The authorities may have changed in the meantime.
+        let opened = tokio::time::timeout(wait_limit, attempt).await;
+        // Check again, because the trusted CAs may have changed during the wait.
         let former = former.filter(|former| former.connection.is_usable(&self.route.tls));
         let connection = match (opened, former) {
             (Ok(Ok(connection)), _) => connection,
@@ -111,15 +114,15 @@ impl Link {
         answer
     }
 
-    /// Returns what leads to a connection, and the connection that it replaces. If the last connection has broken or
-    /// gone out of date, another one is opened; if that fails, all waiting calls get the error.
-    fn connections(&self) -> (Attempt, Option<Former>) {
+    /// Returns the current connection attempt, and the old connection that it replaces. Starts a new attempt if the
+    /// last one failed, or its connection is broken or outdated. All waiting calls share the result.
+    fn connections(&self) -> (Attempt, Option<OldConnection>) {
         let tls = &self.route.tls;
         let known = self.connections.lock();
-        // Held for a few assignments, which leave nothing half-changed.
+        // Ignore poisoning: no operation leaves the value half-updated.
         let mut known = known.unwrap_or_else(PoisonError::into_inner);
         let known = &mut *known;
-        let is_usable = |former: &Former| former.connection.is_usable(tls);
+        let is_usable = |former: &OldConnection| former.connection.is_usable(tls);
         known.former = known.former.take().filter(is_usable);
         match known.last.as_ref().and_then(Shared::peek).cloned() {
             None => {}
@@ -130,9 +133,9 @@ impl Link {
                 }
             }
             Some(Ok(connection)) => {
-                let former = Former {
+                let former = OldConnection {
                     connection,
-                    successor_due_at: Instant::now() + CLUSTER_SUCCESSOR_PATIENCE,
+                    successor_due_at: Instant::now() + REPLACEMENT_CONNECTION_TIMEOUT,
                     is_reported: false,
                 };
                 known.former = Some(former).filter(is_usable).or(known.former.take());
@@ -145,32 +148,32 @@ impl Link {
                 known.last = None;
             }
         }
-        let attempt = known.last.get_or_insert_with(|| self.begin());
+        let attempt = known.last.get_or_insert_with(|| self.start_attempt());
         (attempt.clone(), known.former.clone())
     }
 
-    /// Opens a connection in a task of its own: it takes as long as it takes, while those who wait come
-    /// and go. With a heartbeat's patience alone no connection over a slow network would ever stand.
-    fn begin(&self) -> Attempt {
+    /// Starts a connection attempt in its own task, so that it outlives the calls that wait for it. Over a slow
+    /// network, a connection would never open within the timeout of a heartbeat.
+    fn start_attempt(&self) -> Attempt {
         let route = self.route.clone();
         let pause = Arc::clone(&self.pause);
-        let task = self.runtime.spawn(async move {
+        let task = task::spawn_on(&self.runtime, async move {
             let begin_at = lock(&pause).next(Instant::now());
             tokio::time::sleep_until(begin_at).await;
             let opened = route.open().await;
             if opened.is_ok() {
-                lock(&pause).opened(Instant::now());
+                lock(&pause).record_success(Instant::now());
             }
             opened.map_err(Arc::new)
         });
-        task.map(|done| done.unwrap_or_else(|_| Err(Arc::new(DialError::GivenUp))))
+        task.map(|done| done.unwrap_or_else(|_| Err(Arc::new(DialError::CircuitOpen))))
             .boxed()
             .shared()
     }
 }
 
-impl Former {
-    /// Logs, once, that the successor of the connection to `address` can't be opened.
+impl OldConnection {
+    /// Logs once that the connection to `address` can't be replaced.
     fn report(&mut self, address: &str, error: &DialError) {
         if !std::mem::replace(&mut self.is_reported, true) {
             tracing::warn!(
@@ -182,7 +185,7 @@ impl Former {
     }
 }
 
-/// Makes a call over a connection that is there. `timeout` is for people.
+/// Makes a call over an open connection, until `deadline`. `timeout` is only used in the error message.
 pub(super) async fn call_over<T, F>(
     channel: Channel,
     deadline: Instant,
@@ -194,19 +197,20 @@ where
 {
     match tokio::time::timeout_at(deadline, rpc(channel)).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
-        Ok(Err(status)) if is_late(&status) => Err(CallError::TimedOut(timeout)),
+        Ok(Err(status)) if is_grpc_timeout(&status) => Err(CallError::TimedOut(timeout)),
         Ok(Err(status)) => Err(CallError::Failed(status)),
         Err(_elapsed) => Err(CallError::TimedOut(timeout)),
     }
 }
 
-/// Whether the library, at either end, has given a call up. A refusal has details.
-fn is_late(status: &Status) -> bool {
+/// Returns whether `status` is a timeout from the gRPC library on either side. Unlike application errors, such a status
+/// has no details.
+fn is_grpc_timeout(status: &Status) -> bool {
     matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled) && status.details().is_empty()
 }
 
-/// A message with a time after which the other end gives up, too.
-pub(in super::super) fn timed<T>(message: T, timeout: Duration) -> Request<T> {
+/// Wraps `message` in a request with a gRPC timeout, so that the other node also stops working on it.
+pub(in super::super) fn request_with_timeout<T>(message: T, timeout: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(timeout);
     request
@@ -216,7 +220,7 @@ pub(super) fn not_connected(timeout: Duration) -> CallError {
     CallError::Unreachable(format!("no connection within {timeout:?}"))
 }
 
-fn lock(pause: &Mutex<Pause>) -> std::sync::MutexGuard<'_, Pause> {
-    // Held for a few assignments, which leave nothing half-changed.
+fn lock(pause: &Mutex<DialBackoff>) -> std::sync::MutexGuard<'_, DialBackoff> {
+    // Ignore poisoning: no operation leaves the value half-updated.
     pause.lock().unwrap_or_else(PoisonError::into_inner)
 }

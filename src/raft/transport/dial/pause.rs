@@ -1,21 +1,22 @@
-//! When a node may be dialed again: at once at first, then after pauses that double, until a
-//! connection has held for a while. A node that accepts and hangs up is not dialed in a loop.
+//! Backoff for dialing a node. The first attempt is immediate, and then the pause doubles until a connection has lasted
+//! for a while. This avoids a busy loop if a node accepts connections and closes them immediately.
 
 use tokio::time::Instant;
 
+use crate::base::backoff::exponential_backoff;
 use crate::base::limits::{CLUSTER_REDIAL_PAUSE_MAX, CLUSTER_REDIAL_PAUSE_MIN};
 
-/// How the last attempts to dial a node went.
+/// Backoff state for dialing one node.
 #[derive(Default)]
-pub(super) struct Pause {
-    /// Attempts in a row after which no connection held.
+pub(super) struct DialBackoff {
+    /// Number of consecutive attempts that failed or whose connection closed quickly.
     attempts: u32,
-    /// When the last one succeeded.
+    /// When the last attempt succeeded, if it did.
     opened_at: Option<Instant>,
 }
 
-impl Pause {
-    /// Counts an attempt. It is to begin at the returned time.
+impl DialBackoff {
+    /// Counts a new attempt, and returns when it may start.
     pub(super) fn next(&mut self, now: Instant) -> Instant {
         let opened_at = self.opened_at.take();
         if opened_at.is_some_and(|opened_at| now - opened_at > CLUSTER_REDIAL_PAUSE_MAX) {
@@ -26,14 +27,17 @@ impl Pause {
         match doublings {
             None => now,
             Some(doublings) => {
-                let factor = 1 << doublings.min(16);
-                now + (CLUSTER_REDIAL_PAUSE_MIN * factor).min(CLUSTER_REDIAL_PAUSE_MAX)
+                now + exponential_backoff(
+                    CLUSTER_REDIAL_PAUSE_MIN,
+                    doublings,
+                    CLUSTER_REDIAL_PAUSE_MAX,
+                )
             }
         }
     }
 
-    /// The attempt succeeded.
-    pub(super) fn opened(&mut self, now: Instant) {
+    /// Records that the current attempt succeeded.
+    pub(super) fn record_success(&mut self, now: Instant) {
         self.opened_at = Some(now);
     }
 }
@@ -44,8 +48,8 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn pauses_double_up_to_the_longest() {
-        let mut pause = Pause::default();
+    fn the_backoff_doubles_up_to_the_maximum() {
+        let mut pause = DialBackoff::default();
         let now = Instant::now();
         let waits: Vec<Duration> = (0..8).map(|_| pause.next(now) - now).collect();
         let millis = [0, 20, 40, 80, 160, 320, 500, 500];
@@ -53,15 +57,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_connection_that_held_ends_the_pauses() {
-        let mut pause = Pause::default();
+    fn only_a_lasting_connection_resets_the_backoff() {
+        let mut pause = DialBackoff::default();
         let now = Instant::now();
         for _ in 0..3 {
             pause.next(now);
         }
-        pause.opened(now);
+        pause.record_success(now);
         assert_eq!(pause.next(now), now + Duration::from_millis(80));
-        pause.opened(now);
+        pause.record_success(now);
         let later = now + Duration::from_secs(1);
         assert_eq!(pause.next(later), later);
     }

@@ -1,4 +1,4 @@
-//! The calls that consensus makes beside Raft's own, over the transport.
+//! Implements the `PeerClient` trait over gRPC. It covers all calls between nodes that are not part of openraft.
 
 use std::time::Duration;
 
@@ -8,28 +8,28 @@ use tracing::Instrument as _;
 
 use super::Dialer;
 use super::connection::Connection;
-use super::link::{CallError, call_over, not_connected, timed};
+use super::link::{CallError, call_over, not_connected, request_with_timeout};
 use crate::machine::{Command, Reply, codec};
 use crate::raft::error::{ClusterError, ProposeError};
-use crate::raft::levels::Support;
-use crate::raft::messages::Committed;
-use crate::raft::peers::{Description, PeerFuture, Peers};
-use crate::raft::pre_vote::PreVote;
+use crate::raft::levels::LevelSupport;
+use crate::raft::messages::CommittedBatch;
+use crate::raft::peers::{NodeDescription, PeerClient, PeerFuture};
+use crate::raft::pre_vote::PreVoteReply;
 use crate::raft::transport::proto::describe_response::State;
 use crate::raft::transport::refusal::{cluster_error, is_exclusion};
 use crate::raft::transport::root_keys::ids_from;
-use crate::raft::transport::traced::{call_span, tell_place};
+use crate::raft::transport::traced::{call_span, inject_trace_context};
 use crate::raft::transport::{convert, proto};
 use crate::storage::{LogId, Member, NodeId};
 
-impl Peers for Dialer {
+impl PeerClient for Dialer {
     fn describe<'a>(
         &'a self,
         address: &'a str,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<Description, ClusterError>> {
+    ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>> {
         Box::pin(async move {
-            let asked = self.ask_who(address, timeout).await;
+            let asked = self.describe_address(address, timeout).await;
             let (answer, proven) = asked.map_err(|error| cluster_error(&error))?;
             description(answer, proven)
         })
@@ -40,9 +40,9 @@ impl Peers for Dialer {
         node: NodeId,
         member: &'a Member,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<Description, ClusterError>> {
+    ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>> {
         Box::pin(async move {
-            let request = timed(proto::DescribeRequest::default(), timeout);
+            let request = request_with_timeout(proto::DescribeRequest::default(), timeout);
             let call = self.control((node, member), timeout, |mut client| async move {
                 client.describe(request).await
             });
@@ -57,15 +57,15 @@ impl Peers for Dialer {
         member: &'a Member,
         command: &'a Command,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<Committed, ProposeError>> {
+    ) -> PeerFuture<'a, Result<CommittedBatch, ProposeError>> {
         Box::pin(async move {
             let request = proto::ProposeRequest {
                 command: command.encode()?.into(),
                 timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
             };
             let span = call_span("Propose", &member.name, &member.cluster_address);
-            let mut request = timed(request, timeout);
-            tell_place(&span, request.metadata_mut());
+            let mut request = request_with_timeout(request, timeout);
+            inject_trace_context(&span, request.metadata_mut());
             let call = self.control((leader, member), timeout, |mut client| async move {
                 client.propose(request).await
             });
@@ -76,8 +76,9 @@ impl Peers for Dialer {
             })?;
             let Reply(outcomes) = codec::decode(&answer.reply)?;
             let log_id = answer.log_id.map(convert::log_id_from);
-            let garbled = || ProposeError::Garbled("an entry without a log position".to_owned());
-            Ok(Committed {
+            let garbled =
+                || ProposeError::InvalidResponse("an entry without a log position".to_owned());
+            Ok(CommittedBatch {
                 outcomes,
                 log_id: log_id.ok_or_else(garbled)?,
             })
@@ -91,7 +92,7 @@ impl Peers for Dialer {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<Option<LogId>, ClusterError>> {
         Box::pin(async move {
-            let request = timed(proto::ReadBarrierRequest {}, timeout);
+            let request = request_with_timeout(proto::ReadBarrierRequest {}, timeout);
             let call = self.control((leader, member), timeout, |mut client| async move {
                 client.read_barrier(request).await
             });
@@ -106,21 +107,22 @@ impl Peers for Dialer {
         member: &'a Member,
         last_log_id: Option<LogId>,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<PreVote, ClusterError>> {
+    ) -> PeerFuture<'a, Result<PreVoteReply, ClusterError>> {
         Box::pin(async move {
             let last_log_id = last_log_id.as_ref().map(convert::log_id_to);
-            let request = timed(proto::PreVoteRequest { last_log_id }, timeout);
+            let request = request_with_timeout(proto::PreVoteRequest { last_log_id }, timeout);
             let call = self.control((node, member), timeout, |mut client| async move {
                 client.pre_vote(request).await
             });
             match call.await {
-                Ok(answer) => Ok(PreVote {
+                Ok(answer) => Ok(PreVoteReply {
                     is_granted: answer.granted,
                     can_reach: answer.can_reach,
                 }),
-                // An older node decides when it is asked for its vote.
+                // Older releases don't support pre-votes. Treat the pre-vote as granted, and let the real election
+                // decide.
                 Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => {
-                    Ok(PreVote {
+                    Ok(PreVoteReply {
                         is_granted: true,
                         can_reach: true,
                     })
@@ -137,7 +139,7 @@ impl Peers for Dialer {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<(), ClusterError>> {
         Box::pin(async move {
-            let request = timed(proto::ForgetLeaderRequest {}, timeout);
+            let request = request_with_timeout(proto::ForgetLeaderRequest {}, timeout);
             let call = self.control((node, member), timeout, |mut client| async move {
                 client.forget_leader(request).await
             });
@@ -153,7 +155,7 @@ impl Peers for Dialer {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<(), ClusterError>> {
         Box::pin(async move {
-            let request = timed(proto::TriggerElectionRequest {}, timeout);
+            let request = request_with_timeout(proto::TriggerElectionRequest {}, timeout);
             let call = self.control((node, member), timeout, |mut client| async move {
                 client.trigger_election(request).await
             });
@@ -164,9 +166,9 @@ impl Peers for Dialer {
 }
 
 impl Dialer {
-    /// What whoever is at `address` says of itself, and who it has proven to be; over a connection of
-    /// its own, for it is not known yet whose it is.
-    async fn ask_who(
+    /// Queries the status of the node at `address`, and also returns the node ID from its certificate. Uses a separate
+    /// connection, because the ID is not known in advance.
+    async fn describe_address(
         &self,
         address: &str,
         timeout: Duration,
@@ -187,9 +189,10 @@ impl Dialer {
         }
     }
 
-    /// Returns whether the node at `address` belongs to a second cluster with the same id: this cluster has gone on
-    /// without that node, for which `excludes` returns true, and the node says the same of this one. Unlike other calls,
-    /// this one does not make this node leave the cluster.
+    /// Returns whether the node at `address` belongs to a second cluster with the same ID. That is the case if both
+    /// sides have excluded each other in a disaster recovery. `excludes` checks this cluster's side.
+    ///
+    /// Unlike other calls, this one doesn't make this node leave the cluster if the peer reports it as excluded.
     pub(in crate::raft) async fn is_duplicate(
         &self,
         address: &str,
@@ -216,7 +219,7 @@ async fn describe_over(
     deadline: Instant,
     timeout: Duration,
 ) -> Result<proto::DescribeResponse, CallError> {
-    let request = timed(request, timeout);
+    let request = request_with_timeout(request, timeout);
     let asked = call_over(connection.channel, deadline, timeout, |channel| async {
         super::client(channel).describe(request).await
     });
@@ -226,9 +229,9 @@ async fn describe_over(
 fn description(
     answer: proto::DescribeResponse,
     proven: NodeId,
-) -> Result<Description, ClusterError> {
+) -> Result<NodeDescription, ClusterError> {
     let garbled = |reason: &str| ClusterError::LeaderUnreachable(reason.to_owned());
-    // A node that does not say is not fresh: nobody founds a cluster without knowing.
+    // Treat an unknown status as already initialized, so that no new cluster is founded by mistake.
     let is_fresh = answer.state() == State::Fresh;
     let root_keys = ids_from(&answer.root_key_ids);
     let used_root_keys = ids_from(&answer.used_root_key_ids);
@@ -240,10 +243,10 @@ fn description(
     let node = answer.node.ok_or_else(|| garbled("empty response"))?;
     let (id, member) = convert::member_from(node).map_err(|error| garbled(&error.to_string()))?;
     match id == proven {
-        true => Ok(Description {
+        true => Ok(NodeDescription {
             id,
             member,
-            support: Support {
+            support: LevelSupport {
                 level: answer.level,
                 age: Duration::from_secs(answer.level_age_seconds),
             },
@@ -271,7 +274,7 @@ mod tests {
     use crate::crypto::at_rest::RootKeyId;
 
     #[test]
-    fn a_node_is_who_its_certificate_says() {
+    fn a_description_must_match_the_id_in_the_certificate() {
         let answer = |node_id| proto::DescribeResponse {
             node: Some(proto::NodeMember {
                 node_id,
@@ -298,7 +301,7 @@ mod tests {
         assert_eq!(described.phase, "sealed");
         assert!(described.clean_epoch == Some(5) && described.renews_database);
         let age = Duration::from_secs(4);
-        assert_eq!(described.support, Support { level: 3, age });
+        assert_eq!(described.support, LevelSupport { level: 3, age });
         assert_eq!(described.root_keys, [RootKeyId([1; 8])]);
         assert_eq!(described.used_root_keys, [RootKeyId([3; 8])]);
         assert!(description(answer(8), 7).is_err());

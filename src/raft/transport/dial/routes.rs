@@ -1,21 +1,21 @@
-//! Detours to nodes that cannot be dialed at the address they are known by: behind NAT, or a proxy, or because all nodes
-//! have moved at once, so that none could tell the cluster.
+//! Alternative addresses for nodes that are unreachable at their address in the Raft membership. A node may be behind
+//! NAT or a proxy. Or all nodes may have moved at once, so that none could update the membership.
 
 use std::collections::HashMap;
 
-use super::DialMap;
+use super::DialAddressMapper;
 
-/// Leads the addresses that it has elsewhere, and all others where they say. Who answers there must
-/// prove to be the right node all the same.
-pub(in crate::raft) struct Routes {
+/// Maps configured addresses to the addresses to dial instead, and leaves all others unchanged. The peer must still
+/// prove that it is the intended node.
+pub(in crate::raft) struct DialAddressOverrides {
     routes: HashMap<String, String>,
-    /// Addresses that the cluster knows, and those that the configuration has instead.
+    /// Maps a member's stored address to its configured address, if the two differ.
     moved: HashMap<String, String>,
 }
 
-impl Routes {
-    /// Routes from addresses to what is dialed instead. Case does not matter, as in names of hosts.
-    /// What is in `moved` is tried if nobody is at the first of two addresses.
+impl DialAddressOverrides {
+    /// Creates the address map. `routes` are overrides that always apply. `moved` are fallbacks for unreachable
+    /// addresses. Addresses are case-insensitive, like host names.
     pub(in crate::raft) fn new(routes: &[(String, String)], moved: &[(String, String)]) -> Self {
         let by_address = |pairs: &[(String, String)]| {
             let pairs = pairs.iter();
@@ -30,7 +30,7 @@ impl Routes {
     }
 }
 
-impl DialMap for Routes {
+impl DialAddressMapper for DialAddressOverrides {
     fn route(&self, address: &str) -> String {
         let detour = self.routes.get(&address.to_ascii_lowercase());
         detour.map_or(address, String::as_str).to_owned()
@@ -46,8 +46,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_without_a_route_leads_where_it_says() {
-        let routes = Routes::new(&[("Node1:7374".to_owned(), "192.0.2.1:1".to_owned())], &[]);
+    fn an_address_without_a_route_is_dialed_unchanged() {
+        let routes =
+            DialAddressOverrides::new(&[("Node1:7374".to_owned(), "192.0.2.1:1".to_owned())], &[]);
         assert_eq!(routes.route("node1:7374"), "192.0.2.1:1");
         assert_eq!(routes.route("NODE1:7374"), "192.0.2.1:1");
         for direct in ["node1:7375", "192.0.2.1:1", "node2:7374"] {

@@ -1,4 +1,4 @@
-//! What a leader tells of a member that does not answer it.
+//! Decides when a leader logs that a member has stopped or resumed responding.
 
 use std::time::Duration;
 
@@ -7,44 +7,50 @@ use tokio::time::Instant;
 use crate::base::limits::MEMBER_SILENCE_MAX;
 use crate::storage::Vote;
 
-/// For how long a member has not answered this node as the leader of one vote.
+/// Tracks how long a member has not responded to this node during one term as leader.
 #[derive(Default)]
-pub(super) struct Silence(Option<Silent>);
+pub(super) struct SilenceTracker(Option<SilencePeriod>);
 
-struct Silent {
+struct SilencePeriod {
     vote: Vote,
     since: Instant,
-    is_told: bool,
+    is_logged: bool,
 }
 
-/// What there is to tell, once each.
+/// A change in a member's responsiveness that should be logged. Each is returned once per outage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum News {
-    /// It has not answered for longer than it may.
+pub(super) enum SilenceEvent {
+    /// The member has not responded for this long, which exceeds the limit.
     Silent(Duration),
-    /// It answers again after this time, of which the beginning was told.
+    /// The member is responding again after a logged outage of this length.
     Back(Duration),
 }
 
-impl Silence {
-    /// Notes that the member has answered the leader of `vote`, or is silent until it does.
-    pub(super) fn note(&mut self, vote: Vote, is_silent: bool, now: Instant) -> Option<News> {
+impl SilenceTracker {
+    /// Records a response from the member, or a pending request if `is_silent` is set. `vote` identifies the current
+    /// leadership. Returns the event to log, if any.
+    pub(super) fn record(
+        &mut self,
+        vote: Vote,
+        is_silent: bool,
+        now: Instant,
+    ) -> Option<SilenceEvent> {
         let silent = self.0.take().filter(|silent| silent.vote == vote);
         if !is_silent {
-            let told = silent.filter(|silent| silent.is_told)?;
-            return Some(News::Back(now - told.since));
+            let told = silent.filter(|silent| silent.is_logged)?;
+            return Some(SilenceEvent::Back(now - told.since));
         }
-        let silent = self.0.insert(silent.unwrap_or(Silent {
+        let silent = self.0.insert(silent.unwrap_or(SilencePeriod {
             vote,
             since: now,
-            is_told: false,
+            is_logged: false,
         }));
         let time = now - silent.since;
-        if silent.is_told || time < MEMBER_SILENCE_MAX {
+        if silent.is_logged || time < MEMBER_SILENCE_MAX {
             return None;
         }
-        silent.is_told = true;
-        Some(News::Silent(time))
+        silent.is_logged = true;
+        Some(SilenceEvent::Silent(time))
     }
 }
 
@@ -53,20 +59,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silence_is_told_once_and_so_is_its_end() {
+    fn the_start_and_end_of_a_silence_are_each_reported_once() {
         let start = Instant::now();
         let (vote, later) = (Vote::new_committed(1, 1), Vote::new_committed(3, 1));
         let limit = MEMBER_SILENCE_MAX;
-        let mut silence = Silence::default();
-        let mut note = |vote, answers: bool, time| silence.note(vote, !answers, start + time);
+        let mut silence = SilenceTracker::default();
+        let mut note = |vote, answers: bool, time| silence.record(vote, !answers, start + time);
         assert_eq!(note(vote, false, Duration::ZERO), None);
         assert_eq!(note(vote, true, limit), None, "a short one");
         assert_eq!(note(vote, false, limit), None);
-        assert_eq!(note(vote, false, limit * 2), Some(News::Silent(limit)));
+        assert_eq!(
+            note(vote, false, limit * 2),
+            Some(SilenceEvent::Silent(limit))
+        );
         assert_eq!(note(vote, false, limit * 3), None);
-        assert_eq!(note(vote, true, limit * 4), Some(News::Back(limit * 3)));
+        assert_eq!(
+            note(vote, true, limit * 4),
+            Some(SilenceEvent::Back(limit * 3))
+        );
         assert_eq!(note(vote, true, limit * 5), None);
-        // Another one led meanwhile.
+        // Another node was leader in between, so the silence starts over.
         assert_eq!(note(vote, false, limit * 5), None);
         assert_eq!(note(later, false, limit * 9), None);
     }

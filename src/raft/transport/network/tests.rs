@@ -1,10 +1,10 @@
-//! Answers that cannot be, and what is made of those that can.
+//! Tests of rejecting impossible responses, and of converting valid ones for openraft.
 
 use openraft::{CommittedLeaderId, Entry, EntryPayload};
 
 use super::*;
 use crate::base::secret::Key256;
-use crate::raft::transport::dial::Routes;
+use crate::raft::transport::dial::DialAddressOverrides;
 use crate::raft::transport::tls::{Authority, ClusterTls};
 
 fn log_id(index: u64) -> LogId {
@@ -25,49 +25,50 @@ fn request(before: Option<u64>, entries: u64) -> AppendEntriesRequest<TypeConfig
     }
 }
 
-/// What openraft hears if all of `request` was sent, or only its first `sent` entries.
-fn heard(
+/// Returns what openraft receives if the first `sent` entries of `request` get `answer`, or `None` if the response is
+/// rejected.
+fn converted_response(
     request: &AppendEntriesRequest<TypeConfig>,
     sent: usize,
     answer: &AppendEntriesResponse<NodeId>,
 ) -> Option<AppendEntriesResponse<NodeId>> {
-    append_answer(request, sent, convert::append_response_to(answer)).ok()
+    validate_append_response(request, sent, convert::append_response_to(answer)).ok()
 }
 
 #[test]
-fn a_part_that_was_taken_is_no_success_of_the_whole() {
+fn accepting_some_entries_is_only_a_partial_success() {
     let request = request(Some(4), 3);
     let success = AppendEntriesResponse::Success;
-    assert_eq!(heard(&request, 3, &success), Some(success));
+    assert_eq!(converted_response(&request, 3, &success), Some(success));
     let success = AppendEntriesResponse::Success;
     let part = AppendEntriesResponse::PartialSuccess(Some(log_id(6)));
-    assert_eq!(heard(&request, 2, &success), Some(part));
+    assert_eq!(converted_response(&request, 2, &success), Some(part));
 }
 
 #[test]
-fn nobody_can_have_more_or_less_than_what_was_sent() {
+fn a_match_outside_the_sent_entries_is_rejected() {
     let request = request(Some(4), 3);
     for (index, is_possible) in [(3, false), (4, true), (6, true), (7, false)] {
         let answer = AppendEntriesResponse::PartialSuccess(Some(log_id(index)));
         assert_eq!(
-            heard(&request, 2, &answer).is_some(),
+            converted_response(&request, 2, &answer).is_some(),
             is_possible,
             "{index}"
         );
     }
     let nothing = AppendEntriesResponse::PartialSuccess(None);
-    assert_eq!(heard(&request, 2, &nothing), None);
+    assert_eq!(converted_response(&request, 2, &nothing), None);
 }
 
 #[test]
-fn the_beginning_of_the_log_conflicts_with_nothing() {
+fn a_conflict_at_the_start_of_the_log_is_rejected() {
     let conflict = AppendEntriesResponse::Conflict;
-    assert!(heard(&request(Some(4), 1), 1, &conflict).is_some());
-    assert!(heard(&request(None, 1), 1, &conflict).is_none());
+    assert!(converted_response(&request(Some(4), 1), 1, &conflict).is_some());
+    assert!(converted_response(&request(None, 1), 1, &conflict).is_none());
 }
 
 #[test]
-fn a_higher_vote_is_higher() {
+fn a_higher_vote_response_must_exceed_the_request_vote() {
     let request = request(None, 0);
     for (vote, is_possible) in [
         (Vote::new(4, 9), true),
@@ -77,21 +78,25 @@ fn a_higher_vote_is_higher() {
         (Vote::new(2, 9), false),
     ] {
         let answer = AppendEntriesResponse::HigherVote(vote);
-        assert_eq!(heard(&request, 0, &answer).is_some(), is_possible, "{vote}");
+        assert_eq!(
+            converted_response(&request, 0, &answer).is_some(),
+            is_possible,
+            "{vote}"
+        );
     }
 }
 
 #[test]
-fn pauses_grow_from_almost_nothing_and_stay_short() {
+fn the_backoff_starts_small_and_stays_short() {
     let pauses = [20, 40, 80, 160, 320, 500, 500];
     let doubled = std::iter::successors(Some(CLUSTER_REDIAL_PAUSE_MIN), next_pause);
     let millis: Vec<u128> = doubled.take(7).map(|pause| pause.as_millis()).collect();
     assert_eq!(millis, pauses);
 }
 
-fn client(memory: &Arc<Mutex<PeerMemory>>) -> NodeClient {
+fn client(memory: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
     let tls = ClusterTls::new(1, vec![authority()]).expect("settings");
-    let routes = Arc::new(Routes::new(&[], &[]));
+    let routes = Arc::new(DialAddressOverrides::new(&[], &[]));
     let dialer = Dialer::new(tls, tokio::runtime::Handle::current(), routes);
     NodeClient {
         traced: TracedProposals::default(),
@@ -100,16 +105,16 @@ fn client(memory: &Arc<Mutex<PeerMemory>>) -> NodeClient {
         links: dialer.links(2, "127.0.0.1:1"),
         memory: Arc::clone(memory),
         history: LogHistory::default(),
-        first_vote: FirstVote::new(Arc::new(Contact::new())),
-        contact: Arc::new(Contact::new()),
-        forgetful: Arc::default(),
-        applied: Published::new(Applied::default()),
+        first_vote: VoteResponseTracker::new(Arc::new(QuorumContactTracker::new())),
+        contact: Arc::new(QuorumContactTracker::new()),
+        log_loss: Arc::default(),
+        applied: Published::new(AppliedState::default()),
     }
 }
 
-/// Whether each of `answers` to its request can be. Each is heard by another client, as after a change of the
-/// membership.
-fn remembered(
+/// Returns whether each of `answers` is consistent with the earlier ones. Each goes through a new client, as after a
+/// membership change.
+fn check_consistency(
     answers: &[(
         &AppendEntriesRequest<TypeConfig>,
         AppendEntriesResponse<NodeId>,
@@ -120,59 +125,62 @@ fn remembered(
     heard
         .map(|(request, answer)| {
             let client = client(&memory);
-            let known = client.memory().known(&request.vote);
-            client.remember(request, answer, known).is_ok()
+            let known = client.peer_state().last_acknowledged(&request.vote);
+            client
+                .record_acknowledgement(request, answer, known)
+                .is_ok()
         })
         .collect()
 }
 
-/// A node whose disk has forgotten that it led must not believe others that it does: it would give out the same
-/// positions again.
+/// A node whose disk has lost the record of its election must not become leader again in that term, because it would
+/// reuse log IDs.
 #[tokio::test]
-async fn nobody_is_told_that_it_leads() {
+async fn a_response_never_returns_a_vote_for_this_node() {
     let client = client(&Arc::default());
     let own = Vote::new_committed(7, 1);
-    assert_eq!(client.not_own(own), Vote::new(7, 2));
+    assert_eq!(client.replace_own_vote(own), Vote::new(7, 2));
     let other = Vote::new_committed(7, 3);
-    assert_eq!(client.not_own(other), other);
+    assert_eq!(client.replace_own_vote(other), other);
 }
 
-/// Before it has followed or led, a node that is elected waits for a word of those who know more.
+/// A candidate that has been neither follower nor leader since it started waits for voters with a more recent log.
 #[tokio::test(start_paused = true)]
 async fn the_first_election_can_be_overruled() {
-    let contact = Arc::new(Contact::new());
-    let first = FirstVote::new(Arc::clone(&contact));
+    let contact = Arc::new(QuorumContactTracker::new());
+    let first = VoteResponseTracker::new(Arc::clone(&contact));
     let vote = Vote::new(3, 1);
     let soon = || Instant::now() + Duration::from_secs(1);
-    // Nobody else answers.
-    first.answered(vote, false);
-    assert!(first.counts(vote, 2, false, soon()).await);
-    // Somebody does, a little later.
+    // No other voter responds.
+    first.record_response(vote, false);
+    assert!(first.may_count_vote(vote, 2, false, soon()).await);
+    // Another voter objects a little later.
     let vote = Vote::new(4, 1);
-    first.answered(vote, false);
+    first.record_response(vote, false);
     let late = first.clone();
-    let (counts, ()) = tokio::join!(first.counts(vote, 2, false, soon()), async {
+    let (counts, ()) = tokio::join!(first.may_count_vote(vote, 2, false, soon()), async {
         tokio::task::yield_now().await;
-        late.answered(vote, true);
+        late.record_response(vote, true);
     });
     assert!(!counts);
-    // What is told of an earlier one does not matter.
+    // An objection to an earlier election is ignored.
     let vote = Vote::new(5, 1);
-    first.answered(vote, false);
-    first.answered(Vote::new(4, 1), true);
-    first.answered(vote, false);
-    assert!(first.counts(vote, 2, false, soon()).await);
-    // It has followed, and the voter has not: that one may have forgotten what a third knows.
-    contact.note(Duration::ZERO);
+    first.record_response(vote, false);
+    first.record_response(Vote::new(4, 1), true);
+    first.record_response(vote, false);
+    assert!(first.may_count_vote(vote, 2, false, soon()).await);
+    // The candidate has been a follower, but the voter has just started and may have lost entries that a third node
+    // has.
+    contact.record_confirmed(Duration::ZERO);
     let vote = Vote::new(6, 1);
-    first.answered(vote, false);
-    assert!(first.counts(vote, 2, false, soon()).await);
-    let (counts, ()) = tokio::join!(first.counts(vote, 2, true, soon()), async {
+    first.record_response(vote, false);
+    assert!(first.may_count_vote(vote, 2, false, soon()).await);
+    let (counts, ()) = tokio::join!(first.may_count_vote(vote, 2, true, soon()), async {
         tokio::task::yield_now().await;
-        late.answered(vote, true);
+        late.record_response(vote, true);
     });
     assert!(!counts);
-    assert!(!first.counts(vote, 2, false, soon()).await);
+    assert!(!first.may_count_vote(vote, 2, false, soon()).await);
 }
 
 fn authority() -> Authority {
@@ -180,35 +188,35 @@ fn authority() -> Authority {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_cannot_be_taken_back() {
+async fn losing_acknowledged_entries_is_detected() {
     use AppendEntriesResponse::{Conflict, PartialSuccess, Success};
     let (first, second) = (request(Some(4), 3), request(Some(7), 2));
-    // A new leader looks for where the logs part.
+    // A new leader searches for the point where the logs diverge.
     let searching = [(&second, Conflict), (&first, Success), (&second, Success)];
-    assert_eq!(remembered(&searching), [true; 3]);
+    assert_eq!(check_consistency(&searching), [true; 3]);
     for acknowledged in [Success, PartialSuccess(Some(log_id(7)))] {
         let lost = [(&first, acknowledged), (&second, Conflict)];
-        assert_eq!(remembered(&lost), [true, false]);
+        assert_eq!(check_consistency(&lost), [true, false]);
     }
     let less = [
         (&first, PartialSuccess(Some(log_id(6)))),
         (&second, Conflict),
     ];
-    assert_eq!(remembered(&less), [true; 2]);
-    // To another leader, or to this one in another term.
+    assert_eq!(check_consistency(&less), [true; 2]);
+    // An acknowledgement to another leader, or in another term, doesn't count.
     let later = AppendEntriesRequest {
         vote: Vote::new_committed(4, 1),
         ..request(Some(7), 2)
     };
     assert_eq!(
-        remembered(&[(&first, Success), (&later, Conflict)]),
+        check_consistency(&[(&first, Success), (&later, Conflict)]),
         [true; 2]
     );
 }
 
-/// openraft would panic.
+/// openraft would panic on a partial success without a log ID.
 #[test]
-fn a_match_with_nothing_is_no_answer() {
+fn a_partial_success_without_a_log_id_is_rejected() {
     let nothing = AppendEntriesResponse::PartialSuccess(None);
-    assert_eq!(heard(&request(None, 3), 3, &nothing), None);
+    assert_eq!(converted_response(&request(None, 3), 3, &nothing), None);
 }

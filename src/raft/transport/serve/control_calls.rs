@@ -1,21 +1,21 @@
-//! The calls beside Raft's own: what a node is, changes for the leader, and changes of the membership.
+//! Serves the calls that are not part of openraft, such as status queries, forwarded proposals and membership changes.
 
 use std::time::Duration;
 
 use tonic::{Request, Response, Status};
 use tracing::Instrument as _;
 
-use super::{NodeServer, bounded};
+use super::{NodeServer, with_time_limit};
 use crate::base::limits::{
     CLUSTER_CALL_TIMEOUT_MAX, KEYSTORE_PROBE_TIMEOUT, MEMBERSHIP_TIMEOUT, PROPOSE_TIMEOUT,
 };
 use crate::base::name::is_valid_name;
-use crate::machine::{Logged, Reply, codec};
+use crate::machine::{LoggedCommand, Reply, codec};
 use crate::raft::error::ClusterError;
-use crate::raft::membership::Removal;
+use crate::raft::membership::RemovalRequest;
 use crate::raft::transport::proto::control_service_server::ControlService;
 use crate::raft::transport::refusal::excludes_caller;
-use crate::raft::transport::traced::served_span;
+use crate::raft::transport::traced::server_span;
 use crate::raft::transport::{convert, probe, proto, root_keys};
 
 #[tonic::async_trait]
@@ -28,7 +28,7 @@ impl ControlService for NodeServer {
         let caller = self.caller(&request);
         let recovered_as = &request.get_ref().recovered_as;
         if caller.as_ref().is_err_and(excludes_caller) && is_valid_name(recovered_as) {
-            self.control.note_duplicate(recovered_as);
+            self.control.record_duplicate(recovered_as);
         }
         caller?;
         let description = self.control.describe().await;
@@ -59,11 +59,11 @@ impl ControlService for NodeServer {
         request: Request<proto::ProposeRequest>,
     ) -> Result<Response<proto::ProposeResponse>, Status> {
         self.member(&request)?;
-        let span = served_span(&request, "Propose");
+        let span = server_span(&request, "Propose");
         let request = request.into_inner();
-        let command = match Logged::decode(&request.command) {
-            Ok(Logged::Known(command)) => command,
-            Ok(Logged::Newer(newer)) => {
+        let command = match LoggedCommand::decode(&request.command) {
+            Ok(LoggedCommand::Known(command)) => command,
+            Ok(LoggedCommand::Newer(newer)) => {
                 return Err(ClusterError::Outdated(newer.requirement().to_string()).into());
             }
             Err(error) => return Err(convert::ConvertError::from(error).into()),
@@ -77,7 +77,7 @@ impl ControlService for NodeServer {
                 log_id: Some(convert::log_id_to(&committed.log_id)),
             })
         };
-        let answer = bounded(PROPOSE_TIMEOUT, answered);
+        let answer = with_time_limit(PROPOSE_TIMEOUT, answered);
         let answer = answer.instrument(span.clone()).await;
         answer.inspect_err(|_| {
             span.record("otel.status_code", "ERROR");
@@ -95,7 +95,7 @@ impl ControlService for NodeServer {
                 log_id: log_id.as_ref().map(convert::log_id_to),
             })
         };
-        bounded(CLUSTER_CALL_TIMEOUT_MAX, answered).await
+        with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await
     }
 
     async fn admit(
@@ -110,7 +110,7 @@ impl ControlService for NodeServer {
             let log_id = Some(convert::log_id_to(&log_id));
             Ok(proto::AdmitResponse { log_id })
         };
-        bounded(MEMBERSHIP_TIMEOUT, answered).await
+        with_time_limit(MEMBERSHIP_TIMEOUT, answered).await
     }
 
     async fn promote(
@@ -124,7 +124,7 @@ impl ControlService for NodeServer {
             let log_id = Some(convert::log_id_to(&log_id));
             Ok(proto::PromoteResponse { log_id })
         };
-        bounded(MEMBERSHIP_TIMEOUT, answered).await
+        with_time_limit(MEMBERSHIP_TIMEOUT, answered).await
     }
 
     async fn remove(
@@ -133,11 +133,11 @@ impl ControlService for NodeServer {
     ) -> Result<Response<proto::RemoveResponse>, Status> {
         let caller = self.caller(&request)?;
         let request = request.into_inner();
-        // Who leaves asks again if the answer is lost, and may be none by then.
+        // A leaving node retries if the response is lost, and may no longer be a member by then.
         if request.node_id != Some(caller) {
             self.ensure_member(caller)?;
         }
-        let removal = Removal {
+        let removal = RemovalRequest {
             name: request.name,
             id: request.node_id,
             force: request.force,
@@ -146,7 +146,7 @@ impl ControlService for NodeServer {
             let log_id = Some(convert::log_id_to(&self.control.remove(removal).await?));
             Ok(proto::RemoveResponse { log_id })
         };
-        bounded(MEMBERSHIP_TIMEOUT, answered).await
+        with_time_limit(MEMBERSHIP_TIMEOUT, answered).await
     }
 
     async fn pre_vote(
@@ -168,10 +168,10 @@ impl ControlService for NodeServer {
     ) -> Result<Response<proto::ForgetLeaderResponse>, Status> {
         let leader = self.caller(&request)?;
         let answered = async {
-            self.elections.forget(leader).await?;
+            self.elections.forget_leader_if_current(leader).await?;
             Ok(proto::ForgetLeaderResponse {})
         };
-        bounded(CLUSTER_CALL_TIMEOUT_MAX, answered).await
+        with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await
     }
 
     async fn trigger_election(
@@ -189,15 +189,19 @@ impl ControlService for NodeServer {
     ) -> Result<Response<proto::ProbeKeystoreResponse>, Status> {
         self.member(&request)?;
         let probe = probe::probe_from(request.into_inner());
-        let answered = async { Ok(probe::answer_to(self.control.probe_keystore(probe).await)) };
-        bounded(KEYSTORE_PROBE_TIMEOUT, answered).await
+        let answered = async {
+            Ok(probe::probe_response_to(
+                self.control.probe_keystore(probe).await,
+            ))
+        };
+        with_time_limit(KEYSTORE_PROBE_TIMEOUT, answered).await
     }
 
     async fn request_root_key(
         &self,
         request: Request<proto::RequestRootKeyRequest>,
     ) -> Result<Response<proto::RequestRootKeyResponse>, Status> {
-        // Whether it is a member is decided by what a quorum knows.
+        // Don't check membership here: the handler does so after a read barrier.
         let node = self.caller(&request)?;
         let Some(request) = root_keys::request_from(request.get_ref()) else {
             return Ok(Response::new(proto::RequestRootKeyResponse::default()));
@@ -207,6 +211,6 @@ impl ControlService for NodeServer {
             let root_key = root_key.unwrap_or_default().into();
             Ok(proto::RequestRootKeyResponse { root_key })
         };
-        bounded(CLUSTER_CALL_TIMEOUT_MAX, answered).await
+        with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await
     }
 }

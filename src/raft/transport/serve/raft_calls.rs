@@ -1,4 +1,4 @@
-//! Raft's own calls, checked before Raft hears of them.
+//! Serves openraft's own calls, and validates them before passing them on.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -7,27 +7,27 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{NodeServer, bounded, stopped};
+use super::{NodeServer, stopped, with_time_limit};
 use crate::base::limits::{CLUSTER_CALL_TIMEOUT_MAX, DISK_FULL_PAUSE, SNAPSHOTS_RECEIVED_MAX};
 use crate::base::version::VERSION;
 use crate::machine::codec::CodecError;
 use crate::raft::error::ClusterError;
 use crate::raft::transport::proto::raft_service_server::RaftService;
-use crate::raft::transport::traced::received;
+use crate::raft::transport::traced::received_proposal_spans;
 use crate::raft::transport::{convert, proto, snapshot};
 use crate::storage::{NodeId, TypeConfig};
 
-/// Raft's own calls.
+/// gRPC service for votes, log entries and Raft snapshots.
 pub(super) struct RaftApi {
     node: NodeServer,
-    /// Snapshots that may be received at the same time.
+    /// Limits the number of Raft snapshots received concurrently.
     receiving: Arc<Semaphore>,
-    /// When it was told last that this version of the program is too old for its cluster.
+    /// When this node last logged that its release is too old for the cluster.
     told_old_at: Mutex<Option<Instant>>,
 }
 
-/// How often that is told.
-const TELL_OLD_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a node logs that its release is too old for the cluster.
+const OUTDATED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 impl RaftApi {
     pub(super) fn new(node: NodeServer) -> Self {
@@ -39,20 +39,20 @@ impl RaftApi {
         }
     }
 
-    /// Takes the entries before one that this version cannot read. The leader is heard: it must not be
-    /// deposed by the nodes that wait for their update.
-    async fn append_known(
+    /// Appends the entries up to the first one that this release can't decode. The request still counts as a heartbeat,
+    /// so that nodes awaiting an upgrade don't force the leader to step down.
+    async fn append_decodable(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
         unknown: &CodecError,
     ) -> Result<AppendEntriesResponse<NodeId>, Status> {
-        self.tell_old(unknown);
+        self.log_outdated_release(unknown);
         let last = request.entries.last().map(|entry| entry.log_id);
         let last = last.or(request.prev_log_id);
         match self.node.append(request).await? {
             AppendEntriesResponse::Success if last.is_none() => Err(stopped(unknown)),
             AppendEntriesResponse::Success => {
-                // The leader offers the others again at once.
+                // Delay the response, because the leader resends the remaining entries immediately.
                 tokio::time::sleep(DISK_FULL_PAUSE).await;
                 Ok(AppendEntriesResponse::PartialSuccess(last))
             }
@@ -60,13 +60,13 @@ impl RaftApi {
         }
     }
 
-    fn tell_old(&self, unknown: &CodecError) {
-        let mut told_at = self
+    fn log_outdated_release(&self, unknown: &CodecError) {
+        let mut logged_at = self
             .told_old_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if told_at.is_none_or(|told_at| told_at.elapsed() >= TELL_OLD_INTERVAL) {
-            *told_at = Some(Instant::now());
+        if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= OUTDATED_LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
             tracing::error!(
                 "the cluster has changes that version {VERSION} of this program cannot read \
                  ({unknown}); update this node. Until then this node accepts no changes. Its data \
@@ -88,9 +88,9 @@ impl RaftService for RaftApi {
         let answered = async {
             let response = self.node.raft.vote(request).await.map_err(stopped)?;
             if response.vote_granted {
-                self.node.elections.voted();
+                self.node.elections.record_vote();
             }
-            // Who refuses its leader does not stand for election, and so must not keep others from it.
+            // A node that rejects its leader doesn't campaign, so it must not keep other nodes from being elected.
             let committed = match self.node.refused.is_refused() {
                 true => None,
                 false => self.node.storage.history().last_committed(),
@@ -98,7 +98,7 @@ impl RaftService for RaftApi {
             let unconfirmed = self.node.contact.age().is_none();
             Ok(convert::vote_response_to(&response, committed, unconfirmed))
         };
-        bounded(CLUSTER_CALL_TIMEOUT_MAX, answered).await
+        with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await
     }
 
     async fn append_entries(
@@ -106,33 +106,33 @@ impl RaftService for RaftApi {
         request: Request<proto::AppendEntriesRequest>,
     ) -> Result<Response<proto::AppendEntriesResponse>, Status> {
         let caller = self.node.caller(&request)?;
-        let traced = received(&request);
+        let traced = received_proposal_spans(&request);
         let mut request = request.into_inner();
         let marks = std::mem::take(&mut request.marks);
-        let (request, unknown) = convert::append_request_known(request)?;
+        let (request, unknown) = convert::decodable_append_request_from(request)?;
         NodeServer::ensure_sender(&request.vote, caller)?;
-        // Before it is known what becomes of the entries: the disk may be slow.
-        self.node.hear(&request.vote);
-        let is_confirmed = self.node.compare(&request, &marks)?;
+        // Record that the leader is alive before appending, because the disk may be slow.
+        self.node.record_leader_contact(&request.vote);
+        let is_confirmed = self.node.check_log_divergence(&request, &marks)?;
         for (id, place, _) in &traced {
-            self.node.storage.traced().note(*id, *place);
+            self.node.storage.traced_proposals().register(*id, *place);
         }
         let answered = async {
             let last = request.entries.last().map(|entry| entry.log_id);
-            // Whoever lacks what is committed may serve what was deleted since.
+            // A node that lacks committed entries may serve deleted keys, so it must not count as up to date.
             let has_all = request.leader_commit <= last.or(request.prev_log_id);
             let response = match unknown {
                 None => self.node.append(request).await?,
-                Some(error) => self.append_known(request, &error).await?,
+                Some(error) => self.append_decodable(request, &error).await?,
             };
             let is_applied = !self.node.storage.is_outdated();
             if response.is_success() && has_all && is_confirmed && is_applied {
-                // A leader: what it has told this node until now is not stale.
-                self.node.contact.hear(Duration::ZERO);
+                // This node has everything that the leader has committed, so its state is not stale.
+                self.node.contact.record_message(Duration::ZERO);
             }
             Ok(convert::append_response_to(&response))
         };
-        let answer = bounded(CLUSTER_CALL_TIMEOUT_MAX, answered).await;
+        let answer = with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await;
         drop(traced);
         answer
     }
@@ -151,11 +151,11 @@ impl RaftService for RaftApi {
         let _place = place.map_err(|_| Status::from(ClusterError::Overloaded))?;
         let mut parts = request.into_inner();
         let received = snapshot::receive(&mut parts, &self.node.storage, |vote| {
-            // openraft sends no heartbeats meanwhile.
-            self.node.hear(vote);
+            // Treat each chunk as a heartbeat, because openraft sends none during a snapshot transfer.
+            self.node.record_leader_contact(vote);
             NodeServer::ensure_sender(vote, caller)
         });
-        let snapshot::Received {
+        let snapshot::ReceivedSnapshot {
             vote,
             snapshot,
             fits,

@@ -1,4 +1,4 @@
-//! Messages come back as they were, and nonsense is an error.
+//! Tests that messages survive a round trip, and that malformed ones are rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,9 @@ use prost::Message as _;
 
 use crate::machine::{Command, Op, Proposal};
 use crate::raft::transport::{convert, proto};
-use crate::storage::{Entry, Leaders, LogId, Member, NodeId, SnapshotMeta, StoredMembership, Vote};
+use crate::storage::{
+    Entry, LeaderHistory, LogId, Member, NodeId, SnapshotMeta, StoredMembership, Vote,
+};
 
 fn log_id() -> impl Strategy<Value = LogId> {
     (any::<u64>(), any::<u64>(), any::<u64>())
@@ -71,26 +73,26 @@ fn payload() -> impl Strategy<Value = EntryPayload<crate::storage::TypeConfig>> 
     ]
 }
 
-/// Through the bytes of the wire and back.
-fn sent<M: prost::Message + Default>(message: &M) -> M {
+/// Encodes and decodes `message`, as if it were sent.
+fn round_trip<M: prost::Message + Default>(message: &M) -> M {
     M::decode(&message.encode_to_vec()[..]).expect("a message")
 }
 
 proptest! {
     #[test]
-    fn votes_come_back(
+    fn votes_round_trip(
         candidate in candidate(), vote in vote(), last in prop::option::of(log_id()), granted: bool,
     ) {
         let request = VoteRequest { vote: candidate, last_log_id: last };
-        let back = convert::vote_request_from(sent(&convert::vote_request_to(&request)));
+        let back = convert::vote_request_from(round_trip(&convert::vote_request_to(&request)));
         prop_assert_eq!(back.expect("a request"), request);
         let response = VoteResponse { vote, vote_granted: granted, last_log_id: last };
-        let back = convert::vote_response_from(sent(&convert::vote_response_to(&response, None, false)));
+        let back = convert::vote_response_from(round_trip(&convert::vote_response_to(&response, None, false)));
         prop_assert_eq!(back.expect("a response"), response);
     }
 
     #[test]
-    fn entries_come_back(
+    fn entries_round_trip(
         vote in leader(),
         prev in prop::option::of(log_id().prop_filter("room", |id| id.index < u64::MAX - 100)),
         payloads in prop::collection::vec((0_u64..3, any::<u64>(), payload()), 0..6),
@@ -99,7 +101,7 @@ proptest! {
         let first = prev.map_or(0, |log_id| log_id.index + 1);
         let mut leader = prev.map_or_else(Default::default, |log_id| log_id.leader_id);
         let entries: Vec<Entry> = (first..).zip(payloads).map(|(index, (terms, node, payload))| {
-            // Leaders come one after another.
+            // Leader IDs never decrease along the log.
             if terms > 0 {
                 leader = CommittedLeaderId::new(leader.term.saturating_add(terms), node).max(leader);
             }
@@ -109,12 +111,12 @@ proptest! {
             vote, prev_log_id: prev, entries, leader_commit: commit,
         };
         let message = convert::append_request_to(&request, vec![1, 2], usize::MAX).expect("a message");
-        let back = convert::append_request_from(sent(&message)).expect("a request");
+        let back = convert::append_request_from(round_trip(&message)).expect("a request");
         prop_assert_eq!(back.vote, request.vote);
         prop_assert_eq!(back.prev_log_id, request.prev_log_id);
         prop_assert_eq!(back.leader_commit, request.leader_commit);
         prop_assert_eq!(&back.entries, &request.entries);
-        // However little fits, entries are taken from the front, and one at least.
+        // With any size limit, the message has a prefix of the entries, and at least one entry.
         for bytes_max in [0, 40, 200] {
             let message = convert::append_request_to(&request, Vec::new(), bytes_max).expect("a message");
             let taken = convert::append_request_from(message).expect("a request").entries;
@@ -124,20 +126,20 @@ proptest! {
     }
 
     #[test]
-    fn answers_come_back(vote in vote(), matching in prop::option::of(log_id())) {
+    fn responses_round_trip(vote in vote(), matching in prop::option::of(log_id())) {
         for response in [
             AppendEntriesResponse::Success,
             AppendEntriesResponse::PartialSuccess(matching),
             AppendEntriesResponse::Conflict,
             AppendEntriesResponse::HigherVote(vote),
         ] {
-            let back = convert::append_response_from(sent(&convert::append_response_to(&response)));
+            let back = convert::append_response_from(round_trip(&convert::append_response_to(&response)));
             prop_assert_eq!(back.expect("a response"), response);
         }
     }
 
     #[test]
-    fn descriptions_of_snapshots_come_back(
+    fn snapshot_headers_round_trip(
         vote in leader(), last in log_id(), at in prop::option::of(log_id()),
         membership in prop_oneof![membership(), Just(Membership::default())], id in "[a-z0-9-]{0,40}", bytes: u64,
         firsts in prop::collection::btree_map(1..99_u64, 1..9_u64, 0..9),
@@ -152,15 +154,15 @@ proptest! {
             index += entries;
             LogId::new(CommittedLeaderId::new(term, term), index)
         });
-        let leaders = Leaders::new(firsts.collect()).expect("leaders of a log");
+        let leaders = LeaderHistory::new(firsts.collect()).expect("leaders of a log");
         let message = convert::snapshot_header_to(&vote, &meta, bytes, &leaders);
-        let back = convert::snapshot_header_from(sent(&message)).expect("a header");
+        let back = convert::snapshot_header_from(round_trip(&message)).expect("a header");
         prop_assert_eq!((back.vote, back.meta, back.image_bytes), (vote, meta, bytes));
         prop_assert_eq!(back.leaders, leaders);
     }
 
     #[test]
-    fn nonsense_is_an_error_and_no_panic(bytes: Vec<u8>) {
+    fn malformed_messages_fail_without_a_panic(bytes: Vec<u8>) {
         if let Ok(message) = proto::AppendEntriesRequest::decode(&bytes[..]) {
             let _ = convert::append_request_from(message);
         }
@@ -228,7 +230,7 @@ fn entries_have_no_gap_and_leaders_come_in_order() {
 }
 
 #[test]
-fn candidates_have_no_committed_vote_and_leaders_have() {
+fn only_leaders_have_a_committed_vote() {
     let request = |committed| proto::RequestVoteRequest {
         vote: Some(proto::Vote {
             term: 9,
@@ -248,7 +250,7 @@ fn candidates_have_no_committed_vote_and_leaders_have() {
 }
 
 #[test]
-fn memberships_can_decide() {
+fn invalid_memberships_are_rejected() {
     let node = |node_id| proto::NodeMember {
         node_id,
         member: Some(proto::Member::default()),
@@ -280,7 +282,7 @@ fn memberships_can_decide() {
 }
 
 #[test]
-fn what_follows_an_entry_of_a_newer_version_is_left_out() {
+fn entries_are_dropped_from_the_first_one_of_a_newer_release() {
     let command = |bytes: &'static [u8]| proto::entry::Payload::Command(bytes.into());
     for (bytes, is_newer) in [(&[9, 1][..], true), (&[0, 1], false), (&[], false)] {
         let entries = vec![
@@ -288,14 +290,14 @@ fn what_follows_an_entry_of_a_newer_version_is_left_out() {
             entry(position(1, 1), command(bytes)),
             blank(1, 2),
         ];
-        let known = convert::append_request_known(append(entries));
+        let known = convert::decodable_append_request_from(append(entries));
         let known = known.map(|(request, unknown)| (request.entries.len(), unknown.is_some()));
         assert_eq!(known.ok(), is_newer.then_some((1, true)), "{bytes:?}");
     }
 }
 
 #[test]
-fn what_is_no_command_is_no_entry() {
+fn an_entry_with_an_invalid_command_is_rejected() {
     for bytes in [&b""[..], &[9], &[1, 0xff, 0xff]] {
         let payload = proto::entry::Payload::Command(bytes.into());
         let entries = vec![entry(position(1, 0), payload)];

@@ -1,11 +1,11 @@
-//! Clusters on disks that are slow or full.
+//! Tests of clusters on slow or full disks.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::harness::{Node, config, soon, unite};
+use super::harness::{Node, config, form_cluster, within_test_timeout};
 use crate::base::limits::PROPOSE_TIMEOUT;
 use crate::base::polling;
 use crate::raft::settings::Settings;
@@ -21,7 +21,7 @@ struct Disk {
 impl DiskHooks for Disk {
     fn before_fsync(&self, _file: DiskFile) -> io::Result<()> {
         let slow = Duration::from_millis(self.fsync_ms.load(Ordering::SeqCst));
-        // Nobody unparks the disk thread; if somebody does, the fsync is less slow.
+        // Nothing unparks the disk thread. A spurious wakeup only shortens the delay.
         if !slow.is_zero() {
             std::thread::park_timeout(slow);
         }
@@ -39,12 +39,12 @@ impl DiskHooks for Disk {
 impl Disk {
     fn fill(&self, node: &Node, is_full: bool) {
         self.is_full.store(is_full, Ordering::SeqCst);
-        node.storage.look_for_room().expect("an answer");
+        node.storage.measure_free_space().expect("an answer");
     }
 }
 
-/// Three voters, the first of which leads, and their disks.
-async fn three(config: &Arc<openraft::Config>) -> (Vec<Node>, Vec<Arc<Disk>>) {
+/// Starts three voters, of which the first is the leader, and returns them with their disks.
+async fn start_three_voters(config: &Arc<openraft::Config>) -> (Vec<Node>, Vec<Arc<Disk>>) {
     let (mut nodes, mut disks) = (Vec::new(), Vec::new());
     for name in ["one", "two", "three"] {
         let disk = Arc::new(Disk::default());
@@ -53,17 +53,18 @@ async fn three(config: &Arc<openraft::Config>) -> (Vec<Node>, Vec<Arc<Disk>>) {
         nodes.push(Node::start_with(name, hooks, config, |network| network).await);
         disks.push(disk);
     }
-    unite(&nodes).await;
+    form_cluster(&nodes).await;
     nodes.iter().for_each(Node::start_election_timer);
     (nodes, disks)
 }
 
-/// It hears the leader, takes nothing, keeps nobody from going on, and catches up afterwards.
+/// A follower with a full disk stays in contact with the leader, accepts no entries, doesn't block the others, and
+/// catches up later.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_without_room_stays_a_follower() {
-    let (nodes, disks) = three(&config()).await;
+async fn a_follower_with_a_full_disk_stays_a_follower() {
+    let (nodes, disks) = start_three_voters(&config()).await;
     let written = nodes[0].write(0).await;
-    soon(nodes[2].storage.wait_applied(written))
+    within_test_timeout(nodes[2].storage.wait_applied(written))
         .await
         .expect("applied");
     let term = nodes[0].raft.metrics().borrow().current_term;
@@ -72,10 +73,10 @@ async fn a_follower_without_room_stays_a_follower() {
     for number in 1..20 {
         last = nodes[0].write(number).await;
     }
-    soon(nodes[1].storage.wait_applied(last))
+    within_test_timeout(nodes[1].storage.wait_applied(last))
         .await
         .expect("applied");
-    // For longer than it would wait for a leader that it does not hear.
+    // Keep writing for longer than the follower's election timeout.
     let heard = Instant::now();
     while heard.elapsed() < Duration::from_secs(5) {
         last = nodes[0].write(99).await;
@@ -86,11 +87,11 @@ async fn a_follower_without_room_stays_a_follower() {
             (term, Some(nodes[0].id))
         );
     }
-    // It may not know of a delete: what it has is as old as it is.
+    // The follower may have missed a deletion, so heartbeats must not make it count as up to date.
     let age = nodes[2].contact.age().expect("it heard of a leader once");
     assert!(age > Duration::from_secs(4), "{age:?}");
     disks[2].fill(&nodes[2], false);
-    soon(nodes[2].storage.wait_applied(last))
+    within_test_timeout(nodes[2].storage.wait_applied(last))
         .await
         .expect("applied");
     assert_eq!(nodes[0].raft.metrics().borrow().current_term, term);
@@ -98,10 +99,10 @@ async fn a_follower_without_room_stays_a_follower() {
     assert_eq!(digest(&nodes[2]), digest(&nodes[1]));
 }
 
-/// Without room on a majority nothing is acknowledged; it goes on when there is room.
+/// While the disks of a majority are full, no write is acknowledged. The write completes when there is space again.
 #[tokio::test(flavor = "multi_thread")]
-async fn without_room_on_a_majority_nothing_is_committed() {
-    let (nodes, disks) = three(&config()).await;
+async fn nothing_is_committed_while_a_majority_has_full_disks() {
+    let (nodes, disks) = start_three_voters(&config()).await;
     disks[1].fill(&nodes[1], true);
     disks[2].fill(&nodes[2], true);
     let write = nodes[0].write(1);
@@ -109,13 +110,13 @@ async fn without_room_on_a_majority_nothing_is_committed() {
     let early = tokio::time::timeout(Duration::from_secs(2), &mut write).await;
     assert!(early.is_err(), "acknowledged by a minority");
     disks[2].fill(&nodes[2], false);
-    let written = soon(write).await;
-    soon(nodes[2].storage.wait_applied(written))
+    let written = within_test_timeout(write).await;
+    within_test_timeout(nodes[2].storage.wait_applied(written))
         .await
         .expect("applied");
 }
 
-/// The timing of a server as it is configured by itself.
+/// Returns the default timing of a server.
 fn default_timing() -> Arc<openraft::Config> {
     let settings = Settings {
         name: "node".to_owned(),
@@ -129,11 +130,11 @@ fn default_timing() -> Arc<openraft::Config> {
         level_age: Duration::ZERO,
         raise_level_after: None,
     };
-    settings.openraft().expect("a configuration")
+    settings.openraft_config().expect("a configuration")
 }
 
-/// Writes at whoever leads; nothing if nobody does, or not for long enough: a deposed leader may never
-/// tell what became of a write.
+/// Writes an entry on the current leader. Returns `None` if there is no leader or it steps down, because a former
+/// leader may never report the outcome.
 async fn write_at_leader(nodes: &[Node], number: u32) -> Option<u64> {
     let led = nodes.iter().map(|node| (node.raft.metrics(), node));
     let led = led.filter(|(metrics, _)| metrics.borrow().state.is_leader());
@@ -146,19 +147,19 @@ async fn write_at_leader(nodes: &[Node], number: u32) -> Option<u64> {
     }
 }
 
-/// What became of writes on slow disks.
+/// Result of writing on slow disks.
 #[derive(Debug)]
-struct Written {
-    /// By how many terms it went on.
+struct SlowWriteResult {
+    /// Number of terms that passed.
     terms: u64,
-    /// Whether each was acknowledged while its client waits.
+    /// Whether every write was acknowledged before the client's timeout.
     is_in_time: bool,
 }
 
-/// Each fsync of the nodes `slow` takes `fsync_ms`: what is written is acknowledged, and is on all nodes. Gives up after
-/// a write that takes much too long.
-async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> Written {
-    let (nodes, disks) = three(&default_timing()).await;
+/// Writes entries while each fsync of the nodes `slow` takes `fsync_ms`, and checks that all nodes apply the
+/// acknowledged ones. Stops after a write that takes far too long.
+async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
+    let (nodes, disks) = start_three_voters(&default_timing()).await;
     let term = |node: &Node| node.raft.metrics().borrow().current_term;
     let before = term(&nodes[0]);
     for index in slow {
@@ -183,16 +184,16 @@ async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> Written {
         is_in_time &= asked.elapsed() < PROPOSE_TIMEOUT;
     }
     for node in &nodes {
-        soon(node.storage.wait_applied(last))
+        within_test_timeout(node.storage.wait_applied(last))
             .await
             .expect("applied");
     }
     let terms = term(&nodes[0]) - before;
-    Written { terms, is_in_time }
+    SlowWriteResult { terms, is_in_time }
 }
 
-/// Writes on slow disks until all are in time, and the leader stayed if `keeps_leader`. On a busy machine that can
-/// fail, but hardly each time.
+/// Repeats the writes on slow disks until none times out and, with `keeps_leader`, the leader stays the same. Retries
+/// because a busy machine can make a single attempt fail.
 async fn write_in_time(slow: &[usize], fsync_ms: u64, keeps_leader: bool) {
     let mut rounds = Vec::new();
     loop {
@@ -205,35 +206,35 @@ async fn write_in_time(slow: &[usize], fsync_ms: u64, keeps_leader: bool) {
     }
 }
 
-/// openraft syncs inside of its loop, so that a leader is silent meanwhile.
+/// openraft fsyncs in its main loop, so a leader sends no heartbeats during an fsync.
 #[tokio::test(flavor = "multi_thread")]
-async fn half_a_second_for_each_fsync_of_the_leader_changes_no_leader() {
+async fn leader_fsyncs_of_500_ms_cause_no_leader_change() {
     write_in_time(&[0], 500, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_for_each_fsync_of_a_follower_changes_no_leader() {
+async fn follower_fsyncs_of_one_second_cause_no_leader_change() {
     write_in_time(&[2], 1000, true).await;
 }
 
-/// A leader that is silent for a second may be replaced; that loses nothing, and is over in time.
+/// A leader that is silent for a second may be replaced, but no write is lost or times out.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_for_each_fsync_of_the_leader_delays_and_loses_nothing() {
+async fn leader_fsyncs_of_one_second_lose_no_writes() {
     write_in_time(&[0], 1000, false).await;
 }
 
-/// An election takes two fsyncs, one after the other: with a second for each on all nodes nobody can be
-/// elected before others stand, and clients are told 503 for as long as that lasts.
+/// An election needs two consecutive fsyncs, so this test uses a shorter delay. With one second on all nodes, no
+/// candidate would win before the next one campaigns, and clients would keep getting 503.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quarter_of_a_second_for_each_fsync_of_all_delays_and_loses_nothing() {
+async fn fsyncs_of_250_ms_on_all_nodes_lose_no_writes() {
     write_in_time(&[0, 1, 2], 250, false).await;
 }
 
-/// Its votes take longer to write than an election time-out. It must not stand again and again meanwhile,
-/// deaf to whoever leads.
+/// The candidate takes longer than an election timeout to persist a vote. It must not keep campaigning without noticing
+/// the leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_candidate_on_a_slow_disk_learns_who_leads() {
-    let (nodes, disks) = three(&default_timing()).await;
+async fn a_candidate_on_a_slow_disk_discovers_the_leader() {
+    let (nodes, disks) = start_three_voters(&default_timing()).await;
     let candidate = &nodes[2];
     let before = candidate.raft.metrics().borrow().current_term;
     disks[2].fsync_ms.store(1000, Ordering::SeqCst);
@@ -243,5 +244,5 @@ async fn a_candidate_on_a_slow_disk_learns_who_leads() {
         |metrics| metrics.current_term > before && metrics.current_leader.is_some(),
         "a leader after the election",
     );
-    soon(is_led).await.expect("a leader");
+    within_test_timeout(is_led).await.expect("a leader");
 }

@@ -1,4 +1,4 @@
-//! Raft whose calls arrive twice, and once more long after, while a disk is slow and leaders change.
+//! Tests Raft with calls that arrive twice and are replayed much later, while one disk is slow and the leader changes.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -14,66 +14,70 @@ use openraft::raft::{
 };
 use tokio::task::JoinSet;
 
-use super::harness::{Node, config, option, soon};
+use super::harness::{Node, config, option, within_test_timeout};
 use crate::base::clock::Timestamp;
 use crate::crypto::at_rest::ClusterId;
-use crate::machine::{Command, KeyRecord, Op, Outcome, Proposal, RootEpoch, SealedVersion};
+use crate::machine::{Command, KeyRecord, Op, Outcome, Proposal, RootKeyInfo, SealedVersion};
 use crate::raft::transport::network::{Network, NodeClient};
-use crate::storage::{DiskFile, DiskHooks, Member, NodeId, RealDisk, Snapshot, TypeConfig, Vote};
+use crate::storage::{
+    DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Snapshot, TypeConfig, Vote,
+};
 
 type Failure = RPCError<NodeId, Member, RaftError<NodeId, Infallible>>;
 
-const LETTERS_MAX: usize = 256;
+const RECORDED_CALLS_MAX: usize = 256;
 const WRITERS: u32 = 8;
 const WRITES_EACH: u32 = 4;
 const LEADERS: u32 = 3;
 const WRITES: u32 = LEADERS * WRITERS * WRITES_EACH;
 
-/// A call that was made.
+/// A recorded call.
 #[derive(Clone)]
-enum Letter {
+enum RecordedCall {
     Append(AppendEntriesRequest<TypeConfig>),
     Vote(VoteRequest<NodeId>),
 }
 
-/// Calls of all nodes, to be made again. The oldest stay: they do the most harm.
+/// Recorded calls of all nodes, for replaying. The oldest are kept, because they can do the most harm.
 #[derive(Clone, Default)]
-struct Bag(Arc<Mutex<Vec<(NodeId, Member, Letter)>>>);
+struct CallRecorder(Arc<Mutex<Vec<(NodeId, Member, RecordedCall)>>>);
 
-impl Bag {
-    fn put(&self, target: NodeId, member: &Member, letter: Letter) {
+impl CallRecorder {
+    fn put(&self, target: NodeId, member: &Member, letter: RecordedCall) {
         let mut letters = self.0.lock().expect("a bag");
-        let at = letters.len() % LETTERS_MAX;
+        let at = letters.len() % RECORDED_CALLS_MAX;
         match letters.len() {
-            LETTERS_MAX => letters[LETTERS_MAX / 2 + at / 2] = (target, member.clone(), letter),
+            RECORDED_CALLS_MAX => {
+                letters[RECORDED_CALLS_MAX / 2 + at / 2] = (target, member.clone(), letter);
+            }
             _ => letters.push((target, member.clone(), letter)),
         }
     }
 
-    fn some(&self, number: usize) -> Option<(NodeId, Member, Letter)> {
+    fn pick(&self, number: usize) -> Option<(NodeId, Member, RecordedCall)> {
         let letters = self.0.lock().expect("a bag");
         letters.get(number * 7919 % letters.len().max(1)).cloned()
     }
 }
 
-/// Makes every call twice, and notes it.
-struct Twice {
+/// Network that sends every call twice, and records it.
+struct DuplicatingNetwork {
     network: Network,
-    bag: Bag,
+    bag: CallRecorder,
 }
 
-struct TwiceClient {
+struct DuplicatingClient {
     client: NodeClient,
     target: NodeId,
     member: Member,
-    bag: Bag,
+    bag: CallRecorder,
 }
 
-impl RaftNetworkFactory<TypeConfig> for Twice {
-    type Network = TwiceClient;
+impl RaftNetworkFactory<TypeConfig> for DuplicatingNetwork {
+    type Network = DuplicatingClient;
 
-    async fn new_client(&mut self, target: NodeId, member: &Member) -> TwiceClient {
-        TwiceClient {
+    async fn new_client(&mut self, target: NodeId, member: &Member) -> DuplicatingClient {
+        DuplicatingClient {
             client: self.network.new_client(target, member).await,
             target,
             member: member.clone(),
@@ -82,15 +86,15 @@ impl RaftNetworkFactory<TypeConfig> for Twice {
     }
 }
 
-impl RaftNetwork<TypeConfig> for TwiceClient {
+impl RaftNetwork<TypeConfig> for DuplicatingClient {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
-        // Heartbeats would drive everything else out.
+        // Don't record heartbeats, which would crowd out all other calls.
         if !request.entries.is_empty() {
-            let letter = Letter::Append(request.clone());
+            let letter = RecordedCall::Append(request.clone());
             self.bag.put(self.target, &self.member, letter);
         }
         self.client
@@ -104,7 +108,7 @@ impl RaftNetwork<TypeConfig> for TwiceClient {
         request: VoteRequest<NodeId>,
         option: RPCOption,
     ) -> Result<VoteResponse<NodeId>, Failure> {
-        let letter = Letter::Vote(request.clone());
+        let letter = RecordedCall::Vote(request.clone());
         self.bag.put(self.target, &self.member, letter);
         self.client.vote(request.clone(), option.clone()).await?;
         self.client.vote(request, option).await
@@ -127,61 +131,66 @@ impl RaftNetwork<TypeConfig> for TwiceClient {
     }
 }
 
-/// Makes calls of the bag again, for ever. Nobody waits for the answers.
-async fn deliver_late(bag: Bag, mut network: Network) {
+/// Replays recorded calls forever, and ignores the responses.
+async fn replay_calls(bag: CallRecorder, mut network: Network) {
     let mut pace = tokio::time::interval(Duration::from_millis(3));
     let mut number = 0;
     loop {
         pace.tick().await;
         number += 1;
-        let Some((target, member, letter)) = bag.some(number) else {
+        let Some((target, member, letter)) = bag.pick(number) else {
             continue;
         };
         let mut client = network.new_client(target, &member).await;
         match letter {
-            Letter::Append(request) => drop(client.append_entries(request, option(500)).await),
-            Letter::Vote(request) => drop(client.vote(request, option(500)).await),
+            RecordedCall::Append(request) => {
+                drop(client.append_entries(request, option(500)).await);
+            }
+            RecordedCall::Vote(request) => drop(client.vote(request, option(500)).await),
         }
     }
 }
 
-/// A disk whose every fsync takes its time.
+/// A disk on which every fsync is slow.
 struct SlowDisk;
 
 impl DiskHooks for SlowDisk {
     fn before_fsync(&self, _: DiskFile) -> io::Result<()> {
-        // On the disk's own thread.
+        // Sleeping is fine here, because this runs on the disk thread.
         std::thread::sleep(Duration::from_millis(40));
         Ok(())
     }
 }
 
-async fn cluster(bag: &Bag) -> Vec<Arc<Node>> {
+async fn cluster(bag: &CallRecorder) -> Vec<Arc<Node>> {
     let mut nodes = Vec::new();
     for name in ["one", "two", "three"] {
         let hooks: Arc<dyn DiskHooks> = match name {
             "three" => Arc::new(SlowDisk),
-            _ => Arc::new(RealDisk),
+            _ => Arc::new(NoopDiskHooks),
         };
         let bag = bag.clone();
-        let node = Node::start_with(name, hooks, config(), |network| Twice { network, bag });
+        let node = Node::start_with(name, hooks, config(), |network| DuplicatingNetwork {
+            network,
+            bag,
+        });
         nodes.push(Arc::new(node.await));
     }
-    nodes[0].found().await;
+    nodes[0].found_cluster().await;
     for other in &nodes[1..] {
         let learner = nodes[0]
             .raft
             .add_learner(other.id, other.member.clone(), true);
-        soon(learner).await.expect("a learner");
+        within_test_timeout(learner).await.expect("a learner");
     }
     let voters: BTreeSet<NodeId> = nodes.iter().map(|node| node.id).collect();
-    soon(nodes[0].raft.change_membership(voters, false))
+    within_test_timeout(nodes[0].raft.change_membership(voters, false))
         .await
         .expect("voters");
     let found = Op::Found {
         cluster_id: ClusterId([7; 16]),
         keys_elsewhere: false,
-        root: RootEpoch {
+        root: RootKeyInfo {
             epoch: 1,
             key_id: [3; 8],
             check: [4; 32],
@@ -194,12 +203,12 @@ async fn cluster(bag: &Bag) -> Vec<Arc<Node>> {
     nodes
 }
 
-/// What becomes of a proposal, if `node` leads and keeps the lead.
+/// Proposes `op` on `node`. Returns its outcome, or `None` if `node` is not the leader or steps down.
 async fn propose(node: &Node, request_id: u128, op: Op) -> Option<Outcome> {
     Some(propose_at(node, request_id, op).await?.1)
 }
 
-/// As [`propose`], with the index of the entry.
+/// Proposes `op` on `node`. Returns the log index and the outcome, or `None` if `node` is not the leader or steps down.
 async fn propose_at(node: &Node, request_id: u128, op: Op) -> Option<(u64, Outcome)> {
     let proposals = vec![Proposal { request_id, op }];
     let written = node.raft.client_write(Command { proposals }.into()).await;
@@ -226,7 +235,7 @@ fn create(number: u32) -> (u128, Op) {
     (1000 + u128::from(number), Op::CreateKey { name, record })
 }
 
-/// Creates keys at whichever node leads, each until it is acknowledged.
+/// Creates keys on whichever node is the leader, retrying each until it is acknowledged.
 async fn write(nodes: Vec<Arc<Node>>, numbers: Range<u32>) {
     let mut pace = tokio::time::interval(Duration::from_millis(5));
     for number in numbers {
@@ -240,12 +249,12 @@ async fn write(nodes: Vec<Arc<Node>>, numbers: Range<u32>) {
             node += 1;
             pace.tick().await;
         };
-        // Also where an earlier attempt had made it.
+        // The outcome is the same if an earlier attempt has created the key.
         assert_eq!(outcome, Outcome::Created);
     }
 }
 
-/// Until `node` follows or is a leader, and has all that anybody has.
+/// Waits until `node` knows a leader, and no other node has a longer log.
 async fn until_caught_up(nodes: &[Arc<Node>], node: &Node) {
     let mut pace = tokio::time::interval(Duration::from_millis(5));
     let last_log = |node: &Node| node.raft.metrics().borrow().last_log_index;
@@ -255,17 +264,18 @@ async fn until_caught_up(nodes: &[Arc<Node>], node: &Node) {
     }
 }
 
-/// Makes `wanted` the leader, while nobody writes.
-async fn hand_over(nodes: &[Arc<Node>], wanted: &Node) {
+/// Makes `wanted` the leader. No writes may be in progress.
+async fn transfer_leadership(nodes: &[Arc<Node>], wanted: &Node) {
     let allow_elections = |is_allowed: &dyn Fn(NodeId) -> bool| {
         for node in nodes {
-            node.elections.bar(!is_allowed(node.id));
+            node.elections.set_campaign_ban(!is_allowed(node.id));
         }
     };
     let handed_over = async {
         loop {
             until_caught_up(nodes, wanted).await;
-            // The others would else be as likely to win: at first, nobody votes against a live leader.
+            // Keep the others from campaigning. They would be just as likely to win, because voters at first refuse to
+            // replace a live leader.
             allow_elections(&|id| id == wanted.id);
             wanted.raft.trigger().elect().await.expect("asked");
             let leads = wanted.raft.wait(Some(Duration::from_secs(5)));
@@ -276,31 +286,31 @@ async fn hand_over(nodes: &[Arc<Node>], wanted: &Node) {
             }
         }
     };
-    soon(handed_over).await;
+    within_test_timeout(handed_over).await;
 }
 
-/// Writes while the leader is disturbed, and then makes another node the leader.
-async fn write_and_hand_over(nodes: &[Arc<Node>], turn: u32) {
+/// Writes while an election disturbs the leader, and then makes another node the leader.
+async fn write_and_transfer_leadership(nodes: &[Arc<Node>], turn: u32) {
     let wanted = &nodes[(turn as usize + 1) % nodes.len()];
-    soon(until_caught_up(nodes, wanted)).await;
+    within_test_timeout(until_caught_up(nodes, wanted)).await;
     let mut writers = JoinSet::new();
     for writer in turn * WRITERS..(turn + 1) * WRITERS {
         let numbers = writer * WRITES_EACH..(writer + 1) * WRITES_EACH;
         writers.spawn(write(nodes.to_vec(), numbers));
     }
-    // Once only: as long as it lacks what is being written it cannot win, and would keep others from it.
+    // Campaign only once. The node can't win while it lacks new entries, and would keep others from winning.
     wanted.raft.trigger().elect().await.expect("asked");
-    soon(writers.join_all()).await;
-    hand_over(nodes, wanted).await;
+    within_test_timeout(writers.join_all()).await;
+    transfer_leadership(nodes, wanted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_that_arrive_twice_and_late_change_nothing() {
-    let bag = Bag::default();
+    let bag = CallRecorder::default();
     let nodes = cluster(&bag).await;
     let mut late = JoinSet::new();
     for node in &nodes {
-        late.spawn(deliver_late(
+        late.spawn(replay_calls(
             bag.clone(),
             Network::new(
                 node.dialer.clone(),
@@ -311,7 +321,7 @@ async fn calls_that_arrive_twice_and_late_change_nothing() {
         ));
     }
     for turn in 0..LEADERS {
-        write_and_hand_over(&nodes, turn).await;
+        write_and_transfer_leadership(&nodes, turn).await;
     }
     let last = async {
         let (request_id, op) = create(WRITES);
@@ -323,11 +333,11 @@ async fn calls_that_arrive_twice_and_late_change_nothing() {
             }
         }
     };
-    let last = soon(last).await;
+    let last = within_test_timeout(last).await;
     drop(late);
     let mut digests = Vec::new();
     for node in &nodes {
-        soon(node.storage.wait_applied(last))
+        within_test_timeout(node.storage.wait_applied(last))
             .await
             .expect("applied");
         let applied = node.storage.applied().load();

@@ -1,15 +1,15 @@
-//! Who leads, who stands for it, and who does not.
+//! Tests of when nodes campaign, vote and step down.
 
-use super::harness::{Node, soon, unite};
+use super::harness::{Node, form_cluster, within_test_timeout};
 use crate::base::polling;
 use crate::storage::NodeId;
 
-pub(super) async fn three() -> Vec<Node> {
+pub(super) async fn start_three_voters() -> Vec<Node> {
     let mut nodes = Vec::new();
     for name in ["one", "two", "three"] {
         nodes.push(Node::start(name).await);
     }
-    unite(&nodes).await;
+    form_cluster(&nodes).await;
     nodes
 }
 
@@ -19,7 +19,7 @@ async fn until(what: impl Fn() -> bool) {
             polling::pause().await;
         }
     };
-    soon(holds).await;
+    within_test_timeout(holds).await;
 }
 
 fn leader(node: &Node) -> Option<NodeId> {
@@ -37,25 +37,25 @@ pub(super) async fn would_vote(voter: &Node, candidate: &Node) -> bool {
     answer.is_granted
 }
 
-/// A node that was cut off comes back, and would depose the leader by its later term.
+/// A node that returns from a partition must not force the leader to step down with its later term.
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_votes_against_a_leader_that_it_hears() {
-    let nodes = three().await;
+async fn a_node_in_contact_with_its_leader_grants_no_vote() {
+    let nodes = start_three_voters().await;
     let [one, two, three] = &nodes[..] else {
         panic!("three nodes")
     };
     let last = one.write(1).await;
     for node in [two, three] {
-        soon(node.storage.wait_applied(last))
+        within_test_timeout(node.storage.wait_applied(last))
             .await
             .expect("applied");
     }
-    // Whoever is busy hears it late.
+    // Retry, because a busy node may receive a heartbeat late.
     let refused = async { while would_vote(two, three).await {} };
-    soon(refused).await;
+    within_test_timeout(refused).await;
     assert!(!would_vote(one, three).await, "it leads itself");
 
-    // Without heartbeats another one leads soon.
+    // Without heartbeats, another node soon becomes the leader.
     let before = term(one);
     nodes.iter().for_each(Node::start_election_timer);
     one.raft.runtime_config().heartbeat(false);
@@ -63,10 +63,10 @@ async fn nobody_votes_against_a_leader_that_it_hears() {
     assert!(term(two) > before);
 }
 
-/// Others still hear it, and would keep a majority from an election.
+/// A leader without a majority must step down, because nodes that still hear from it would block a new election.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_without_a_majority_stops_leading_and_begins_no_terms() {
-    let nodes = three().await;
+async fn a_leader_without_a_majority_steps_down_and_starts_no_new_terms() {
+    let nodes = start_three_voters().await;
     let [one, two, three] = &nodes[..] else {
         panic!("three nodes")
     };
@@ -75,31 +75,37 @@ async fn a_leader_without_a_majority_stops_leading_and_begins_no_terms() {
     }
     one.start_election_timer();
     until(|| leader(one) != Some(one.id)).await;
-    let (before, dialed) = (term(one), one.map.dialed());
-    // It asks the others again and again.
-    until(|| one.map.dialed() >= dialed + 6).await;
+    let (before, dialed) = (term(one), one.map.dial_count());
+    // The node keeps sending pre-votes to the others.
+    until(|| one.map.dial_count() >= dialed + 6).await;
     assert_eq!(term(one), before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_forgets_its_leader_votes_at_once_and_loses_nothing() {
-    let nodes = three().await;
+async fn a_node_without_a_leader_votes_immediately() {
+    let nodes = start_three_voters().await;
     let [one, two, three] = &nodes[..] else {
         panic!("three nodes")
     };
     let last = one.write(1).await;
     for node in [two, three] {
-        soon(node.storage.wait_applied(last))
+        within_test_timeout(node.storage.wait_applied(last))
             .await
             .expect("applied");
     }
     assert!(
-        two.elections.forget(three.id).await.is_err(),
+        two.elections
+            .forget_leader_if_current(three.id)
+            .await
+            .is_err(),
         "not its leader"
     );
     one.raft.runtime_config().heartbeat(false);
     for node in &nodes {
-        node.elections.forget(one.id).await.expect("forgotten");
+        node.elections
+            .forget_leader_if_current(one.id)
+            .await
+            .expect("forgotten");
         until(|| leader(node).is_none()).await;
         assert!(node.raft.metrics().borrow().last_log_index >= Some(last));
     }
@@ -107,13 +113,15 @@ async fn who_forgets_its_leader_votes_at_once_and_loses_nothing() {
     until(|| leader(two) == Some(two.id)).await;
     let next = two.write(2).await;
     assert!(next > last);
-    soon(one.storage.wait_applied(next)).await.expect("applied");
+    within_test_timeout(one.storage.wait_applied(next))
+        .await
+        .expect("applied");
 }
 
-/// What it lacks may have been acknowledged.
+/// A shorter log may lack acknowledged entries.
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_votes_for_a_shorter_log() {
-    let nodes = three().await;
+async fn a_candidate_with_a_shorter_log_gets_no_vote() {
+    let nodes = start_three_voters().await;
     let [one, two, three] = &nodes[..] else {
         panic!("three nodes")
     };
@@ -123,15 +131,15 @@ async fn nobody_votes_for_a_shorter_log() {
             polling::pause().await;
         }
     };
-    soon(is_free).await;
+    within_test_timeout(is_free).await;
     let answer = two.elections.pre_vote(three.id, None).await;
     assert!(!answer.is_granted, "{answer:?}");
 }
 
-/// A leader of an earlier release does not know that the node it chooses cannot lead.
+/// A leader of an older release may transfer leadership to a node that must not lead.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retired_node_that_is_elected_steps_down() {
-    let nodes = three().await;
+    let nodes = start_three_voters().await;
     let [one, two, _] = &nodes[..] else {
         panic!("three nodes")
     };
@@ -140,7 +148,10 @@ async fn a_retired_node_that_is_elected_steps_down() {
     let before = term(one);
     one.raft.runtime_config().heartbeat(false);
     for node in &nodes {
-        node.elections.forget(one.id).await.expect("forgotten");
+        node.elections
+            .forget_leader_if_current(one.id)
+            .await
+            .expect("forgotten");
     }
     one.raft.runtime_config().heartbeat(true);
     two.raft.trigger().elect().await.expect("asked");

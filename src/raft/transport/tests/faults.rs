@@ -1,4 +1,4 @@
-//! Networks and peers that misbehave.
+//! Tests with faulty networks and peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,31 +10,32 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::harness::{Node, option, soon};
+use super::harness::{Node, option, within_test_timeout};
 use crate::base::limits::{CLUSTER_HANDSHAKES_MAX, SHUTDOWN_GRACE};
+use crate::base::task;
 use crate::machine::Command;
 use crate::raft::error::{ClusterError, ProposeError};
-use crate::raft::peers::Peers as _;
+use crate::raft::peers::PeerClient as _;
 use crate::storage::{TypeConfig, Vote};
 
 const LONG: Duration = Duration::from_secs(30);
 
-/// A proxy whose connections last for an epoch: what was opened in an earlier one passes nothing any more,
-/// and is not hung up either. In epoch 0 nothing passes.
+/// Starts a proxy to `to`, and returns its address. When `epoch` changes, the open connections stop passing data but
+/// are not closed. In epoch 0, no data passes.
 async fn proxy(to: String, epoch: watch::Receiver<u32>) -> String {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
-    tokio::spawn(async move {
+    task::spawn(async move {
         loop {
             let (near, _) = listener.accept().await.expect("a connection");
             let far = TcpStream::connect(&to).await.expect("the node");
-            tokio::spawn(pass(near, far, epoch.clone()));
+            task::spawn(relay_data(near, far, epoch.clone()));
         }
     });
     address
 }
 
-async fn pass(mut near: TcpStream, mut far: TcpStream, mut epoch: watch::Receiver<u32>) {
+async fn relay_data(mut near: TcpStream, mut far: TcpStream, mut epoch: watch::Receiver<u32>) {
     let begun = epoch.wait_for(|epoch| *epoch > 0).await.map(|epoch| *epoch);
     let Ok(begun) = begun else { return };
     let over = async move {
@@ -51,7 +52,8 @@ async fn nodes_with_a_proxy(epoch: u32) -> (Node, Node, watch::Sender<u32>) {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let (switch, state) = watch::channel(epoch);
     let address = two.member.cluster_address.clone();
-    one.map.lead(&address, proxy(address.clone(), state).await);
+    one.map
+        .redirect(&address, proxy(address.clone(), state).await);
     (one, two, switch)
 }
 
@@ -65,7 +67,7 @@ fn heartbeat(from: &Node) -> AppendEntriesRequest<TypeConfig> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_network_slower_than_the_patience_of_a_call_is_crossed_in_the_end() {
+async fn a_connection_attempt_outlives_calls_that_time_out() {
     let (one, two, switch) = nodes_with_a_proxy(0).await;
     let mut client = one.client_of(&two).await;
     for _ in 0..3 {
@@ -75,17 +77,17 @@ async fn a_network_slower_than_the_patience_of_a_call_is_crossed_in_the_end() {
     switch.send_replace(1);
     let answer = client.append_entries(heartbeat(&one), option(10_000)).await;
     assert_eq!(answer.expect("an answer"), AppendEntriesResponse::Success);
-    // The attempt went on while callers came and went.
-    assert_eq!(one.map.dialed(), 1);
+    // The single connection attempt outlived the calls that timed out.
+    assert_eq!(one.map.dial_count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_on_which_nothing_comes_is_replaced() {
+async fn a_stalled_connection_is_replaced() {
     let (one, two, switch) = nodes_with_a_proxy(1).await;
     let mut client = one.client_of(&two).await;
     let answer = client.append_entries(heartbeat(&one), option(10_000)).await;
     assert_eq!(answer.expect("an answer"), AppendEntriesResponse::Success);
-    // From now on the connection swallows everything, as when a cable is pulled; new ones would work.
+    // From now on, the connection drops all data, as if a cable were pulled. New connections work.
     switch.send_replace(2);
     let silence = client.append_entries(heartbeat(&one), option(100)).await;
     assert!(matches!(silence, Err(RPCError::Timeout(_))), "{silence:?}");
@@ -96,12 +98,12 @@ async fn a_connection_on_which_nothing_comes_is_replaced() {
             .is_err()
         {}
     };
-    soon(recovered).await;
-    assert_eq!(one.map.dialed(), 2);
+    within_test_timeout(recovered).await;
+    assert_eq!(one.map.dial_count(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_keep_no_node_out() {
+async fn unknown_clients_do_not_block_nodes() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let mut strangers = Vec::new();
     for _ in 0..CLUSTER_HANDSHAKES_MAX + 8 {
@@ -110,27 +112,27 @@ async fn strangers_keep_no_node_out() {
     }
     let asked = one.dialer.describe(&two.member.cluster_address, LONG).await;
     assert_eq!(asked.expect("a description").id, two.id);
-    // The oldest had to go, long before its time was over.
-    let ended = soon(strangers[0].read(&mut [0; 1])).await;
+    // The oldest connection was closed long before its handshake timeout.
+    let ended = within_test_timeout(strangers[0].read(&mut [0; 1])).await;
     assert!(!matches!(ended, Ok(1..)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn calls_that_do_not_end_end_with_the_server() {
+async fn hanging_calls_end_when_the_server_stops() {
     for kill in [false, true] {
         let (one, mut two) = (Node::start("one").await, Node::start("two").await);
         let (dialer, id, member) = (one.dialer.clone(), two.id, two.member.clone());
-        let call = tokio::spawn(async move {
+        let call = task::spawn(async move {
             let command = Command::default();
             dialer.propose(id, &member, &command, LONG).await
         });
-        soon(two.proposed.notified()).await;
+        within_test_timeout(two.proposed.notified()).await;
         let begun_at = tokio::time::Instant::now();
         match kill {
             true => two.serving.abort(),
             false => drop(two.stop.take()),
         }
-        let ended = soon(call).await.expect("a task");
+        let ended = within_test_timeout(call).await.expect("a task");
         assert!(
             matches!(
                 ended,
@@ -141,25 +143,25 @@ async fn calls_that_do_not_end_end_with_the_server() {
             "{ended:?}"
         );
         assert!(begun_at.elapsed() < SHUTDOWN_GRACE + LONG / 2);
-        let _ = soon(two.serving).await;
+        let _ = within_test_timeout(two.serving).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_who_wait_for_a_node_hear_that_it_is_not_there() {
+async fn all_waiting_calls_fail_if_the_node_is_unreachable() {
     let (one, two, switch) = nodes_with_a_proxy(0).await;
     let one = Arc::new(one);
     let calls: Vec<_> = (0..20)
         .map(|_| {
             let (one, id, member) = (Arc::clone(&one), two.id, two.member.clone());
-            tokio::spawn(async move { one.dialer.read_index(id, &member, LONG).await })
+            task::spawn(async move { one.dialer.read_index(id, &member, LONG).await })
         })
         .collect();
     for call in calls {
-        let failed = soon(call).await.expect("a task");
+        let failed = within_test_timeout(call).await.expect("a task");
         assert!(matches!(failed, Err(ClusterError::LeaderUnreachable(_))));
     }
-    // Not one after another.
-    assert!(one.map.dialed() <= 2);
+    // The calls shared their connection attempts.
+    assert!(one.map.dial_count() <= 2);
     drop(switch);
 }

@@ -1,5 +1,4 @@
-//! Nodes in one process, with real disks, real sockets and real Raft, and a network that fails as the
-//! test wants.
+//! Test nodes in one process, with real disks, sockets and Raft, and a network that tests can disrupt.
 
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
@@ -15,33 +14,34 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::base::secret::Key256;
+use crate::base::task;
 use crate::crypto::at_rest::RootKeyId;
 use crate::machine::{Command, Op, Proposal};
-use crate::raft::contradiction::RefusedLeader;
-use crate::raft::elections::{Elections, Timing};
+use crate::raft::elections::{CampaignController, Timing};
 use crate::raft::error::{ClusterError, ProposeError};
 use crate::raft::handle::Raft;
-use crate::raft::keystore_probe::{KeystoreAnswer, KeystoreProbe};
-use crate::raft::levels::Support;
-use crate::raft::membership::{MembershipError, Removal};
-use crate::raft::messages::Committed;
-use crate::raft::peers::Description;
+use crate::raft::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
+use crate::raft::levels::LevelSupport;
+use crate::raft::log_divergence::LeaderRejectionTracker;
+use crate::raft::membership::{MembershipError, RemovalRequest};
+use crate::raft::messages::CommittedBatch;
+use crate::raft::peers::NodeDescription;
 use crate::raft::root_key_request::RootKeyRequest;
-use crate::raft::transport::dial::{DialMap, Dialer};
+use crate::raft::transport::dial::{DialAddressMapper, Dialer};
 use crate::raft::transport::network::{Network, NodeClient};
 use crate::raft::transport::serve::{ControlRpc, NodeServer, RpcFuture};
 use crate::raft::transport::tls::{Authority, ClusterTls};
-use crate::raft::view::Contact;
+use crate::raft::view::QuorumContactTracker;
 use crate::storage::{
-    DiskHooks, LogId, Member, NodeId, RealDisk, Storage, StorageHandle, TypeConfig,
+    DiskHooks, LogId, Member, NodeId, NoopDiskHooks, Storage, StorageHandle, TypeConfig,
 };
 
-/// Longer than anything here may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout that is longer than any step of a test may take.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Fails instead of hanging.
-pub(in crate::raft) async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future)
+/// Awaits `future`, and panics instead of hanging.
+pub(in crate::raft) async fn within_test_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TEST_TIMEOUT, future)
         .await
         .expect("in time")
 }
@@ -51,25 +51,25 @@ pub(super) fn authorities(seeds: &[u8]) -> Vec<Authority> {
     seeds.iter().map(derive).collect()
 }
 
-/// Leads addresses elsewhere, and counts how often anything is dialed.
+/// Redirects addresses, and counts connection attempts.
 #[derive(Default)]
-pub(super) struct TestMap {
+pub(super) struct TestAddressMapper {
     detours: Mutex<HashMap<String, String>>,
     dialed: AtomicUsize,
 }
 
-impl TestMap {
-    pub(super) fn lead(&self, address: &str, elsewhere: String) {
+impl TestAddressMapper {
+    pub(super) fn redirect(&self, address: &str, elsewhere: String) {
         let mut detours = self.detours.lock().expect("a lock");
         detours.insert(address.to_owned(), elsewhere);
     }
 
-    pub(super) fn dialed(&self) -> usize {
+    pub(super) fn dial_count(&self) -> usize {
         self.dialed.load(Ordering::SeqCst)
     }
 }
 
-impl DialMap for TestMap {
+impl DialAddressMapper for TestAddressMapper {
     fn route(&self, address: &str) -> String {
         self.dialed.fetch_add(1, Ordering::SeqCst);
         let detours = self.detours.lock().expect("a lock");
@@ -80,14 +80,14 @@ impl DialMap for TestMap {
     }
 }
 
-/// Describes its node, and never finishes a proposal.
-struct Control {
+/// Stub of the control service, which describes its node and never finishes a proposal.
+struct StubControlService {
     id: NodeId,
     member: Member,
     proposed: Arc<Notify>,
 }
 
-impl ControlRpc for Control {
+impl ControlRpc for StubControlService {
     fn root_key_for(
         &self,
         _: NodeId,
@@ -100,9 +100,9 @@ impl ControlRpc for Control {
         None
     }
 
-    fn describe(&self) -> RpcFuture<'_, Description> {
+    fn describe(&self) -> RpcFuture<'_, NodeDescription> {
         Box::pin(async {
-            Description {
+            NodeDescription {
                 id: self.id,
                 member: self.member.clone(),
                 is_fresh: true,
@@ -113,7 +113,7 @@ impl ControlRpc for Control {
                 applied: None,
                 version: String::new(),
                 phase: String::new(),
-                support: Support::default(),
+                support: LevelSupport::default(),
                 clean_epoch: None,
                 renews_database: false,
                 duplicates: Vec::new(),
@@ -121,13 +121,17 @@ impl ControlRpc for Control {
         })
     }
 
-    fn note_duplicate(&self, _: &str) {}
+    fn record_duplicate(&self, _: &str) {}
 
-    fn probe_keystore(&self, _: KeystoreProbe) -> RpcFuture<'_, KeystoreAnswer> {
-        Box::pin(async { KeystoreAnswer::Unknown })
+    fn probe_keystore(&self, _: SharedKeystoreChallenge) -> RpcFuture<'_, KeystoreProbeResult> {
+        Box::pin(async { KeystoreProbeResult::Unknown })
     }
 
-    fn propose(&self, _: Command, _: Duration) -> RpcFuture<'_, Result<Committed, ProposeError>> {
+    fn propose(
+        &self,
+        _: Command,
+        _: Duration,
+    ) -> RpcFuture<'_, Result<CommittedBatch, ProposeError>> {
         self.proposed.notify_one();
         Box::pin(std::future::pending())
     }
@@ -149,7 +153,7 @@ impl ControlRpc for Control {
         Box::pin(async { Err(MembershipError::NoSuchMember(name)) })
     }
 
-    fn remove(&self, _: Removal) -> RpcFuture<'_, Result<LogId, MembershipError>> {
+    fn remove(&self, _: RemovalRequest) -> RpcFuture<'_, Result<LogId, MembershipError>> {
         Box::pin(async { Err(ClusterError::Overloaded.into()) })
     }
 
@@ -162,7 +166,7 @@ impl ControlRpc for Control {
     }
 }
 
-/// Task that runs [`Elections::run`] until it is dropped.
+/// Task that runs [`CampaignController::run`] until it is dropped.
 struct ElectionTimer(JoinHandle<()>);
 
 impl Drop for ElectionTimer {
@@ -171,20 +175,20 @@ impl Drop for ElectionTimer {
     }
 }
 
-/// A running node. It neither campaigns nor steps down by itself before [`Self::start_election_timer`], so the leader
-/// stays the same however slow the machine is.
+/// A running test node. It neither campaigns nor steps down by itself until [`Self::start_election_timer`] is called,
+/// so the leader stays the same however slow the machine is.
 pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) member: Member,
     pub(super) tls: ClusterTls,
-    pub(super) map: Arc<TestMap>,
+    pub(super) map: Arc<TestAddressMapper>,
     pub(super) dialer: Dialer,
     pub(super) raft: Raft,
     pub(super) storage: StorageHandle,
-    pub(super) contact: Arc<Contact>,
-    pub(super) elections: Elections,
+    pub(super) contact: Arc<QuorumContactTracker>,
+    pub(super) elections: CampaignController,
     election_timer: OnceLock<ElectionTimer>,
-    /// Told of each proposal that arrives.
+    /// Notified for each proposal that arrives.
     pub(super) proposed: Arc<Notify>,
     pub(super) stop: Option<oneshot::Sender<()>>,
     pub(super) serving: JoinHandle<()>,
@@ -193,11 +197,10 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) async fn start(name: &str) -> Self {
-        Self::start_with(name, Arc::new(RealDisk), config(), |network| network).await
+        Self::start_with(name, Arc::new(NoopDiskHooks), config(), |network| network).await
     }
 
-    /// A node on a disk that `hooks` disturbs, with a timing, and with the network that `wrap` makes of
-    /// the real one.
+    /// Starts a node with the disk `hooks` and the timing `config`. `wrap` can wrap the node's real network.
     pub(super) async fn start_with<N>(
         name: &str,
         hooks: Arc<dyn DiskHooks>,
@@ -218,9 +221,9 @@ impl Node {
             api_address: String::new(),
         };
         let tls = ClusterTls::new(id, authorities(&[7])).expect("settings");
-        let map = Arc::new(TestMap::default());
+        let map = Arc::new(TestAddressMapper::default());
         let dialer = Dialer::new(tls.clone(), Handle::current(), Arc::clone(&map) as Arc<_>);
-        let contact = Arc::new(Contact::new());
+        let contact = Arc::new(QuorumContactTracker::new());
         let network = wrap(Network::new(
             dialer.clone(),
             &handle,
@@ -233,18 +236,18 @@ impl Node {
         let peers = Arc::new(dialer.clone());
         let timing = Timing {
             lease: Duration::from_millis(config.election_timeout_min),
-            patience: Duration::from_millis(config.election_timeout_min) * 3,
+            election_timeout: Duration::from_millis(config.election_timeout_min) * 3,
         };
-        let elections = Elections::new(raft.clone(), peers, timing);
+        let elections = CampaignController::new(raft.clone(), peers, timing);
         elections.pause_after_slow_votes(&after_vote);
         let proposed = Arc::new(Notify::new());
         let server = NodeServer {
             raft: raft.clone(),
             storage: handle.clone(),
             contact: Arc::clone(&contact),
-            refused: Arc::new(RefusedLeader::new(elections.clone())),
+            refused: Arc::new(LeaderRejectionTracker::new(elections.clone())),
             elections: elections.clone(),
-            control: Arc::new(Control {
+            control: Arc::new(StubControlService {
                 id,
                 member: member.clone(),
                 proposed: Arc::clone(&proposed),
@@ -252,7 +255,7 @@ impl Node {
             tls: tls.clone(),
         };
         let (stop, stopped) = oneshot::channel();
-        let serving = tokio::spawn(server.serve(listener, async {
+        let serving = task::spawn(server.serve(listener, async {
             let _ = stopped.await;
         }));
         Self {
@@ -273,7 +276,7 @@ impl Node {
         }
     }
 
-    /// openraft's client of `other`.
+    /// Returns openraft's client for calling `other`.
     pub(super) async fn client_of(&self, other: &Self) -> NodeClient {
         let contact = Arc::clone(&self.contact);
         let mut network = Network::new(self.dialer.clone(), &self.storage, contact, Arc::default());
@@ -282,28 +285,28 @@ impl Node {
 
     /// Lets this node campaign when it hears no leader, and step down when no majority responds.
     pub(super) fn start_election_timer(&self) {
-        let start = || ElectionTimer(tokio::spawn(self.elections.clone().run()));
+        let start = || ElectionTimer(task::spawn(self.elections.clone().run()));
         self.election_timer.get_or_init(start);
     }
 
-    /// Begins a cluster of this node alone.
-    pub(super) async fn found(&self) {
+    /// Founds a cluster with this node as the only member, and waits until it is the leader.
+    pub(super) async fn found_cluster(&self) {
         let members = [(self.id, self.member.clone())];
         let founded = self
             .raft
             .initialize(std::collections::BTreeMap::from(members));
         founded.await.expect("founded");
-        let leads = self.raft.wait(Some(PATIENCE));
+        let leads = self.raft.wait(Some(TEST_TIMEOUT));
         let leads = leads.current_leader(self.id, "it leads");
         leads.await.expect("a leader");
     }
 
-    /// Writes some entry, and gives its index.
+    /// Writes an arbitrary entry, and returns its index.
     pub(super) async fn write(&self, number: u32) -> u64 {
         self.try_write(number).await.expect("written")
     }
 
-    /// As [`Self::write`]; nothing if this node does not lead.
+    /// Writes an arbitrary entry, and returns its index, or `None` if this node is not the leader.
     pub(super) async fn try_write(&self, number: u32) -> Option<u64> {
         let op = Op::DeleteKey {
             name: format!("key-{number}"),
@@ -320,26 +323,26 @@ impl Node {
     }
 }
 
-/// Makes all of them voters of one cluster, which the first leads.
-pub(super) async fn unite(nodes: &[Node]) {
+/// Makes all `nodes` voters of one cluster, with the first as the leader.
+pub(super) async fn form_cluster(nodes: &[Node]) {
     let leader = &nodes[0];
-    leader.found().await;
+    leader.found_cluster().await;
     for node in &nodes[1..] {
         let learner = leader.raft.add_learner(node.id, node.member.clone(), true);
-        soon(learner).await.expect("a learner");
+        within_test_timeout(learner).await.expect("a learner");
     }
     let voters: BTreeSet<_> = nodes.iter().map(|node| node.id).collect();
     let voting = leader.raft.change_membership(voters, false);
-    soon(voting).await.expect("voters");
+    within_test_timeout(voting).await.expect("voters");
 }
 
 pub(in crate::raft) async fn open(path: &Path, hooks: Arc<dyn DiskHooks>) -> Storage {
     let path = path.to_owned();
-    let opened = tokio::task::spawn_blocking(move || Storage::open(&path, hooks));
+    let opened = task::spawn_blocking(move || Storage::open(&path, hooks));
     opened.await.expect("a task").expect("a storage")
 }
 
-/// Slack, for the machine may be busy with other tests.
+/// Returns a Raft configuration with generous timeouts, because the machine may be busy with other tests.
 pub(in crate::raft) fn config() -> Arc<openraft::Config> {
     let config = openraft::Config {
         heartbeat_interval: 100,

@@ -1,4 +1,4 @@
-//! A node that waits for shares of its root key, as the others see it.
+//! Tests of how a sealed node, which waits for key shares, appears to other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,17 +6,18 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 
 use super::harness::{Node, authorities, open};
-use crate::raft::peers::Peers as _;
+use crate::base::task;
+use crate::raft::peers::PeerClient as _;
 use crate::raft::transport::key_shares::SealedServer;
 use crate::raft::transport::tls::ClusterTls;
-use crate::storage::{Member, RealDisk};
+use crate::storage::{Member, NoopDiskHooks};
 
-/// It cannot say what it has, and must not be taken for an older node.
+/// A sealed node can't compare logs. It must not be mistaken for an older release, whose pre-vote counts as granted.
 #[tokio::test]
-async fn a_node_that_waits_for_key_shares_grants_nothing() {
+async fn a_sealed_node_grants_no_pre_vote() {
     let candidate = Node::start("one").await;
     let directory = tempfile::tempdir().expect("a directory");
-    let storage = open(directory.path(), Arc::new(RealDisk)).await.handle;
+    let storage = open(directory.path(), Arc::new(NoopDiskHooks)).await.handle;
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
     let sealed = Member {
         name: "two".to_owned(),
@@ -29,7 +30,7 @@ async fn a_node_that_waits_for_key_shares_grants_nothing() {
         storage,
         shares: Arc::new(|_, _| None),
     };
-    let serving = tokio::spawn(server.serve(listener));
+    let serving = task::spawn(server.serve(listener));
     let limit = Duration::from_secs(60);
     let answer = candidate.dialer.pre_vote(id, &sealed, None, limit).await;
     assert!(answer.is_err(), "{answer:?}");

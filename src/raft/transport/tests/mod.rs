@@ -1,4 +1,4 @@
-//! Tests of the transport: who gets in, what arrives, and what happens if it does not.
+//! Tests of the transport: authentication, delivery of messages, and failures.
 
 mod convert;
 mod disks;

@@ -1,4 +1,4 @@
-//! Nodes that talk to each other, and whom they do not talk to.
+//! Tests of calls between nodes, and of the callers that a node rejects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,12 +9,13 @@ use openraft::network::RaftNetwork as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use tokio::runtime::{Builder, Handle};
 
-use super::harness::{Node, authorities, option, soon};
+use super::harness::{Node, authorities, option, within_test_timeout};
+use crate::base::task;
 use crate::machine::Command;
 use crate::raft::error::{ClusterError, ProposeError};
-use crate::raft::membership::{MembershipError, Removal};
-use crate::raft::peers::Peers as _;
-use crate::raft::transport::dial::{Dialer, Routes};
+use crate::raft::membership::{MembershipError, RemovalRequest};
+use crate::raft::peers::PeerClient as _;
+use crate::raft::transport::dial::{DialAddressOverrides, Dialer};
 use crate::raft::transport::tls::ClusterTls;
 use crate::storage::{TypeConfig, Vote};
 
@@ -30,64 +31,64 @@ fn heartbeat(vote: Vote) -> AppendEntriesRequest<TypeConfig> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn raft_runs_over_it() {
+async fn raft_runs_over_the_transport() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    one.found().await;
+    one.found_cluster().await;
     for number in 0..5 {
         one.write(number).await;
     }
-    // What the other needs is only in a snapshot.
+    // Purge the log, so that the second node needs a Raft snapshot.
     one.raft.trigger().snapshot().await.expect("asked");
     let snapshot = one.raft.wait(None);
     let snapshot = snapshot.metrics(|metrics| metrics.snapshot.is_some(), "a snapshot");
-    soon(snapshot).await.expect("a snapshot");
+    within_test_timeout(snapshot).await.expect("a snapshot");
     let last = one.raft.metrics().borrow().last_log_index.expect("a log");
     one.raft.trigger().purge_log(last).await.expect("asked");
     let purged = one.raft.wait(None);
     let purged = purged.metrics(|metrics| metrics.purged.is_some(), "purged");
-    soon(purged).await.expect("purged");
+    within_test_timeout(purged).await.expect("purged");
     let learner = one.raft.add_learner(two.id, two.member.clone(), true);
-    soon(learner).await.expect("a learner");
+    within_test_timeout(learner).await.expect("a learner");
     let voters = BTreeSet::from([one.id, two.id]);
-    soon(one.raft.change_membership(voters, false))
+    within_test_timeout(one.raft.change_membership(voters, false))
         .await
         .expect("voters");
     let written = one.write(99).await;
-    soon(two.storage.wait_applied(written))
+    within_test_timeout(two.storage.wait_applied(written))
         .await
         .expect("applied");
     let digest = |node: &Node| node.storage.applied().load().state.digest();
     assert_eq!(digest(&one), digest(&two));
 
-    // Votes, too.
+    // Check that elections work too.
     one.raft.runtime_config().heartbeat(false);
     let elected = async {
-        // A vote is rejected while the lease of the leader lasts, and is lost if its response is late.
+        // Retry: a vote is rejected while the leader's lease lasts, and is lost if its response is late.
         while two.try_write(100).await.is_none() {
             two.raft.trigger().elect().await.expect("asked");
             let leads = two.raft.wait(Some(Duration::from_secs(2)));
             let _ = leads.current_leader(two.id, "it leads").await;
         }
     };
-    soon(elected).await;
+    within_test_timeout(elected).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn proofs_of_leadership_and_votes_share_a_connection() {
+async fn leadership_checks_and_votes_share_a_connection() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    one.found().await;
+    one.found_cluster().await;
     let learner = one.raft.add_learner(two.id, two.member.clone(), true);
-    soon(learner).await.expect("a learner");
+    within_test_timeout(learner).await.expect("a learner");
     let voters = BTreeSet::from([one.id, two.id]);
-    soon(one.raft.change_membership(voters, false))
+    within_test_timeout(one.raft.change_membership(voters, false))
         .await
         .expect("voters");
-    let dialed = one.map.dialed();
+    let dialed = one.map.dial_count();
     for _ in 0..20 {
-        // On a busy machine an answer may come too late to count.
-        soon(async { while one.raft.get_read_log_id().await.is_err() {} }).await;
+        // Retry, because on a busy machine a response may arrive too late.
+        within_test_timeout(async { while one.raft.get_read_log_id().await.is_err() {} }).await;
     }
-    assert_eq!(one.map.dialed(), dialed);
+    assert_eq!(one.map.dial_count(), dialed);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,7 +112,7 @@ async fn a_call_in_the_name_of_another_node_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_node_at_an_address_is_asked_who_it_is_and_called_only_if_it_is_meant() {
+async fn any_node_can_be_described_but_only_the_intended_one_is_called() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let found = one
         .dialer
@@ -131,16 +132,20 @@ async fn the_node_at_an_address_is_asked_who_it_is_and_called_only_if_it_is_mean
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_another_root_key_learns_nothing() {
+async fn a_node_with_a_different_root_key_is_rejected() {
     let one = Node::start("one").await;
     let stranger = ClusterTls::new(1, authorities(&[8])).expect("settings");
-    let stranger = Dialer::new(stranger, Handle::current(), Arc::new(Routes::new(&[], &[])));
+    let stranger = Dialer::new(
+        stranger,
+        Handle::current(),
+        Arc::new(DialAddressOverrides::new(&[], &[])),
+    );
     let asked = stranger.describe(&one.member.cluster_address, SHORT).await;
     assert!(matches!(asked, Err(ClusterError::LeaderUnreachable(_))));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn refusals_arrive_as_what_they_are() {
+async fn refusals_keep_their_error_kind() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let leader = (two.id, &two.member);
     let asked = one.dialer.read_index(two.id, &two.member, SHORT).await;
@@ -160,7 +165,7 @@ async fn refusals_arrive_as_what_they_are() {
     assert!(matches!(asked, Err(MembershipError::Conflict(text)) if text == "not now"));
     let asked = one.dialer.promote(leader, "three", false, SHORT).await;
     assert!(matches!(asked, Err(MembershipError::NoSuchMember(text)) if text == "three"));
-    let removal = Removal {
+    let removal = RemovalRequest {
         name: "three".to_owned(),
         id: None,
         force: false,
@@ -180,14 +185,14 @@ async fn refusals_arrive_as_what_they_are() {
         asked,
         Err(ProposeError::Cluster(ClusterError::TimedOut))
     ));
-    assert_eq!(one.map.dialed(), 1);
+    assert_eq!(one.map.dial_count(), 1);
 }
 
-/// A node that was removed still has the root key.
+/// A removed node still has the root key, and so can still connect.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_no_member_changes_nothing() {
+async fn a_non_member_cannot_make_changes() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    two.found().await;
+    two.found_cluster().await;
     let address = &two.member.cluster_address;
     let described = one.dialer.describe(address, SHORT).await;
     assert_eq!(described.expect("a description").id, two.id);
@@ -211,28 +216,28 @@ async fn who_is_no_member_changes_nothing() {
         ),
         "{asked:?}"
     );
-    // Only about itself, for it may not have heard that it is gone.
+    // A non-member may only request its own removal, because it may not know yet that it was removed.
     for (id, is_asked) in [(None, false), (Some(two.id), false), (Some(one.id), true)] {
-        let removal = Removal {
+        let removal = RemovalRequest {
             name: "one".to_owned(),
             id,
             force: false,
         };
         let asked = one.dialer.remove(leader, &removal, SHORT).await;
-        let is_told = matches!(
+        let is_logged = matches!(
             asked,
             Err(MembershipError::Cluster(ClusterError::Overloaded))
         );
-        assert_eq!(is_told, is_asked, "{asked:?}");
+        assert_eq!(is_logged, is_asked, "{asked:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_open_connection_counts_no_longer_than_its_root_key() {
+async fn an_open_connection_is_rejected_once_its_root_key_is_untrusted() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let ask = || one.dialer.read_index(two.id, &two.member, SHORT);
     assert!(matches!(ask().await, Err(ClusterError::NotLeader)));
-    // The other has gone on to a new key alone.
+    // Only the second node switches to a new root key.
     two.tls
         .replace_authorities(authorities(&[8]))
         .expect("replaced");
@@ -240,15 +245,15 @@ async fn an_open_connection_counts_no_longer_than_its_root_key() {
         panic!("the old key counts");
     };
     assert!(reason.contains("certificate"), "{reason}");
-    // So does this one; what is open is of the old key.
+    // The first node switches too, and must replace its open connection, which uses the old key.
     one.tls
         .replace_authorities(authorities(&[8, 7]))
         .expect("replaced");
     assert!(matches!(ask().await, Err(ClusterError::NotLeader)));
-    assert_eq!(one.map.dialed(), 2);
+    assert_eq!(one.map.dial_count(), 2);
 }
 
-/// The names of nodes may not resolve when the certificates are renewed.
+/// The host names of nodes may not resolve at the moment when the certificates are renewed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_is_used_until_its_successor_is_open() {
     /// Address on which no node can listen.
@@ -261,22 +266,22 @@ async fn a_connection_is_used_until_its_successor_is_open() {
         replaced.expect("replaced");
     };
     assert!(matches!(ask().await, Err(ClusterError::NotLeader)));
-    one.map.lead(address, NOWHERE.to_owned());
+    one.map.redirect(address, NOWHERE.to_owned());
     for seeds in [&[7][..], &[7], &[8, 7], &[7, 8]] {
         renew(seeds);
         let asked = ask().await;
         assert!(matches!(asked, Err(ClusterError::NotLeader)), "{asked:?}");
     }
 
-    // The open connection is one of the old key, which counts for the other node no longer.
-    one.map.lead(address, address.clone());
+    // The open connection uses the old key, which the other node no longer trusts.
+    one.map.redirect(address, address.clone());
     renew(&[8, 7]);
     let replaced = two.tls.replace_authorities(authorities(&[8]));
     replaced.expect("replaced");
     let is_replaced = async { while !matches!(ask().await, Err(ClusterError::NotLeader)) {} };
-    soon(is_replaced).await;
+    within_test_timeout(is_replaced).await;
 
-    one.map.lead(address, NOWHERE.to_owned());
+    one.map.redirect(address, NOWHERE.to_owned());
     renew(&[9]);
     let asked = ask().await;
     assert!(
@@ -286,11 +291,11 @@ async fn a_connection_is_used_until_its_successor_is_open() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_not_there_is_unreachable() {
+async fn a_stopped_node_is_unreachable() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let mut client = one.client_of(&two).await;
     two.serving.abort();
-    // Whatever was open is cut; from now on nobody listens.
+    // Once the task has ended, all connections are closed and the port no longer listens.
     assert!(two.serving.await.is_err());
     for _ in 0..3 {
         let request = heartbeat(Vote::new_committed(1, one.id));
@@ -312,10 +317,10 @@ async fn a_connection_outlives_the_thread_that_needed_it_first() {
         let runtime = runtime.expect("a runtime");
         runtime.block_on(async move { dialer.read_index(id, &member, SHORT).await })
     });
-    let asked = tokio::task::spawn_blocking(|| elsewhere.join()).await;
+    let asked = task::spawn_blocking(|| elsewhere.join()).await;
     let asked = asked.expect("a task").expect("a thread");
     assert!(matches!(asked, Err(ClusterError::NotLeader)));
     let asked = one.dialer.read_index(two.id, &two.member, SHORT).await;
     assert!(matches!(asked, Err(ClusterError::NotLeader)));
-    assert_eq!(one.map.dialed(), 1);
+    assert_eq!(one.map.dial_count(), 1);
 }

@@ -1,4 +1,4 @@
-//! A leader that was killed and comes back.
+//! Tests a leader that is killed and restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,23 +6,25 @@ use std::sync::Arc;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 
-use super::harness::{config, open, soon};
+use super::harness::{config, open, within_test_timeout};
 use crate::base::polling;
 use crate::raft::handle::Raft;
-use crate::storage::other_voter::OtherVoter;
-use crate::storage::{Entry, LogId, Member, RealDisk, Storage, Vote};
+use crate::storage::fake_voter::FakeVoter;
+use crate::storage::{Entry, LogId, Member, NoopDiskHooks, Storage, Vote};
 
-/// The entries are durable, and what was known to be committed is not yet: reads must wait for all of them, for each
-/// may have been acknowledged. openraft would let a node that led go on in its old term, where it answers reads with
-/// the committed position that it remembers; the first entry of a new term lies behind all others.
+/// The log entries are durable, but the commit index is not. Reads must wait for all entries, because each may have
+/// been acknowledged.
+///
+/// openraft would let a former leader continue in its old term, and serve reads at the commit index that it remembers.
+/// In a new term, reads wait for that term's first entry, which follows all others.
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_of_a_leader_that_is_back_cover_its_whole_log() {
+async fn reads_on_a_restarted_leader_wait_for_its_whole_log() {
     let folder = tempfile::tempdir().expect("a directory");
     let Storage {
         mut log,
         state,
         handle,
-    } = open(folder.path(), Arc::new(RealDisk)).await;
+    } = open(folder.path(), Arc::new(NoopDiskHooks)).await;
     let id = handle.node_id();
     let voters = BTreeSet::from([id, id ^ 1]);
     let members: BTreeMap<_, _> = voters.iter().map(|id| (*id, Member::default())).collect();
@@ -38,12 +40,12 @@ async fn reads_of_a_leader_that_is_back_cover_its_whole_log() {
     log.save_vote(&vote).await.expect("a vote");
     log.blocking_append(entries).await.expect("written");
 
-    // The other voter has not answered yet what it has of the log.
-    let (_silent, other) = OtherVoter::new(false);
+    // The other voter has not yet acknowledged any entries.
+    let (_silent, other) = FakeVoter::new(false);
     let raft = Raft::new(id, config(), other, log, state).await;
     let raft = raft.expect("consensus");
     raft.trigger().elect().await.expect("consensus");
-    let read = soon(async {
+    let read = within_test_timeout(async {
         loop {
             if let Ok((read, _applied)) = raft.get_read_log_id().await {
                 break read;

@@ -1,4 +1,5 @@
-//! Snapshots on the wire: whole ones are taken, others are not, and none of them holds up the rest.
+//! Tests of sending Raft snapshots. Only complete, valid ones are accepted, and a stalled one doesn't block other
+//! calls.
 
 use bytes::Bytes;
 use openraft::network::RaftNetwork as _;
@@ -8,14 +9,14 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::elections::{three, would_vote};
-use super::harness::{Node, option, soon};
+use super::elections::{start_three_voters, would_vote};
+use super::harness::{Node, option, within_test_timeout};
 use crate::base::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOTS_RECEIVED_MAX};
 use crate::raft::transport::dial::link::CallError;
 use crate::raft::transport::proto::install_snapshot_request::Part;
 use crate::raft::transport::proto::raft_service_client::RaftServiceClient;
 use crate::raft::transport::{convert, proto};
-use crate::storage::{Leaders, LogId, SnapshotMeta, StoredMembership, Vote};
+use crate::storage::{LeaderHistory, LogId, SnapshotMeta, StoredMembership, Vote};
 
 const LONG: std::time::Duration = std::time::Duration::from_secs(30);
 
@@ -39,7 +40,7 @@ fn header_of(from: &Node, vote: &Vote, bytes: u64) -> Part {
         vote,
         &meta,
         bytes,
-        &Leaders::default(),
+        &LeaderHistory::default(),
     ))
 }
 
@@ -48,7 +49,7 @@ fn trailer(image: &[u8]) -> Part {
     Part::Trailer(proto::SnapshotTrailer { digest })
 }
 
-/// Sends these parts, and no more, but does not hang up while `parts` has a sender.
+/// Sends `parts` as a snapshot. The stream stays open as long as `parts` has a sender.
 async fn send(
     from: &Node,
     to: &Node,
@@ -61,7 +62,7 @@ async fn send(
             .install_snapshot(parts)
             .await
     });
-    soon(call).await
+    within_test_timeout(call).await
 }
 
 async fn send_all(from: &Node, to: &Node, parts: Vec<Part>) -> String {
@@ -78,7 +79,7 @@ async fn send_all(from: &Node, to: &Node, parts: Vec<Part>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_a_whole_snapshot_is_refused() {
+async fn incomplete_or_invalid_snapshots_are_rejected() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let chunk = || Part::Chunk(Bytes::from_static(b"image"));
     let big = Bytes::from(vec![0; SNAPSHOT_CHUNK_BYTES + 1]);
@@ -102,13 +103,13 @@ async fn what_is_not_a_whole_snapshot_is_refused() {
             "{refused}"
         );
     }
-    // Whole, but no image of a state: Raft would stop over it.
+    // The snapshot is complete but not a valid state image, which would make Raft stop.
     let refused = refused(vec![header(&one, 5), chunk(), trailer(b"image")]).await;
     assert!(refused.contains("the snapshot was rejected"), "{refused}");
     assert!(!refused.contains("has stopped"), "{refused}");
     let metrics = two.raft.metrics().borrow().clone();
     assert!(metrics.running_state.is_ok() && metrics.snapshot.is_none());
-    // In the name of another.
+    // The header names another node as the sender.
     let refused = send_all(
         &one,
         &two,
@@ -118,8 +119,8 @@ async fn what_is_not_a_whole_snapshot_is_refused() {
     assert!(refused.contains("named in its certificate"), "{refused}");
 }
 
-/// Sends the beginning of a snapshot and no more until the other end of `going` is dropped. Where others
-/// had all the places for a moment it begins again.
+/// Sends the header of a snapshot, and then stalls until the sender of `going` is dropped. Retries if the receiver has
+/// no free slot.
 async fn stall(
     from: &Node,
     to: &Node,
@@ -147,13 +148,13 @@ async fn stall(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn snapshots_that_stall_hold_up_nothing_else() {
+async fn stalled_snapshots_do_not_block_other_calls() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let (keep_going, going) = watch::channel(());
     let calls = (0..SNAPSHOTS_RECEIVED_MAX).map(|_| stall(&one, &two, going.clone()));
     let stalled = futures_util::future::join_all(calls);
     let rest = async {
-        // Until the stalled ones have all the places. Each of these takes one for a moment, too.
+        // Wait until the stalled snapshots occupy all slots. Each of these attempts briefly takes a slot too.
         while !send_all(&one, &two, vec![]).await.contains("overloaded") {}
         let mut client = one.client_of(&two).await;
         for _ in 0..10 {
@@ -168,20 +169,20 @@ async fn snapshots_that_stall_hold_up_nothing_else() {
         }
         drop(keep_going);
     };
-    let (stalled, ()) = tokio::join!(stalled, soon(rest));
+    let (stalled, ()) = tokio::join!(stalled, within_test_timeout(rest));
     assert!(stalled.iter().all(Result::is_err));
 }
 
-/// openraft sends no heartbeats meanwhile, and who believes that its leader is gone deposes it.
+/// openraft sends no heartbeats during a snapshot, and a follower that considers its leader lost would replace it.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_receives_a_snapshot_hears_its_leader() {
-    let nodes = three().await;
+async fn receiving_a_snapshot_counts_as_leader_contact() {
+    let nodes = start_three_voters().await;
     let [one, two, three] = &nodes[..] else {
         panic!("three nodes")
     };
     let vote = one.raft.metrics().borrow().vote;
     one.raft.runtime_config().heartbeat(false);
-    soon(async { while !would_vote(two, three).await {} }).await;
+    within_test_timeout(async { while !would_vote(two, three).await {} }).await;
 
     let (parts, receiver) = mpsc::channel(1);
     let sending = send(one, two, receiver);
@@ -194,21 +195,21 @@ async fn who_receives_a_snapshot_hears_its_leader() {
         }
         drop(parts);
     };
-    let (refused, ()) = tokio::join!(sending, soon(hears));
+    let (refused, ()) = tokio::join!(sending, within_test_timeout(hears));
     assert!(refused.is_err(), "it was not whole");
-    soon(async { while !would_vote(two, three).await {} }).await;
+    within_test_timeout(async { while !would_vote(two, three).await {} }).await;
 }
 
-/// As many keys may have been deleted as are gone: only the leaders of its log tell that it has another past.
+/// The snapshot's state alone may look like a valid successor. Only the leaders of its log reveal a different history.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_without_what_is_committed_here_is_refused() {
+async fn a_snapshot_that_lacks_committed_entries_is_rejected() {
     let mut nodes = [Node::start("one").await, Node::start("two").await];
-    // Of two votes in the same term, that of the greater id is the later one.
+    // Of two votes in the same term, the one for the higher node ID counts as later.
     nodes.sort_by_key(|node| node.id);
     let [newest, old] = &nodes;
-    newest.found().await;
+    newest.found_cluster().await;
     let committed = newest.write(1).await;
-    old.found().await;
+    old.found_cluster().await;
     let mut last = 0;
     while last <= committed {
         last = old.write(2).await;
@@ -221,7 +222,10 @@ async fn a_snapshot_without_what_is_committed_here_is_refused() {
     let snapshot = snapshot.expect("a snapshot");
     let mut client = old.client_of(newest).await;
     let sent = client.full_snapshot(vote, snapshot, std::future::pending(), option(10_000));
-    let refused = soon(sent).await.expect_err("it is taken").to_string();
+    let refused = within_test_timeout(sent)
+        .await
+        .expect_err("it is taken")
+        .to_string();
     assert!(
         refused.contains("diverges from the log of this node"),
         "{refused}"

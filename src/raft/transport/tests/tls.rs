@@ -1,4 +1,4 @@
-//! Who is let in, over real sockets: nodes of the cluster, as themselves, and nobody else.
+//! Tests over real sockets that TLS admits only nodes of the cluster, and only under their own ID.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,9 +15,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::base::secret::Key256;
+use crate::base::task;
 use crate::crypto::api_key::ApiKey;
 use crate::raft::transport::tls::{
-    Authority, ClusterTls, Peer, PeerError, handshake_failure, no_server_name,
+    Authority, ClusterTls, Peer, PeerCertificateError, handshake_failure, placeholder_server_name,
 };
 use crate::storage::NodeId;
 
@@ -58,18 +59,18 @@ fn node(node: NodeId, seed: u8) -> ClusterTls {
     node_at(node, seed, &TestClock::at(NOW))
 }
 
-/// What became of a connection: whom the server saw, and whether the client got its answer.
-struct Met {
+/// Result of a connection: the peer that the server saw, and whether the client got a response.
+struct HandshakeResult {
     seen: Result<Peer, String>,
     answered: bool,
 }
 
-/// Connects with `client` to a server with the settings of `server`, which answers one byte.
-async fn meet(client: Arc<ClientConfig>, server: &ClusterTls) -> Met {
+/// Connects with `client` to a server that uses the TLS settings `server` and responds with one byte.
+async fn connect_to_server(client: Arc<ClientConfig>, server: &ClusterTls) -> HandshakeResult {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("bind");
     let address = listener.local_addr().expect("an address");
     let tls = server.clone();
-    let serving = tokio::spawn(async move {
+    let serving = task::spawn(async move {
         let (socket, _) = listener.accept().await.expect("a connection");
         let acceptor = TlsAcceptor::from(tls.server_config());
         let mut stream = acceptor
@@ -77,47 +78,51 @@ async fn meet(client: Arc<ClientConfig>, server: &ClusterTls) -> Met {
             .await
             .map_err(|error| error.to_string())?;
         let peer = tls.peer_of(stream.get_ref().1, false);
-        // A client may be gone by now: that is its affair.
+        // Ignore errors: the client may already have disconnected.
         let _ = stream.write_all(b"!").await;
         let _ = stream.shutdown().await;
-        peer.map_err(|error: PeerError| error.to_string())
+        peer.map_err(|error: PeerCertificateError| error.to_string())
     });
     let connected = async {
         let socket = TcpStream::connect(address).await?;
         let connector = TlsConnector::from(client);
-        let mut stream = connector.connect(no_server_name(), socket).await?;
+        let mut stream = connector.connect(placeholder_server_name(), socket).await?;
         stream.read_u8().await
     };
     let answered = connected.await.is_ok();
     let seen = serving.await.expect("a server");
-    Met { seen, answered }
+    HandshakeResult { seen, answered }
 }
 
-async fn dial(client: &ClusterTls, expected: Option<NodeId>, server: &ClusterTls) -> Met {
-    meet(client.client_config(expected).expect("settings").0, server).await
+async fn dial(
+    client: &ClusterTls,
+    expected: Option<NodeId>,
+    server: &ClusterTls,
+) -> HandshakeResult {
+    connect_to_server(client.client_config(expected).expect("settings").0, server).await
 }
 
 #[tokio::test]
-async fn nodes_of_one_root_key_know_each_other() {
+async fn nodes_with_the_same_root_key_authenticate_each_other() {
     let (one, two) = (node(1, 7), node(2, 7));
     for expected in [Some(2), None] {
         let met = dial(&one, expected, &two).await;
         assert!(met.answered);
         assert_eq!(met.seen.expect("a peer").node, 1);
     }
-    // Both derived it for themselves, and it is the same.
+    // The same seed always gives the same authority.
     assert_eq!(authority(7).id(), authority(7).id());
     assert_ne!(authority(7).id(), authority(8).id());
 }
 
 #[tokio::test]
-async fn another_node_than_the_one_that_is_meant_is_not_spoken_to() {
+async fn a_server_with_an_unexpected_node_id_is_rejected() {
     let met = dial(&node(1, 7), Some(3), &node(2, 7)).await;
     assert!(!met.answered);
 }
 
 #[tokio::test]
-async fn another_root_key_gets_nowhere_in_either_direction() {
+async fn a_different_root_key_is_rejected_in_both_directions() {
     let (member, stranger) = (node(1, 7), node(2, 8));
     for (client, server) in [(&stranger, &member), (&member, &stranger)] {
         let met = dial(client, None, server).await;
@@ -125,8 +130,8 @@ async fn another_root_key_gets_nowhere_in_either_direction() {
     }
 }
 
-/// What both ends of a handshake that fails tell their operators: the client, then the server.
-async fn told(client: &ClusterTls, server: &ClusterTls) -> (String, String) {
+/// Returns the error messages of a failed handshake: the client's, then the server's.
+async fn handshake_errors(client: &ClusterTls, server: &ClusterTls) -> (String, String) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("bind");
     let address = listener.local_addr().expect("an address");
     let acceptor = TlsAcceptor::from(server.server_config());
@@ -138,7 +143,10 @@ async fn told(client: &ClusterTls, server: &ClusterTls) -> (String, String) {
     let connecting = async {
         let socket = TcpStream::connect(address).await.expect("a socket");
         let connector = TlsConnector::from(config);
-        connector.connect(no_server_name(), socket).await.err()
+        connector
+            .connect(placeholder_server_name(), socket)
+            .await
+            .err()
     };
     let (connected, served) = tokio::join!(connecting, serving);
     let text = |error: Option<std::io::Error>| handshake_failure(&error.expect("a refusal"));
@@ -146,13 +154,13 @@ async fn told(client: &ClusterTls, server: &ClusterTls) -> (String, String) {
 }
 
 #[tokio::test]
-async fn both_ends_are_told_what_to_compare() {
-    let (client, server) = told(&node(1, 7), &node(2, 8)).await;
+async fn a_failed_handshake_is_explained_on_both_ends() {
+    let (client, server) = handshake_errors(&node(1, 7), &node(2, 8)).await;
     for text in [client, server] {
         assert!(text.contains("`cluster.root_key` and"), "{text}");
     }
     let tomorrow = node_at(2, 7, &TestClock::at(NOW + 2 * DAY));
-    let (client, server) = told(&node(1, 7), &tomorrow).await;
+    let (client, server) = handshake_errors(&node(1, 7), &tomorrow).await;
     assert!(
         client.contains(" is not valid before 2027-01-1"),
         "{client}"
@@ -169,11 +177,11 @@ async fn both_ends_are_told_what_to_compare() {
     }
 }
 
-/// Takes whatever the server shows: the point is what the server takes.
+/// Accepts any server certificate, so that a test checks only what the server accepts.
 #[derive(Debug)]
-struct AnyServer;
+struct AcceptAnyServerVerifier;
 
-impl ServerCertVerifier for AnyServer {
+impl ServerCertVerifier for AcceptAnyServerVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -208,14 +216,14 @@ impl ServerCertVerifier for AnyServer {
     }
 }
 
-/// A client that takes any server, with or without a certificate.
+/// Returns a client that accepts any server, and presents the certificate `shown`, if any.
 fn intruder(shown: Option<CertifiedKey>) -> Arc<ClientConfig> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyServer));
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyServerVerifier));
     Arc::new(match shown {
         Some(shown) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown))),
         None => builder.with_no_client_auth(),
@@ -223,25 +231,25 @@ fn intruder(shown: Option<CertifiedKey>) -> Arc<ClientConfig> {
 }
 
 #[tokio::test]
-async fn without_a_certificate_nobody_gets_in() {
-    let met = meet(intruder(None), &node(1, 7)).await;
+async fn a_client_without_a_certificate_is_rejected() {
+    let met = connect_to_server(intruder(None), &node(1, 7)).await;
     assert!(!met.answered && met.seen.is_err());
 }
 
-/// The certificate of a node, which it shows to anybody who asks.
+/// Fetches a node's certificate, which the node presents to any client.
 async fn certificate_of(server: &ClusterTls) -> CertificateDer<'static> {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("bind");
     let address = listener.local_addr().expect("an address");
     let acceptor = TlsAcceptor::from(server.server_config());
     let serving = async {
         let (socket, _) = listener.accept().await.expect("a connection");
-        // Refuses in the end, but has shown itself before.
+        // Ignore the error: the server rejects the client, but only after presenting its certificate.
         let _ = acceptor.accept(socket).await;
     };
     let asking = async {
         let socket = TcpStream::connect(address).await.expect("a socket");
         let connector = TlsConnector::from(intruder(None));
-        let stream = connector.connect(no_server_name(), socket).await;
+        let stream = connector.connect(placeholder_server_name(), socket).await;
         let stream = stream.expect("a handshake, as the client sees it");
         let shown = stream.get_ref().1.peer_certificates();
         shown.expect("a certificate")[0].clone().into_owned()
@@ -250,31 +258,31 @@ async fn certificate_of(server: &ClusterTls) -> CertificateDer<'static> {
 }
 
 #[tokio::test]
-async fn a_certificate_without_its_key_lets_nobody_in() {
+async fn a_certificate_without_its_private_key_is_rejected() {
     let member = node(1, 7);
     let stolen = certificate_of(&node(2, 7)).await;
     let own_key = ApiKey::generate().expect("a key").to_pkcs8_der();
     let own_key = any_eddsa_type(&PrivatePkcs8KeyDer::from(own_key.expose())).expect("a key");
     let shown = CertifiedKey::new(vec![stolen], own_key);
-    let met = meet(intruder(Some(shown)), &member).await;
+    let met = connect_to_server(intruder(Some(shown)), &member).await;
     assert!(!met.answered && met.seen.is_err());
 }
 
 #[tokio::test]
-async fn nothing_older_than_tls_1_3_is_spoken() {
+async fn versions_before_tls_1_3_are_rejected() {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let old = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS12])
         .expect("versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyServer))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyServerVerifier))
         .with_no_client_auth();
-    let met = meet(Arc::new(old), &node(1, 7)).await;
+    let met = connect_to_server(Arc::new(old), &node(1, 7)).await;
     assert!(!met.answered && met.seen.is_err());
 }
 
 #[tokio::test]
-async fn clocks_may_differ_by_hours_but_certificates_end() {
+async fn clock_skew_is_tolerated_but_expired_certificates_are_rejected() {
     let clock = TestClock::at(NOW);
     let member = node_at(1, 7, &clock);
     for hours in [-2_i64, 2] {
@@ -282,15 +290,15 @@ async fn clocks_may_differ_by_hours_but_certificates_end() {
         let met = dial(&node_at(2, 7, &TestClock::at(skewed)), Some(1), &member).await;
         assert!(met.answered && met.seen.is_ok(), "{hours} h");
     }
-    // A certificate that is eight days old, shown to a node that lives now.
+    // Present an eight-day-old certificate to a node with the current time.
     let old = node_at(2, 7, &TestClock::at(NOW - 8 * DAY));
     let (config, _) = old.client_config(Some(1)).expect("settings");
-    let met = meet(config, &member).await;
+    let met = connect_to_server(config, &member).await;
     assert!(!met.answered && met.seen.is_err());
 }
 
 #[tokio::test]
-async fn certificates_are_renewed_before_they_end() {
+async fn certificates_are_renewed_before_they_expire() {
     let clock = TestClock::at(NOW);
     let member = node_at(1, 7, &clock);
     assert!(!member.renew_if_due().expect("a look"));
@@ -303,10 +311,11 @@ async fn certificates_are_renewed_before_they_end() {
 }
 
 #[tokio::test]
-async fn a_rotation_of_the_root_key_leaves_nobody_behind() {
+async fn nodes_stay_connected_during_a_root_key_rotation() {
     let (one, two) = (node(1, 7), node(2, 7));
     let both = |first: u8, second: u8| vec![authority(first), authority(second)];
-    // New ones count first, then are shown, then count alone; node by node.
+    // Node by node, the new authority is first trusted, then used to issue certificates. Finally, the old one is
+    // dropped.
     for (of_one, of_two) in [
         (both(7, 8), both(7, 8)),
         (both(8, 7), both(7, 8)),

@@ -1,8 +1,8 @@
-//! A leader of a newer version: it is heard, and what it sends is taken as far as it is understood.
+//! Tests a leader that runs a newer release. Followers recognize it, and accept the entries that they can decode.
 
 use std::time::Duration;
 
-use super::harness::{Node, soon};
+use super::harness::{Node, within_test_timeout};
 use crate::raft::transport::proto;
 use crate::raft::transport::proto::append_entries_response::Outcome;
 use crate::raft::transport::proto::entry::Payload;
@@ -22,7 +22,7 @@ fn entry(from: &Node, index: u64, payload: Payload) -> proto::Entry {
     }
 }
 
-/// What `to` answers to entries of `from`, the leader.
+/// Sends `entries` from the leader `from` to `to`, and returns the response.
 async fn append(from: &Node, to: &Node, entries: Vec<proto::Entry>) -> Result<Outcome, String> {
     let vote = proto::Vote {
         term: 3,
@@ -40,12 +40,14 @@ async fn append(from: &Node, to: &Node, entries: Vec<proto::Entry>) -> Result<Ou
             .append_entries(request)
             .await
     });
-    let answer = soon(call).await.map_err(|error| error.to_string())?;
+    let answer = within_test_timeout(call)
+        .await
+        .map_err(|error| error.to_string())?;
     Ok(answer.outcome.expect("an outcome"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_entry_of_a_newer_version_deposes_nobody() {
+async fn an_entry_of_a_newer_release_causes_no_leader_change() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let blank = |index| entry(&one, index, Payload::Blank(proto::Blank {}));
     let newer = |index| {
@@ -59,8 +61,11 @@ async fn an_entry_of_a_newer_version_deposes_nobody() {
     assert_eq!(part.matching.map(|log_id| log_id.index), Some(1));
     let heard = two.raft.wait(None);
     let heard = heard.metrics(|metrics| metrics.vote.leader_id.node_id == one.id, "heard");
-    soon(heard).await.expect("it is heard as the leader");
-    // openraft knows no match with nothing.
+    within_test_timeout(heard)
+        .await
+        .expect("it is heard as the leader");
+    // If the first entry is unknown, the call fails, because openraft doesn't accept a partial success without a log
+    // ID.
     let refused = append(&one, &two, vec![newer(0)]).await;
     assert!(refused.is_err_and(|error| error.contains("unsupported encoding version")));
 }

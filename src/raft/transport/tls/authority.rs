@@ -1,8 +1,7 @@
-//! The certificate authority of a cluster, which every node that holds the root key has by itself.
+//! The cluster's certificate authority (CA), which every node derives locally from a root key or join secret.
 //!
-//! Its key is derived from the root key, so there is nothing to distribute, to store or to lose: who
-//! holds the root key is of the cluster, and nobody else. Ed25519 signatures are deterministic and all
-//! fields of the authority's certificate are fixed, so it is the same, byte by byte, on every node.
+//! There is no CA key to distribute, store or lose. A node belongs to the cluster if it holds the secret. The CA
+//! certificate is identical on every node, because Ed25519 signatures are deterministic and all its fields are fixed.
 
 use std::time::{Duration, SystemTime};
 
@@ -30,37 +29,37 @@ use crate::storage::NodeId;
 /// Binds the derived key to its purpose and algorithm.
 const KEY_LABEL: &[u8] = b"kes cluster authority v1: ed25519 seed";
 
-/// How far back the validity of a node's certificate begins.
+/// How far a node's certificate is backdated.
 ///
-/// A peer whose clock is behind must not take it for one of the future. If one clock jumps an hour
-/// ahead and another an hour back, they differ by two hours; a hardware clock in local time instead of
-/// UTC is wrong by up to fourteen. An early beginning costs nothing: the key did not exist then.
+/// A peer whose clock is behind must not see the certificate as not yet valid. Two clocks that each jump by an hour can
+/// differ by two hours, and a hardware clock in local time instead of UTC is off by up to 14 hours. Backdating is
+/// harmless, because the key didn't exist before.
 pub(super) const VALID_BEFORE: Duration = Duration::from_secs(24 * 3600);
 
-/// How long a node's certificate is valid after it was made.
+/// How long a node's certificate is valid after it was issued. This limits how long a private key stolen from a node's
+/// memory can be used.
 ///
-/// It is renewed after [`super::RENEWAL_AGE`], a day, so six days remain at any time: for clocks that
-/// jump ahead or differ, and for renewals that fail. It bounds for how long a private key taken out of a
-/// node's memory is of use.
+/// The certificate is renewed after [`super::RENEWAL_AGE`], one day, so six days always remain for clock errors and
+/// failed renewals.
 pub(super) const VALID_AFTER: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The object identifier of the extension BasicConstraints.
 const BASIC_CONSTRAINTS: [u64; 4] = [2, 5, 29, 19];
 
-/// An empty SEQUENCE: BasicConstraints of a certificate that is no CA.
+/// An empty SEQUENCE, the BasicConstraints value of a certificate that is not a CA.
 const EMPTY_SEQUENCE: [u8; 2] = [0x30, 0x00];
 
-/// Which authority: the SHA-256 of its SubjectPublicKeyInfo. Not secret.
+/// ID of a certificate authority: the SHA-256 digest of its SubjectPublicKeyInfo. Not secret.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct AuthorityId([u8; 32]);
 
 impl AuthorityId {
-    /// The digest.
+    /// Returns the SHA-256 digest.
     pub fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// The first eight bytes in hexadecimal.
+    /// Returns the first eight bytes in hexadecimal.
     pub(super) fn short(self) -> String {
         let mut text = String::with_capacity(16);
         for byte in &self.0[..8] {
@@ -70,7 +69,7 @@ impl AuthorityId {
     }
 }
 
-/// An authority with its private key, which is wiped on drop.
+/// A certificate authority with its private key, which is wiped on drop.
 pub struct Authority {
     id: AuthorityId,
     signer: Signer,
@@ -79,11 +78,11 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// The authority of whoever knows `seed`, a secret derived from a root key for this purpose.
+    /// Derives the CA from `seed`. The seed is a dedicated secret, itself derived from a root key or join secret.
     ///
     /// # Errors
     ///
-    /// [`TlsError::Setup`] if the libraries refuse to make the certificate.
+    /// [`TlsError`] if the key or the certificate can't be created.
     pub fn derive(seed: &Key256) -> Result<Self, TlsError> {
         let signer = Signer::derive(seed)?;
         let id = AuthorityId(Sha256::digest(signer.subject_public_key_info()).into());
@@ -103,22 +102,22 @@ impl Authority {
         })
     }
 
-    /// Which authority this is.
+    /// Returns the ID of this CA.
     pub fn id(&self) -> AuthorityId {
         self.id
     }
 
-    /// Its certificate: the same on every node. Peers need not be sent it.
+    /// Returns the CA certificate. It is the same on every node, so it is not sent to peers.
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
 
-    /// What certificates of this authority are verified with.
+    /// Returns the trust anchor for verifying certificates issued by this CA.
     pub(super) fn anchor(&self) -> &TrustAnchor<'static> {
         &self.anchor
     }
 
-    /// A certificate for the node `node` and a fresh key, valid around `now`.
+    /// Generates a key pair, and issues a certificate for `node`. The validity period is relative to `now`.
     pub(super) fn issue(&self, node: NodeId, now: UnixTime) -> Result<CertifiedKey, TlsError> {
         let key = ApiKey::generate()?;
         let params = node_params(node, now)?;
@@ -128,7 +127,7 @@ impl Authority {
         Ok(CertifiedKey::new(vec![certificate], signing_key))
     }
 
-    /// Signs what `params` say of an Ed25519 key.
+    /// Signs a certificate for an Ed25519 public key, using the given parameters.
     pub(super) fn sign(
         &self,
         params: &CertificateParams,
@@ -141,8 +140,8 @@ impl Authority {
     }
 }
 
-/// What the certificate of an authority says. Its lifetime is that of the root key, so it has no end
-/// of its own (that of rcgen's default lies in the year 4096).
+/// Returns the parameters for a CA certificate. It must stay valid for as long as the cluster's secret is used, so it
+/// keeps rcgen's default expiry in the year 4096.
 pub(super) fn authority_params(id: AuthorityId) -> CertificateParams {
     let mut params = CertificateParams::default();
     let mut subject = DistinguishedName::new();
@@ -154,7 +153,7 @@ pub(super) fn authority_params(id: AuthorityId) -> CertificateParams {
     params
 }
 
-/// What the certificate of a node says.
+/// Returns the parameters for a node certificate.
 pub(super) fn node_params(node: NodeId, now: UnixTime) -> Result<CertificateParams, TlsError> {
     let since_epoch = Duration::from_secs(now.as_secs());
     let uri = NodeUri::of(node).to_string();
@@ -172,14 +171,14 @@ pub(super) fn node_params(node: NodeId, now: UnixTime) -> Result<CertificatePara
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
-    // Not IsCa::ExplicitNoCa, which would add a subject key identifier.
+    // Don't use `IsCa::ExplicitNoCa`, which would add a subject key identifier.
     let mut no_ca = CustomExtension::from_oid_content(&BASIC_CONSTRAINTS, EMPTY_SEQUENCE.to_vec());
     no_ca.set_criticality(true);
     params.custom_extensions = vec![no_ca];
     Ok(params)
 }
 
-/// Signs without a copy of the private key: rcgen's own key pair keeps one that is not wiped.
+/// Signing key for rcgen. rcgen's own key pair type keeps a copy of the private key that is not wiped.
 struct Signer {
     key_pair: Ed25519KeyPair,
     public_key: Ed25519Key,
@@ -218,7 +217,7 @@ impl SigningKey for Signer {
     }
 }
 
-/// A public key.
+/// An Ed25519 public key.
 struct Ed25519Key([u8; 32]);
 
 impl PublicKeyData for Ed25519Key {

@@ -1,4 +1,4 @@
-//! How a certificate names its node: `kes://node/` and the NodeId in 16 hexadecimal digits.
+//! The URI that identifies a node in its certificate: `kes://node/` and the node ID in 16 hexadecimal digits.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use crate::storage::NodeId;
 
 const PREFIX: &str = "kes://node/";
 
-/// The name of a node in its certificate.
+/// URI that identifies a node in its certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct NodeUri(NodeId);
 
@@ -15,8 +15,8 @@ impl NodeUri {
         Self(node)
     }
 
-    /// The node that `text` names; `None` unless it is written exactly as [`Self`] is displayed, and
-    /// for the node 0, which does not exist.
+    /// Parses a node URI. Returns `None` if `text` is not in canonical form, or if the node ID is 0, which is never
+    /// assigned.
     pub(super) fn parse(text: &str) -> Option<NodeId> {
         let digits = text.strip_prefix(PREFIX)?;
         let node = NodeId::from_str_radix(digits, 16).ok()?;
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_node_has_one_name() {
+    fn only_the_canonical_node_uri_is_accepted() {
         assert_eq!(NodeUri::of(0xab).to_string(), "kes://node/00000000000000ab");
         for node in [1, 0xab, NodeId::MAX] {
             assert_eq!(NodeUri::parse(&NodeUri::of(node).to_string()), Some(node));

@@ -1,7 +1,8 @@
-//! Whose certificates count: those that an authority of the cluster made for a node, no others.
+//! Verifies the certificates of other nodes. Only node certificates issued by a certificate authority (CA) of the
+//! cluster are accepted.
 //!
-//! Everything a certificate must be is checked here, at both ends alike: no name or address of a host
-//! matters, no system root is trusted, and no chain is followed.
+//! All checks are in this module, and client and server make the same ones. Host names, IP addresses and system roots
+//! are ignored, and certificate chains are rejected.
 
 use std::sync::Arc;
 
@@ -22,42 +23,43 @@ use super::node_uri::NodeUri;
 use crate::base::clock::Timestamp;
 use crate::storage::NodeId;
 
-/// Who is at the other end.
+/// Authenticated node at the other end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Peer {
-    /// The node.
+    /// ID of the node.
     pub node: NodeId,
-    /// Who vouches for it.
+    /// Certificate authority that issued the node's certificate.
     pub authority: AuthorityId,
 }
 
-/// Why the other end is not whom we speak with.
+/// Reason why the certificate of a peer was rejected.
 #[derive(Debug, thiserror::Error)]
-pub enum PeerError {
-    /// It showed no certificate.
+pub enum PeerCertificateError {
+    /// The peer presented no certificate.
     #[error("peer presented no certificate")]
     NoCertificate,
-    /// It showed more than its own certificate. Nobody but the authority itself makes certificates.
+    /// The peer presented a certificate chain. The cluster has no intermediate certificate authorities.
     #[error("peer must present exactly one certificate, got a chain")]
     Chain,
-    /// No authority of this cluster made the certificate, or it is not valid (now).
-    #[error("{}", why_not_valid(.0))]
+    /// No certificate authority of this cluster issued the certificate, or it is not currently valid.
+    #[error("{}", describe_certificate_error(.0))]
     NotValid(#[from] webpki::Error),
-    /// The certificate names no node, or more than a node.
+    /// The certificate doesn't have a node URI as its only subject alternative name.
     #[error("the certificate of the peer does not name a node")]
     NoNode,
-    /// Another node than expected.
+    /// The peer is not the node that was dialed.
     #[error("expected node {expected:016x}, but found node {found:016x}")]
     OtherNode {
-        /// Who was dialed.
+        /// Node that was dialed.
         expected: NodeId,
-        /// Who answered.
+        /// Node that responded.
         found: NodeId,
     },
 }
 
-/// In words that tell what to do: these are mistakes of whoever sets up the nodes.
-fn why_not_valid(error: &webpki::Error) -> String {
+/// Describes a certificate error so that the operator can fix its cause, usually a wrong root key, join secret or
+/// clock.
+fn describe_certificate_error(error: &webpki::Error) -> String {
     let (is, time, here) = match error {
         webpki::Error::UnknownIssuer => {
             return "the other node has a different root key or join secret; `cluster.root_key` and \
@@ -87,15 +89,17 @@ fn utc(time: UnixTime) -> String {
     Timestamp { seconds, nanos: 0 }.to_rfc3339()
 }
 
-/// The other end hears the kind of it as an alert, and can tell its operator.
-impl From<PeerError> for Error {
-    fn from(error: PeerError) -> Self {
+/// Preserves the kind of error, so that the peer receives a specific TLS alert that it can log.
+impl From<PeerCertificateError> for Error {
+    fn from(error: PeerCertificateError) -> Self {
         Self::InvalidCertificate(match error {
-            PeerError::NotValid(webpki::Error::UnknownIssuer) => CertificateError::UnknownIssuer,
-            PeerError::NotValid(webpki::Error::CertNotValidYet { time, not_before }) => {
+            PeerCertificateError::NotValid(webpki::Error::UnknownIssuer) => {
+                CertificateError::UnknownIssuer
+            }
+            PeerCertificateError::NotValid(webpki::Error::CertNotValidYet { time, not_before }) => {
                 CertificateError::NotValidYetContext { time, not_before }
             }
-            PeerError::NotValid(webpki::Error::CertExpired { time, not_after }) => {
+            PeerCertificateError::NotValid(webpki::Error::CertExpired { time, not_after }) => {
                 CertificateError::ExpiredContext { time, not_after }
             }
             error => CertificateError::Other(OtherError(Arc::new(error))),
@@ -103,8 +107,8 @@ impl From<PeerError> for Error {
     }
 }
 
-/// What the verifier said, if `error` is its.
-pub(super) fn refusal(error: &CertificateError) -> Option<String> {
+/// Returns why `PeerCertificateVerifier` rejected a certificate, or `None` if `error` didn't come from that verifier.
+pub(super) fn rejection_reason(error: &CertificateError) -> Option<String> {
     let error = match error {
         CertificateError::UnknownIssuer => webpki::Error::UnknownIssuer,
         CertificateError::NotValidYetContext { time, not_before } => {
@@ -120,17 +124,17 @@ pub(super) fn refusal(error: &CertificateError) -> Option<String> {
         CertificateError::Other(OtherError(reason)) => return Some(reason.to_string()),
         _ => return None,
     };
-    Some(why_not_valid(&error))
+    Some(describe_certificate_error(&error))
 }
 
-/// At which end of the connection the certificate was shown.
+/// Whether the client or the server presented a certificate.
 #[derive(Clone, Copy)]
-pub(super) enum ShownBy {
+pub(super) enum PresentedBy {
     Server,
     Client,
 }
 
-impl ShownBy {
+impl PresentedBy {
     fn usage(self) -> KeyUsage {
         match self {
             Self::Server => KeyUsage::server_auth(),
@@ -139,14 +143,14 @@ impl ShownBy {
     }
 }
 
-/// The authorities that count.
+/// Certificate authorities that this node trusts.
 #[derive(Debug)]
-pub(super) struct Trust {
+pub(super) struct TrustedAuthorities {
     anchors: Vec<(AuthorityId, TrustAnchor<'static>)>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Trust {
+impl TrustedAuthorities {
     pub(super) fn new(authorities: &[Arc<Authority>]) -> Self {
         let anchor = |authority: &Arc<Authority>| (authority.id(), authority.anchor().clone());
         Self {
@@ -160,21 +164,21 @@ impl Trust {
         self.anchors.iter().any(|(id, _)| *id == authority)
     }
 
-    /// Whom this certificate proves, provided that the peer has its key.
+    /// Verifies a node certificate and returns the node that it names. Doesn't check that the peer has the private key.
     ///
     /// # Errors
     ///
-    /// [`PeerError`] unless it is the certificate of a node, made by an authority that counts, and
-    /// valid at `now` for the end that showed it.
+    /// [`PeerCertificateError`] if the peer sent a chain or no node certificate, if the issuer is not trusted, or if the
+    /// certificate is not valid at `now` for the peer's role (client or server).
     pub(super) fn verify(
         &self,
         certificate: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
-        shown_by: ShownBy,
+        shown_by: PresentedBy,
         now: UnixTime,
-    ) -> Result<Peer, PeerError> {
+    ) -> Result<Peer, PeerCertificateError> {
         if !others.is_empty() {
-            return Err(PeerError::Chain);
+            return Err(PeerCertificateError::Chain);
         }
         let authority = self.issuer_of(certificate, shown_by, now)?;
         let node = node_of(certificate)?;
@@ -184,7 +188,7 @@ impl Trust {
     fn issuer_of(
         &self,
         certificate: &CertificateDer<'_>,
-        shown_by: ShownBy,
+        shown_by: PresentedBy,
         now: UnixTime,
     ) -> Result<AuthorityId, webpki::Error> {
         let parsed = EndEntityCert::try_from(certificate)?;
@@ -202,7 +206,7 @@ impl Trust {
             match verified {
                 Ok(_) => return Ok(*id),
                 Err(webpki::Error::UnknownIssuer) => {}
-                // Of one that has the name of this authority: more telling.
+                // The issuer name matches this authority, so this error is more specific than `UnknownIssuer`.
                 Err(error) => reason = error,
             }
         }
@@ -210,29 +214,30 @@ impl Trust {
     }
 }
 
-/// The one node that a certificate names.
-fn node_of(certificate: &CertificateDer<'_>) -> Result<NodeId, PeerError> {
-    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| PeerError::NoNode)?;
+/// Returns the node ID in the certificate's subject alternative name, which must be the only name.
+fn node_of(certificate: &CertificateDer<'_>) -> Result<NodeId, PeerCertificateError> {
+    let (_, parsed) =
+        X509Certificate::from_der(certificate).map_err(|_| PeerCertificateError::NoNode)?;
     let names = match parsed.subject_alternative_name() {
         Ok(Some(names)) => &names.value.general_names,
-        _ => return Err(PeerError::NoNode),
+        _ => return Err(PeerCertificateError::NoNode),
     };
     match names.as_slice() {
-        [GeneralName::URI(uri)] => NodeUri::parse(uri).ok_or(PeerError::NoNode),
-        _ => Err(PeerError::NoNode),
+        [GeneralName::URI(uri)] => NodeUri::parse(uri).ok_or(PeerCertificateError::NoNode),
+        _ => Err(PeerCertificateError::NoNode),
     }
 }
 
-/// Checks the other end during the handshake.
+/// Verifies the certificate of the peer during the TLS handshake.
 #[derive(Debug)]
-pub(super) struct NodeVerifier {
-    trust: Arc<Trust>,
-    /// The one node to accept; `None`: any node of the cluster.
+pub(super) struct PeerCertificateVerifier {
+    trust: Arc<TrustedAuthorities>,
+    /// The only node to accept. `None` accepts any node of the cluster.
     expected: Option<NodeId>,
 }
 
-impl NodeVerifier {
-    pub(super) fn new(trust: Arc<Trust>, expected: Option<NodeId>) -> Arc<Self> {
+impl PeerCertificateVerifier {
+    pub(super) fn new(trust: Arc<TrustedAuthorities>, expected: Option<NodeId>) -> Arc<Self> {
         Arc::new(Self { trust, expected })
     }
 
@@ -246,17 +251,17 @@ impl NodeVerifier {
     }
 }
 
-/// What nodes sign with.
+/// Returns the signature schemes that nodes use.
 fn schemes() -> Vec<SignatureScheme> {
     vec![SignatureScheme::ED25519]
 }
 
-/// TLS 1.2 is not offered.
-fn no_tls12() -> Result<HandshakeSignatureValid, Error> {
+/// Rejects a TLS 1.2 signature: nodes never offer TLS 1.2.
+fn reject_tls12() -> Result<HandshakeSignatureValid, Error> {
     Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into())
 }
 
-impl ServerCertVerifier for NodeVerifier {
+impl ServerCertVerifier for PeerCertificateVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -267,11 +272,11 @@ impl ServerCertVerifier for NodeVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let peer = self
             .trust
-            .verify(certificate, others, ShownBy::Server, now)?;
+            .verify(certificate, others, PresentedBy::Server, now)?;
         match self.expected {
             Some(expected) if expected != peer.node => {
                 let found = peer.node;
-                Err(PeerError::OtherNode { expected, found }.into())
+                Err(PeerCertificateError::OtherNode { expected, found }.into())
             }
             _ => Ok(ServerCertVerified::assertion()),
         }
@@ -283,7 +288,7 @@ impl ServerCertVerifier for NodeVerifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        no_tls12()
+        reject_tls12()
     }
 
     fn verify_tls13_signature(
@@ -300,9 +305,9 @@ impl ServerCertVerifier for NodeVerifier {
     }
 }
 
-impl ClientCertVerifier for NodeVerifier {
-    /// None: a node has only one certificate to show, and strangers need not learn which root keys are
-    /// in use.
+impl ClientCertVerifier for PeerCertificateVerifier {
+    /// Returns no CA hints. A node has only one certificate to present, and hints would reveal to unauthenticated
+    /// clients which root keys are in use.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -314,7 +319,7 @@ impl ClientCertVerifier for NodeVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.trust
-            .verify(certificate, others, ShownBy::Client, now)?;
+            .verify(certificate, others, PresentedBy::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -324,7 +329,7 @@ impl ClientCertVerifier for NodeVerifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        no_tls12()
+        reject_tls12()
     }
 
     fn verify_tls13_signature(

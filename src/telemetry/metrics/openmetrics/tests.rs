@@ -1,18 +1,18 @@
-//! OpenMetrics under a reader as strict as its specification.
+//! Checks the OpenMetrics output with a parser that is as strict as the specification.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::Format;
-use super::canonical;
+use super::format_bound;
 
-/// Names and values.
+/// Label names and values.
 type Labels = Vec<(String, String)>;
 
-/// What a strict reader keeps of a family.
+/// A parsed metric family.
 #[derive(Default, Debug)]
 struct Family {
     kind: String,
-    /// Name, labels, value.
+    /// Name, labels and value of each sample.
     samples: Vec<(String, Labels, f64)>,
 }
 
@@ -24,7 +24,7 @@ fn is_name(name: &str) -> bool {
         && letters.all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
 }
 
-/// Reads `name{label="value",…} number`.
+/// Parses `name{label="value",…} number`.
 fn read_sample(line: &str) -> (String, Labels, f64) {
     let end = line.find(['{', ' ']).expect("the end of a name");
     let (name, mut rest) = line.split_at(end);
@@ -95,7 +95,7 @@ fn read(text: &str) -> BTreeMap<String, Family> {
     families
 }
 
-/// The suffixes that samples of a family may have.
+/// Returns the name suffixes allowed for the samples of a family of type `kind`.
 fn suffixes(kind: &str) -> &'static [&'static str] {
     match kind {
         "counter" => &["_total"],
@@ -132,8 +132,8 @@ fn check_histogram(name: &str, family: &Family) {
 }
 
 #[test]
-fn a_strict_reader_understands_all_of_it() {
-    let (metrics, figures) = super::super::tests::full();
+fn a_strict_parser_accepts_the_whole_output() {
+    let (metrics, figures) = super::super::tests::populated_metrics();
     let text = metrics.snapshot(&figures).render(Format::OpenMetrics);
     let families = read(&text.expect("text"));
     assert!(families.len() > 50, "{}", families.len());
@@ -161,13 +161,13 @@ fn a_strict_reader_understands_all_of_it() {
     }
     let lag = &families["kes_raft_follower_lag_entries"].samples[0];
     assert_eq!(lag.1[0].1, "node \"2\"\\\n");
-    // A dashboard of the original asks for this name.
+    // Dashboards for MinIO KES query this name.
     assert_eq!(families["kes_http_request_success"].kind, "unknown");
     assert_eq!(families["kes_raft_elections"].kind, "counter");
 }
 
 #[test]
-fn bounds_are_written_as_the_specification_has_them() {
+fn bucket_bounds_are_written_in_canonical_form() {
     for (bound, text) in [
         (1e-5, "1e-05"),
         (2.5e-5, "2.5e-05"),
@@ -177,6 +177,6 @@ fn bounds_are_written_as_the_specification_has_them() {
         (10.0, "10.0"),
         (1024.0, "1024.0"),
     ] {
-        assert_eq!(canonical(bound), text);
+        assert_eq!(format_bound(bound), text);
     }
 }

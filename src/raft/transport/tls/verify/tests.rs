@@ -1,4 +1,4 @@
-//! Certificates that somebody without the root key can make, or get hold of, and odd ones.
+//! Tests malformed certificates, and certificates that an attacker without the root key can create or obtain.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn now() -> UnixTime {
     at(0)
 }
 
-/// Seconds after a fixed time.
+/// Returns the time `seconds` after a fixed reference time.
 fn at(seconds: i64) -> UnixTime {
     let now = 1_800_000_000_u64.checked_add_signed(seconds);
     UnixTime::since_unix_epoch(Duration::from_secs(now.expect("a time")))
@@ -35,7 +35,7 @@ fn params() -> CertificateParams {
     node_params(NODE, now()).expect("params")
 }
 
-/// Signed by the authority, for a key that is nobody's.
+/// Returns a certificate that the authority has signed for a dummy public key.
 fn signed(params: &CertificateParams) -> CertificateDer<'static> {
     authority().sign(params, [1; 32]).expect("a certificate")
 }
@@ -44,15 +44,15 @@ fn verify_at(
     certificate: &CertificateDer<'_>,
     others: &[CertificateDer<'_>],
     now: UnixTime,
-) -> Result<Peer, PeerError> {
-    let trust = Trust::new(&[authority()]);
-    let as_server = trust.verify(certificate, others, ShownBy::Server, now);
-    let as_client = trust.verify(certificate, others, ShownBy::Client, now);
+) -> Result<Peer, PeerCertificateError> {
+    let trust = TrustedAuthorities::new(&[authority()]);
+    let as_server = trust.verify(certificate, others, PresentedBy::Server, now);
+    let as_client = trust.verify(certificate, others, PresentedBy::Client, now);
     assert_eq!(as_server.is_ok(), as_client.is_ok());
     as_server
 }
 
-fn verify(certificate: &CertificateDer<'_>) -> Result<Peer, PeerError> {
+fn verify(certificate: &CertificateDer<'_>) -> Result<Peer, PeerCertificateError> {
     verify_at(certificate, &[], now())
 }
 
@@ -60,7 +60,7 @@ fn verify(certificate: &CertificateDer<'_>) -> Result<Peer, PeerError> {
 fn the_authority_is_the_same_on_every_node_and_in_every_version() {
     assert_eq!(authority().certificate(), authority().certificate());
     let digest = hex(authority().id().as_bytes());
-    // Nodes of two versions would not know each other any more if this changed.
+    // If this digest of the certificate authority changed, nodes of different versions would reject each other.
     assert_eq!(
         digest,
         "ebbaedfd6584ce30cc597cfe32bee408eba11b35ef2d1445e20f4718ade2a13b"
@@ -72,14 +72,14 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn a_node_is_known_by_its_certificate() {
+fn a_certificate_identifies_its_node() {
     let peer = verify(&signed(&params())).expect("a peer");
     assert_eq!(peer.node, NODE);
     assert_eq!(peer.authority, authority().id());
 }
 
 #[test]
-fn certificates_begin_before_they_are_made_and_end_after_days() {
+fn certificates_are_backdated_and_expire_after_days() {
     let certificate = signed(&params());
     let seconds = |duration: Duration| i64::try_from(duration.as_secs()).expect("seconds");
     let (before, after) = (seconds(VALID_BEFORE), seconds(VALID_AFTER));
@@ -97,7 +97,7 @@ fn certificates_begin_before_they_are_made_and_end_after_days() {
 }
 
 #[test]
-fn a_node_s_certificate_makes_no_certificates() {
+fn a_node_certificate_cannot_issue_certificates() {
     let node_key = key();
     let own = authority()
         .sign(&params(), node_key.der_bytes().try_into().expect("a key"))
@@ -106,42 +106,45 @@ fn a_node_s_certificate_makes_no_certificates() {
     let mut forged = params();
     forged.subject_alt_names = vec![uri("kes://node/0000000000005678")];
 
-    // In its own name, alone and with its certificate.
+    // Issue the forged certificate in the node's name, and present it with and without the node's certificate.
     let node_name = params();
     let in_its_name = Issuer::from_params(&node_name, &node_key);
     let certificate = forged.signed_by(&key(), &in_its_name).expect("signed");
     assert!(matches!(
         verify(certificate.der()),
-        Err(PeerError::NotValid(webpki::Error::UnknownIssuer))
+        Err(PeerCertificateError::NotValid(webpki::Error::UnknownIssuer))
     ));
     let chain = verify_at(certificate.der(), &[own], now());
-    assert!(matches!(chain, Err(PeerError::Chain)));
+    assert!(matches!(chain, Err(PeerCertificateError::Chain)));
 
-    // In the name of the authority.
+    // Issue the forged certificate in the authority's name.
     let authority_name = authority_params(authority().id());
     let in_its_name = Issuer::from_params(&authority_name, &node_key);
     let certificate = forged.signed_by(&key(), &in_its_name).expect("signed");
     assert!(matches!(
         verify(certificate.der()),
-        Err(PeerError::NotValid(
+        Err(PeerCertificateError::NotValid(
             webpki::Error::InvalidSignatureForPublicKey
         ))
     ));
 }
 
 #[test]
-fn a_certificate_signed_by_itself_counts_for_nothing() {
+fn a_self_signed_certificate_is_rejected() {
     let certificate = params().self_signed(&key()).expect("a certificate");
     assert!(matches!(
         verify(certificate.der()),
-        Err(PeerError::NotValid(_))
+        Err(PeerCertificateError::NotValid(_))
     ));
 }
 
 #[test]
-fn the_authority_is_no_node() {
+fn the_ca_certificate_is_rejected_as_a_node_certificate() {
     let error = verify(authority().certificate()).expect_err("no peer");
-    assert!(matches!(error, PeerError::NotValid(_)), "{error}");
+    assert!(
+        matches!(error, PeerCertificateError::NotValid(_)),
+        "{error}"
+    );
 }
 
 fn uri(text: &str) -> SanType {
@@ -163,12 +166,12 @@ fn a_certificate_names_one_node_and_nothing_else() {
         let mut params = params();
         params.subject_alt_names = names;
         let error = verify(&signed(&params)).expect_err("no peer");
-        assert!(matches!(error, PeerError::NoNode), "{error}");
+        assert!(matches!(error, PeerCertificateError::NoNode), "{error}");
     }
 }
 
 #[test]
-fn garbage_is_no_certificate() {
+fn a_malformed_certificate_is_rejected() {
     let good = signed(&params());
     for cut in 0..good.len() {
         let cut = CertificateDer::from(good[..cut].to_vec());

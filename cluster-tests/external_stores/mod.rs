@@ -1,0 +1,13 @@
+//! Tests servers with external keystores. Tests against real services are skipped unless the environment names their
+//! programs; `scripts/stores.sh` installs and runs all of them. Services that can't run locally are faked
+//! ([`crate::harness::fakes`]).
+
+mod azure_race;
+mod fake_services;
+mod live_migration;
+mod moto;
+mod openbao;
+mod openbao_leaders;
+mod openbao_migration;
+mod openbao_standbys;
+mod unseal_services;

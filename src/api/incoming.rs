@@ -1,0 +1,140 @@
+//! The request head, client and body that the HTTP server passes to `Api::respond`.
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use subtle::ConstantTimeEq as _;
+
+use super::error::ApiError;
+use crate::access::{AuthenticationError, Peer};
+use crate::base::identity::Identity;
+use crate::base::secret::SecretBytes;
+use crate::crypto::api_key::ApiKey;
+
+/// The head of a request, independent of the HTTP version.
+pub struct RequestHead<'a> {
+    /// HTTP method.
+    pub method: &'a str,
+    /// Percent-encoded path.
+    pub path: &'a str,
+    /// Query string, without the `?`.
+    pub query: Option<&'a str>,
+    /// HTTP version, such as `1.1` or `2`.
+    pub version: &'static str,
+    /// Declared length of the body in bytes, or `None` if the length is not known in advance.
+    pub body_bytes: Option<u64>,
+    /// Value of the `traceparent` header, which links the request to the client's trace.
+    pub traceparent: Option<&'a str>,
+    /// All headers.
+    pub headers: &'a dyn Headers,
+    /// The HTTP/2 `:authority` pseudo-header, which replaces the `Host` header.
+    pub authority: Option<&'a str>,
+    /// When the server finished receiving the request head.
+    pub received: Instant,
+}
+
+/// Access to the headers of a request.
+pub trait Headers {
+    /// Returns up to two values of the header `name`.
+    fn values(&self, name: &str) -> [Option<&[u8]>; 2];
+
+    /// Returns the last value of the header `name`, or `None` if the header is missing.
+    fn last(&self, name: &str) -> Option<&[u8]>;
+
+    /// Returns the last value of the header `name`, or `None` if it is missing or not UTF-8.
+    fn text(&self, name: &str) -> Option<&str> {
+        std::str::from_utf8(self.last(name)?).ok()
+    }
+}
+
+/// The sender of a request, as identified by its connection.
+pub struct Client<'a> {
+    /// The other end of the connection, or the client whose certificate a trusted TLS proxy forwards.
+    pub peer: &'a Peer,
+    /// Why the client behind a TLS proxy could not be identified. If set, `peer` is the proxy itself, and its
+    /// permissions must not be used.
+    pub proxy_error: Option<&'a ApiError>,
+    /// The last API key that was sent as a token on this connection.
+    pub last_token: &'a TokenIdentityCache,
+}
+
+impl<'a> Client<'a> {
+    /// Returns the peer for routes that don't require a certificate. An unidentified client behind a TLS proxy is
+    /// treated as anonymous.
+    pub(super) fn peer_or_anonymous(&self) -> Cow<'a, Peer> {
+        match self.proxy_error {
+            None => Cow::Borrowed(self.peer),
+            Some(_) => Cow::Owned(Peer {
+                ip: self.peer.ip,
+                identity: Err(AuthenticationError::NoCertificate),
+            }),
+        }
+    }
+}
+
+/// Caches the identity of a connection's last valid token, because deriving an identity costs more than serving a
+/// request.
+#[derive(Default)]
+pub struct TokenIdentityCache(RefCell<Option<(SecretBytes, Identity)>>);
+
+impl TokenIdentityCache {
+    /// Returns the identity of the last valid token, or `None` if the connection has sent none.
+    pub fn identity(&self) -> Option<Identity> {
+        self.0
+            .borrow()
+            .as_ref()
+            .map(|(_, identity)| identity.clone())
+    }
+
+    /// Returns the identity of the API key in `token`.
+    pub(super) fn identify(&self, token: &str) -> Result<Identity, AuthenticationError> {
+        let mut last = self.0.borrow_mut();
+        if let Some((known, identity)) = &*last
+            && known.expose().ct_eq(token.as_bytes()).into()
+        {
+            return Ok(identity.clone());
+        }
+        let key = ApiKey::parse(token).map_err(|_| AuthenticationError::InvalidToken)?;
+        let identity = key.identity();
+        *last = Some((SecretBytes::new(token.into()), identity.clone()));
+        Ok(identity)
+    }
+}
+
+/// A body that has not been read yet.
+pub trait BodyReceiver {
+    /// Reads the whole body within `timeout`. Keeps at most `keep` bytes, and discards the body if `keep` is 0. Called
+    /// at most once.
+    fn receive(&mut self, keep: usize, timeout: Duration) -> impl Future<Output = Body>;
+}
+
+/// A body that was read before the request was authorized.
+impl BodyReceiver for Bytes {
+    async fn receive(&mut self, _keep: usize, _timeout: Duration) -> Body {
+        Body::Complete(std::mem::take(self))
+    }
+}
+
+/// Result of reading a request body.
+pub enum Body {
+    /// The complete body.
+    Complete(Bytes),
+    /// The body exceeded the limit. The rest was not read.
+    TooLarge,
+    /// The body did not arrive in time.
+    TimedOut,
+    /// The server has no memory available for the body at the moment.
+    Overloaded,
+}
+
+impl Body {
+    /// Returns the complete body, or `ApiError::InvalidBody` if it was not fully received.
+    pub(super) fn complete(self) -> Result<Bytes, ApiError> {
+        match self {
+            Self::Complete(body) => Ok(body),
+            Self::TooLarge | Self::TimedOut | Self::Overloaded => Err(ApiError::InvalidBody),
+        }
+    }
+}

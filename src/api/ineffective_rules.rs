@@ -1,0 +1,139 @@
+//! Finds policy rules that match no API path and are therefore probably mistakes.
+
+use std::fmt;
+
+use super::route::{ROUTES, Route};
+use crate::authz::pattern::Pattern;
+use crate::authz::policy::Policy;
+
+/// A policy rule that has no effect.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct IneffectiveRule {
+    /// Pattern of the rule.
+    pub pattern: Pattern,
+    /// Suggested correction, if there is one.
+    pub meant: Option<String>,
+}
+
+/// Returns the policy rules that match no API path. Cluster-only paths count as API paths.
+pub fn ineffective_rules(policy: &Policy) -> Vec<IneffectiveRule> {
+    let allow = policy.allow().iter().filter(|rule| !grants_any(rule));
+    let deny = policy.deny().iter();
+    let void = allow.chain(deny.filter(|rule| !matches_any(rule.as_str())));
+    void.map(|pattern| IneffectiveRule {
+        pattern: pattern.clone(),
+        meant: suggest_correction(pattern.as_str()),
+    })
+    .collect()
+}
+
+/// Returns whether an allow rule grants access to any route. A wildcard match may not be enough, because some routes
+/// must be named explicitly.
+fn grants_any(rule: &Pattern) -> bool {
+    let policy = Policy::new([rule.as_str()], []);
+    let start = rule.as_str().strip_suffix('*');
+    let is_covered = |path: &str| start.is_some_and(|start| path.starts_with(start));
+    let covered: Vec<&Route> = ROUTES
+        .iter()
+        .filter(|route| is_covered(route.path))
+        .collect();
+    match covered.is_empty() {
+        true => matches_any(rule.as_str()),
+        false => covered.iter().any(|route| policy.allows(route.path)),
+    }
+}
+
+/// Returns whether the rule can match any request path.
+fn matches_any(rule: &str) -> bool {
+    // Names can't contain whitespace.
+    let is_below = |path: &str, route: &str| {
+        let name = path.strip_prefix(route).filter(|_| route.ends_with('/'));
+        name.is_some_and(|name| !name.contains(char::is_whitespace))
+    };
+    ROUTES.iter().any(|route| match rule.strip_suffix('*') {
+        Some(start) => route.path.starts_with(start) || is_below(start, route.path),
+        None => rule == route.path || is_below(rule, route.path),
+    })
+}
+
+/// Suggests a correction for an ineffective rule. The suggestion never extends the rule to more routes.
+fn suggest_correction(rule: &str) -> Option<String> {
+    let trimmed = rule.trim();
+    if trimmed != rule && matches_any(trimmed) {
+        return Some(trimmed.to_owned());
+    }
+    let subtree = format!("{rule}/");
+    if ROUTES.iter().any(|route| route.path == subtree) {
+        return Some(format!("{subtree}*"));
+    }
+    let absolute = format!("/{rule}");
+    (!rule.is_empty() && matches_any(&absolute)).then_some(absolute)
+}
+
+impl fmt::Display for IneffectiveRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let pattern = &self.pattern;
+        write!(
+            f,
+            "the rule '{pattern}' matches no path of the API and has no effect"
+        )?;
+        match &self.meant {
+            Some(meant) => write!(f, "; did you mean '{meant}'?"),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_that_match_no_path_are_found() {
+        for (rule, meant) in [
+            ("/v1/key/list", Some("/v1/key/list/*")),
+            ("v1/status", Some("/v1/status")),
+            ("v1/key/create/my-*", Some("/v1/key/create/my-*")),
+            ("/v1/key", None),
+            ("/v1/key/bulk/decrypt/*", None),
+            ("/v1/keys/*", None),
+            ("/v1/Key/list/*", None),
+            ("/v1/status/", None),
+            ("/v1/key/create/ab* ", Some("/v1/key/create/ab*")),
+            (" /v1/status", Some("/v1/status")),
+            ("/v1/key/create/a b", None),
+            ("/v1/key/rot*", None),
+            ("", None),
+        ] {
+            let found = ineffective_rules(&Policy::new([rule], []));
+            let found: Vec<_> = found.iter().map(|void| void.meant.as_deref()).collect();
+            assert_eq!(found, [meant], "{rule}");
+        }
+        let rules = [
+            "*",
+            "/*",
+            "/v1/ke*",
+            "/v1/key/list/",
+            "/v1/key/list/*",
+            "/v1/key/create/my-key",
+            "/v1/key/create/my-*",
+            "/v1/status",
+            "/v1/status*",
+            "/v1/policy/write/*",
+        ];
+        let found = ineffective_rules(&Policy::new(rules, rules));
+        assert!(found.is_empty(), "{found:?}");
+    }
+
+    #[test]
+    fn ineffective_rules_get_a_suggested_correction() {
+        let found = ineffective_rules(&Policy::new(["/v1/key/list"], ["/v1/x"]));
+        let told: Vec<String> = found.iter().map(ToString::to_string).collect();
+        let expected = [
+            "the rule '/v1/key/list' matches no path of the API and has no effect; did you mean \
+             '/v1/key/list/*'?",
+            "the rule '/v1/x' matches no path of the API and has no effect",
+        ];
+        assert_eq!(told, expected);
+    }
+}

@@ -1,0 +1,179 @@
+//! The KES API: finds the route of a request and calls its handler.
+//!
+//! Hot path: for a cached key everything here completes without waiting.
+
+use std::borrow::Cow;
+
+use super::context::Api;
+use super::dispatch::{FrontEndOperation, dispatch, refuse};
+use super::error::ApiError;
+use super::error_reply::{error_reply, malformed_target, no_target, redirect, route_not_found};
+use super::incoming::{Body, BodyReceiver, Client, RequestHead};
+use super::reply::Reply;
+use super::route::{Operation, Route, RouteMatch, find};
+use super::routed_request::RoutedRequest;
+use super::{backup, cluster, identity, key, lifecycle, log, log_level, policy, status, unseal};
+use crate::access::Access;
+use crate::keys;
+use crate::telemetry::metrics::Rejection;
+
+/// Maximum length of a request path.
+const PATH_BYTES_MAX: usize = 32 << 10;
+
+/// Maximum length of an HTTP method. Error responses echo the method.
+const METHOD_BYTES_MAX: usize = 64;
+
+/// Responds to a request of the KES API.
+pub(super) async fn respond(
+    api: &Api,
+    head: &RequestHead<'_>,
+    client: &Client<'_>,
+    body: &mut impl BodyReceiver,
+) -> Reply {
+    let (index, path) = match (find_route(api, head), client.proxy_error) {
+        (Ok(found), _) => found,
+        (Err(reply), None) => return reply,
+        (Err(_), Some(error)) => {
+            api.metrics.count_rejection(Rejection::Identity);
+            return error_reply(error);
+        }
+    };
+    let (peer, proxy_error) = match client.proxy_error {
+        Some(_) if api.routes.load().settings(index).is_open() => {
+            (client.peer_or_anonymous(), None)
+        }
+        error => (Cow::Borrowed(client.peer), error),
+    };
+    let mut request = RoutedRequest::new(api, head, &peer, index, path);
+    let (operation, expected) = (request.route.operation, request.route.method);
+    let is_method_allowed = head.method == expected || (head.method == "POST" && expected == "PUT");
+    if let Some(error) = proxy_error {
+        if is_method_allowed && request.settings.access != Access::Public {
+            api.guard().mark_unidentified(&mut request.common);
+        }
+        return refuse(api, operation, &request, error);
+    }
+    if !is_method_allowed {
+        let received = head.method.to_owned();
+        return refuse(
+            api,
+            operation,
+            &request,
+            &ApiError::MethodNotAllowed { received, expected },
+        );
+    }
+    dispatch(api, operation, &mut request, body).await
+}
+
+/// Returns whether the path or the method of a request is longer than any API accepts.
+pub(super) fn is_oversized(head: &RequestHead<'_>) -> bool {
+    head.path.len() > PATH_BYTES_MAX || head.method.len() > METHOD_BYTES_MAX
+}
+
+/// Returns the route's index and the decoded path. If no route matches, returns the redirect or error response.
+fn find_route<'a>(api: &Api, head: &RequestHead<'a>) -> Result<(usize, Cow<'a, str>), Reply> {
+    let reply = if is_oversized(head) {
+        malformed_target()
+    } else if head.path.starts_with('/') {
+        match find(head.path, api.is_clustered()) {
+            RouteMatch::Route { index, path } => return Ok((index, path)),
+            RouteMatch::NotFound => route_not_found(),
+            RouteMatch::Malformed => malformed_target(),
+            RouteMatch::Redirect(mut location) => {
+                if let Some(query) = head.query.filter(|query| query.len() <= PATH_BYTES_MAX) {
+                    location.push('?');
+                    location.push_str(query);
+                }
+                return Err(redirect(head.method, location));
+            }
+        }
+    } else if head.path == "*" {
+        no_target()
+    } else {
+        malformed_target()
+    };
+    api.metrics.count_rejection(Rejection::Route);
+    Err(reply)
+}
+
+impl FrontEndOperation for Operation {
+    fn body_bytes_max(self, route: &Route) -> usize {
+        route.body_bytes_max
+    }
+
+    fn is_served_while_sealed(self) -> bool {
+        self.is_status_only()
+            || matches!(
+                self,
+                Self::Version | Self::Live | Self::ListRoutes | Self::LogLevel | Self::Unseal
+            )
+    }
+
+    fn error_reply(self, error: &ApiError) -> Reply {
+        error_reply(error)
+    }
+
+    async fn serve(
+        self,
+        api: &Api,
+        request: &RoutedRequest<'_>,
+        body: Body,
+    ) -> Result<Reply, ApiError> {
+        // The futures of the frequent operations are small, so they are not boxed.
+        match self {
+            Self::Key(operation) => match operation {
+                keys::Operation::Decrypt => key::decrypt(api, request, body).await,
+                keys::Operation::Generate => key::generate(api, request, body).await,
+                keys::Operation::Encrypt => key::encrypt(api, request, body).await,
+                keys::Operation::Hmac => key::hmac(api, request, body).await,
+                keys::Operation::Describe => Box::pin(key::describe(api, request)).await,
+                keys::Operation::Create => Box::pin(key::create(api, request)).await,
+                keys::Operation::Import => Box::pin(key::import(api, request, body)).await,
+                keys::Operation::List => Box::pin(key::list(api, request)).await,
+                keys::Operation::Delete => Box::pin(key::delete(api, request)).await,
+                keys::Operation::Rotate => Box::pin(key::rotate(api, request)).await,
+                keys::Operation::Rewrap => Box::pin(key::rewrap(api, request, body)).await,
+                operation => {
+                    Box::pin(lifecycle::handle_operation(api, request, operation, body)).await
+                }
+            },
+            Self::Version => Ok(status::version()),
+            Self::Live => Ok(status::live(api)),
+            Self::Ready => Box::pin(status::ready(api)).await,
+            Self::Status => Box::pin(status::status(api, request)).await,
+            Self::Metrics => status::metrics(api, request),
+            Self::ListRoutes => Ok(status::routes(api)),
+            Self::DescribePolicy => Box::pin(policy::describe(api, request)).await,
+            Self::ReadPolicy => Box::pin(policy::read(api, request)).await,
+            Self::ListPolicies => Box::pin(policy::list(api, request)).await,
+            Self::WritePolicy => Box::pin(policy::write(api, request, body)).await,
+            Self::AssignPolicy => Box::pin(policy::assign(api, request, body)).await,
+            Self::DeletePolicy => Box::pin(policy::delete(api, request)).await,
+            Self::DescribeIdentity => Box::pin(identity::describe(api, request)).await,
+            Self::ListIdentities => Box::pin(identity::list(api, request)).await,
+            Self::DeleteIdentity => Box::pin(identity::delete(api, request)).await,
+            Self::DescribeSelf => Box::pin(identity::describe_self(api, request)).await,
+            Self::ErrorLog => log::errors(api),
+            Self::AuditLog => log::audit(api),
+            Self::LogLevel => log_level::change(api, &body),
+            Self::ClusterStatus => Box::pin(cluster::status(api)).await,
+            Self::JoinCluster => Box::pin(cluster::join(api, request, body)).await,
+            Self::PromoteMember => Box::pin(cluster::promote(api, request, &body)).await,
+            Self::RemoveMember => Box::pin(cluster::remove(api, request, &body)).await,
+            Self::LeaveCluster => Box::pin(cluster::leave(api, request, &body)).await,
+            Self::SaveSnapshot => Box::pin(backup::save(api, request)).await,
+            Self::SaveSnapshotAlone => Box::pin(backup::save_local(api, request)).await,
+            Self::InspectSnapshot => backup::inspect(api, &body),
+            Self::BeginRestore => Box::pin(backup::begin_restore(api, request)).await,
+            Self::RestoreData => Box::pin(backup::upload_chunk(api, request, body)).await,
+            Self::CommitRestore => Box::pin(backup::commit_restore(api, request)).await,
+            Self::BeginMerge => Box::pin(backup::begin_merge(api, request)).await,
+            Self::CompareMerge => Box::pin(backup::compare_merge(api, request)).await,
+            Self::CommitMerge => Box::pin(backup::commit_merge(api, request)).await,
+            Self::RotateRootKey => Box::pin(cluster::rotate_root_key(api, request)).await,
+            Self::RaiseLevel => Box::pin(cluster::raise_level(api, request)).await,
+            Self::Migrate => Box::pin(cluster::migrate(api, request)).await,
+            Self::Unseal => Box::pin(unseal::enter_share(api, request, body)).await,
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! A request with its route, in the form that handlers receive.
+
+use std::borrow::Cow;
+
+use super::context::Api;
+use super::incoming::RequestHead;
+use super::route::{ROUTES, Route, RouteSettings};
+use super::span;
+use crate::access::{Peer, Request, RequestInfo};
+use crate::base::trace::RequestTrace;
+
+/// A request with its route. A handler gets it only after authorization.
+pub(super) struct RoutedRequest<'a> {
+    /// API-independent request data: the client, the path and the pending audit record.
+    pub(super) common: Request<'a>,
+    pub(super) head: &'a RequestHead<'a>,
+    pub(super) route: &'static Route,
+    /// Index of `route` in [`ROUTES`].
+    pub(super) route_index: usize,
+    pub(super) settings: RouteSettings,
+}
+
+impl<'a> RoutedRequest<'a> {
+    /// Creates a request for `ROUTES[index]` and starts its tracing span. `path` is the decoded KES API path.
+    pub(super) fn new(
+        api: &'a Api,
+        head: &'a RequestHead<'a>,
+        peer: &'a Peer,
+        index: usize,
+        path: Cow<'a, str>,
+    ) -> Self {
+        let route = &ROUTES[index];
+        let trace = RequestTrace::begin(head.traceparent);
+        let span = span::begin(&api.traces, &trace, head, peer, route, &path);
+        Self {
+            common: api.guard().receive(RequestInfo {
+                method: head.method,
+                key_at: route.operation.key_at(&path),
+                is_status_only: route.operation.is_status_only(),
+                path,
+                peer,
+                trace,
+                span,
+                received: head.received,
+            }),
+            head,
+            route,
+            route_index: index,
+            settings: api.routes.load().settings(index),
+        }
+    }
+
+    /// Returns the resource name, which is the part of the path after the route prefix.
+    pub(super) fn resource(&self) -> &str {
+        let resource_at = self.route.path.len();
+        self.common.path.get(resource_at..).unwrap_or_default()
+    }
+}

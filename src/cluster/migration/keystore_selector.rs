@@ -1,0 +1,191 @@
+//! Selects the active keystores in a cluster that supports key migration. Depending on the replicated state, these are
+//! the external keystore, the cluster's own keystore, or both.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::pair::{MigrationPair, MigrationSide};
+use crate::base::name::KeyName;
+use crate::base::secret::SecretBytes;
+use crate::cluster::error::{KeyLocationMismatch, cluster_unavailable};
+use crate::cluster::keystore::RaftKeyStore;
+use crate::cluster::replica::Replica;
+use crate::cluster::seals::RecordSealer;
+use crate::keystore::command::{ChangeOutcome, KeyCommand};
+use crate::keystore::remote::CircuitView;
+use crate::keystore::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
+use crate::machine::{KeyLocation, MigrationStep, State};
+
+/// Chooses between the external keystore and the cluster's own keystore, in a cluster that supports key migration.
+pub(in crate::cluster) struct KeyStoreSelector<R: Replica> {
+    replica: R,
+    external: Arc<dyn KeyStore>,
+    records: RaftKeyStore<R>,
+}
+
+/// The keystores that are currently in use.
+pub(in crate::cluster) enum ActiveKeyStores<'a, R: Replica> {
+    /// Only one keystore is in use.
+    One(MigrationSide<'a, R>),
+    /// Both keystores are in use until the migration ends. `is_complete` is set once all keys have been copied.
+    Both {
+        pair: MigrationPair<'a, R>,
+        is_complete: bool,
+    },
+}
+
+impl<'a, R: Replica> ActiveKeyStores<'a, R> {
+    /// Returns the source and the target, or `None` if only one keystore is in use.
+    pub(in crate::cluster) fn pair(self) -> Option<MigrationPair<'a, R>> {
+        match self {
+            Self::One(_) => None,
+            Self::Both { pair, .. } => Some(pair),
+        }
+    }
+}
+
+impl<R: Replica + Clone> KeyStoreSelector<R> {
+    pub(in crate::cluster) fn new(
+        replica: R,
+        seals: Arc<RecordSealer>,
+        external: Arc<dyn KeyStore>,
+    ) -> Self {
+        Self {
+            records: RaftKeyStore::for_migration(replica.clone(), seals),
+            replica,
+            external,
+        }
+    }
+}
+
+impl<R: Replica> KeyStoreSelector<R> {
+    /// Returns the external keystore, whether or not it holds the keys.
+    pub(in crate::cluster) fn external(&self) -> &dyn KeyStore {
+        &*self.external
+    }
+
+    /// Returns the keystores currently in use. The result can't change while any key name is locked.
+    pub(in crate::cluster) fn active_keystores(
+        &self,
+    ) -> Result<ActiveKeyStores<'_, R>, StoreError> {
+        let migration = match self.replica.with_state(State::key_location) {
+            KeyLocation::Elsewhere => {
+                return Ok(ActiveKeyStores::One(MigrationSide::External(
+                    &*self.external,
+                )));
+            }
+            KeyLocation::InCluster => return Err(cluster_unavailable(KeyLocationMismatch::Moved)),
+            KeyLocation::Migrating(migration) => migration,
+        };
+        let (external, records) = (
+            MigrationSide::External(&*self.external),
+            MigrationSide::Records(&self.records),
+        );
+        let (from, to) = match migration.into_cluster {
+            true => (external, records),
+            false => (records, external),
+        };
+        let is_complete = matches!(
+            migration.step,
+            MigrationStep::Complete | MigrationStep::CuttingOver
+        );
+        if !is_complete && migration.step != MigrationStep::Copying {
+            return Ok(ActiveKeyStores::One(from));
+        }
+        let pair = MigrationPair {
+            from,
+            to,
+            // The cluster had no keys when a migration into it began.
+            target_has_only_copies: migration.into_cluster || is_complete,
+        };
+        Ok(ActiveKeyStores::Both { pair, is_complete })
+    }
+
+    /// Returns the keystore that has all keys: the only one in use, or the source of the migration.
+    fn authoritative_keystore(&self) -> Result<&dyn KeyStore, StoreError> {
+        Ok(match self.active_keystores()? {
+            ActiveKeyStores::One(side) => side.store(),
+            ActiveKeyStores::Both { pair, .. } => pair.from.store(),
+        })
+    }
+
+    /// Reads a key with `get`, which calls [`KeyStore::get`] or [`KeyStore::get_newest`].
+    async fn load<'a>(
+        &'a self,
+        name: KeyName<'a>,
+        get: impl Fn(&'a dyn KeyStore) -> StoreFuture<'a, SecretBytes>,
+    ) -> Result<SecretBytes, StoreError> {
+        let (pair, is_complete) = match self.active_keystores()? {
+            ActiveKeyStores::One(side) => return get(side.store()).await,
+            ActiveKeyStores::Both { pair, is_complete } => (pair, is_complete),
+        };
+        let error = match get(pair.from.store()).await {
+            answer @ (Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => {
+                return answer;
+            }
+            Err(error) => error,
+        };
+        // Fall back to the target. Once copying is complete it has the same key, unless a change to that key is in
+        // progress.
+        let is_claimed = |state: &State| state.reservation(name.as_str()).is_some();
+        if !is_complete || self.replica.with_state(is_claimed) {
+            return Err(error);
+        }
+        get(pair.to.store()).await.map_err(|_| error)
+    }
+}
+
+impl<R: Replica> KeyStore for KeyStoreSelector<R> {
+    fn describe(&self) -> StoreDescription {
+        let store = self.authoritative_keystore();
+        store.map_or_else(|_| self.records.describe(), KeyStore::describe)
+    }
+
+    fn properties(&self) -> KeystoreGuarantees {
+        let store = self.authoritative_keystore();
+        KeystoreGuarantees {
+            listing_lag: store.map_or(Duration::ZERO, |store| store.properties().listing_lag),
+            ..self.external.properties()
+        }
+    }
+
+    fn status(&self) -> StoreFuture<'_, Duration> {
+        Box::pin(async { self.authoritative_keystore()?.status().await })
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        self.authoritative_keystore().ok()?.circuit()
+    }
+
+    fn change<'a>(&'a self, _command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        // Forwarding the command would bypass the key name lock. The lock holder must change each keystore directly.
+        Box::pin(async { Err(cluster_unavailable(KeyLocationMismatch::Moved)) })
+    }
+
+    fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        Box::pin(self.load(name, move |store| store.get(name)))
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        Box::pin(self.load(name, move |store| store.get_newest(name)))
+    }
+
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Page> {
+        Box::pin(async move {
+            self.authoritative_keystore()?
+                .list(prefix, start, limit)
+                .await
+        })
+    }
+
+    fn close(&self) -> StoreFuture<'_, ()> {
+        self.external.close()
+    }
+}

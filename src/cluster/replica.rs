@@ -1,0 +1,173 @@
+//! Abstracts over Raft for the cluster's keystores, so that tests and the in-memory keystore can substitute their own
+//! implementation.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::admin::members_with_old_records;
+use crate::base::limits::{WIPE_POLL_INTERVAL, WIPE_TIMEOUT};
+use crate::machine::{Op, Outcome, Proposal, RequestId, State};
+use crate::raft::{ClusterError, ProposeError, RaftHandle};
+
+/// One node's copy of the replicated state. Implemented by [`RaftHandle`] and by in-memory substitutes.
+pub trait Replica: Send + Sync + 'static {
+    /// Proposes `op` under `request_id` and returns its outcome. See [`RaftHandle::propose_with_id`].
+    fn propose(
+        &self,
+        request_id: RequestId,
+        op: Op,
+    ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send;
+
+    /// Calls `read` with this node's current state. See [`RaftHandle::with_state`].
+    fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T;
+
+    /// Returns the index of the last log entry that this node has applied. See [`RaftHandle::applied_index`].
+    fn applied_index(&self) -> u64;
+
+    /// Waits until this node has applied the entry `index`. Returns `false` if it never will. See
+    /// [`RaftHandle::wait_for_applied`].
+    fn wait_for_applied(&self, index: u64) -> impl Future<Output = bool> + Send;
+
+    /// Returns whether this node is the leader.
+    fn is_leader(&self) -> bool;
+
+    /// Waits until this node has applied everything that the leader has committed. See [`RaftHandle::read_barrier`].
+    fn read_barrier(&self) -> impl Future<Output = Result<(), ClusterError>> + Send;
+
+    /// Returns whether this node has been out of contact with a quorum for too long. See [`RaftHandle::is_stale`].
+    fn is_stale(&self) -> bool;
+
+    /// Fails if this node refuses to follow the current leader. See [`RaftHandle::check_leader`].
+    fn check_leader(&self) -> Result<(), ClusterError>;
+
+    /// Returns an error if a second cluster with the same ID has been detected. See [`RaftHandle::duplicate_cluster_error`].
+    fn duplicate_cluster_error(&self) -> Option<ClusterError> {
+        None
+    }
+
+    /// Waits, with a timeout, for the other members to catch up with this node. See
+    /// [`RaftHandle::until_applied_by_all`].
+    fn until_applied_by_all(&self) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
+    /// Returns the names of members that may be lagging behind this node. See [`RaftHandle::members_behind`].
+    fn members_behind(&self) -> impl Future<Output = Vec<String>> + Send {
+        std::future::ready(Vec::new())
+    }
+
+    /// Returns how long a member keeps serving cached keys after losing contact with a quorum.
+    fn stale_reads_max(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Waits, with a timeout, for all members to wipe purged keys from their disks. Returns the names of members that
+    /// may still have them.
+    fn until_wiped(&self) -> impl Future<Output = Vec<String>> + Send {
+        std::future::ready(Vec::new())
+    }
+
+    /// Proposes several operations and returns the outcome of each. See [`RaftHandle::propose_batch_with_ids`].
+    fn propose_batch_with_ids(
+        &self,
+        proposals: Vec<Proposal>,
+    ) -> impl Future<Output = Result<Vec<Outcome>, ProposeError>> + Send {
+        async move {
+            let mut outcomes = Vec::with_capacity(proposals.len());
+            for Proposal { request_id, op } in proposals {
+                outcomes.push(match self.propose(request_id, op).await {
+                    Err(ProposeError::Rejected(rejection)) => Outcome::Rejected(rejection),
+                    outcome => outcome?,
+                });
+            }
+            Ok(outcomes)
+        }
+    }
+
+    /// Returns the name of this node.
+    fn node_name(&self) -> String;
+}
+
+impl Replica for RaftHandle {
+    fn duplicate_cluster_error(&self) -> Option<ClusterError> {
+        Self::duplicate_cluster_error(self)
+    }
+
+    async fn propose(&self, request_id: RequestId, op: Op) -> Result<Outcome, ProposeError> {
+        self.propose_with_id(request_id, op).await
+    }
+
+    fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        Self::with_state(self, read)
+    }
+
+    fn applied_index(&self) -> u64 {
+        Self::applied_index(self)
+    }
+
+    async fn wait_for_applied(&self, index: u64) -> bool {
+        Self::wait_for_applied(self, index).await
+    }
+
+    fn is_leader(&self) -> bool {
+        self.view().is_leader()
+    }
+
+    async fn read_barrier(&self) -> Result<(), ClusterError> {
+        Self::read_barrier(self).await
+    }
+
+    fn is_stale(&self) -> bool {
+        Self::is_stale(self)
+    }
+
+    fn check_leader(&self) -> Result<(), ClusterError> {
+        Self::check_leader(self)
+    }
+
+    async fn until_applied_by_all(&self) {
+        Self::until_applied_by_all(self).await;
+    }
+
+    async fn members_behind(&self) -> Vec<String> {
+        Self::members_behind(self).await
+    }
+
+    fn stale_reads_max(&self) -> Duration {
+        self.settings().stale_reads_max
+    }
+
+    async fn until_wiped(&self) -> Vec<String> {
+        let purged_at = self.applied_index();
+        Self::until_applied_by_all(self).await;
+        let deadline = Instant::now() + WIPE_TIMEOUT;
+        loop {
+            let mut reachable = self.reachable_members().await;
+            // Ignore members that haven't applied the purge yet. They don't know that they have keys to wipe.
+            reachable.retain(|member| member.applied.is_some_and(|index| index >= purged_at));
+            let (epoch, purges) = self.with_state(|state| {
+                let root = state.current_root().map_or(0, |root| root.epoch);
+                (root, state.purge_count())
+            });
+            let view = self.view();
+            let own = self.clean_epoch();
+            let left = members_with_old_records(&view, &reachable, own, epoch, purges);
+            if left.is_empty() || Instant::now() >= deadline {
+                return left;
+            }
+            tokio::time::sleep(WIPE_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn propose_batch_with_ids(
+        &self,
+        proposals: Vec<Proposal>,
+    ) -> Result<Vec<Outcome>, ProposeError> {
+        Self::propose_batch_with_ids(self, proposals).await
+    }
+
+    fn node_name(&self) -> String {
+        self.settings().name.clone()
+    }
+}

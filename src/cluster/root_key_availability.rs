@@ -1,0 +1,219 @@
+//! Tracks whether this node could load its root keys again after a restart.
+//!
+//! A running node has its root keys in memory, so the loss of their file would otherwise go unnoticed until the next
+//! restart, when it is too late.
+
+use std::time::{Duration, Instant};
+
+use crate::base::published::Published;
+use crate::crypto::at_rest::RootKeyId;
+use crate::machine::State;
+
+/// Interval at which the error about a missing root key is logged again.
+const ROOT_KEY_REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
+
+/// Tracks whether the root keys could be loaded again after a restart.
+pub struct RootKeyAvailability {
+    problem: Published<Option<Problem>>,
+    /// Whether the auto-unseal services can still unwrap the root keys.
+    services: Published<UnwrapStatus>,
+}
+
+/// Outcome of the most recent attempts to unwrap the root keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum UnwrapStatus {
+    Yes,
+    /// One attempt failed, possibly because the service was restarting.
+    FailedOnce,
+    /// Two or more consecutive attempts failed, with these errors.
+    No(String),
+}
+
+/// A root key that is still in use but is missing from storage.
+#[derive(Clone)]
+struct Problem {
+    key_id: RootKeyId,
+    text: String,
+    /// When the missing key was last logged. `None` if only one check has found it missing.
+    told: Option<Instant>,
+}
+
+impl Default for RootKeyAvailability {
+    fn default() -> Self {
+        Self {
+            problem: Published::new(None),
+            services: Published::new(UnwrapStatus::Yes),
+        }
+    }
+}
+
+impl RootKeyAvailability {
+    /// Records the result of reading the stored root keys. `place` describes their location for log messages.
+    ///
+    /// A missing key is logged only after two consecutive checks, because its file may be in the middle of being
+    /// rewritten. The error is then repeated periodically.
+    pub fn record_stored_keys(
+        &self,
+        state: &State,
+        place: &str,
+        found: &Result<Vec<RootKeyId>, String>,
+    ) {
+        let before = (*self.problem.load_full()).clone();
+        let used = state
+            .roots()
+            .iter()
+            .rev()
+            .map(|root| RootKeyId(root.key_id));
+        let mut missing = used.filter(|id| !found.as_ref().is_ok_and(|found| found.contains(id)));
+        let Some(key_id) = missing.next() else {
+            if before.is_some_and(|before| before.told.is_some()) {
+                tracing::info!("all root keys used by the cluster are in {place} again");
+            }
+            self.problem.publish(None);
+            return;
+        };
+        let reason = match found {
+            Ok(_) => String::new(),
+            Err(reason) => format!(" ({reason})"),
+        };
+        let text = format!("root key {key_id} is missing from {place}{reason}");
+        let mut told = None;
+        if let Some(before) = before.filter(|before| before.key_id == key_id) {
+            let is_due = |told: Instant| told.elapsed() >= ROOT_KEY_REMINDER_INTERVAL;
+            told = before.told;
+            if told.is_none_or(is_due) {
+                told = Some(Instant::now());
+                tracing::error!(
+                    "{text}. All data of the cluster is encrypted with this key. This node still \
+                     has the key in memory; do not restart the node. Restore the key from a copy \
+                     or from another node. If no copy exists, replace the key while the nodes are \
+                     running; see 'A lost root key' in the documentation"
+                );
+            }
+        }
+        self.problem.publish(Some(Problem { key_id, text, told }));
+    }
+
+    /// Records the result of a test unwrap of the root keys.
+    ///
+    /// `can_start` is whether the node could unwrap the keys that it needs to start. `problems` lists the errors of the
+    /// services.
+    pub fn record_unwrap_result(&self, can_start: bool, problems: &[String]) {
+        let before = self.services.load_full();
+        let next = match (&*before, can_start) {
+            (_, true) => UnwrapStatus::Yes,
+            (UnwrapStatus::Yes, false) => UnwrapStatus::FailedOnce,
+            _ => UnwrapStatus::No(problems.join("; ")),
+        };
+        match (&*before, &next) {
+            (UnwrapStatus::No(_), UnwrapStatus::Yes) => {
+                tracing::info!("the root keys can be unwrapped again");
+            }
+            (UnwrapStatus::FailedOnce, UnwrapStatus::No(problems)) => tracing::error!(
+                "no service unwraps a root key of this node ({problems}). The node still has the key in memory; do \
+                 not restart the node; see 'Auto-unseal' in the documentation"
+            ),
+            (_, UnwrapStatus::FailedOnce) => tracing::warn!(
+                "no service unwraps a root key of this node ({}); will test again soon",
+                problems.join("; ")
+            ),
+            (_, UnwrapStatus::Yes) if !problems.is_empty() => tracing::warn!(
+                "the root keys can be unwrapped, but not by all services: {}",
+                problems.join("; ")
+            ),
+            _ => {}
+        }
+        self.services.publish(next);
+    }
+
+    /// Returns an error message if this node would be unable to load its root keys after a restart.
+    pub fn problem(&self) -> Option<String> {
+        let services = self.services.load();
+        self.stored_problem().or_else(|| match &**services {
+            UnwrapStatus::No(problems) => Some(problems.clone()),
+            _ => None,
+        })
+    }
+
+    fn stored_problem(&self) -> Option<String> {
+        let problem = self.problem.load();
+        let problem = (**problem)
+            .as_ref()
+            .filter(|problem| problem.told.is_some());
+        problem.map(|problem| problem.text.clone())
+    }
+
+    /// Returns an error message if the root key `key_id` is known to be missing from storage.
+    pub(super) fn root_key_problem(&self, key_id: RootKeyId) -> Option<String> {
+        let problem = self.problem.load();
+        let is_it = (**problem)
+            .as_ref()
+            .is_some_and(|problem| problem.key_id == key_id);
+        is_it.then(|| self.stored_problem())?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::{Command, Op, Proposal, RootKeyInfo};
+
+    fn founded(id: u8) -> State {
+        let op = Op::Found {
+            cluster_id: crate::crypto::at_rest::ClusterId([1; 16]),
+            root: RootKeyInfo {
+                epoch: 1,
+                key_id: [id; 8],
+                check: [0; 32],
+            },
+            keys_elsewhere: false,
+        };
+        let mut state = State::default();
+        let proposals = vec![Proposal { request_id: 1, op }];
+        state.apply(&Command { proposals });
+        state
+    }
+
+    #[test]
+    fn a_missing_root_key_is_reported_until_it_reappears() {
+        let (kept, state) = (RootKeyAvailability::default(), founded(7));
+        let ours = RootKeyId([7; 8]);
+        let gone = Err("no such file or directory".to_owned());
+        kept.record_stored_keys(&state, "/root.key", &gone);
+        assert_eq!(kept.problem(), None, "it may be being written");
+        kept.record_stored_keys(&state, "/root.key", &gone);
+        let expected =
+            "root key 0707070707070707 is missing from /root.key (no such file or directory)";
+        assert_eq!(kept.problem().as_deref(), Some(expected));
+        assert_eq!(kept.root_key_problem(ours), kept.problem());
+        assert_eq!(kept.root_key_problem(RootKeyId([8; 8])), None);
+        kept.record_stored_keys(&state, "/root.key", &Ok(vec![RootKeyId([8; 8])]));
+        let expected = "root key 0707070707070707 is missing from /root.key";
+        assert_eq!(kept.problem().as_deref(), Some(expected));
+        kept.record_stored_keys(&state, "/root.key", &Ok(vec![RootKeyId([8; 8]), ours]));
+        assert_eq!(kept.problem(), None);
+    }
+
+    #[test]
+    fn a_service_that_fails_twice_is_a_problem() {
+        let kept = RootKeyAvailability::default();
+        let gone = ["'vault' cannot unwrap root key 07".to_owned()];
+        kept.record_unwrap_result(true, &gone);
+        assert_eq!(kept.problem(), None, "another service does it");
+        kept.record_unwrap_result(false, &gone);
+        assert_eq!(kept.problem(), None, "it may be starting");
+        kept.record_unwrap_result(false, &gone);
+        assert_eq!(kept.problem().as_deref(), Some(&*gone[0]));
+        kept.record_unwrap_result(true, &[]);
+        assert_eq!(kept.problem(), None);
+    }
+
+    #[test]
+    fn a_cluster_that_is_not_founded_needs_no_root_key() {
+        let kept = RootKeyAvailability::default();
+        for _ in 0..2 {
+            kept.record_stored_keys(&State::default(), "/root.key", &Err("gone".to_owned()));
+        }
+        assert_eq!(kept.problem(), None);
+    }
+}

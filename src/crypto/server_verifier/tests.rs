@@ -1,0 +1,127 @@
+//! Tests of server certificate verification.
+
+use std::net::IpAddr;
+
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519};
+use rustls::crypto::aws_lc_rs;
+
+use super::*;
+
+const ADDRESS: [u8; 4] = [127, 0, 0, 1];
+
+/// Returns the parameters of a certificate for 127.0.0.1, marked as a CA if `is_ca` is set.
+fn params(is_ca: bool) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    let address = IpAddr::from(ADDRESS);
+    params
+        .subject_alt_names
+        .push(rcgen::SanType::IpAddress(address));
+    if is_ca {
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    }
+    params
+}
+
+fn key() -> KeyPair {
+    KeyPair::generate_for(&PKCS_ED25519).expect("a key")
+}
+
+/// A self-signed certificate.
+fn certificate(is_ca: bool) -> CertificateDer<'static> {
+    let key = key();
+    params(is_ca)
+        .self_signed(&key)
+        .expect("a certificate")
+        .der()
+        .clone()
+}
+
+fn verify(
+    server: &TrustedServerVerifier,
+    certificate: &CertificateDer<'_>,
+    host: &str,
+    now: UnixTime,
+) -> Result<(), Error> {
+    let name = ServerName::try_from(host).expect("a host");
+    server
+        .verify_server_cert(certificate, &[], &name, &[], now)
+        .map(drop)
+}
+
+fn verifier_with(
+    roots: &[&CertificateDer<'static>],
+    pinned: &[&CertificateDer<'static>],
+) -> TrustedServerVerifier {
+    let owned = |list: &[&CertificateDer<'static>]| list.iter().map(|&der| der.clone()).collect();
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    TrustedServerVerifier::new(owned(roots), owned(pinned), &provider).expect("a verifier")
+}
+
+#[test]
+fn a_pinned_certificate_must_match_exactly() {
+    let (pinned, other) = (certificate(false), certificate(false));
+    let server = verifier_with(&[], &[&pinned]);
+    assert_eq!(
+        verify(&server, &pinned, "localhost", UnixTime::now()),
+        Ok(())
+    );
+    assert_eq!(
+        verify(&server, &other, "127.0.0.1", UnixTime::now()),
+        Err(CertificateError::UnknownIssuer.into())
+    );
+}
+
+#[test]
+fn a_root_as_server_certificate_needs_a_matching_name_and_validity() {
+    for is_ca in [true, false] {
+        let root = certificate(is_ca);
+        let server = verifier_with(&[&root], &[]);
+        assert_eq!(verify(&server, &root, "127.0.0.1", UnixTime::now()), Ok(()));
+        assert!(matches!(
+            verify(&server, &root, "127.0.0.2", UnixTime::now()),
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidForNameContext { .. }
+            ))
+        ));
+        let at = |seconds| UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
+        assert!(matches!(
+            verify(&server, &root, "127.0.0.1", at(1)),
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidYetContext { .. }
+            ))
+        ));
+        assert!(matches!(
+            verify(&server, &root, "127.0.0.1", at(1 << 38)),
+            Err(Error::InvalidCertificate(
+                CertificateError::ExpiredContext { .. }
+            ))
+        ));
+        let stranger = certificate(is_ca);
+        assert!(verify(&server, &stranger, "127.0.0.1", UnixTime::now()).is_err());
+    }
+}
+
+/// With common tools, every certificate that a private CA issues is itself marked as a CA.
+#[test]
+fn a_server_certificate_may_be_marked_as_a_ca() {
+    let (ca_key, server_key) = (key(), key());
+    let root = params(true).self_signed(&ca_key).expect("a certificate");
+    let issuer = Issuer::new(params(true), ca_key);
+    let own = params(true).signed_by(&server_key, &issuer);
+    let own = own.expect("a certificate").der().clone();
+    let server = verifier_with(&[root.der()], &[]);
+    let now = UnixTime::now();
+    assert_eq!(verify(&server, &own, "127.0.0.1", now), Ok(()));
+    assert!(matches!(
+        verify(&server, &own, "127.0.0.2", now),
+        Err(Error::InvalidCertificate(
+            CertificateError::NotValidForNameContext { .. }
+        ))
+    ));
+    // A root with the same name but a different key.
+    let server = verifier_with(&[&certificate(true)], &[]);
+    assert_eq!(
+        verify(&server, &own, "127.0.0.1", now),
+        Err(CertificateError::UnknownIssuer.into())
+    );
+}

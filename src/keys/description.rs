@@ -1,0 +1,144 @@
+//! Describes a key and its versions without revealing any secret.
+
+use std::cmp::Ordering;
+
+use super::encryption::{USES, use_bit};
+use super::error::KeyError;
+use super::handle::Keys;
+use super::operation::Describe;
+use super::permission::Permission;
+use crate::base::name::{KeyName, OwnedKeyName};
+use crate::cache::CachedKey;
+use crate::crypto::key_version::{DecodeError, KeyVersion};
+use crate::crypto::version_mark::FIRST_VERSION;
+use crate::gateway::StoreCall;
+use crate::keystore::kes::KesStore;
+use crate::keystore::versions::{LastUse, StoredKey, StoredVersion, VersionState};
+use crate::wire::key::{KeyDescription, KeyLastUse, KeyVersionDescription};
+
+impl Keys {
+    /// Returns a key's metadata. If `with_versions` is set, it includes the key's state, rotation schedule and
+    /// versions, where the keystore supports them.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the key doesn't exist or can't be read.
+    pub async fn describe(
+        &self,
+        permission: Permission<'_, Describe>,
+        with_versions: bool,
+    ) -> Result<KeyDescription, KeyError> {
+        let (name, gateway) = (permission.target, self.gateway());
+        let describe = |cached: &CachedKey| first_version(name, cached.key().first());
+        let description = if with_versions && gateway.has_versions() {
+            let stored = gateway
+                .get_from(gateway.current(), name, FIRST_VERSION)
+                .await;
+            let stored = stored.map_err(|error| KeyError::store(StoreCall::Get, error))?;
+            all_versions(name, &stored).map_err(|error| KeyError::Corrupt(error.to_string()))?
+        } else if let Some(description) = self.cache.with_cached(name, describe) {
+            description
+        } else if let Some(central) = gateway.central() {
+            self.describe_on_central(central, name, with_versions)
+                .await?
+        } else {
+            describe(&*self.cache.load(name).await?)
+        };
+        self.check_creator(&description.created_by, permission.identity())?;
+        Ok(description)
+    }
+
+    /// Fetches a key's metadata from the central KES server that acts as the keystore.
+    pub(super) async fn describe_on_central(
+        &self,
+        central: KesStore,
+        name: KeyName<'_>,
+        with_versions: bool,
+    ) -> Result<KeyDescription, KeyError> {
+        let key = OwnedKeyName::from(name);
+        let call = async move { central.describe_key(key.as_str(), with_versions).await };
+        let described = self
+            .gateway()
+            .read(StoreCall::Use, "describe", Some(name), call);
+        described
+            .await
+            .map_err(|error| KeyError::store(StoreCall::Use, error))
+    }
+}
+
+fn first_version(name: KeyName<'_>, key: &KeyVersion) -> KeyDescription {
+    KeyDescription {
+        name: name.as_str().to_owned(),
+        algorithm: key.key.cipher().as_str().to_owned(),
+        created_at: key.created_at.to_rfc3339(),
+        created_by: key.created_by.clone(),
+        ..KeyDescription::default()
+    }
+}
+
+fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription, DecodeError> {
+    let first = KeyVersion::decode(stored.value.expose())?;
+    let later = stored.later.iter().filter_map(|version| version.last_use);
+    let uses = stored.first_use.into_iter().chain(later);
+    let last = uses.reduce(|one, other| match one.at.cmp(&other.at) {
+        Ordering::Less => other,
+        Ordering::Greater => one,
+        Ordering::Equal => LastUse {
+            operations: one.operations | other.operations,
+            ..one
+        },
+    });
+    let stored_first = StoredVersion {
+        number: FIRST_VERSION,
+        value: Some(stored.value.clone()),
+        state: stored.first,
+        created_at: first.created_at,
+        last_use: stored.first_use,
+    };
+    let is_simple = stored.later.is_empty() && stored.first == VersionState::Enabled;
+    let versions = std::iter::once(&stored_first).chain(&stored.later);
+    let versions = versions.filter(|_| !is_simple).map(version);
+    Ok(KeyDescription {
+        state: if stored.is_disabled { "disabled" } else { "" }.to_owned(),
+        rotate_every_hours: stored.schedule.map(|schedule| schedule.every),
+        rotate_in_hours: stored.schedule.map(|schedule| schedule.next),
+        last_use: last.map(last_use),
+        versions: versions.collect::<Result<_, _>>()?,
+        ..first_version(name, &first)
+    })
+}
+
+fn version(version: &StoredVersion) -> Result<KeyVersionDescription, DecodeError> {
+    let value = version.value.as_ref();
+    let decoded = value.map(|value| KeyVersion::decode(value.expose()));
+    let decoded = decoded.transpose()?;
+    let algorithm = decoded
+        .as_ref()
+        .map_or("", |decoded| decoded.key.cipher().as_str());
+    let (state, purge_in_hours) = match version.state {
+        VersionState::Added => ("added", None),
+        VersionState::Enabled => ("", None),
+        VersionState::Disabled => ("disabled", None),
+        VersionState::Removed { hours } => ("removed", Some(hours)),
+        VersionState::Erased => ("erased", None),
+    };
+    Ok(KeyVersionDescription {
+        version: version.number,
+        algorithm: algorithm.to_owned(),
+        created_at: version.created_at.to_rfc3339(),
+        created_by: decoded.map_or_else(String::new, |decoded| decoded.created_by),
+        state: state.to_owned(),
+        purge_in_hours,
+        last_use: version.last_use.map(last_use),
+    })
+}
+
+fn last_use(last: LastUse) -> KeyLastUse {
+    let used = USES
+        .into_iter()
+        .filter(|operation| last.operations & use_bit(*operation) != 0);
+    KeyLastUse {
+        at: last.at.to_rfc3339(),
+        operations: used.map(|operation| operation.name().to_owned()).collect(),
+    }
+}

@@ -1,0 +1,147 @@
+//! Commands that change a key. The `keys` module builds them, and each lower layer forwards them through a single
+//! method.
+//!
+//! Commands are never stored or sent over the network. Each keystore translates them to its own requests or log
+//! entries.
+
+use futures_util::TryFutureExt as _;
+
+use super::versions::versions_unsupported;
+use super::{KeyStore, StoreError, StoreFuture};
+use crate::base::name::{KeyName, OwnedKeyName};
+use crate::base::secret::SecretBytes;
+
+/// A request to change one key.
+pub struct KeyCommand {
+    name: OwnedKeyName,
+    /// The change to apply to the key.
+    pub change: Change,
+}
+
+/// What a [`KeyCommand`] does. Match it without a wildcard, so that a new variant doesn't compile until every keystore
+/// handles it.
+pub enum Change {
+    /// Stores a value as a new key. Fails with [`StoreError::Exists`] if the name is taken, and with
+    /// [`StoreError::Deleted`] if a deleted key still occupies the name.
+    Create(SecretBytes, KeyOrigin),
+    /// Adds a key version with the given value. The new version is used for encryption from then on.
+    Rotate(SecretBytes),
+    /// Deletes the key. Where possible, a cluster allows restoring the key for a limited time.
+    Delete,
+    /// Deletes the key only if it can be restored afterwards.
+    DeleteRestorably,
+    /// Sets the automatic rotation interval in hours. 0 disables automatic rotation.
+    Schedule(u32),
+    /// Disables a version, or the whole key if the version is `None`.
+    Disable(Option<u32>),
+    /// Enables a version or the whole key again after [`Self::Disable`].
+    Enable(Option<u32>),
+    /// Removes a disabled version. The keystore decides how long the version stays restorable.
+    Remove(u32),
+    /// Restores a removed version or key. The second field selects how a key is restored.
+    Restore(Deleted, RestoreMode),
+    /// Permanently deletes a removed version or key.
+    Purge(Deleted, PurgePrecondition),
+}
+
+/// Where a new key's value came from.
+///
+/// A central server can't store a supplied value unchanged. The origin determines which parts it may generate itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyOrigin {
+    /// This server generated the value randomly, so the keystore may substitute another random key.
+    Generated,
+    /// A client sent the secret key. The HMAC key is random.
+    Imported,
+    /// The value must be stored unchanged, for example in a migration.
+    Copied,
+}
+
+/// A removed version or key that the keystore can still restore.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Deleted {
+    /// A removed version, identified by its number.
+    Version(u32),
+    /// A removed key, identified by the ID from [`KeyStore::list_deleted`].
+    Key(u128),
+}
+
+/// How to restore a removed key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RestoreMode {
+    /// Restore the key under its original name.
+    OriginalName,
+    /// Restore the key under another name.
+    As(String),
+    /// Merge the removed key into the current key with the same name, so that old ciphertexts can be decrypted again.
+    AddToKey {
+        /// Whether HMACs are computed with the removed key from then on.
+        gives_hmac: bool,
+    },
+}
+
+/// Whether a purge requires all cluster members to have applied the removal first.
+///
+/// A lagging member can still encrypt with the removed key. A purge would make those ciphertexts undecryptable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PurgePrecondition {
+    /// Reject the purge unless every member has confirmed the removal.
+    Required,
+    /// Purge without the check. The operator accepts possible data loss.
+    Skipped,
+}
+
+/// Result of a [`KeyCommand`]. Fields that don't apply to the command are zero or empty.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ChangeOutcome {
+    /// Number of the version that [`Change::Rotate`] added.
+    pub version: u32,
+    /// Number of hours for which the key can be restored after [`Change::DeleteRestorably`].
+    pub kept_hours: u32,
+    /// Names of the nodes whose disks may still hold the purged key material after [`Change::Purge`].
+    pub unwiped_nodes: Vec<String>,
+}
+
+impl KeyCommand {
+    /// Creates the command that applies `change` to the key `name`.
+    pub fn new(name: KeyName<'_>, change: Change) -> Self {
+        let name = name.into();
+        Self { name, change }
+    }
+
+    /// Returns the name of the key, as the client spelled it.
+    pub fn name(&self) -> KeyName<'_> {
+        self.name.borrowed()
+    }
+
+    /// Executes the command by calling `create` or `delete`, for a keystore without key versions. Every other change
+    /// fails with [`StoreError::Unsupported`].
+    pub fn create_or_delete<'a, C, D>(
+        &'a self,
+        store: &dyn KeyStore,
+        create: impl FnOnce(KeyName<'a>, SecretBytes) -> C,
+        delete: impl FnOnce(KeyName<'a>) -> D,
+    ) -> StoreFuture<'a, ChangeOutcome>
+    where
+        C: Future<Output = Result<(), StoreError>> + Send + 'a,
+        D: Future<Output = Result<(), StoreError>> + Send + 'a,
+    {
+        let changed = |()| ChangeOutcome::default();
+        match &self.change {
+            Change::Create(value, _) => {
+                Box::pin(create(self.name(), value.clone()).map_ok(changed))
+            }
+            Change::Delete => Box::pin(delete(self.name()).map_ok(changed)),
+            Change::Rotate(_)
+            | Change::DeleteRestorably
+            | Change::Schedule(_)
+            | Change::Disable(_)
+            | Change::Enable(_)
+            | Change::Remove(_)
+            | Change::Restore(..)
+            | Change::Purge(..) => Box::pin(std::future::ready(Err(versions_unsupported(
+                store.describe().kind,
+            )))),
+        }
+    }
+}

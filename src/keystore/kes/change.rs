@@ -1,0 +1,120 @@
+//! Translates a [`KeyCommand`] to a request for the central server.
+
+use http::Method;
+
+use super::call::{json, parse_response, path};
+use super::error_mapping::failed;
+use super::{KesStore, STORE, no_key_material_error};
+use crate::base::name::KeyName;
+use crate::crypto::key_version::KeyVersion;
+use crate::keystore::StoreError;
+use crate::keystore::command::{
+    Change, ChangeOutcome, Deleted, KeyCommand, KeyOrigin, PurgePrecondition, RestoreMode,
+};
+use crate::keystore::remote::{Request, RetryPolicy};
+use crate::keystore::versions::versions_unsupported;
+use crate::wire::go_json::to_go_json;
+use crate::wire::key::{
+    self, KeyVersionChangeRequest, RestoreOrPurgeRequest, RotationScheduleRequest,
+};
+use crate::wire::request;
+
+impl KesStore {
+    /// Executes `command` on the central server. That server generates the material for new keys and versions, and
+    /// records this server's identity as the creator.
+    pub(super) async fn execute(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
+        let name = command.name().as_str();
+        let of_version = |version| to_go_json(&KeyVersionChangeRequest { version });
+        let mut changed = ChangeOutcome::default();
+        let (operation, body) = match command.change {
+            // Don't retry a create after a lost response: this server couldn't tell whether its own first attempt
+            // created the key.
+            Change::Create(_, KeyOrigin::Generated) => {
+                let request = Request::new(Method::POST, path("create", name));
+                return self
+                    .send_expecting_ok(request, "create a key")
+                    .await
+                    .map(|_| changed);
+            }
+            Change::Create(ref value, KeyOrigin::Imported) => {
+                let version = KeyVersion::decode(value.expose());
+                let key = version.map_err(|error| failed(error.to_string()))?.key;
+                let body = request::import(&**key.bytes(), key.cipher().as_str());
+                let request = json(Method::POST, "import", name, body)?;
+                return self
+                    .send_expecting_ok(request, "import a key")
+                    .await
+                    .map(|_| changed);
+            }
+            Change::Create(_, KeyOrigin::Copied) => {
+                return Err(no_key_material_error("does not import stored keys"));
+            }
+            Change::Rotate(_) => {
+                let request = Request::new(Method::POST, path("rotate", name));
+                let answer = self.send_if_supported(request, "rotate a key").await?;
+                changed.version = parse_response(&answer, key::parse_key_rotation)?.version;
+                return Ok(changed);
+            }
+            Change::Delete => return self.remove(command.name()).await.map(|()| changed),
+            // The central server doesn't report whether a deleted key would remain restorable.
+            Change::DeleteRestorably => return Err(versions_unsupported(STORE)),
+            Change::Schedule(every_hours) => (
+                "schedule",
+                to_go_json(&RotationScheduleRequest { every_hours }),
+            ),
+            Change::Disable(version) => ("disable", of_version(version)),
+            Change::Enable(version) => ("enable", of_version(version)),
+            Change::Remove(version) => ("remove", of_version(Some(version))),
+            Change::Restore(deleted, ref how) => {
+                ("restore", to_go_json(&restore_request(deleted, how)))
+            }
+            Change::Purge(deleted, check) => {
+                let mut request = restore_request(deleted, &RestoreMode::OriginalName);
+                request.skip_member_check = check == PurgePrecondition::Skipped;
+                ("purge", to_go_json(&request))
+            }
+        };
+        // Don't retry after a lost response: the retry would find nothing to purge or restore. A purge can be slow,
+        // because it waits until the key material is erased from every disk in the central cluster.
+        let request = json(Method::PUT, operation, name, body)?;
+        let request = request
+            .retry_policy(RetryPolicy::IfNoEffect)
+            .with_long_timeout();
+        let answer = self.send_if_supported(request, "change a key").await?;
+        // Only the response to a purge has a body.
+        changed.unwiped_nodes = key::parse_key_purge(&answer.body)
+            .unwrap_or_default()
+            .pending;
+        Ok(changed)
+    }
+
+    async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        let request = Request::new(Method::DELETE, path("delete", name.as_str()));
+        let answer = self.send(&request).await?;
+        match answer.status {
+            200 => Ok(()),
+            _ => match self.store_error("delete a key", &answer) {
+                // An earlier attempt of this request deleted the key.
+                StoreError::NotFound if answer.may_have_been_done => Ok(()),
+                error => Err(error),
+            },
+        }
+    }
+}
+
+fn restore_request(deleted: Deleted, how: &RestoreMode) -> RestoreOrPurgeRequest {
+    let mut request = RestoreOrPurgeRequest::default();
+    match deleted {
+        Deleted::Version(version) => request.version = Some(version),
+        Deleted::Key(id) => request.id = Some(format!("{id:032x}")),
+    }
+    match how {
+        RestoreMode::OriginalName => {}
+        RestoreMode::As(to) => request.to = Some(to.clone()),
+        RestoreMode::AddToKey { gives_hmac } => {
+            request.add = true;
+            request.hmac = *gives_hmac;
+        }
+    }
+    request
+}

@@ -1,0 +1,279 @@
+//! Maps central server responses to keystore errors. Does no I/O.
+
+use http::header::CONTENT_TYPE;
+
+use super::STORE;
+use crate::base::identity::Identity;
+use crate::keystore::StoreError;
+use crate::keystore::remote::RemoteResponse;
+use crate::wire::error::{KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, error_message};
+
+/// Internal status code that replaces a 502 caused by the central server's own keystore (a failure or an invalid key).
+///
+/// The central server itself is healthy, so the request is not retried and doesn't count toward the circuit breaker.
+const CENTRAL_KEYSTORE_FAILED: u16 = 599;
+
+/// Returns the effective HTTP status of a response, as seen by the retry logic and the circuit breaker.
+pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
+    // A 502 from a proxy has no JSON body.
+    match answer.status {
+        502 if content_type(answer).starts_with("application/json") => CENTRAL_KEYSTORE_FAILED,
+        status => status,
+    }
+}
+
+/// Converts an error response into a `StoreError`. `what` describes the operation, and `identity` is this server's
+/// identity.
+pub(super) fn refusal(what: &str, answer: &RemoteResponse, identity: &Identity) -> StoreError {
+    let message = message(answer);
+    match (answer.status, message.as_str()) {
+        (404, KEY_NOT_FOUND) => StoreError::NotFound,
+        (400, KEY_EXISTS) => StoreError::Exists,
+        (403, KEY_DISABLED) => StoreError::RejectedByCentral {
+            status: answer.status,
+            message,
+        },
+        (401 | 403, _) => not_allowed(what, answer, identity),
+        // The central server received no client certificate, for example because of a proxy. The client that called
+        // this server is not at fault.
+        (400, message) if message.contains("certificate") => not_allowed(what, answer, identity),
+        (400 | 406 | 409 | 413, _) => StoreError::RejectedByCentral {
+            status: answer.status,
+            message,
+        },
+        (CENTRAL_KEYSTORE_FAILED, _) => failed(format!("{what}: HTTP 502: {message}")),
+        _ => {
+            let refused = answer.refused(what, |_| Some(message));
+            refused.into_store(STORE)
+        }
+    }
+}
+
+/// Converts an error response for an operation that some central servers don't support. If the operation is
+/// unsupported, the client gets status 501.
+pub(super) fn refusal_or_unsupported(
+    what: &str,
+    answer: &RemoteResponse,
+    identity: &Identity,
+) -> StoreError {
+    let message = match (answer.status, message(answer)) {
+        (501, message) => message,
+        (404, message) if message != KEY_NOT_FOUND => {
+            "the central server is too old for this operation".to_owned()
+        }
+        _ => return refusal(what, answer, identity),
+    };
+    StoreError::RejectedByCentral {
+        status: 501,
+        message,
+    }
+}
+
+/// Converts an error response into a `StoreError`, for requests that contain no client input. The client can't be at
+/// fault, so unlike [`refusal`] this never forwards the rejection.
+pub(super) fn store_error(what: &str, answer: &RemoteResponse, identity: &Identity) -> StoreError {
+    match refusal(what, answer, identity) {
+        StoreError::RejectedByCentral { status, message } => {
+            failed(format!("{what}: HTTP {status}: {message}"))
+        }
+        error => error,
+    }
+}
+
+/// Converts a failed readiness check into a `StoreError`. A status below 500 may mean that this server's credentials
+/// are wrong.
+pub(super) fn not_ready(answer: &RemoteResponse, identity: &Identity) -> StoreError {
+    let what = "readiness check";
+    match answer.status {
+        CENTRAL_KEYSTORE_FAILED | 500.. => StoreError::Unavailable {
+            store: STORE,
+            source: format!("the central server is not ready: {}", message(answer)).into(),
+        },
+        _ => store_error(what, answer, identity),
+    }
+}
+
+/// Returns whether the central server denied access, which indicates a configuration mistake on either server.
+pub(super) fn is_not_allowed(answer: &RemoteResponse) -> bool {
+    matches!(answer.status, 401 | 403)
+}
+
+fn not_allowed(what: &str, answer: &RemoteResponse, identity: &Identity) -> StoreError {
+    failed(format!(
+        "{what}: HTTP {}: {}: access denied by the central server for identity {identity}",
+        answer.status,
+        message(answer)
+    ))
+}
+
+pub(super) fn message(answer: &RemoteResponse) -> String {
+    let refused = error_message(answer.status, content_type(answer), &answer.body);
+    // Truncate the message and strip control characters, because it ends up in logs and responses.
+    let printable = refused.trim().chars().filter(|char| !char.is_control());
+    printable.take(300).collect()
+}
+
+fn content_type(answer: &RemoteResponse) -> &str {
+    let value = answer.headers.get(CONTENT_TYPE);
+    value
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
+}
+
+pub(super) fn failed(problem: impl Into<String>) -> StoreError {
+    StoreError::Failed {
+        store: STORE,
+        source: problem.into().into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::{HeaderMap, HeaderValue};
+    use zeroize::Zeroizing;
+
+    use super::*;
+    use crate::wire::error::error_body;
+
+    fn json_response(status: u16, message: &str) -> RemoteResponse {
+        let json = HeaderValue::from_static("application/json");
+        let mut answer = RemoteResponse {
+            status,
+            headers: HeaderMap::from_iter([(CONTENT_TYPE, json)]),
+            body: Zeroizing::new(error_body(message)),
+            asked: String::new(),
+            may_have_been_done: false,
+        };
+        answer.status = status_of(&answer);
+        answer
+    }
+
+    fn plain(status: u16, text: &str) -> RemoteResponse {
+        let kind = HeaderValue::from_static("text/plain");
+        RemoteResponse {
+            status,
+            headers: HeaderMap::from_iter([(CONTENT_TYPE, kind)]),
+            body: Zeroizing::new(text.as_bytes().to_vec()),
+            asked: String::new(),
+            may_have_been_done: false,
+        }
+    }
+
+    fn classify_response(answer: &RemoteResponse) -> String {
+        match refusal("do it", answer, &Identity::from("me".to_owned())) {
+            StoreError::NotFound => "absent".to_owned(),
+            StoreError::Exists => "exists".to_owned(),
+            StoreError::Unavailable { .. } => "unavailable".to_owned(),
+            StoreError::Failed { source, .. } => format!("failed {source}"),
+            StoreError::RejectedByCentral { status, message } => format!("{status} {message}"),
+            other => format!("other {other}"),
+        }
+    }
+
+    #[test]
+    fn key_errors_are_forwarded_to_the_client() {
+        assert_eq!(
+            classify_response(&json_response(404, KEY_NOT_FOUND)),
+            "absent"
+        );
+        assert_eq!(classify_response(&json_response(400, KEY_EXISTS)), "exists");
+        assert_eq!(
+            classify_response(&json_response(400, "key does already exist")),
+            "exists"
+        );
+        let forged = crate::wire::error::DECRYPT_FAILED;
+        assert_eq!(
+            classify_response(&json_response(400, forged)),
+            format!("400 {forged}")
+        );
+        for (status, text) in [
+            (409, "key does not support HMAC"),
+            (403, KEY_DISABLED),
+            (406, "algorithm 'x' is not supported"),
+            (413, "request body too large"),
+            (400, "invalid request body"),
+        ] {
+            assert_eq!(
+                classify_response(&json_response(status, text)),
+                format!("{status} {text}")
+            );
+        }
+    }
+
+    #[test]
+    fn an_unsupported_operation_is_distinguished_from_a_missing_key() {
+        let meaning = |answer: &RemoteResponse| {
+            let identity = Identity::from("me".to_owned());
+            match refusal_or_unsupported("rotate a key", answer, &identity) {
+                StoreError::RejectedByCentral { message, .. } => message,
+                error => error.to_string(),
+            }
+        };
+        let text = "this keystore has one version of each key";
+        assert_eq!(meaning(&json_response(501, text)), text);
+        assert_eq!(meaning(&json_response(404, KEY_NOT_FOUND)), KEY_NOT_FOUND);
+        let absent = plain(404, "404 page not found");
+        let told = "the central server is too old for this operation";
+        assert_eq!(meaning(&absent), told);
+    }
+
+    #[test]
+    fn only_the_exact_key_error_means_not_found() {
+        for answer in [
+            json_response(404, "identity does not exist"),
+            json_response(404, "key does not exist."),
+            plain(404, "404 page not found"),
+            plain(404, ""),
+            json_response(410, KEY_NOT_FOUND),
+            json_response(502, KEY_NOT_FOUND),
+            json_response(503, KEY_NOT_FOUND),
+            json_response(200, KEY_NOT_FOUND),
+        ] {
+            let meaning = classify_response(&answer);
+            let is_failure = meaning.starts_with("failed") || meaning == "unavailable";
+            assert!(is_failure, "{}: {meaning}", answer.status);
+        }
+    }
+
+    #[test]
+    fn denied_access_is_a_keystore_error_that_names_this_identity() {
+        for answer in [
+            json_response(401, "who?"),
+            json_response(403, "not authorized: insufficient permissions"),
+            json_response(400, "no client certificate is present"),
+        ] {
+            let meaning = classify_response(&answer);
+            assert!(meaning.starts_with("failed do it: HTTP 4"), "{meaning}");
+            assert!(
+                meaning.contains("central server for identity me"),
+                "{meaning}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_central_keystore_failure_is_not_a_central_server_failure() {
+        assert_eq!(
+            classify_response(&json_response(502, "failed to read key")),
+            "failed do it: HTTP 502: failed to read key"
+        );
+        for status in [429, 503, 504] {
+            assert_eq!(
+                classify_response(&json_response(status, "later")),
+                "unavailable"
+            );
+        }
+        let of_a_proxy = plain(502, "Bad Gateway");
+        assert_eq!(status_of(&of_a_proxy), 502);
+        assert_eq!(classify_response(&of_a_proxy), "unavailable");
+    }
+
+    #[test]
+    fn messages_of_the_central_server_are_bounded_and_printable() {
+        let told = classify_response(&json_response(409, &"a\u{1b}[31m\n".repeat(1000)));
+        assert!(
+            told.len() < 320 && !told.contains(['\n', '\u{1b}']),
+            "{told}"
+        );
+    }
+}

@@ -1,0 +1,112 @@
+//! Trait for keystores on a remote service that stores one value per name.
+
+use std::future::ready;
+use std::time::Duration;
+
+use super::{CircuitView, HttpClient};
+use crate::base::name::KeyName;
+use crate::base::secret::SecretBytes;
+use crate::keystore::command::{ChangeOutcome, KeyCommand};
+use crate::keystore::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing, rest,
+};
+
+/// A remote service that stores one value per name. Every implementation is also a [`KeyStore`] and must satisfy that
+/// trait's contract.
+pub trait RemoteStore: Send + Sync + 'static {
+    /// Short name of the service, in errors and logs.
+    const NAME: &'static str;
+
+    /// Returns the kind and the location of the service.
+    fn description(&self) -> StoreDescription;
+
+    /// Returns what the service guarantees.
+    fn guarantees(&self) -> KeystoreGuarantees;
+
+    /// Returns the client that sends the requests.
+    fn client(&self) -> &HttpClient;
+
+    /// Stores `value` under `name` unless that name is taken.
+    fn store(
+        &self,
+        name: KeyName<'_>,
+        value: SecretBytes,
+    ) -> impl Future<Output = Result<(), StoreError>> + Send;
+
+    /// Reads the value of `name`. See [`KeyStore::get`].
+    fn value(
+        &self,
+        name: KeyName<'_>,
+    ) -> impl Future<Output = Result<SecretBytes, StoreError>> + Send;
+
+    /// Reads the value from the primary server, never from a replica. See [`KeyStore::get_newest`].
+    fn newest_value(
+        &self,
+        name: KeyName<'_>,
+    ) -> impl Future<Output = Result<SecretBytes, StoreError>> + Send {
+        self.value(name)
+    }
+
+    /// Deletes the value under `name`.
+    fn remove(&self, name: KeyName<'_>) -> impl Future<Output = Result<(), StoreError>> + Send;
+
+    /// Lists all names, in any order.
+    fn names(&self) -> impl Future<Output = Result<Vec<String>, StoreError>> + Send;
+
+    /// Checks that the service responds, and returns how long that took.
+    fn health(&self) -> impl Future<Output = Result<Duration, StoreError>> + Send {
+        rest::check_reachable(Self::NAME, self.client())
+    }
+
+    /// Ends the session and background tasks.
+    fn log_out(&self) -> impl Future<Output = ()> + Send {
+        ready(())
+    }
+}
+
+impl<S: RemoteStore> KeyStore for S {
+    fn describe(&self) -> StoreDescription {
+        self.description()
+    }
+
+    fn properties(&self) -> KeystoreGuarantees {
+        self.guarantees()
+    }
+
+    fn status(&self) -> StoreFuture<'_, Duration> {
+        Box::pin(self.health())
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        Some(self.client().circuit())
+    }
+
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        let create = |name, value| self.store(name, value);
+        command.create_or_delete(self, create, |name| self.remove(name))
+    }
+
+    fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        Box::pin(self.value(name))
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        Box::pin(self.newest_value(name))
+    }
+
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Page> {
+        Box::pin(async move { Ok(listing::page(self.names().await?, prefix, start, limit)) })
+    }
+
+    fn close(&self) -> StoreFuture<'_, ()> {
+        Box::pin(async {
+            self.log_out().await;
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,255 @@
+//! Types that gather all parts of a key, which the state stores as several kinds of records.
+//!
+//! Code that copies or compares keys destructures these types without `..`, so a new field does not compile until all
+//! of that code handles it. `scripts/tidy.rs` checks this.
+
+use std::collections::BTreeSet;
+
+use super::apply::Batch;
+use super::command::RequestId;
+use super::deleted_keys::{
+    DeletedKey, DeletedStage, DeletedVersion, deleted_id, deleted_version_id,
+};
+use super::key_settings::KeySettings;
+use super::key_uses::LastUse;
+use super::outcome::Rejection;
+use super::record::{KeyRecord, Sealed, VersionRecord, VersionStage};
+use super::state::State;
+use super::versions::version_id;
+use crate::base::clock::Timestamp;
+use crate::crypto::version_mark::FIRST_VERSION;
+
+/// The current key and the removed keys that share a name.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NamedKeys {
+    /// The key that clients use under this name.
+    pub current: Option<WholeKey>,
+    /// Removed keys, including those that have become part of another key.
+    pub removed: Vec<RemovedKey>,
+}
+
+/// A key with all its versions and settings. The secrets are encrypted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WholeKey {
+    /// The first version, which contains the HMAC key.
+    pub record: KeyRecord,
+    /// Later versions in ascending order. If the first version is disabled, removed or erased, the list starts with a
+    /// record that says so.
+    pub versions: Vec<(u32, VersionRecord)>,
+    /// Whether the key is disabled, and its rotation schedule.
+    pub settings: KeySettings,
+    /// The last use of each version. Empty for a removed key.
+    pub last_uses: Vec<(u32, LastUse)>,
+}
+
+/// A key that was removed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RemovedKey {
+    /// The key at the time of its removal.
+    pub key: WholeKey,
+    /// The time of the removal, by the clock of the node that received the request.
+    pub removed_at: Timestamp,
+    /// Whether the key is waiting to be purged or has become part of another key.
+    pub stage: DeletedStage,
+}
+
+impl WholeKey {
+    /// Returns the ID of the request that created the key, which identifies the key.
+    pub fn id(&self) -> RequestId {
+        self.record.request_id
+    }
+
+    /// Looks up the record for a version. The first version only has a record if it is disabled, removed or erased.
+    pub fn version(&self, number: u32) -> Option<&VersionRecord> {
+        let found = self.versions.binary_search_by_key(&number, |(own, _)| *own);
+        Some(&self.versions.get(found.ok()?)?.1)
+    }
+
+    /// Iterates over the encrypted secrets and their version numbers, in ascending order. Skips erased versions other
+    /// than the first.
+    pub fn secrets_mut(&mut self) -> impl Iterator<Item = (u32, &mut Sealed)> {
+        let Self {
+            record,
+            versions,
+            settings: _,
+            last_uses: _,
+        } = self;
+        let first = record.versions.iter_mut();
+        let first = first.map(|first| (first.version, &mut first.sealed));
+        let later = versions.iter_mut();
+        let later = later.map(|(number, version)| (*number, &mut version.sealed));
+        first.chain(later.filter(|(_, sealed)| !sealed.is_empty()))
+    }
+
+    /// Returns the version number that is currently used for encryption.
+    pub fn encrypting_version(&self) -> u32 {
+        let mut versions = self.versions.iter();
+        let used = versions.rfind(|(_, version)| version.stage == VersionStage::Used);
+        used.map_or(FIRST_VERSION, |(number, _)| *number)
+    }
+}
+
+impl NamedKeys {
+    /// Returns whether the current key fits into a keystore that stores only one value per name.
+    fn fits_one_value(&self) -> bool {
+        let Self { current, removed } = self;
+        // Ignore the rotation schedule, the last uses and restorable keys, because a migration drops them.
+        let Some(WholeKey {
+            record,
+            versions,
+            settings:
+                KeySettings {
+                    is_disabled,
+                    schedule: _,
+                },
+            last_uses: _,
+        }) = current
+        else {
+            return true;
+        };
+        let is_added = |key: &RemovedKey| key.stage.added_to() == Some(record.request_id);
+        versions.is_empty() && !is_disabled && !removed.iter().any(is_added)
+    }
+}
+
+impl State {
+    /// Returns the current key and all removed keys named `name`.
+    pub fn named_keys(&self, name: &str) -> NamedKeys {
+        let removed = self.deleted_keys_of(name);
+        let removed = removed.filter_map(|(id, _)| self.removed_key(name, id));
+        NamedKeys {
+            current: self.whole_key(name),
+            removed: removed.collect(),
+        }
+    }
+
+    /// Returns the current key named `name`, with all its versions and settings.
+    pub fn whole_key(&self, name: &str) -> Option<WholeKey> {
+        Some(WholeKey {
+            record: self.key(name)?.clone(),
+            versions: clone_versions(self.version_records_of(name)),
+            settings: self.settings(name),
+            last_uses: self.uses_of(name).collect(),
+        })
+    }
+
+    /// Looks up a removed key by name and ID.
+    pub fn removed_key(&self, name: &str, id: RequestId) -> Option<RemovedKey> {
+        let DeletedKey {
+            key,
+            settings,
+            deleted_at,
+            stage,
+        } = self.deleted_key(name, id)?.clone();
+        Some(RemovedKey {
+            key: WholeKey {
+                record: key,
+                versions: clone_versions(self.deleted_versions_of(name, id)),
+                settings,
+                last_uses: Vec::new(),
+            },
+            removed_at: deleted_at,
+            stage,
+        })
+    }
+
+    /// Returns the names of all current and removed keys.
+    pub fn key_names(&self) -> BTreeSet<&str> {
+        let mut names = self.names_with_several_records();
+        names.extend(self.keys.keys().map(String::as_str));
+        names
+    }
+
+    /// Returns the names of keys that don't fit into a keystore that stores only one value per name.
+    pub fn multi_value_key_names(&self) -> BTreeSet<&str> {
+        let mut names = self.names_with_several_records();
+        names.retain(|name| !self.named_keys(name).fits_one_value());
+        names
+    }
+
+    /// Returns the names of keys that have extra records, not counting the [`KeyRecord`] and last-use records.
+    fn names_with_several_records(&self) -> BTreeSet<&str> {
+        // A new kind of record must be listed here. If it belongs to a key, it also needs a field in `WholeKey`.
+        let Self {
+            header: _,
+            policies: _,
+            identities: _,
+            assignees: _,
+            reservations: _,
+            answers: _,
+            keys: _,
+            uses: _,
+            versions,
+            settings,
+            deleted,
+            deleted_versions,
+        } = self;
+        let ids = versions.keys().chain(settings.keys());
+        let ids = ids.chain(deleted.keys()).chain(deleted_versions.keys());
+        // An ID begins with the name, and names contain no dot.
+        ids.filter_map(|id| id.split('.').next()).collect()
+    }
+}
+
+impl Batch<'_> {
+    /// Stores `key` as the current key named `name`.
+    pub(super) fn put_key(&mut self, name: &str, key: WholeKey) -> Result<(), Rejection> {
+        let WholeKey {
+            record,
+            versions,
+            settings,
+            last_uses,
+        } = key;
+        self.put(name, record)?;
+        for (number, version) in versions {
+            self.put(&version_id(name, number), version)?;
+        }
+        for (number, last_use) in last_uses {
+            self.put(&version_id(name, number), last_use)?;
+        }
+        self.put_settings(name, settings)
+    }
+
+    /// Stores a removed key under `name`.
+    pub(super) fn put_removed(&mut self, name: &str, removed: RemovedKey) -> Result<(), Rejection> {
+        let id = removed.key.id();
+        let (deleted, versions) = removed.into_records();
+        self.put(&deleted_id(name, id), deleted)?;
+        for (number, version) in versions {
+            let id = deleted_version_id(name, id, number);
+            self.put(&id, DeletedVersion(version))?;
+        }
+        Ok(())
+    }
+}
+
+impl RemovedKey {
+    /// Converts the removed key into the records that store it. The last uses are dropped.
+    pub fn into_records(self) -> (DeletedKey, Vec<(u32, VersionRecord)>) {
+        let Self {
+            key:
+                WholeKey {
+                    record,
+                    versions,
+                    settings,
+                    last_uses: _,
+                },
+            removed_at,
+            stage,
+        } = self;
+        let deleted = DeletedKey {
+            key: record,
+            settings,
+            deleted_at: removed_at,
+            stage,
+        };
+        (deleted, versions)
+    }
+}
+
+fn clone_versions<'a>(
+    versions: impl Iterator<Item = (u32, &'a VersionRecord)>,
+) -> Vec<(u32, VersionRecord)> {
+    let versions = versions.map(|(number, version)| (number, version.clone()));
+    versions.collect()
+}

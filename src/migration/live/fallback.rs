@@ -1,0 +1,133 @@
+//! Fallback after a migration from a keystore whose listings may omit keys. A key that the new keystore lacks is looked
+//! up in the old keystore and copied. The fallback lasts until the process exits or reloads its configuration.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::uses::KeyUseTracker;
+use crate::base::limits::LIVE_COPY_TIMEOUT;
+use crate::base::name::KeyName;
+use crate::base::secret::SecretBytes;
+use crate::crypto::key_version::KeyVersion;
+use crate::keystore::command::{ChangeOutcome, KeyCommand};
+use crate::keystore::fs::AsyncDirectory;
+use crate::keystore::remote::CircuitView;
+use crate::keystore::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
+
+/// The new keystore, with the old one as a fallback for missing keys.
+pub(super) struct FallbackKeyStore {
+    new: Arc<dyn KeyStore>,
+    old: Arc<dyn KeyStore>,
+    /// Tracks which names no longer need a lookup in the old keystore.
+    uses: Arc<KeyUseTracker>,
+}
+
+impl FallbackKeyStore {
+    pub(super) fn new(
+        new: Arc<dyn KeyStore>,
+        old: Arc<dyn KeyStore>,
+        uses: Arc<KeyUseTracker>,
+    ) -> Self {
+        Self { new, old, uses }
+    }
+
+    /// Copies the key `name` from the old keystore if the listings omitted it. An unreachable old keystore is not an
+    /// error, because every listed key was copied.
+    async fn fetch(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        if self.uses.is_compared(name) {
+            return Ok(());
+        }
+        let Ok(answer) = timeout(LIVE_COPY_TIMEOUT, self.old.get_newest(name)).await else {
+            return Ok(());
+        };
+        match answer {
+            Ok(value) if KeyVersion::decode(value.expose()).is_ok() => {
+                match self.new.create(name, value).await {
+                    Ok(()) => {
+                        tracing::warn!(
+                            key = %name,
+                            "key missing from all listings copied after the migration"
+                        );
+                    }
+                    Err(StoreError::Exists) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
+            Err(_) => return Ok(()),
+        }
+        self.uses.record_compared(name);
+        Ok(())
+    }
+}
+
+impl KeyStore for FallbackKeyStore {
+    fn describe(&self) -> StoreDescription {
+        self.new.describe()
+    }
+
+    fn properties(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            // A name that the new keystore lacks is looked up in the old one.
+            ignores_case: self.new.properties().ignores_case || self.old.properties().ignores_case,
+            ..self.new.properties()
+        }
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        self.new.files()
+    }
+
+    fn status(&self) -> StoreFuture<'_, Duration> {
+        self.new.status()
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        self.new.circuit()
+    }
+
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        let create = |name, value| async move {
+            self.fetch(name).await?;
+            self.new.create(name, value).await
+        };
+        let delete = |name| async move {
+            self.fetch(name).await?;
+            self.uses.record_deleted(name);
+            self.new.delete(name).await
+        };
+        command.create_or_delete(self, create, delete)
+    }
+
+    fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        Box::pin(async move {
+            match self.new.get(name).await {
+                Err(StoreError::NotFound) if !self.uses.is_compared(name) => {
+                    self.fetch(name).await?;
+                    self.new.get(name).await
+                }
+                answer => answer,
+            }
+        })
+    }
+
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Page> {
+        self.new.list(prefix, start, limit)
+    }
+
+    fn close(&self) -> StoreFuture<'_, ()> {
+        Box::pin(async {
+            let (new, old) = tokio::join!(self.new.close(), self.old.close());
+            new.and(old)
+        })
+    }
+}

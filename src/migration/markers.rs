@@ -1,0 +1,309 @@
+//! Markers (*notes*) that a migration stores in a keystore next to the keys. A marker says that the keystore is
+//! incomplete, or that its keys have moved to another keystore. This protects against a configuration that is outdated
+//! or applied too early.
+//!
+//! Other programs see the markers as entries that are not valid keys.
+
+use tokio::time::timeout;
+
+use crate::base::limits::STORE_CALL_TIMEOUT;
+use crate::base::name::KeyName;
+use crate::base::redaction::redact_urls;
+use crate::base::secret::SecretBytes;
+use crate::crypto::random;
+use crate::keystore::kes::KesStore;
+use crate::keystore::unavailable::cluster_unavailable;
+use crate::keystore::{KeyStore, StoreError};
+
+/// Marker line indicating that the other keystore may or may not be in use.
+const PERHAPS: &str = "perhaps";
+
+/// Marker line indicating that both keystores were marked as "perhaps moved". It follows `PERHAPS`. A keystore's marker
+/// is removed when a server uses that keystore on its own.
+const BOTH: &str = "both";
+
+/// A keystore must not be served, because its keys may be missing or outdated.
+#[derive(Debug, thiserror::Error)]
+pub enum KeystoreUnusable {
+    /// A migration into the keystore has not finished.
+    #[error(
+        "{store} does not have all keys yet: the migration from {from} is incomplete. Complete the \
+         migration the way it was started: with 'migrate: from:' in the configuration until 'kes \
+         status' says 'complete', or with 'kes migrate --merge'. If the other keystore is lost, \
+         set `allow_missing_keys: true` in the section `keystore`"
+    )]
+    Incomplete {
+        /// Kind and location of the incomplete keystore.
+        store: String,
+        /// Kind and location of the keystore that has all keys.
+        from: String,
+    },
+    /// The keys have moved to another keystore.
+    #[error(
+        "the keys of {store} have moved to {to}, and may have changed there; configure {to} in the \
+         section `keystore`, and remove 'migrate'. To use only the old keys, set \
+         `allow_missing_keys: true` in the section `keystore`"
+    )]
+    Moved {
+        /// Kind and location of the old keystore.
+        store: String,
+        /// Kind and location of the keystore that now has the keys.
+        to: String,
+    },
+    /// The keystore's markers can't be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Parsed content of a migration marker.
+pub(super) struct MigrationMarker {
+    /// Kind and location of the other keystore.
+    pub(super) other: String,
+    /// Whether the marker says "perhaps moved": the other keystore may or may not be in use.
+    pub(super) is_perhaps: bool,
+    /// Whether the other keystore was also marked as "perhaps moved".
+    pub(super) is_in_both: bool,
+}
+
+/// Whether the other keystore in a migration is in use, according to a marker.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SuccessorStatus {
+    /// The other keystore is in use.
+    Certain,
+    /// The other keystore may be in use.
+    Perhaps,
+    /// Either keystore may be in use, and both are marked as "perhaps moved".
+    Either,
+}
+
+/// Returns the text of a marker that refers to `other`. A random ID makes the text unique.
+pub(super) fn marker_text(
+    other: &dyn KeyStore,
+    successor: SuccessorStatus,
+) -> Result<SecretBytes, StoreError> {
+    let id = random::array::<16>().map_err(|source| StoreError::Failed {
+        store: "note",
+        source: source.into(),
+    })?;
+    let other = describe_store(other);
+    let id = u128::from_be_bytes(id);
+    let doubt = match successor {
+        SuccessorStatus::Certain => String::new(),
+        SuccessorStatus::Perhaps => PERHAPS.to_owned(),
+        SuccessorStatus::Either => format!("{PERHAPS}\n{BOTH}"),
+    };
+    let text = format!("{other}\n{id:032x}\n{doubt}");
+    Ok(SecretBytes::new(text.into_bytes()))
+}
+
+/// Returns the kind and location of `store`, without passwords.
+pub(super) fn describe_store(store: &dyn KeyStore) -> String {
+    redact_urls(&store.describe().to_string())
+}
+
+/// Reads the marker `name` from `store`. Returns `None` if there is no marker. A permanent error, such as a missing
+/// permission, also returns `None`, because it would have prevented writing the marker too.
+pub(super) async fn read(
+    store: &dyn KeyStore,
+    name: KeyName<'static>,
+) -> Result<Option<SecretBytes>, StoreError> {
+    if KesStore::downcast(store).is_some() {
+        return Ok(None);
+    }
+    match timeout(STORE_CALL_TIMEOUT, store.get(name)).await {
+        Ok(Ok(text)) => Ok(Some(text)),
+        Ok(Err(error)) if is_transient(&error) => Err(error),
+        Ok(Err(_)) => Ok(None),
+        Err(_elapsed) => Err(cluster_unavailable("keystore timed out")),
+    }
+}
+
+/// Returns whether `error` is transient, so that a retry may succeed.
+pub(super) fn is_transient(error: &StoreError) -> bool {
+    matches!(
+        error,
+        StoreError::Unreachable { .. }
+            | StoreError::Unavailable { .. }
+            | StoreError::Overloaded { .. }
+            | StoreError::Full { .. }
+    )
+}
+
+/// Deletes the marker `name`. Succeeds if it is already gone.
+pub(super) async fn erase(store: &dyn KeyStore, name: KeyName<'static>) -> Result<(), StoreError> {
+    match store.delete(name).await {
+        Err(StoreError::NotFound) => Ok(()),
+        answer => answer,
+    }
+}
+
+/// Deletes the marker `name` if it exists. Reads it first, because not every keystore allows deleting a missing entry.
+pub(super) async fn remove(store: &dyn KeyStore, name: KeyName<'static>) -> Result<(), StoreError> {
+    match read(store, name).await? {
+        None => Ok(()),
+        Some(_) => erase(store, name).await,
+    }
+}
+
+impl MigrationMarker {
+    pub(super) fn parse(text: &SecretBytes) -> Self {
+        let text = String::from_utf8_lossy(text.expose());
+        let mut lines = text.lines();
+        Self {
+            other: redact_urls(lines.next().unwrap_or_default()),
+            is_perhaps: lines.nth(1) == Some(PERHAPS),
+            is_in_both: lines.next() == Some(BOTH),
+        }
+    }
+}
+
+/// Reads the "incomplete" and the "moved" marker of `store`, in this order.
+async fn read_both(store: &dyn KeyStore) -> Result<[Option<SecretBytes>; 2], StoreError> {
+    let incomplete = read(store, KeyName::INCOMPLETE).await?;
+    Ok([incomplete, read(store, KeyName::MOVED).await?])
+}
+
+/// Fails if the markers in `notes` say that `store` is incomplete or has definitely moved.
+fn check_markers(
+    store: &dyn KeyStore,
+    notes: &[Option<SecretBytes>; 2],
+) -> Result<(), KeystoreUnusable> {
+    let [incomplete, moved] = notes
+        .each_ref()
+        .map(|text| text.as_ref().map(MigrationMarker::parse));
+    if let Some(note) = incomplete {
+        return Err(KeystoreUnusable::Incomplete {
+            store: describe_store(store),
+            from: note.other,
+        });
+    }
+    match moved {
+        Some(note) if !note.is_perhaps => Err(KeystoreUnusable::Moved {
+            store: describe_store(store),
+            to: note.other,
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a migration has not marked `store` as incomplete or moved. Changes nothing.
+///
+/// # Errors
+///
+/// [`KeystoreUnusable`] if `store` is marked or can't be read. The message says what to do.
+pub async fn check_in_use(store: &dyn KeyStore) -> Result<(), KeystoreUnusable> {
+    check_markers(store, &read_both(store).await?)
+}
+
+/// Checks that a migration has not marked `store` as incomplete or moved. Then removes any leftover markers, because
+/// the keystore is about to be served. `allows_missing_keys` skips the check.
+///
+/// # Errors
+///
+/// [`KeystoreUnusable`] if `store` is marked or can't be read. The message says what to do.
+pub async fn ensure_in_use(
+    store: &dyn KeyStore,
+    allows_missing_keys: bool,
+) -> Result<(), KeystoreUnusable> {
+    let notes = read_both(store).await?;
+    if !allows_missing_keys {
+        check_markers(store, &notes)?;
+    }
+    for (name, text) in [KeyName::INCOMPLETE, KeyName::MOVED].into_iter().zip(notes) {
+        if let Some(note) = text.as_ref().map(MigrationMarker::parse) {
+            let (used, other) = (describe_store(store), note.other);
+            match note.is_perhaps {
+                true => tracing::warn!(
+                    "{used} is used from now on instead of {other}. Both had the same keys when \
+                     the migration ended; keys created, deleted or restored in {other} since then \
+                     are not known here"
+                ),
+                false => tracing::warn!(
+                    "{used} is used from now on; keys that only {other} has are missing"
+                ),
+            }
+            if let Err(problem) = erase(store, name).await {
+                tracing::warn!(
+                    %problem,
+                    "failed to remove the outdated entry '{name}' from the keystore"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Marks `store` as an incomplete copy of the keystore `from`. Does nothing if `store` already has keys or doesn't
+/// accept markers.
+///
+/// # Errors
+///
+/// [`StoreError`] if `store` fails with a transient error.
+pub async fn mark_incomplete(store: &dyn KeyStore, from: &dyn KeyStore) -> Result<(), StoreError> {
+    let noted = match store.list("", None, 1).await {
+        Ok(page) if !page.names.is_empty() => return Ok(()),
+        Ok(_) => {
+            store
+                .create(
+                    KeyName::INCOMPLETE,
+                    marker_text(from, SuccessorStatus::Certain)?,
+                )
+                .await
+        }
+        Err(error) => Err(error),
+    };
+    match noted {
+        Err(error) if is_transient(&error) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Removes the migration markers from `store`, which now has all keys.
+///
+/// # Errors
+///
+/// [`StoreError`] if a marker can't be removed.
+pub async fn mark_complete(store: &dyn KeyStore) -> Result<(), StoreError> {
+    remove(store, KeyName::INCOMPLETE).await?;
+    remove(store, KeyName::MOVED).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keystore::fault_store::FaultStore;
+    use crate::keystore::memory::MemoryStore;
+
+    #[tokio::test]
+    async fn a_marked_keystore_is_served_only_if_missing_keys_are_allowed() {
+        for name in [KeyName::INCOMPLETE, KeyName::MOVED] {
+            let store = MemoryStore::new();
+            ensure_in_use(&store, false).await.expect("no note");
+            let note = marker_text(&store, SuccessorStatus::Certain).expect("a note");
+            store.create(name, note).await.expect("noted");
+            let refused = ensure_in_use(&store, false).await.expect_err("refused");
+            assert!(refused.to_string().contains("In Memory"), "{refused}");
+            assert!(refused.to_string().contains("allow_missing_keys: true"));
+            ensure_in_use(&store, true).await.expect("allowed");
+            ensure_in_use(&store, false).await.expect("for good");
+        }
+    }
+
+    /// If the server stopped while both keystores were equal, either of them may be served.
+    #[tokio::test]
+    async fn a_keystore_that_was_perhaps_replaced_is_served() {
+        let store = MemoryStore::new();
+        let note = marker_text(&store, SuccessorStatus::Perhaps).expect("a note");
+        store.create(KeyName::MOVED, note).await.expect("noted");
+        ensure_in_use(&store, false).await.expect("served");
+        assert!(read(&store, KeyName::MOVED).await.expect("known").is_none());
+    }
+
+    #[tokio::test]
+    async fn an_unreachable_keystore_is_not_treated_as_unmarked() {
+        let store = FaultStore::new();
+        store.set_failing(true);
+        let refused = ensure_in_use(&*store, false).await;
+        assert!(matches!(refused, Err(KeystoreUnusable::Store(_))));
+    }
+}

@@ -1,0 +1,106 @@
+//! Keeps a node's key cache consistent with the cluster.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::sync::watch;
+
+use super::RunningCluster;
+use crate::base::limits::{SHUTDOWN_GRACE, STALENESS_INTERVAL};
+use crate::base::task;
+use crate::cache::KeyCache;
+use crate::cluster::{ClusterHourDuration, run_key_maintenance};
+use crate::gateway::KeystoreHandle;
+use crate::keystore::recent_uses::UnreportedKeyUses;
+use crate::machine::{KeyLocation, State};
+use crate::raft::RaftHandle;
+
+impl RunningCluster {
+    /// Creates a key cache in front of `gateway`. The cache drops keys when any node deletes or rotates one. If this
+    /// node has had no contact with a quorum for too long, keys stored in the cluster are reloaded on every use.
+    pub(in crate::node) fn cache(&self, gateway: KeystoreHandle) -> KeyCache {
+        let raft = self.node.handle().clone();
+        let known = raft.clone();
+        // Keys from an external keystore need no quorum. Cache expiry limits how stale they can get.
+        let is_external = |state: &State| state.key_location() == KeyLocation::Elsewhere;
+        let is_outdated = move || known.has_lost_contact() && !known.with_state(is_external);
+        let cache = KeyCache::with_outdated_check(gateway.clone(), is_outdated);
+        let (records, forgets) = (self.raft_keystore(), cache.clone());
+        let uses = Arc::clone(cache.uses());
+        // Drop a rotated key from the cache immediately, so that this node doesn't lag behind the others.
+        let forget = move |name: &str| forgets.invalidate(name);
+        drop(task::spawn(run_key_maintenance(
+            records,
+            ClusterHourDuration::default(),
+            uses,
+            forget,
+        )));
+        let (followed, index) = watch::channel(0);
+        raft.register_key_cache_progress(index);
+        let following = follow_changes(raft.clone(), cache.clone(), followed);
+        drop(task::spawn(following));
+        drop(task::spawn(follow_staleness(raft, gateway)));
+        cache
+    }
+
+    /// Reports to the cluster when keys were last used on this node. Called at shutdown.
+    pub(in crate::node) async fn report_key_uses(&self, uses: &UnreportedKeyUses) {
+        let records = self.raft_keystore();
+        let told = records.record_key_uses(uses);
+        // Ignore a timeout: the only consequence is that some uses are not recorded.
+        let _ = tokio::time::timeout(SHUTDOWN_GRACE, told).await;
+    }
+}
+
+/// Reloads all cached keys after a key deletion, and drops rotated keys from the cache. A change is applied before this
+/// task sees it, so later loads include the change.
+///
+/// `followed` receives the index of the last log entry that the cache reflects.
+async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Sender<u64>) {
+    let seen = || raft.with_state(|state| state.delete_epoch());
+    let (mut index, mut epoch) = (raft.applied_index(), seen());
+    let mut revision = raft.version_changes().revision();
+    loop {
+        followed.send_replace(index);
+        if !raft.wait_for_applied(index + 1).await {
+            return;
+        }
+        index = raft.applied_index();
+        let versions = raft.version_changes();
+        let rotated = versions.keys_changed_since(revision);
+        revision = versions.revision();
+        let now = seen();
+        match rotated {
+            Some(names) if now == epoch => names.iter().for_each(|name| cache.invalidate(name)),
+            _ => cache.gateway().start_new_generation(),
+        }
+        epoch = now;
+    }
+}
+
+/// Invalidates the cache while this node can't reach a quorum, because it would miss key deletions.
+///
+/// Keys stored in the cluster can't be reloaded during that time. Keys from an external keystore are reloaded
+/// periodically. A node that rejects its leader loads no keys.
+async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
+    let kept_at_most = raft.settings().stale_reads_max.max(STALENESS_INTERVAL);
+    let (mut was_stale, mut was_refusing) = (raft.is_stale(), false);
+    let mut renewed_at = Instant::now();
+    loop {
+        tokio::time::sleep(STALENESS_INTERVAL).await;
+        let (is_stale, is_refusing) = (raft.is_stale(), raft.refuses_leader());
+        if is_stale && !was_stale && !is_refusing {
+            tracing::warn!(
+                "quorum lost for longer than cluster.stale_reads; no longer serving cached keys"
+            );
+        }
+        let keys_elsewhere = raft.with_state(State::keys_elsewhere);
+        let is_old = keys_elsewhere && renewed_at.elapsed() >= kept_at_most;
+        let has_begun = !was_stale || (is_refusing && !was_refusing);
+        if is_stale && (is_old || has_begun) {
+            gateway.start_new_generation();
+            renewed_at = Instant::now();
+        }
+        (was_stale, was_refusing) = (is_stale, is_refusing);
+    }
+}

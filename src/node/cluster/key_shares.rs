@@ -1,0 +1,106 @@
+//! Fetches root keys from other members after a restart, and passes key shares on to sealed members.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::RunningCluster;
+use crate::base::limits::{KEY_SHARE_RETENTION, STALENESS_INTERVAL};
+use crate::base::task;
+use crate::cluster::KeyShareCollector;
+use crate::crypto::at_rest::{Keyring, ShareTransportKey};
+use crate::node::join_secrets::JoinSecrets;
+use crate::node::listen::start_listening;
+use crate::node::node_key;
+use crate::node::root_keys::ConfiguredRootKeys;
+use crate::raft::{SealedNodePeerClient, Settings};
+use crate::storage::StorageHandle;
+
+impl RunningCluster {
+    /// Offers the key shares entered on this node to sealed members. Drops the shares once the cluster has had a quorum
+    /// for `KEY_SHARE_RETENTION`, because members can then fetch the root key itself.
+    pub(super) fn offer_key_shares(&self) {
+        let (seals, holders) = (Arc::clone(&self.seals), self.key_holders.clone());
+        let relay = move |id| {
+            seals
+                .keyring()
+                .get(id)
+                .map(ShareTransportKey::from_root_key)
+        };
+        let raft = self.node.handle().clone();
+        raft.set_key_share_source(node_key::key_share_handler(holders.clone(), relay));
+        // The task runs until the runtime shuts down.
+        drop(task::spawn(async move {
+            let mut quorum_since = None::<Instant>;
+            loop {
+                tokio::time::sleep(STALENESS_INTERVAL).await;
+                if !holders.has_spent_shares() || raft.read_barrier().await.is_err() {
+                    quorum_since = None;
+                    continue;
+                }
+                let since = quorum_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= KEY_SHARE_RETENTION {
+                    holders.drop_spent_shares();
+                }
+            }
+        }));
+    }
+
+    /// Writes or removes the `node.key` file, which lets this node fetch its root keys from other members after a
+    /// restart.
+    ///
+    /// The file is only kept if a root key has key shares and the nodes authenticate with a join secret.
+    pub(super) async fn update_node_key_file(
+        &self,
+        given: &ConfiguredRootKeys,
+        join_secrets: &JoinSecrets,
+        keyring: Arc<Keyring>,
+    ) {
+        let (path, node) = (self.path.clone(), self.node.handle().view().node_id);
+        let is_of_use = given.have_shares() && !join_secrets.seeds_without_root_key().is_empty();
+        let kept = task::spawn_blocking(move || match is_of_use {
+            true => node_key::write_file(&path, node, &keyring),
+            false => {
+                node_key::remove_file(&path);
+                Ok(())
+            }
+        });
+        if let Ok(Err(error)) = kept.await {
+            tracing::warn!("this node will need key shares after a restart: {error}");
+        }
+    }
+}
+
+/// Asks the other members for the root keys that this sealed node is waiting for. This requires a `node.key` file and a
+/// join secret, and does nothing otherwise. Never returns.
+pub(super) async fn fetch_root_keys_from_members(
+    path: &Path,
+    (storage, settings): (&StorageHandle, &Settings),
+    join_secrets: &JoinSecrets,
+    key_holders: &KeyShareCollector,
+    (listener, listen): (&TcpListener, SocketAddr),
+) -> Infallible {
+    let seeds = join_secrets.seeds_without_root_key();
+    let Some(kept) = node_key::read(path).filter(|_| !seeds.is_empty()) else {
+        return pending().await;
+    };
+    let opened = async {
+        start_listening(listener, listen)?;
+        let listener = tokio::net::TcpListener::from_std(listener.try_clone()?)?;
+        let others = SealedNodePeerClient::from_storage(storage, settings, &seeds)?;
+        Ok::<_, Box<dyn std::error::Error>>((listener, others))
+    };
+    match opened.await {
+        Ok((listener, others)) => {
+            node_key::request_root_keys(kept, storage.node_id(), &others, key_holders, listener)
+                .await
+        }
+        Err(error) => {
+            tracing::warn!("failed to ask other members for root keys: {error}");
+            pending().await
+        }
+    }
+}

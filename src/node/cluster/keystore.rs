@@ -1,0 +1,107 @@
+//! Builds the keystore of a node, and creates its predefined keys.
+
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+
+use super::{ExternalKeystore, RunningCluster};
+use crate::base::limits::PREDEFINED_KEYS_PAUSE;
+use crate::base::task;
+use crate::cluster::{
+    CoordinatedKeyStore, KeyLocationMismatch, MigratableKeyStore, RaftKeyStore, SharedKeyStore,
+};
+use crate::gateway::KeyCreationSettings;
+use crate::keystore::KeyStore;
+use crate::machine::{KeyLocation, State};
+use crate::node::error::NodeError;
+use crate::node::keystore::create_predefined_keys;
+
+impl RunningCluster {
+    /// Wraps the external keystore with a check that all nodes use the same one.
+    pub(super) fn shared_keystore(&self, external: ExternalKeystore) -> Arc<SharedKeyStore> {
+        let raft = self.node.handle().clone();
+        let ExternalKeystore {
+            store,
+            predefined_keys,
+            ..
+        } = external;
+        Arc::new(SharedKeyStore::new(store, raft, predefined_keys))
+    }
+
+    /// Builds this node's keystore. It is backed by the external keystore, by the cluster's own storage, or by both if
+    /// keys may migrate between them.
+    pub(super) fn store(
+        &self,
+        external: Option<Arc<SharedKeyStore>>,
+        can_migrate: bool,
+    ) -> Arc<dyn KeyStore> {
+        let (raft, seals) = (self.node.handle().clone(), Arc::clone(&self.seals));
+        match external {
+            Some(external) if can_migrate => {
+                let records = self.raft_keystore();
+                let copying = Arc::clone(&self.copying);
+                let fronted = CoordinatedKeyStore::open_migratable(
+                    raft.clone(),
+                    seals,
+                    external,
+                    copying,
+                    &Handle::current(),
+                );
+                Arc::new(MigratableKeyStore::new(raft, records, fronted))
+            }
+            Some(external) => CoordinatedKeyStore::open(raft, seals, external, &Handle::current()),
+            None => Arc::new(self.raft_keystore()),
+        }
+    }
+
+    /// Returns the keystore for the keys that the cluster stores itself.
+    pub(super) fn raft_keystore(&self) -> RaftKeyStore {
+        let (raft, seals) = (self.node.handle().clone(), Arc::clone(&self.seals));
+        RaftKeyStore::new(raft, seals).with_rules(self.rules)
+    }
+
+    /// Spawns a task that creates any of the named keys that don't exist yet. The task retries until it succeeds or
+    /// `store` is dropped.
+    ///
+    /// Startup doesn't wait for the task, because other nodes may be waiting for this one. Clients get 503 in the
+    /// meantime.
+    pub(in crate::node) fn create_keys_when_possible(
+        store: &Arc<dyn KeyStore>,
+        names: Vec<String>,
+        creator: KeyCreationSettings,
+    ) {
+        let store = Arc::downgrade(store);
+        let created = async move {
+            let mut told = String::new();
+            while let Some(store) = store.upgrade()
+                && let Err(error) = create_predefined_keys(&*store, &names, &creator).await
+            {
+                drop(store);
+                let text = error.to_string();
+                if text != told {
+                    tracing::warn!("{text}; will retry");
+                    told = text;
+                }
+                tokio::time::sleep(PREDEFINED_KEYS_PAUSE).await;
+            }
+        };
+        drop(task::spawn(created));
+    }
+}
+
+/// Checks that the cluster stores its keys where this node's configuration expects them. Always passes before the
+/// cluster is bootstrapped.
+pub(super) fn check_key_location(
+    state: &State,
+    external: bool,
+    can_migrate: bool,
+) -> Result<(), NodeError> {
+    let wrong = match (state.key_location(), external) {
+        _ if can_migrate || state.cluster_id().is_none() => return Ok(()),
+        (KeyLocation::InCluster, false) | (KeyLocation::Elsewhere, true) => return Ok(()),
+        (KeyLocation::InCluster, true) => KeyLocationMismatch::InCluster,
+        (KeyLocation::Elsewhere, false) => KeyLocationMismatch::Elsewhere,
+        (KeyLocation::Migrating(_), _) => KeyLocationMismatch::Migrating,
+    };
+    Err(NodeError::Cluster(wrong.to_string()))
+}

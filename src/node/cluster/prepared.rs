@@ -1,0 +1,143 @@
+//! The parsed `cluster` configuration section, before the data directory and cluster port are opened.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::cluster::KeyLifecycleSettings;
+use crate::config::{ClusterConfig, Config};
+use crate::keystore::{KeyStore, StoreDescription};
+use crate::node::error::NodeError;
+use crate::node::join_secrets::JoinSecrets;
+use crate::node::listen::listen_address;
+use crate::node::root_keys::ConfiguredRootKeys;
+use crate::raft::Settings;
+
+/// Cluster configuration whose secrets have been loaded. The data directory and the cluster port are not open yet.
+pub(in crate::node) struct PreparedCluster {
+    pub(super) settings: Settings,
+    pub(super) listen: SocketAddr,
+    pub(super) path: PathBuf,
+    pub(super) root_keys: ConfiguredRootKeys,
+    pub(super) join_secrets: JoinSecrets,
+    /// External keystore behind the cluster, or `None` if the cluster stores the keys itself.
+    pub(super) external: Option<ExternalKeystore>,
+    /// Whether keys may migrate between the cluster and the external keystore.
+    pub(super) can_migrate: bool,
+    pub(super) rules: KeyLifecycleSettings,
+}
+
+/// An open external keystore and its related settings.
+pub(in crate::node) struct ExternalKeystore {
+    pub(in crate::node) store: Arc<dyn KeyStore>,
+    /// Names of the predefined keys, which probably exist in the keystore.
+    pub(in crate::node) predefined_keys: Vec<String>,
+    /// Whether this keystore may replace the current one even if keys would be missing.
+    pub(in crate::node) allow_missing_keys: bool,
+}
+
+/// Settings of the `cluster` section that apply only at startup, not on reload.
+#[derive(PartialEq, Eq)]
+pub(in crate::node) struct ClusterStartupSettings {
+    settings: Settings,
+    listen: SocketAddr,
+    path: PathBuf,
+    rules: KeyLifecycleSettings,
+}
+
+impl PreparedCluster {
+    pub(in crate::node) fn startup_settings(&self) -> ClusterStartupSettings {
+        ClusterStartupSettings {
+            settings: self.settings.clone(),
+            listen: self.listen,
+            path: self.path.clone(),
+            rules: self.rules,
+        }
+    }
+
+    /// Prepares the cluster of `config` and reads its root keys. Returns `None` if no cluster is configured.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError`] if a root key or join secret can't be read, or the address is invalid.
+    pub(in crate::node) fn load(config: &Config) -> Result<Option<Self>, NodeError> {
+        let Some(cluster) = &config.cluster else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            settings: settings(cluster),
+            listen: listen_address(&cluster.address)?,
+            path: cluster.path.clone(),
+            root_keys: ConfiguredRootKeys::load(cluster)?,
+            join_secrets: JoinSecrets::load(cluster)?,
+            external: None,
+            can_migrate: cluster.migrate,
+            rules: KeyLifecycleSettings {
+                deleted_for: cluster.keep_deleted_hours,
+                rotate_every: cluster.rotate_every_hours,
+            },
+        }))
+    }
+
+    /// Sets the external keystore that stores the cluster's keys.
+    pub(in crate::node) fn with_external_keystore(self, external: ExternalKeystore) -> Self {
+        Self {
+            external: Some(external),
+            ..self
+        }
+    }
+
+    /// Returns the data directory, the root keys, the join secrets and the routes to other nodes.
+    pub(in crate::node) fn into_recovery_parts(
+        self,
+    ) -> (
+        PathBuf,
+        ConfiguredRootKeys,
+        JoinSecrets,
+        Vec<(String, String)>,
+    ) {
+        let routes = self.settings.routes;
+        (self.path, self.root_keys, self.join_secrets, routes)
+    }
+
+    /// Checks that the root keys can be obtained. Returns the data directory, and warnings about the services that
+    /// unwrap root keys.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Cluster`] if there is no root key, or one can't be unwrapped.
+    pub(in crate::node) async fn check_root_keys(
+        self,
+    ) -> Result<(PathBuf, Vec<String>), NodeError> {
+        let warnings = self.root_keys.check().await?;
+        Ok((self.path, warnings))
+    }
+
+    /// Describes the keystore for the startup banner.
+    pub(in crate::node) fn describe(&self) -> StoreDescription {
+        if let Some(external) = &self.external {
+            return external.store.describe();
+        }
+        StoreDescription {
+            kind: "Cluster",
+            location: format!("{} ({})", self.settings.name, self.path.display()),
+        }
+    }
+}
+
+fn settings(cluster: &ClusterConfig) -> Settings {
+    Settings {
+        name: cluster.name.clone(),
+        cluster_address: cluster.advertise.clone(),
+        api_address: cluster.api.clone().unwrap_or_default(),
+        founders: cluster.members.clone(),
+        routes: cluster.routes.clone(),
+        heartbeat: cluster.heartbeat,
+        election_timeout: cluster.election,
+        stale_reads_max: cluster.stale_reads,
+        // The real value is read when the data directory is opened.
+        level_age: Duration::ZERO,
+        raise_level_after: cluster.raise_level_after,
+    }
+}

@@ -1,0 +1,138 @@
+//! Applies a new configuration to a running node: root keys, join secrets and the external keystore.
+
+use std::sync::Arc;
+
+use super::keystore::check_key_location;
+use super::{ExternalKeystore, PreparedCluster, RunningCluster, ids};
+use crate::base::secret::Key256;
+use crate::cluster::{NotShared, RecordSealer, SealError, SharedKeyStore};
+use crate::keystore::KeyStore;
+use crate::keystore::replacement::ensure_can_replace;
+use crate::machine::State;
+use crate::node::error::NodeError;
+use crate::node::keystore::parse_key_names;
+use crate::node::root_keys::IN_MEMORY;
+use crate::node::unseal::UnwrapRetry;
+
+impl RunningCluster {
+    /// Prepares the keystore and secrets for a configuration reload. The new configuration must include every root key
+    /// that the cluster uses. Other cluster settings keep their startup values.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Cluster`] if a root key is missing, or if the cluster's keys are not in the configured keystore.
+    pub(in crate::node) async fn prepare_reload(
+        &self,
+        prepared: PreparedCluster,
+    ) -> Result<(Arc<dyn KeyStore>, ReloadedClusterSecrets), NodeError> {
+        let given = &prepared.root_keys;
+        let known = self.seals.keyring();
+        let next = given.keyring(Some(&known), &[], &self.key_holders, UnwrapRetry::Once);
+        let next = next.await.map_err(|error| match error {
+            NodeError::SharesNeeded(problem) => NodeError::Cluster(format!(
+                "{problem}; enter them with 'kes cluster unseal', and reload this node again"
+            )),
+            error => error,
+        });
+        let next = RecordSealer::new(next?);
+        let raft = self.node.handle();
+        let (is_external, can_migrate) = (prepared.external.is_some(), prepared.can_migrate);
+        let fits = |state: &State| {
+            check_key_location(state, is_external, can_migrate)?;
+            let known = next.check(state);
+            known.map_err(|error| self.missing_root_key_error(state, &error))
+        };
+        if raft.with_state(fits).is_err() {
+            // Catch up first, because this node may not have seen a migration or root key rotation finish. Ignore the
+            // error: without a quorum, the local state is used.
+            let _ = raft.read_barrier().await;
+        }
+        raft.with_state(fits)?;
+        let external = match prepared.external {
+            Some(external) => Some(self.prepare_replacement_keystore(external).await?),
+            None => None,
+        };
+        let keyring = next.keyring();
+        self.update_node_key_file(given, &prepared.join_secrets, keyring)
+            .await;
+        // The following changes stay in effect even if the rest of the reload fails.
+        self.root_key_place.publish(given.restart_source());
+        self.can_migrate.publish(prepared.can_migrate);
+        self.external.publish(external.clone());
+        let store = self.store(external, prepared.can_migrate);
+        let authority_seeds = prepared.join_secrets.authority_seeds(&next.keyring());
+        Ok((
+            store,
+            ReloadedClusterSecrets {
+                seals: next,
+                authority_seeds,
+            },
+        ))
+    }
+
+    /// Prepares `next` to replace the current external keystore. Unless missing keys are allowed, checks that `next`
+    /// has the current keys and that the other nodes use the same keystore.
+    async fn prepare_replacement_keystore(
+        &self,
+        next: ExternalKeystore,
+    ) -> Result<Arc<SharedKeyStore>, NodeError> {
+        let names = next.predefined_keys.clone();
+        let must_be_same =
+            !next.allow_missing_keys && self.node.handle().with_state(State::keys_elsewhere);
+        let next = self.shared_keystore(next);
+        if !must_be_same {
+            return Ok(next);
+        }
+        if let Err(problem @ NotShared::Apart { .. }) = next.verify_shared().await {
+            return Err(NodeError::Cluster(problem.to_string()));
+        }
+        if let Some(current) = &*self.external.load_full() {
+            ensure_can_replace(
+                &**current.store(),
+                &**next.store(),
+                &parse_key_names(&names),
+            )
+            .await?;
+        }
+        Ok(next)
+    }
+
+    /// Builds the error for a root key that the cluster uses but the new configuration lacks. Warns against a restart
+    /// if this node still has the key in memory, because it may be the last copy.
+    fn missing_root_key_error(&self, state: &State, error: &SealError) -> NodeError {
+        let is_known = self.seals.check(state).is_ok();
+        NodeError::Cluster(match error {
+            SealError::UnknownRootKey { .. } if is_known => format!(
+                "{error}. If that key is lost, do not restart this node, which still has it; write \
+                 '{IN_MEMORY}' in place of the key, and rotate to the new one"
+            ),
+            error => error.to_string(),
+        })
+    }
+
+    /// Switches to the reloaded root keys and join secrets.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Cluster`] if TLS can't use the new secrets. Nothing is changed in that case.
+    pub(in crate::node) fn use_secrets(
+        &self,
+        next: &ReloadedClusterSecrets,
+    ) -> Result<(), NodeError> {
+        self.node
+            .replace_authorities(&next.authority_seeds)
+            .map_err(|error| NodeError::Cluster(error.to_string()))?;
+        self.seals.replace(&next.seals);
+        let ids = ids(&next.seals.keyring());
+        self.key_holders.retain_configured(&ids);
+        self.root_keys.publish(ids);
+        Ok(())
+    }
+}
+
+/// Root keys and join secrets that a reload installs.
+pub(in crate::node) struct ReloadedClusterSecrets {
+    seals: RecordSealer,
+    /// Seeds for the certificate authorities that nodes use to authenticate each other.
+    authority_seeds: Vec<Key256>,
+}

@@ -1,0 +1,46 @@
+//! Monitors the free space on this node's disk. A leader without space for changes transfers leadership.
+
+use std::time::{Duration, Instant};
+
+use super::handle::RaftHandle;
+use super::leadership_transfer::{choose_transferee, transfer_leadership_to};
+use crate::base::task;
+use crate::storage::DbError;
+
+/// How often a node checks its free disk space.
+const DISK_SPACE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Pause before a leader whose disk is nearly full tries again to transfer leadership.
+const DISK_FULL_TRANSFER_PAUSE: Duration = Duration::from_secs(10);
+
+/// Checks the free disk space periodically, until the storage is closed.
+pub(super) async fn monitor_disk_space(handle: RaftHandle) {
+    let mut tried: Option<Instant> = None;
+    loop {
+        let storage = handle.shared.storage.clone();
+        match task::spawn_blocking(move || storage.measure_free_space()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(DbError::Closed)) | Err(_) => return,
+            Ok(Err(error)) => tracing::warn!(%error, "failed to check free disk space"),
+        }
+        let is_due = tried.is_none_or(|tried| tried.elapsed() >= DISK_FULL_TRANSFER_PAUSE);
+        if handle.is_disk_full() && is_due && handle.view().is_leader() {
+            tried = Some(Instant::now());
+            yield_leadership(&handle).await;
+        }
+        tokio::time::sleep(DISK_SPACE_INTERVAL).await;
+    }
+}
+
+/// Transfers leadership to a voter that is ready and has disk space, if there is one.
+async fn yield_leadership(handle: &RaftHandle) {
+    let transferee = choose_transferee(handle, handle.view().voters()).await;
+    let Some(transferee) = transferee else { return };
+    tracing::warn!(
+        "disk space low, transferring leadership to {}",
+        transferee.member.name
+    );
+    transfer_leadership_to(handle, &transferee).await;
+    // Re-enable heartbeats in case the transfer failed and this node is still the leader.
+    handle.shared.raft.runtime_config().heartbeat(true);
+}

@@ -1,0 +1,123 @@
+//! Completes membership changes that a former leader left unfinished.
+//!
+//! Changing the voters takes two steps. Between them (joint consensus), every decision needs a majority of both the old
+//! and the new voters.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+
+use super::handle::{Raft, RaftHandle};
+use crate::storage::NodeId;
+
+/// How often a leader checks for a membership change that a former leader left unfinished.
+const JOINT_CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Completes unfinished membership changes whenever this node is the leader. Returns when Raft stops.
+pub(super) async fn finish_membership_changes(handle: RaftHandle) {
+    let shared = &handle.shared;
+    let mut view = handle.watch_view();
+    loop {
+        // If the lock is held, this node has its own change in progress and will complete it.
+        if handle.view().is_leader()
+            && let Ok(turn) = Arc::clone(&shared.membership).try_lock_owned()
+            && let Some(goal) = joint_config_target(&shared.raft)
+        {
+            tracing::info!("completing an unfinished membership change");
+            let finished = ChangeMembers::ReplaceAllVoters(goal);
+            if let Err(error) = handle.change(turn, finished, false).await {
+                tracing::warn!(%error, "failed to complete a membership change; will retry");
+            }
+        }
+        if let Ok(Err(_ended)) =
+            tokio::time::timeout(JOINT_CONFIG_CHECK_INTERVAL, view.changed()).await
+        {
+            return;
+        }
+        // Limit the rate of checks, because the view changes with every log entry.
+        tokio::time::sleep(JOINT_CONFIG_CHECK_INTERVAL).await;
+    }
+}
+
+/// Returns the new set of voters if the cluster is in a committed joint configuration, otherwise `None`.
+fn joint_config_target(raft: &Raft) -> Option<BTreeSet<NodeId>> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow();
+    let members = &metrics.membership_config;
+    let configs = members.membership().get_joint_config();
+    let is_committed = *members.log_id() <= metrics.last_applied;
+    (configs.len() > 1 && is_committed).then(|| configs.last().cloned())?
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::time::Duration;
+
+    use openraft::storage::RaftLogStorageExt as _;
+    use openraft::{CommittedLeaderId, EntryPayload, Membership};
+    use tokio::runtime::Handle;
+
+    use super::*;
+    use crate::base::secret::Key256;
+    use crate::raft::transport::dial::{DialAddressOverrides, Dialer};
+    use crate::raft::transport::network::Network;
+    use crate::raft::transport::tls::{Authority, ClusterTls};
+    use crate::raft::view::QuorumContactTracker;
+    use crate::storage::{Entry, LogId, Member, NoopDiskHooks, Storage};
+
+    const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+    #[tokio::test]
+    async fn a_membership_change_left_by_a_former_leader_is_completed() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let storage = Storage::open(folder.path(), Arc::new(NoopDiskHooks)).expect("a storage");
+        let Storage {
+            mut log,
+            state,
+            handle,
+        } = storage;
+        let id = handle.node_id();
+        // Write the log of a node whose leader died after the first step of a membership change.
+        let voters = BTreeSet::from([id]);
+        let nodes = BTreeMap::from([(id, Member::default())]);
+        let entry = |index, configs| Entry {
+            log_id: LogId::new(CommittedLeaderId::new(0, 0), index),
+            payload: EntryPayload::Membership(Membership::new(configs, nodes.clone())),
+        };
+        let entries = [
+            entry(0, vec![voters.clone()]),
+            entry(1, vec![voters.clone(), voters.clone()]),
+        ];
+        log.blocking_append(entries).await.expect("written");
+
+        let authority = Authority::derive(&Key256::new([7; 32])).expect("an authority");
+        let tls = ClusterTls::new(id, vec![authority]).expect("settings");
+        let dialer = Dialer::new(
+            tls,
+            Handle::current(),
+            Arc::new(DialAddressOverrides::new(&[], &[])),
+        );
+        let network = Network::new(
+            dialer,
+            &handle,
+            Arc::new(QuorumContactTracker::new()),
+            Arc::default(),
+        );
+        let config = Arc::new(openraft::Config::default());
+        let raft = Raft::new(id, config, network, log, state).await;
+        let raft = raft.expect("consensus");
+        raft.trigger().elect().await.expect("an election");
+        let applied = raft.wait(Some(TEST_TIMEOUT));
+        let applied = applied.applied_index_at_least(Some(2), "it leads");
+        applied.await.expect("a leader");
+
+        assert_eq!(joint_config_target(&raft), Some(voters.clone()));
+        let ended = ChangeMembers::ReplaceAllVoters(voters);
+        raft.change_membership(ended, false).await.expect("ended");
+        assert_eq!(joint_config_target(&raft), None);
+        raft.shutdown().await.expect("a clean end");
+    }
+}

@@ -1,0 +1,110 @@
+//! Transfers leadership to another node, because the leader is stopping or its disk is full.
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
+
+use super::handle::RaftHandle;
+use super::settings::LEASE_MARGIN;
+use super::view::MemberView;
+use crate::base::limits::{DESCRIBE_TIMEOUT, VIEW_INTERVAL};
+use crate::storage::NodeId;
+
+/// Timeout for each step of a leadership transfer, such as waiting for the new leader to catch up.
+const TRANSFER_STEP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Transfers leadership to another voter, if this node is the leader and another voter can lead.
+pub(super) async fn transfer_leadership(handle: &RaftHandle) {
+    let view = handle.view();
+    if !view.is_leader() || view.voters().count() < 2 {
+        return;
+    }
+    match choose_transferee(handle, view.voters()).await {
+        Some(transferee) => transfer_leadership_to(handle, &transferee).await,
+        None => tracing::info!("leadership is not transferred: no other voter can lead"),
+    }
+}
+
+/// Picks the next leader: the voter with the longest log, among the other `voters` that respond and can lead. Returns
+/// `None` if there is none.
+pub(super) async fn choose_transferee(
+    handle: &RaftHandle,
+    voters: impl Iterator<Item = &MemberView>,
+) -> Option<MemberView> {
+    let (level, view) = (handle.with_state(|state| state.level()), handle.view());
+    let others = voters.filter(|voter| voter.id != view.node_id);
+    let asked = others.map(|voter| async move {
+        let peers = &handle.shared.peers;
+        let asked = peers.describe_member(voter.id, &voter.member, TRANSFER_STEP_TIMEOUT);
+        let answer = asked.await.ok()?;
+        answer.can_lead(level).then(|| voter.clone())
+    });
+    let mut asked: FuturesUnordered<_> = asked.collect();
+    let mut best: Option<MemberView> = None;
+    while let Some(able) = asked.next().await {
+        let longest = [best, able].into_iter().flatten();
+        best = longest.max_by_key(|voter| voter.matched);
+        // Don't wait for the timeout of nodes that are unreachable.
+        if matched_index(best.as_ref()) >= Some(view.last_log_index) {
+            break;
+        }
+    }
+    best
+}
+
+/// Returns the last log index that is known to be replicated to `voter`.
+fn matched_index(voter: Option<&MemberView>) -> Option<u64> {
+    voter.and_then(|voter| voter.matched)
+}
+
+/// Transfers leadership to `transferee`, and leaves this node's heartbeats disabled. No entries may be written during the
+/// transfer.
+pub(super) async fn transfer_leadership_to(handle: &RaftHandle, transferee: &MemberView) {
+    let shared = &handle.shared;
+    until_caught_up(handle, transferee).await;
+    shared.raft.runtime_config().heartbeat(false);
+    if !release_voters(handle, transferee).await {
+        // The voters won't vote for another node until this leader's lease has expired.
+        tokio::time::sleep(shared.settings.old_leader_lease() + LEASE_MARGIN).await;
+    }
+    let asked = shared
+        .peers
+        .trigger_election(transferee.id, &transferee.member, DESCRIBE_TIMEOUT);
+    if let Err(error) = asked.await {
+        tracing::debug!(%error, "failed to transfer leadership");
+    }
+}
+
+/// Waits briefly until `transferee` has the whole log, because voters reject a candidate with a shorter log.
+async fn until_caught_up(handle: &RaftHandle, transferee: &MemberView) {
+    let deadline = Instant::now() + TRANSFER_STEP_TIMEOUT;
+    let mut views = handle.watch_view();
+    loop {
+        let view = handle.view();
+        let matched = matched_index(view.member(&transferee.member.name));
+        let changed = tokio::time::timeout(VIEW_INTERVAL, views.changed());
+        if matched >= Some(view.last_log_index) || Instant::now() >= deadline {
+            return;
+        }
+        let _ = changed.await;
+    }
+}
+
+/// Asks all voters to forget their leader, and then steps down. Returns whether `transferee` and a majority did so. Older
+/// releases don't support the request.
+async fn release_voters(handle: &RaftHandle, transferee: &MemberView) -> bool {
+    let shared = &handle.shared;
+    let view = handle.view();
+    let others = view.voters().filter(|member| member.id != view.node_id);
+    let asked = others.map(|voter| async {
+        let peers = &shared.peers;
+        let asked = peers.forget_leader(voter.id, &voter.member, TRANSFER_STEP_TIMEOUT);
+        asked.await.is_ok().then_some(voter.id)
+    });
+    let free: Vec<NodeId> = join_all(asked).await.into_iter().flatten().collect();
+    let is_majority = 2 * (free.len() + 1) > view.voters().count();
+    is_majority && free.contains(&transferee.id) && shared.elections.forget_leader().await.is_ok()
+}

@@ -1,0 +1,183 @@
+//! Rejects a leader whose log diverges from the entries that this node has committed.
+//!
+//! Raft rules this out, unless this node or a majority runs on older copies of their data directories. This node
+//! accepts no entries from such a leader, because it may hold the last copy of the newest keys. It also serves no keys,
+//! because other nodes may hold different ones.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::elections::CampaignController;
+use super::error::ClusterError;
+use crate::storage::{Contradiction, Vote};
+
+/// How often the rejection of a leader is logged again.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Tracks whether this node has rejected its leader because their logs diverge, and whether it was excluded from the
+/// cluster.
+pub(super) struct LeaderRejectionTracker {
+    elections: CampaignController,
+    /// Whether a leader is rejected or this node is excluded. Readable without locking `refusal`.
+    is_refused: AtomicBool,
+    /// Whether the cluster was recovered without this node. If so, the node no longer follows any leader.
+    is_excluded: AtomicBool,
+    refusal: Mutex<Option<Refusal>>,
+}
+
+struct Refusal {
+    vote: Vote,
+    leader: String,
+    found: Contradiction,
+    logged_at: Instant,
+}
+
+impl Refusal {
+    fn error(&self) -> ClusterError {
+        ClusterError::Contradicted(format!(
+            "the log of the leader {} diverges from the log of this node from entry {} on: the \
+             data directory of one of the two nodes is an older copy",
+            self.leader, self.found.own.index
+        ))
+    }
+
+    fn log_rejection(&mut self) {
+        self.logged_at = Instant::now();
+        let (leader, found) = (&self.leader, &self.found);
+        tracing::error!(
+            own = %found.own,
+            theirs = %found.theirs,
+            "this node rejects the leader {leader} and serves no keys: log entry {} was committed \
+             on this node, but {leader} has a different entry. A data directory was replaced by an \
+             older copy, most likely on {leader} and the nodes that elected it. Keep the data \
+             directory of this node: it is unchanged, and may be the only one with the newest \
+             keys. For the next steps see 'An old disk' in keys-at-risk.md",
+            found.own.index
+        );
+    }
+}
+
+impl LeaderRejectionTracker {
+    pub(super) fn new(elections: CampaignController) -> Self {
+        Self {
+            elections,
+            is_refused: AtomicBool::new(false),
+            is_excluded: AtomicBool::new(false),
+            refusal: Mutex::new(None),
+        }
+    }
+
+    /// Starts rejecting the leader identified by `vote`. `leader` is its name.
+    pub(super) fn refuse(&self, vote: Vote, leader: String, found: Contradiction) {
+        let mut refusal = self.refusal();
+        if refusal.as_ref().is_some_and(|refusal| refusal.vote == vote) {
+            return;
+        }
+        let mut new = Refusal {
+            vote,
+            leader,
+            found,
+            logged_at: Instant::now(),
+        };
+        new.log_rejection();
+        *refusal = Some(new);
+        drop(refusal);
+        self.is_refused.store(true, Ordering::Release);
+        self.elections.set_campaign_ban(true);
+    }
+
+    /// Records that the cluster was recovered without this node. From now on, the node accepts no entries and serves no
+    /// keys.
+    pub(super) async fn exclude(&self) {
+        tracing::error!(
+            "the cluster was recovered without this node, which no longer serves keys. Do not \
+             delete its data directory until it is certain that no key is missing. For the next \
+             steps see 'A lost majority' in keys-at-risk.md"
+        );
+        self.is_excluded.store(true, Ordering::Release);
+        self.is_refused.store(true, Ordering::Release);
+        self.elections.retire().await;
+    }
+
+    /// Returns whether the cluster was recovered without this node, see [`Self::exclude`].
+    pub(super) fn is_excluded(&self) -> bool {
+        self.is_excluded.load(Ordering::Acquire)
+    }
+
+    /// Stops rejecting leaders, because the leader identified by `vote` has all entries that this node has committed.
+    /// Only takes effect if `vote` is newer than the rejected vote.
+    pub(super) fn accept(&self, vote: &Vote) {
+        if !self.is_refused() || self.is_excluded() {
+            return;
+        }
+        let mut refusal = self.refusal();
+        if refusal
+            .as_ref()
+            .is_some_and(|refusal| *vote <= refusal.vote)
+        {
+            return;
+        }
+        *refusal = None;
+        drop(refusal);
+        self.is_refused.store(false, Ordering::Release);
+        self.elections.set_campaign_ban(false);
+        tracing::warn!(
+            "this node follows a leader again: the leader has all entries that were committed on \
+             this node"
+        );
+    }
+
+    /// Checks that this node accepts the leader identified by `vote`.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::Contradicted`] if that leader's log diverges from this node's log, or `Excluded` if this node is
+    /// excluded.
+    pub(super) fn check_leader(&self, vote: &Vote) -> Result<(), ClusterError> {
+        if !self.is_refused() {
+            return Ok(());
+        }
+        if self.is_excluded() {
+            return Err(ClusterError::Excluded);
+        }
+        match &mut *self.refusal() {
+            Some(refusal) if refusal.vote == *vote => {
+                if refusal.logged_at.elapsed() >= LOG_INTERVAL {
+                    refusal.log_rejection();
+                }
+                Err(refusal.error())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether this node rejects a leader or is excluded. Costs one atomic load.
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Acquire)
+    }
+
+    /// Checks that this node doesn't reject any leader.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::Contradicted`] if a leader's log diverges from this node's log, or `Excluded` if this node is
+    /// excluded.
+    pub(super) fn check(&self) -> Result<(), ClusterError> {
+        if !self.is_refused() {
+            return Ok(());
+        }
+        if self.is_excluded() {
+            return Err(ClusterError::Excluded);
+        }
+        match &*self.refusal() {
+            Some(refusal) => Err(refusal.error()),
+            None => Ok(()),
+        }
+    }
+
+    fn refusal(&self) -> MutexGuard<'_, Option<Refusal>> {
+        // Ignore poisoning: no operation leaves the value half-updated.
+        self.refusal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

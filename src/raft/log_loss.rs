@@ -1,0 +1,152 @@
+//! Handles members that have lost acknowledged log entries, because their disk was replaced with an older copy.
+//!
+//! openraft considers this impossible, so the current leader stops replicating to such a member. A new leader doesn't
+//! know what the member had, and brings it up to date. This node therefore transfers leadership. It first waits until
+//! other members have its entries, because some may exist only on its own disk.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use super::handle::RaftHandle;
+use super::leadership_transfer::{choose_transferee, transfer_leadership_to};
+use super::view::{ClusterView, MemberView};
+use crate::base::limits::VIEW_INTERVAL;
+use crate::storage::NodeId;
+
+/// Pause between leadership transfers that are triggered by a member's lost log entries.
+const LOG_LOSS_TRANSFER_PAUSE: Duration = Duration::from_secs(10);
+
+/// Tracks which members have lost acknowledged log entries while this node was the leader.
+#[derive(Default)]
+pub(super) struct LogLossTracker {
+    /// Maps each affected member to the last term in which it lost log entries.
+    terms: Mutex<BTreeMap<NodeId, u64>>,
+    found: Notify,
+}
+
+impl LogLossTracker {
+    /// Records that `node` has lost entries in `term`. Returns whether this is the first report in that term.
+    pub(super) fn record(&self, node: NodeId, term: u64) -> bool {
+        let is_new = self.terms().insert(node, term) != Some(term);
+        if is_new {
+            self.found.notify_one();
+        }
+        is_new
+    }
+
+    fn terms(&self) -> MutexGuard<'_, BTreeMap<NodeId, u64>> {
+        // Ignore poisoning: each change is a single insertion.
+        self.terms.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the voters that can safely take over leadership. A candidate must have lost no entries, and must have
+    /// the log up to index `last`, where it ended when the loss was detected.
+    ///
+    /// Returns an empty list if no member has lost entries, or if the candidates and this node are not yet a majority.
+    fn transfer_candidates(&self, view: &ClusterView, last: u64) -> Vec<MemberView> {
+        let terms = self.terms();
+        let forgets = |member: &MemberView| terms.get(&member.id) == Some(&view.term);
+        if !view.is_leader() || !view.members.iter().any(forgets) {
+            return Vec::new();
+        }
+        let others = view.voters().filter(|member| member.id != view.node_id);
+        let have_all = others.filter(|member| !forgets(member) && member.matched >= Some(last));
+        let have_all: Vec<_> = have_all.cloned().collect();
+        match 2 * (have_all.len() + 1) > view.voters().count() {
+            true => have_all,
+            false => Vec::new(),
+        }
+    }
+}
+
+/// Transfers leadership whenever a member is found to have lost log entries. Never returns.
+pub(super) async fn transfer_leadership_on_log_loss(handle: RaftHandle) {
+    let log_loss = &handle.shared.log_loss;
+    loop {
+        log_loss.found.notified().await;
+        let last = handle.view().last_log_index;
+        let term = handle.view().term;
+        while handle.view().is_leader() && handle.view().term == term {
+            let transferees = log_loss.transfer_candidates(&handle.view(), last);
+            if let Some(transferee) = choose_transferee(&handle, transferees.iter()).await {
+                tracing::info!(
+                    "transferring leadership to {}, which replicates lost log entries to the \
+                     members that are missing them",
+                    transferee.member.name
+                );
+                transfer_leadership_to(&handle, &transferee).await;
+                handle.shared.raft.runtime_config().heartbeat(true);
+                // Pause, so that a disk that keeps losing entries doesn't cause constant elections.
+                tokio::time::sleep(LOG_LOSS_TRANSFER_PAUSE).await;
+            }
+            tokio::time::sleep(VIEW_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::view::Role;
+    use crate::storage::Member;
+
+    /// Returns the view of node 1, the leader in term 5. `matched` has the last log index of each follower.
+    fn view(matched: &[u64]) -> ClusterView {
+        let member = |(id, matched): (u64, u64)| MemberView {
+            id,
+            member: Member {
+                name: format!("node{id}"),
+                ..Member::default()
+            },
+            is_voter: true,
+            matched: Some(matched),
+        };
+        let all = (1..).zip([100].iter().chain(matched).copied());
+        ClusterView {
+            node_id: 1,
+            role: Role::Leader,
+            leader: None,
+            term: 5,
+            last_log_index: 100,
+            applied_index: 100,
+            members: all.map(member).collect(),
+            failure: None,
+        }
+    }
+
+    fn transferee(log_loss: &LogLossTracker, matched: &[u64]) -> Option<NodeId> {
+        let transferees = log_loss.transfer_candidates(&view(matched), 50).into_iter();
+        transferees
+            .max_by_key(|transferee| transferee.matched)
+            .map(|transferee| transferee.id)
+    }
+
+    #[test]
+    fn leadership_is_transferred_once_an_intact_majority_has_all_entries() {
+        let log_loss = LogLossTracker::default();
+        assert_eq!(transferee(&log_loss, &[90, 80]), None, "nobody forgets");
+        assert!(log_loss.record(3, 5));
+        assert!(!log_loss.record(3, 5));
+        assert_eq!(transferee(&log_loss, &[90, 80]), Some(2));
+        assert_eq!(
+            transferee(&log_loss, &[49, 99]),
+            None,
+            "it may lack something"
+        );
+        assert_eq!(
+            transferee(&log_loss, &[90, 10, 49, 10]),
+            None,
+            "two of five"
+        );
+        assert_eq!(transferee(&log_loss, &[60, 10, 90, 10]), Some(4));
+        assert!(log_loss.record(3, 6), "again");
+        assert_eq!(transferee(&log_loss, &[90, 80]), None, "of another term");
+        log_loss.record(2, 5);
+        assert_eq!(transferee(&log_loss, &[90, 80]), Some(3));
+        log_loss.record(3, 5);
+        assert_eq!(transferee(&log_loss, &[90, 80]), None, "only they are left");
+    }
+}

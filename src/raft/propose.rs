@@ -1,0 +1,198 @@
+//! Proposes changes to the leader, and retries until this node has applied them.
+
+use std::time::{Duration, Instant};
+
+use tracing::Instrument as _;
+
+use super::barrier::{check_leader_not_behind, until_applied};
+use super::error::{ClusterError, ProposeError};
+use super::handle::RaftHandle;
+use super::messages::CommittedBatch;
+use crate::base::limits::{BATCH_PROPOSALS_MAX, PROPOSE_TIMEOUT};
+use crate::crypto::random;
+use crate::machine::{Op, Outcome, Proposal, RequestId};
+use crate::storage::{Member, NodeId};
+use crate::telemetry::traces::{child_span, current_trace_context};
+
+impl RaftHandle {
+    /// Proposes a change through the leader, and waits until this node has applied it. If a response is lost, the
+    /// change is retried and takes effect only once.
+    ///
+    /// # Errors
+    ///
+    /// [`ProposeError::Rejected`] if the state doesn't allow the change. [`ProposeError::Cluster`] if its outcome is
+    /// unknown.
+    pub async fn propose(&self, op: Op) -> Result<Outcome, ProposeError> {
+        let request_id = request_id()?;
+        self.propose_with_id(request_id, op).await
+    }
+
+    /// Proposes a change with a given request ID, so that the caller can safely repeat a request.
+    ///
+    /// # Errors
+    ///
+    /// If the change is rejected or its outcome is unknown, as for [`Self::propose`].
+    pub async fn propose_with_id(
+        &self,
+        request_id: RequestId,
+        op: Op,
+    ) -> Result<Outcome, ProposeError> {
+        // Retrying is safe: the state machine remembers the outcome of each request ID.
+        let proposals = vec![Proposal { request_id, op }];
+        match self.propose_batch_with_ids(proposals).await?.pop() {
+            Some(Outcome::Rejected(rejection)) => Err(ProposeError::Rejected(rejection)),
+            Some(outcome) => Ok(outcome),
+            None => Err(ProposeError::InvalidResponse(
+                "an outcome is missing".to_owned(),
+            )),
+        }
+    }
+
+    /// Proposes several changes, and returns the outcome of each. A rejection is returned as an outcome.
+    ///
+    /// # Errors
+    ///
+    /// [`ProposeError::Cluster`] if the outcomes are unknown.
+    pub async fn propose_batch(&self, ops: Vec<Op>) -> Result<Vec<Outcome>, ProposeError> {
+        let mut outcomes = Vec::with_capacity(ops.len());
+        let mut ops = ops.into_iter().peekable();
+        while ops.peek().is_some() {
+            let proposals = new_proposals(ops.by_ref().take(BATCH_PROPOSALS_MAX))?;
+            outcomes.extend(self.propose_batch_with_ids(proposals).await?);
+        }
+        Ok(outcomes)
+    }
+
+    /// Proposes up to [`BATCH_PROPOSALS_MAX`] changes with given request IDs, so that the caller can safely repeat
+    /// them. Returns the outcome of each.
+    ///
+    /// # Errors
+    ///
+    /// If the outcomes are unknown, as for [`Self::propose_batch`].
+    pub async fn propose_batch_with_ids(
+        &self,
+        proposals: Vec<Proposal>,
+    ) -> Result<Vec<Outcome>, ProposeError> {
+        let started = Instant::now();
+        let result = self
+            .propose_until_applied(proposals)
+            .instrument(child_span!("raft.propose"))
+            .await;
+        let figures = &self.shared.figures;
+        let times = match result {
+            Ok(_) => &figures.decided,
+            Err(_) => &figures.failed,
+        };
+        times.observe_time(started.elapsed());
+        result
+    }
+
+    async fn propose_until_applied(
+        &self,
+        proposals: Vec<Proposal>,
+    ) -> Result<Vec<Outcome>, ProposeError> {
+        self.shared.refused.check()?;
+        // Check on followers too: with a full disk, a follower couldn't apply what the leader commits.
+        self.check_writable(&proposals)?;
+        let (deadline, applied) = (Instant::now() + PROPOSE_TIMEOUT, self.applied_index());
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let view = self.view();
+            let written = match &view.leader {
+                Some((id, _)) if *id == view.node_id => {
+                    self.propose_as_leader(proposals.clone(), left).await
+                }
+                Some(leader) => {
+                    self.write(proposals.clone(), Some(leader.clone()), left)
+                        .await
+                }
+                None => Err(self.shared.no_leader_error().into()),
+            };
+            let error = match written {
+                Ok(committed) => {
+                    self.shared.retry_policy.reset_failures();
+                    let (storage, index) = (&self.shared.storage, committed.log_id.index);
+                    // Compare with the previous log entry. It is the last one that could have been committed before
+                    // this request.
+                    check_leader_not_behind(applied, index.saturating_sub(1))?;
+                    until_applied(storage, index, deadline).await?;
+                    return Ok(committed.outcomes);
+                }
+                Err(ProposeError::Cluster(error)) => error,
+                Err(other) => return Err(other),
+            };
+            self.shared
+                .retry_policy
+                .wait_before_retry(error, deadline)
+                .await?;
+        }
+    }
+
+    /// Checks that this node may write `proposals`. Fails if its disk is nearly full, or if they are blocked because a
+    /// second cluster has the same ID.
+    fn check_writable(&self, proposals: &[Proposal]) -> Result<(), ProposeError> {
+        self.check_duplicate(proposals)?;
+        if self.shared.storage.is_nearly_full() {
+            let name = self.shared.settings.name.clone();
+            return Err(ClusterError::DiskFull(name).into());
+        }
+        Ok(())
+    }
+
+    /// Appends local or forwarded proposals to the log. Fails if this node is not the leader.
+    pub(super) async fn propose_as_leader(
+        &self,
+        proposals: Vec<Proposal>,
+        timeout: Duration,
+    ) -> Result<CommittedBatch, ProposeError> {
+        self.check_writable(&proposals)?;
+        // Trace only the first proposal, since all of them go into the same entry.
+        if let (Some(place), Some(first)) = (current_trace_context(), proposals.first()) {
+            self.shared
+                .storage
+                .traced_proposals()
+                .register(first.request_id, place);
+        }
+        self.write(proposals, None, timeout).await
+    }
+
+    /// Queues proposals for `leader`, or for this node's log if `leader` is `None`, and waits for the outcomes.
+    async fn write(
+        &self,
+        proposals: Vec<Proposal>,
+        leader: Option<(NodeId, Member)>,
+        timeout: Duration,
+    ) -> Result<CommittedBatch, ProposeError> {
+        let replied = self.shared.proposer.propose(proposals, leader, timeout)?;
+        match tokio::time::timeout(timeout, replied).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(_dropped)) => {
+                Err(ClusterError::Stopped("the node is shutting down".to_owned()).into())
+            }
+            Err(_elapsed) => Err(self.shared.timeout_error().into()),
+        }
+    }
+}
+
+/// Wraps each operation in a proposal with a new request ID.
+///
+/// # Errors
+///
+/// If [`request_id`] fails to get random numbers.
+pub fn new_proposals(ops: impl IntoIterator<Item = Op>) -> Result<Vec<Proposal>, ProposeError> {
+    let ops = ops.into_iter();
+    let proposals = ops.map(|op| request_id().map(|request_id| Proposal { request_id, op }));
+    proposals.collect()
+}
+
+/// Generates a random request ID.
+///
+/// # Errors
+///
+/// If the random number generator fails.
+pub fn request_id() -> Result<RequestId, ProposeError> {
+    let bytes = random::array::<16>().map_err(|error| ClusterError::Stopped(error.to_string()))?;
+    Ok(RequestId::from_be_bytes(
+        *bytes.first_chunk().unwrap_or(&[0; 16]),
+    ))
+}

@@ -1,0 +1,154 @@
+//! Raft metrics of a node.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use super::handle::RaftHandle;
+use super::view::ClusterView;
+use crate::storage::{Member, NodeId};
+use crate::telemetry::metrics::ClusterStats;
+use crate::telemetry::metrics::histogram::{COUNT, Histogram, LATENCY};
+
+/// Raft counters and histograms since the node started.
+pub(super) struct RaftStats {
+    /// Latency of proposals that the cluster accepted or rejected.
+    pub(super) decided: Histogram,
+    /// Latency of proposals that failed.
+    pub(super) failed: Histogram,
+    /// Number of proposals per log entry.
+    pub(super) batches: Histogram,
+    /// Number of proposals queued for writing.
+    pub(super) waiting: AtomicUsize,
+    elections: AtomicU64,
+    leader_changes: AtomicU64,
+}
+
+impl RaftStats {
+    pub(super) fn new() -> Self {
+        Self {
+            decided: Histogram::new(&LATENCY),
+            failed: Histogram::new(&LATENCY),
+            batches: Histogram::new(&COUNT),
+            waiting: AtomicUsize::new(0),
+            elections: AtomicU64::new(0),
+            leader_changes: AtomicU64::new(0),
+        }
+    }
+
+    /// Updates the election and leader change counters. Returns the previous leader if a different node has taken over.
+    /// Re-electing the same leader doesn't count as a change.
+    pub(super) fn record_view_change(
+        &self,
+        last_leader: &mut Option<(NodeId, Member)>,
+        before: &ClusterView,
+        now: &ClusterView,
+    ) -> Option<Member> {
+        let terms = now.term.saturating_sub(before.term);
+        self.elections.fetch_add(terms, Ordering::Relaxed);
+        let leader = now.leader.as_ref()?;
+        if last_leader.as_ref().is_some_and(|(id, _)| *id == leader.0) {
+            return None;
+        }
+        let (_, former) = last_leader.replace(leader.clone())?;
+        self.leader_changes.fetch_add(1, Ordering::Relaxed);
+        Some(former)
+    }
+}
+
+impl RaftHandle {
+    /// Returns the current Raft metrics. Never blocks.
+    pub fn metrics(&self) -> ClusterStats {
+        let (view, shared) = (self.view(), &self.shared);
+        let counted = &shared.figures;
+        let voters = view.voters().count();
+        let others = view
+            .members
+            .iter()
+            .filter(|member| member.id != view.node_id);
+        let lags = others.filter_map(|member| {
+            let lag = view.last_log_index.saturating_sub(member.matched?);
+            Some((member.member.name.clone(), lag))
+        });
+        ClusterStats {
+            role: view.role.as_str(),
+            leader: view.leader.as_ref().map(|(_, leader)| leader.name.clone()),
+            term: view.term,
+            last_log_index: view.last_log_index,
+            applied_index: self.applied_index(),
+            voters: voters as u64,
+            learners: (view.members.len() - voters) as u64,
+            contact_age: self.contact_age(),
+            lags: lags.collect(),
+            elections: counted.elections.load(Ordering::Relaxed),
+            leader_changes: counted.leader_changes.load(Ordering::Relaxed),
+            proposals_waiting: counted.waiting.load(Ordering::Relaxed) as u64,
+            proposals: [
+                ("decided", counted.decided.view()),
+                ("failed", counted.failed.view()),
+            ],
+            batches: counted.batches.view(),
+            // The caller overrides this value with the actual root key status.
+            has_root_keys: true,
+            storage: shared.storage.metrics(),
+            certificates: shared.tls.expiries().to_vec(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::view::Role;
+    use crate::telemetry::metrics::ROLES;
+
+    fn view(term: u64, leader: Option<u64>) -> ClusterView {
+        ClusterView {
+            node_id: 1,
+            role: Role::Follower,
+            leader: leader.map(|id| (id, Member::default())),
+            term,
+            last_log_index: 0,
+            applied_index: 0,
+            members: Vec::new(),
+            failure: None,
+        }
+    }
+
+    #[test]
+    fn only_a_different_leader_counts_as_a_leader_change() {
+        let figures = RaftStats::new();
+        let steps = [
+            (0, None),
+            (1, Some(1)),
+            (1, None),
+            (3, Some(1)),
+            (4, None),
+            (4, Some(2)),
+        ];
+        let mut last_leader = None;
+        let mut changes = 0;
+        for step in steps.windows(2) {
+            let (before, now) = (view(step[0].0, step[0].1), view(step[1].0, step[1].1));
+            changes += usize::from(
+                figures
+                    .record_view_change(&mut last_leader, &before, &now)
+                    .is_some(),
+            );
+        }
+        assert_eq!(changes, 1);
+        assert_eq!(figures.elections.into_inner(), 4);
+        assert_eq!(figures.leader_changes.into_inner(), 1);
+    }
+
+    #[test]
+    fn metrics_report_every_role() {
+        for role in [
+            Role::Leader,
+            Role::Follower,
+            Role::Candidate,
+            Role::Learner,
+            Role::Stopped,
+        ] {
+            assert!(ROLES.contains(&role.as_str()), "{role:?}");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Records changes to the stored state while it is being copied into a new database.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Encoded records by ID. `None` marks a removed record.
+pub(super) type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// Records changes to the stored state while a subscriber (`ChangeSubscription`) exists. Shared by all clones.
+#[derive(Clone, Default)]
+pub(super) struct ChangeRecorder(Arc<Mutex<Option<Changes>>>);
+
+/// Subscription to changes of the stored state, which ends on drop. Only one may exist at a time.
+pub(super) struct ChangeSubscription(ChangeRecorder);
+
+impl ChangeRecorder {
+    /// Starts recording changes.
+    pub(super) fn subscribe(&self) -> ChangeSubscription {
+        *self.lock_changes() = Some(Changes::new());
+        ChangeSubscription(self.clone())
+    }
+
+    /// Remembers the new value of a database record. Does nothing if there is no subscriber.
+    pub(super) fn record_change(&self, id: &[u8], value: Option<&[u8]>) {
+        if let Some(noted) = &mut *self.lock_changes() {
+            noted.insert(id.to_vec(), value.map(<[u8]>::to_vec));
+        }
+    }
+
+    fn lock_changes(&self) -> MutexGuard<'_, Option<Changes>> {
+        // Poisoning is harmless: each change is a single operation.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ChangeSubscription {
+    /// Returns the newest value of each record that has changed since the last call.
+    pub(super) fn take(&self) -> Changes {
+        let mut noted = self.0.lock_changes();
+        noted.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+}
+
+impl Drop for ChangeSubscription {
+    fn drop(&mut self) {
+        *self.0.lock_changes() = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_recorded_only_while_there_is_a_subscriber() {
+        let changes = ChangeRecorder::default();
+        changes.record_change(b"a", Some(b"0"));
+        let follower = changes.subscribe();
+        changes.record_change(b"a", Some(b"1"));
+        changes.record_change(b"b", Some(b"1"));
+        changes.record_change(b"a", None);
+        let expected = [(b"a".to_vec(), None), (b"b".to_vec(), Some(b"1".to_vec()))];
+        assert_eq!(follower.take(), Changes::from(expected));
+        assert_eq!(follower.take(), Changes::new());
+        drop(follower);
+        changes.record_change(b"a", Some(b"2"));
+        assert!(changes.lock_changes().is_none());
+    }
+}

@@ -1,0 +1,68 @@
+//! A mock second voter for tests that run Raft without a network.
+
+use openraft::error::{Fatal, Infallible, RPCError, RaftError, ReplicationClosed, StreamingError};
+use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+};
+use tokio::sync::watch;
+
+use super::{Member, NodeId, Snapshot, TypeConfig, Vote};
+
+type Failure = RPCError<NodeId, Member, RaftError<NodeId, Infallible>>;
+
+/// Mock voter that grants every vote and acknowledges heartbeats immediately.
+#[derive(Clone)]
+pub(crate) struct FakeVoter {
+    /// Whether the voter accepts entries. Until it does, the leader can't tell what is committed.
+    takes_entries: watch::Receiver<bool>,
+}
+
+impl FakeVoter {
+    /// Creates the voter, and a sender that controls whether it accepts entries.
+    pub(crate) fn new(takes_entries: bool) -> (watch::Sender<bool>, Self) {
+        let (sender, takes_entries) = watch::channel(takes_entries);
+        (sender, Self { takes_entries })
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for FakeVoter {
+    type Network = Self;
+
+    async fn new_client(&mut self, _target: NodeId, _member: &Member) -> Self {
+        self.clone()
+    }
+}
+
+impl RaftNetwork<TypeConfig> for FakeVoter {
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
+        let is_heartbeat = request.entries.is_empty() && request.prev_log_id.is_none();
+        if !is_heartbeat && self.takes_entries.wait_for(|takes| *takes).await.is_err() {
+            // The test has ended.
+            std::future::pending::<()>().await;
+        }
+        Ok(AppendEntriesResponse::Success)
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<NodeId>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<NodeId>, Failure> {
+        Ok(VoteResponse::new(request.vote, request.last_log_id, true))
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        _vote: Vote,
+        _snapshot: Snapshot,
+        _cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<NodeId>, StreamingError<TypeConfig, Fatal<NodeId>>> {
+        std::future::pending().await
+    }
+}

@@ -1,0 +1,82 @@
+//! Storage statistics for metrics.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::telemetry::metrics::histogram::{Histogram, LATENCY};
+
+/// Metrics for fsyncs and for writing Raft snapshots.
+pub(super) struct DiskMetrics {
+    sync_times: Histogram,
+    snapshot_times: Histogram,
+    syncs: AtomicU64,
+    sync_us_total: AtomicU64,
+    sync_us_last: AtomicU64,
+    sync_us_max: AtomicU64,
+}
+
+/// Storage statistics at one point in time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DiskStats {
+    /// Number of fsyncs of the database since the node started.
+    pub syncs: u64,
+    /// Total duration of all fsyncs.
+    pub sync_time_total: Duration,
+    /// Duration of the last fsync.
+    pub sync_time_last: Duration,
+    /// Duration of the slowest fsync.
+    pub sync_time_max: Duration,
+    /// Total size of the database files.
+    pub database_bytes: u64,
+    /// Total size of the Raft snapshots.
+    pub snapshot_bytes: u64,
+    /// Unix time at which the newest Raft snapshot was written, or `None` if there is none.
+    pub snapshot_written: Option<i64>,
+    /// Space available to this user on the file system of the data directory.
+    pub free_bytes: u64,
+}
+
+impl DiskMetrics {
+    pub(super) fn new() -> Self {
+        Self {
+            sync_times: Histogram::new(&LATENCY),
+            snapshot_times: Histogram::new(&LATENCY),
+            syncs: AtomicU64::new(0),
+            sync_us_total: AtomicU64::new(0),
+            sync_us_last: AtomicU64::new(0),
+            sync_us_max: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns the histogram of fsync durations.
+    pub(super) fn sync_times(&self) -> &Histogram {
+        &self.sync_times
+    }
+
+    /// Returns the histogram of the time taken to write a Raft snapshot.
+    pub(super) fn snapshot_times(&self) -> &Histogram {
+        &self.snapshot_times
+    }
+
+    /// Counts an fsync. Called by one thread only.
+    pub(super) fn record_sync(&self, took: Duration) {
+        self.sync_times.observe_time(took);
+        let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        self.syncs.fetch_add(1, Ordering::Relaxed);
+        self.sync_us_total.fetch_add(took, Ordering::Relaxed);
+        self.sync_us_last.store(took, Ordering::Relaxed);
+        self.sync_us_max.fetch_max(took, Ordering::Relaxed);
+    }
+
+    /// Returns the fsync statistics. All other fields have their default values.
+    pub(super) fn load(&self) -> DiskStats {
+        let duration = |us: &AtomicU64| Duration::from_micros(us.load(Ordering::Relaxed));
+        DiskStats {
+            syncs: self.syncs.load(Ordering::Relaxed),
+            sync_time_total: duration(&self.sync_us_total),
+            sync_time_last: duration(&self.sync_us_last),
+            sync_time_max: duration(&self.sync_us_max),
+            ..DiskStats::default()
+        }
+    }
+}
