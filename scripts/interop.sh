@@ -154,20 +154,24 @@ run_suite() { # arguments
         tee outcome
 }
 
-# Prints a pattern of the checks that failed because a node was killed in the middle of a response. Fails if any check
-# failed for another reason. The suite itself retries only requests that got no response at all.
+# Prints a pattern of the checks that failed because a node was killed. Fails if any check failed for another reason.
+# The suite misjudges two cases:
+# * It retries only requests that got no response at all, not those whose response was cut off.
+# * It counts a log stream as open if no denial arrives within 2 s, even if the node is down for that long.
 cut_off() {
     [ "$store" = outages ] || return 1
-    local lost='^FAIL \([^:]*\): .*\(connection reset by peer\|unexpected EOF\)$'
-    grep '^FAIL' outcome | grep -qv "$lost" && return 1
-    sed -n "s/$lost/\1/p" outcome | sort -u | paste -sd '|'
+    local broken='.*(connection reset by peer|unexpected EOF)'
+    local silent='(/v1/log/(audit|error): (policy says false, got success|got success, want 403 "[^"]*")(; )?)+'
+    local lost="^FAIL ([^:]*): ($broken|$silent)\$"
+    grep '^FAIL' outcome | grep -Eqv "$lost" && return 1
+    sed -En "s#$lost#\\1#p" outcome | sort -u | paste -sd '|'
 }
 
 again=()
 for attempt in 1 2 3; do
     run_suite "${again[@]}" && exit 0
     checks=$(cut_off) && [ -n "$checks" ] || break
-    echo "--- again, as a node was killed while it answered: $checks" >&2
+    echo "--- again, as a node was killed during these checks: $checks" >&2
     again=(-run "^($checks)\$" -rounds 1)
 done
 for node in $(seq "$nodes"); do
