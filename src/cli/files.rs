@@ -79,23 +79,45 @@ fn read_bounded(source: impl Read) -> io::Result<SecretBytes> {
 ///
 /// [`FileError`] if the file cannot be written, or if it exists and `replace` is false.
 pub(super) fn write_private(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
-    let failed = |source| FileError {
+    write_all_private(&[(path, content)], replace)
+}
+
+/// Writes several files like [`write_private`]. Replaces no file until all are written, and then replaces them in order.
+///
+/// # Errors
+///
+/// [`FileError`] as for [`write_private`]. No new file is left behind.
+pub(super) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Result<(), FileError> {
+    let failed = |path: &Path, source| FileError {
         operation: "open",
         path: path.to_owned(),
         source,
     };
-    if !replace {
-        return create(path, content).map_err(failed);
+    let mut created = Vec::new();
+    let mut written = files.iter().try_for_each(|&(path, content)| {
+        let mut new = path.as_os_str().to_owned();
+        if replace {
+            new.push(format!(".{}.tmp", std::process::id()));
+        }
+        create(new.as_ref(), content, 0o600).map_err(|error| failed(path, error))?;
+        created.push(new);
+        Ok(())
+    });
+    if replace && written.is_ok() {
+        written = files
+            .iter()
+            .zip(&created)
+            .try_for_each(|(&(path, _), new)| {
+                fs::rename(new, path).map_err(|error| failed(path, error))
+            });
     }
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(format!(".{}.tmp", std::process::id()));
-    let temporary = PathBuf::from(temporary);
-    let written = create(&temporary, content).and_then(|()| fs::rename(&temporary, path));
     if written.is_err() {
-        // Ignore the error: the temporary file doesn't exist if creating it failed.
-        let _ = fs::remove_file(&temporary);
+        for new in created {
+            // Ignore the error: the file may have been renamed already.
+            let _ = fs::remove_file(new);
+        }
     }
-    written.map_err(failed)
+    written
 }
 
 /// Creates a new world-readable file.
@@ -104,7 +126,7 @@ pub(super) fn write_private(path: &Path, content: &[u8], replace: bool) -> Resul
 ///
 /// [`FileError`] if the file exists or cannot be written. No partial file is left behind.
 pub(super) fn write_public(path: &Path, content: &[u8]) -> Result<(), FileError> {
-    let written = create_with(path, content, 0o644);
+    let written = create(path, content, 0o644);
     written.map_err(|source| FileError {
         operation: "open",
         path: path.to_owned(),
@@ -112,11 +134,7 @@ pub(super) fn write_public(path: &Path, content: &[u8]) -> Result<(), FileError>
     })
 }
 
-fn create(path: &Path, content: &[u8]) -> io::Result<()> {
-    create_with(path, content, 0o600)
-}
-
-fn create_with(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -144,6 +162,19 @@ mod tests {
             error.as_deref(),
             Some("open nofile: no such file or directory")
         );
+    }
+
+    #[test]
+    fn a_key_stays_if_its_certificate_cannot_be_written() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let [key, missing] = ["key", "missing/cert"].map(|name| directory.path().join(name));
+        let files = [(&*key, &b"new"[..]), (&*missing, &b"new"[..])];
+        assert!(write_all_private(&files, false).is_err());
+        assert!(!key.exists());
+        fs::write(&key, "old").expect("written");
+        assert!(write_all_private(&files, true).is_err());
+        assert_eq!(fs::read(&key).expect("read"), b"old");
+        assert_eq!(fs::read_dir(directory.path()).expect("listed").count(), 1);
     }
 
     #[test]

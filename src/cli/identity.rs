@@ -3,10 +3,10 @@
 //! Only `info`, `ls`, `aws` and `rm` contact a server. A private key is written only to the requested file, and an API
 //! key is shown once.
 
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, io};
 
 use rustls_pki_types::CertificateDer;
 
@@ -297,7 +297,7 @@ fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Fai
     }
 }
 
-/// Writes the private key and the certificate. Removes the key file again if the certificate cannot be written.
+/// Writes the private key and the certificate. An existing key is only replaced if both can be written.
 fn write_key_pair(
     args: &IdentityNewArgs,
     to: &KeyPairFiles<'_>,
@@ -320,14 +320,13 @@ fn write_key_pair(
     }
     let certificate = self_signed(args, key, expiry)?;
     let key_text = key_pem(key, args.encrypt)?;
-    files::write_private(to.key, key_text.expose().as_bytes(), args.force)
-        .map_err(IdentityError::from)?;
     let text = pem::encode_certificate(&certificate);
-    files::write_private(to.cert, text.as_bytes(), args.force).map_err(|error| {
-        // Remove the key file: it is useless without the certificate and would block the next attempt.
-        let _ = fs::remove_file(to.key);
-        IdentityError::from(error).into()
-    })
+    // Replace the key last: unlike the certificate, it can't be created again.
+    let pair = [
+        (to.cert, text.as_bytes()),
+        (to.key, key_text.expose().as_bytes()),
+    ];
+    Ok(files::write_all_private(&pair, args.force).map_err(IdentityError::from)?)
 }
 
 /// Creates the self-signed certificate that the flags describe. It is valid for both server and client authentication.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cli::output::ColorSupport;
+use std::fs;
 
 const KEY: &str = "kes:v1:AD9E7FSYWrMD+VjhI6q545cYT9YOyFxZb7UnjEepYDRc";
 const IDENTITY: &str = "3ecfcdf38fcbe141ae26a1030f81e96b753365a46760ae6b578698a97c59fd22";
