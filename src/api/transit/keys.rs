@@ -64,7 +64,7 @@ pub(super) async fn decrypt(
         context,
     };
     let plaintext = api.keys().use_key(permission, decrypt).await?.plaintext;
-    let id = request.common.trace.request;
+    let id = request.common.info.trace.request;
     let bytes = plaintext.expose().len();
     let write = move || secret_reply(plaintext_response(&id, plaintext.expose()));
     Ok(offload_if_large(bytes, write).await?)
@@ -123,7 +123,7 @@ pub(super) async fn data_key(
         }
         Some(_) => return Err(invalid_request("invalid bit length")),
     };
-    let id = request.common.trace.request;
+    let id = request.common.info.trace.request;
     let version = version_of(&ciphertext);
     let plaintext = with_plaintext.then(|| plaintext.expose());
     Ok(secret_reply(ciphertext_response(
@@ -258,7 +258,7 @@ async fn ciphertext_reply(
     request: &RoutedRequest<'_>,
     ciphertext: Vec<u8>,
 ) -> Result<Reply, ApiError> {
-    let id = request.common.trace.request;
+    let id = request.common.info.trace.request;
     let bytes = ciphertext.len();
     let version = version_of(&ciphertext);
     let write = move || Reply::json(ciphertext_response(&id, version, &ciphertext, None));
@@ -349,9 +349,9 @@ fn check_settings(settings: &TransitKeySettings) -> Result<Option<u32>, ApiError
     };
     match seconds {
         Some(0) => Ok(Some(0)),
-        Some(seconds) if seconds >= SECONDS_PER_HOUR => {
-            Ok(u32::try_from(seconds / SECONDS_PER_HOUR).ok())
-        }
+        Some(seconds) if seconds >= SECONDS_PER_HOUR => u32::try_from(seconds / SECONDS_PER_HOUR)
+            .map(Some)
+            .map_err(|_| invalid_request("auto rotate period is too long")),
         _ => Err(invalid_request(
             "auto rotate period must be 0 to disable or at least an hour",
         )),
@@ -463,6 +463,7 @@ mod tests {
             (json!("3600"), Some(Some(1))),
             (json!(7300), Some(Some(2))),
             (json!("10m"), None),
+            (json!("4294967296h"), None),
             (json!("-1h"), None),
             (json!("h"), None),
             (json!(1.5), None),

@@ -162,7 +162,8 @@ fn parse_hours(text: &str) -> Result<u32, String> {
         return checked_hours(u64::from(days) * 24);
     }
     let time = duration::parse(text).ok().and_then(|time| time.to_std());
-    checked_hours(time.map_or(0, |time| time.as_secs() / 3600))
+    let whole = time.filter(|time| time.as_secs() % 3600 == 0 && time.subsec_nanos() == 0);
+    checked_hours(whole.map_or(0, |time| time.as_secs() / 3600))
 }
 
 fn checked_hours(hours: u64) -> Result<u32, String> {
@@ -196,4 +197,19 @@ pub(in crate::cli) struct KeyListArgs {
     pub(in crate::cli) long: bool,
     #[command(flatten)]
     pub(in crate::cli) enclave: EnclaveFlag,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rotation_interval_is_never_rounded() {
+        for (text, hours) in [("90d", 2160), ("2h", 2), ("120m", 2), ("never", 0)] {
+            assert_eq!(parse_hours(text), Ok(hours), "{text}");
+        }
+        for text in ["90m", "1.5h", "30m", "0h"] {
+            assert!(parse_hours(text).is_err(), "{text}");
+        }
+    }
 }
