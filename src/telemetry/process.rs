@@ -38,7 +38,9 @@ impl ProcessStats {
             stack_bytes: field("VmStk") * 1024,
             threads: field("Threads"),
             open_files: std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64),
-            processor_time: processor_time(),
+            processor_time: processor_time(
+                &std::fs::read_to_string("/proc/self/stat").unwrap_or_default(),
+            ),
         }
     }
 
@@ -57,14 +59,13 @@ impl ProcessStats {
     }
 }
 
-/// Returns the sum of `utime` and `stime` from `/proc/self/stat`, see proc(5).
-fn processor_time() -> Duration {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+/// Returns the sum of `utime` and `stime` from the content of `/proc/self/stat`, see proc(5).
+fn processor_time(stat: &str) -> Duration {
     // The second field is the process name in parentheses, which may contain any character.
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let ticks = after_name.split_whitespace().skip(11).take(2);
-    let ticks: u32 = ticks.filter_map(|field| field.parse::<u32>().ok()).sum();
-    Duration::from_secs(ticks.into()) / TICKS_PER_SECOND
+    let ticks = ticks.filter_map(|field| field.parse::<u64>().ok()).sum();
+    Duration::from_secs(ticks) / TICKS_PER_SECOND
 }
 
 /// Returns the number of logical CPUs of the machine.
@@ -104,6 +105,12 @@ impl Uptime {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cpu_time_does_not_overflow_after_497_days() {
+        let stat = "7 (a) b) S 1 7 7 0 -1 0 0 0 0 0 5000000000 100 0 0";
+        assert_eq!(processor_time(stat), Duration::from_secs(50_000_001));
+    }
 
     #[test]
     fn process_stats_are_plausible() {
