@@ -77,7 +77,49 @@ fn creates_key_or_version(proposal: &Proposal) -> bool {
         Op::Reserve { reservation, .. } => {
             matches!(reservation.change, PendingKeyChange::Create(_))
         }
-        _ => false,
+        Op::Found { .. }
+        | Op::DeleteKey { .. }
+        | Op::PutPolicy { .. }
+        | Op::DeletePolicy { .. }
+        | Op::AssignIdentity { .. }
+        | Op::DeleteIdentity { .. }
+        | Op::BeginRootRotation { .. }
+        | Op::Reseal { .. }
+        | Op::EndRootRotation { .. }
+        | Op::Release { .. }
+        | Op::BeginRestore { .. }
+        | Op::RestoreKey { .. }
+        | Op::RestorePolicy { .. }
+        | Op::RestoreIdentity { .. }
+        | Op::EndRestore { .. }
+        | Op::TakeOver { .. }
+        | Op::ResealReservation { .. }
+        | Op::BeginMigration { .. }
+        | Op::CompleteMigration { .. }
+        | Op::EndMigration { .. }
+        | Op::CreateCopy { .. }
+        | Op::DeleteCopy { .. }
+        | Op::RaiseLevel { .. }
+        | Op::Exclude { .. }
+        | Op::UseVersion { .. }
+        | Op::RestoreVersion { .. }
+        | Op::RestoreSettings { .. }
+        | Op::RestoreDeleted { .. }
+        | Op::RestoreDeletedVersion { .. }
+        | Op::RestoreHours { .. }
+        | Op::RetireKey { .. }
+        | Op::ReviveKey { .. }
+        | Op::MoveDeletedKey { .. }
+        | Op::AddDeletedKey { .. }
+        | Op::PurgeKey { .. }
+        | Op::ResealDeleted { .. }
+        | Op::ChangeSetting { .. }
+        | Op::ChangeVersion { .. }
+        | Op::EraseVersion { .. }
+        | Op::NoteUses { .. }
+        | Op::PassHour { .. } => false,
+        #[cfg(debug_assertions)]
+        Op::Note { .. } => false,
     }
 }
 
