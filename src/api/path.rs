@@ -32,18 +32,21 @@ pub(super) fn clean(path: &str) -> Cow<'_, str> {
     Cow::Owned(cleaned)
 }
 
+/// Returns whether `path` starts with a slash and has no empty, `.` or `..` segment, apart from a trailing slash.
+///
+/// Hot path: scans the bytes once, because splitting the path into segments costs several times as much.
 fn is_clean(path: &str) -> bool {
-    let Some(rest) = path.strip_prefix('/') else {
-        return false;
-    };
-    let mut segments = rest.split('/').peekable();
-    while let Some(segment) = segments.next() {
-        let is_last = segments.peek().is_none();
-        if segment == "." || segment == ".." || (segment.is_empty() && !is_last) {
+    let mut rest = path.as_bytes();
+    while let [byte, after @ ..] = rest {
+        if *byte == b'/'
+            && let [b'/', ..] | [b'.'] | [b'.', b'/', ..] | [b'.', b'.'] | [b'.', b'.', b'/', ..] =
+                after
+        {
             return false;
         }
+        rest = after;
     }
-    true
+    path.starts_with('/')
 }
 
 /// Percent-decodes `text`. Returns `None` if an escape is malformed. Invalid UTF-8 becomes U+FFFD.
@@ -104,6 +107,15 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_path_is_clean_if_all_its_segments_are(path in "[/.a]{0,8}") {
+            let segments: Vec<&str> = path.split('/').skip(1).collect();
+            let is_dot = |segment: &&str| matches!(*segment, "." | "..");
+            let has_empty = segments.iter().rev().skip(1).any(|segment| segment.is_empty());
+            let expected = path.starts_with('/') && !has_empty && !segments.iter().any(is_dot);
+            prop_assert_eq!(is_clean(&path), expected);
+        }
+
         #[test]
         fn cleaning_is_idempotent(path in "[/.a%0-9A-F-]{0,40}") {
             let once = clean(&path).into_owned();

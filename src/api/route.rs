@@ -519,7 +519,7 @@ fn match_routes(raw: &str, is_clustered: bool) -> Option<RouteMatch<'_>> {
         };
         if matches
             && route.exists(is_clustered)
-            && (!raw.contains('%') || fixed_part_matches(raw, route.path))
+            && (matches!(decoded, Cow::Borrowed(_)) || fixed_part_matches(raw, route.path))
         {
             return Some(RouteMatch::Route {
                 index,

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::future::{Either, Ready, ready};
-use zeroize::Zeroize as _;
+use zeroize::Zeroizing;
 
 use super::by_size::{is_small, on_blocking_pool};
 use super::error::KeyError;
@@ -341,8 +341,8 @@ impl UseRequest for Generate {
 
     fn run(&self, key: &VersionedKey) -> Result<DataKey, KeyError> {
         // Get the data key and the randomness for encrypting it with one system call.
-        let mut random = random::array::<{ DATA_KEY_BYTES + RANDOM_BYTES }>()
-            .map_err(|_| KeyError::GenerateFailed)?;
+        let mut random = Zeroizing::new([0; DATA_KEY_BYTES + RANDOM_BYTES]);
+        random::fill(&mut *random).map_err(|_| KeyError::GenerateFailed)?;
         let (plaintext, seal_random) = random
             .split_first_chunk::<DATA_KEY_BYTES>()
             .ok_or(KeyError::GenerateFailed)?;
@@ -352,7 +352,6 @@ impl UseRequest for Generate {
         let sealed = key.seal(seal_random, plaintext, &self.context);
         let ciphertext = sealed.map_err(|_| KeyError::GenerateFailed)?;
         let plaintext = Key256::new(*plaintext);
-        random.zeroize();
         Ok(DataKey {
             plaintext,
             ciphertext,
