@@ -18,8 +18,7 @@ use std::sync::Mutex;
 use std::sync::Once;
 use std::time::Duration;
 
-use keswick::keystore::KeyStore as _;
-use keswick::raft::Settings;
+use keswick::internals::{KeyStore as _, Settings};
 use tokio::time::Instant;
 
 use crate::faults::test_cluster::{DiskFault, MembershipCommand, NODES, TestCluster};

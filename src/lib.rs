@@ -3,42 +3,85 @@
 //! The modules form layers: each imports only from modules declared before it. `scripts/tidy.rs` enforces this.
 
 #![warn(missing_docs)]
+#![allow(
+    rustdoc::private_intra_doc_links,
+    reason = "the documentation is built with `--document-private-items`"
+)]
 
-pub mod base;
+mod base;
 
-pub mod crypto;
-pub mod telemetry;
-pub mod wire;
+mod crypto;
+mod telemetry;
+mod wire;
 
-pub mod audit;
-pub mod authz;
-pub mod client;
-pub mod machine;
+mod audit;
+mod authz;
+mod client;
+mod machine;
 
-pub mod access;
-pub mod keystore;
-pub mod kubernetes_kms;
-pub mod storage;
+mod access;
+mod keystore;
+mod kubernetes_kms;
+mod storage;
 
-pub mod migration;
-pub mod raft;
+mod migration;
+mod raft;
 
-pub mod cluster;
+mod cluster;
 
-pub mod gateway;
+mod gateway;
 
-pub mod cache;
+mod cache;
 
-pub mod keys;
+mod keys;
 
-pub mod api;
+mod api;
 
-pub mod ingress;
+mod ingress;
 
-pub mod config;
+mod config;
 
-pub mod node;
+mod node;
 
-pub mod cli;
+mod cli;
 
 pub mod docs;
+
+pub use cli::run;
+
+/// What the in-process tests and the benchmarks use. All other items are private, so that the compiler reports dead code.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::audit::{
+        AuditLogSettings, FileSettings, Mode, RequestOutcome, RequestRecord, ResponseDelivery,
+        SyncPolicy, writer,
+    };
+    pub use crate::base::clock::Timestamp;
+    pub use crate::base::exit::ActorExitGuard;
+    pub use crate::base::identity::Identity;
+    pub use crate::base::name::KeyName;
+    pub use crate::base::published::Published;
+    pub use crate::base::secret::{Key256, SecretString};
+    pub use crate::base::trace::RequestTrace;
+    pub use crate::cluster::{RaftKeyStore, RecordSealer, write_backup};
+    pub use crate::crypto::api_key::ApiKey;
+    pub use crate::crypto::at_rest::{ClusterId, Keyring, RootKey};
+    pub use crate::crypto::certificate::CertificateRequest;
+    pub use crate::crypto::cipher::Cipher;
+    pub use crate::crypto::key_version::KeyVersion;
+    pub use crate::crypto::{certificate, pem};
+    pub use crate::keystore::{KeyStore, StoreError};
+    pub use crate::machine::level::supported;
+    pub use crate::machine::{
+        Command, KeyRecord, LoggedCommand, Op, Outcome, PolicyRecord, Proposal, RootKeyInfo,
+        Sealed, SealedVersion, State, VersionRecord, VersionStage, version_id,
+    };
+    pub use crate::raft::{ClusterNode, ProposeError, RaftHandle, RaftNodeParts, Settings};
+    pub use crate::storage::{
+        DiskFile, DiskHooks, Entry, LogId, NoopDiskHooks, Storage, StorageError, StorageHandle,
+        TypeConfig, Vote,
+    };
+    pub use crate::telemetry::metrics::Metrics;
+    pub use crate::telemetry::process::Uptime;
+    pub use crate::wire::{request, response};
+}

@@ -4,14 +4,10 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use keswick::base::clock::Timestamp;
-use keswick::base::name::KeyName;
-use keswick::cluster::RaftKeyStore;
-use keswick::crypto::cipher::Cipher;
-use keswick::crypto::key_version::KeyVersion;
-use keswick::keystore::{KeyStore, StoreError};
-use keswick::machine::{Op, PolicyRecord};
-use keswick::raft::{ProposeError, RaftHandle};
+use keswick::internals::{
+    Cipher, KeyName, KeyStore, KeyVersion, Op, PolicyRecord, ProposeError, RaftHandle,
+    RaftKeyStore, State, StoreError, Timestamp,
+};
 use tokio::runtime::Handle;
 
 use crate::harness::access::{Access, CallOutcome, Endpoints};
@@ -106,7 +102,7 @@ impl Access for Vec<NodeSlot> {
         let name = name.to_owned();
         run_on_node(&self[node], wait_limit, |serving| async move {
             let rules = |policy: &PolicyRecord| policy.allow.concat();
-            let found = |state: &_| keswick::machine::State::policy(state, &name).map(rules);
+            let found = |state: &_| State::policy(state, &name).map(rules);
             CallOutcome::Answer(serving.raft.with_state(found))
         })
         .await

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Mutex, MutexGuard};
 
-use keswick::storage::{DiskFile, DiskHooks};
+use keswick::internals::{DiskFile, DiskHooks};
 
 use crate::faults::test_cluster::DiskFault;
 

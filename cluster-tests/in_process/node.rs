@@ -10,13 +10,10 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use keswick::base::exit::ActorExitGuard;
-use keswick::base::published::Published;
-use keswick::base::secret::Key256;
-use keswick::cluster::{RaftKeyStore, RecordSealer};
-use keswick::crypto::at_rest::{Keyring, RootKey};
-use keswick::raft::{ClusterNode, RaftNodeParts, Settings};
-use keswick::storage::{Storage, StorageHandle};
+use keswick::internals::{
+    ActorExitGuard, ClusterNode, Key256, Keyring, Published, RaftKeyStore, RaftNodeParts,
+    RecordSealer, RootKey, Settings, Storage, StorageHandle,
+};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};

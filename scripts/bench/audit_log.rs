@@ -8,15 +8,10 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 
 use crate::Failure;
-use keswick::audit::{
-    AuditLogSettings, FileSettings, Mode, RequestOutcome, RequestRecord, ResponseDelivery,
-    SyncPolicy, writer,
+use keswick::internals::{
+    ActorExitGuard, AuditLogSettings, FileSettings, Metrics, Mode, RequestOutcome, RequestRecord,
+    RequestTrace, ResponseDelivery, SyncPolicy, Timestamp, Uptime, writer,
 };
-use keswick::base::clock::Timestamp;
-use keswick::base::exit::ActorExitGuard;
-use keswick::base::trace::RequestTrace;
-use keswick::telemetry::metrics::Metrics;
-use keswick::telemetry::process::Uptime;
 
 /// Number of records to write between two waits for the writer.
 const RECORDS_PER_BATCH: u32 = 1000;

@@ -6,11 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use h2::client::SendRequest;
-use keswick::base::identity::Identity;
-use keswick::base::secret::SecretString;
-use keswick::crypto::api_key::ApiKey;
-use keswick::crypto::certificate::{self, CertificateRequest};
-use keswick::crypto::pem;
+use keswick::internals::{ApiKey, CertificateRequest, Identity, SecretString, certificate, pem};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};

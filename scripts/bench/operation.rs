@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::Request;
 use http::header::CONTENT_TYPE;
-use keswick::wire;
+use keswick::internals::{request, response};
 
 use crate::client::Http1;
 use crate::{Failure, KEY_NAME};
@@ -67,18 +67,15 @@ impl OperationPayloads {
     pub(crate) async fn prepare(server: &mut Http1) -> Result<Self, Failure> {
         let create = http1_request("POST", &format!("/v1/key/create/{KEY_NAME}"), b"");
         server.exchange(&create).await?.expect_ok()?;
-        let encrypt = wire::request::encrypt(&MESSAGE, CONTEXT);
+        let encrypt = request::encrypt(&MESSAGE, CONTEXT);
         let answer = response_to(server, Operation::Encrypt, &encrypt).await?;
-        let ciphertext = wire::response::parse_ciphertext(&answer)?;
+        let ciphertext = response::parse_ciphertext(&answer)?;
         let mut requests = Vec::with_capacity(4);
         for (operation, body) in [
-            (
-                Operation::Decrypt,
-                wire::request::decrypt(&ciphertext, CONTEXT),
-            ),
-            (Operation::Generate, wire::request::generate(CONTEXT)),
+            (Operation::Decrypt, request::decrypt(&ciphertext, CONTEXT)),
+            (Operation::Generate, request::generate(CONTEXT)),
             (Operation::Encrypt, encrypt),
-            (Operation::Hmac, wire::request::hmac(&MESSAGE)),
+            (Operation::Hmac, request::hmac(&MESSAGE)),
         ] {
             let answer = response_to(server, operation, &body).await?;
             requests.push((operation, body, answer.len()));

@@ -7,15 +7,10 @@ use std::path::PathBuf;
 use clap::Parser;
 
 use crate::Failure;
-use keswick::base::clock::Timestamp;
-use keswick::cluster::{RecordSealer, write_backup};
-use keswick::crypto::at_rest::{Keyring, RootKey};
-use keswick::crypto::cipher::Cipher;
-use keswick::crypto::key_version::KeyVersion;
-use keswick::machine::level::supported;
-use keswick::machine::{
-    Command, KeyRecord, Op, Outcome, Proposal, Sealed, SealedVersion, State, VersionRecord,
-    VersionStage, version_id,
+use keswick::internals::{
+    Cipher, Command, KeyRecord, KeyVersion, Keyring, Op, Outcome, Proposal, RecordSealer, RootKey,
+    Sealed, SealedVersion, State, Timestamp, VersionRecord, VersionStage, supported, version_id,
+    write_backup,
 };
 
 /// Writes a snapshot of many keys, to be restored.

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use keswick::machine::State;
-use keswick::storage::{Entry, LogId, NoopDiskHooks, Storage, Vote};
+use keswick::internals::{Entry, LogId, NoopDiskHooks, State, Storage, StorageError, Vote};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{RaftLogReader, StorageHelper};
 
@@ -100,7 +99,7 @@ async fn check_open(
     acknowledged: &AcknowledgedState,
     reference: &ExpectedLogStates,
 ) -> Result<(), String> {
-    let text = |error: keswick::storage::StorageError| error.to_string();
+    let text = |error: StorageError| error.to_string();
     let vote = storage.log.read_vote().await.map_err(text)?;
     if acknowledged.vote_term > 0 && vote < Some(Vote::new(acknowledged.vote_term, 0)) {
         return Err(format!(

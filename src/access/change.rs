@@ -86,7 +86,7 @@ impl Request<'_> {
             trail,
             record: Some(record.into_owned()),
             is_unknown_client: self.is_unknown_client,
-            received: self.received,
+            received: self.info.received,
         })
     }
 
@@ -115,9 +115,12 @@ impl Guard {
         T: Send + 'static,
         E: Failure + From<Overloaded> + From<AuditLogUnwritable> + Send + 'static,
     {
-        let received = request.received;
-        let (method, path) = (request.method.to_owned(), request.path.clone().into_owned());
-        let (ip, identity) = (request.peer.ip, request.identity().clone());
+        let received = request.info.received;
+        let (method, path) = (
+            request.info.method.to_owned(),
+            request.info.path.clone().into_owned(),
+        );
+        let (ip, identity) = (request.info.peer.ip, request.identity().clone());
         let event = move |done: &T| {
             Some(AuditEvent {
                 time: Timestamp::now(),

@@ -169,8 +169,8 @@ impl Guard {
     }
 
     /// Wraps an incoming request. It is not authorized or audited until `check` is called.
-    pub fn receive<'a>(&'a self, asked: RequestInfo<'a>) -> Request<'a> {
-        Request::new(asked, self.audit.audit_log())
+    pub fn receive<'a>(&'a self, info: RequestInfo<'a>) -> Request<'a> {
+        Request::new(info, self.audit.audit_log())
     }
 
     /// Decides whether the request may proceed. After this call, every request to a non-public route must get an audit
@@ -186,21 +186,21 @@ impl Guard {
         if let Some(trail) = request.trail {
             // Check the audit log first, so that nothing happens without a record. Status requests must work even if
             // the audit log doesn't.
-            if !request.is_status_only {
-                trail.check(request.received)?;
+            if !request.info.is_status_only {
+                trail.check(request.info.received)?;
             }
             request.is_due.set(true);
         }
         match access {
             Access::Public => {}
             Access::Identified => {
-                request.identity = request.peer.identity_or_unknown();
+                request.identity = request.info.peer.identity_or_unknown();
                 request.is_unknown_client = !self.authorizer.is_known_identity(&request.identity);
             }
             Access::Authorized | Access::Admin => {
                 self.authorize(request)?;
-                let needs_admin = match request.key_at {
-                    Some(at) if self.is_reserved(&request.path[at..]) => true,
+                let needs_admin = match request.info.key_at {
+                    Some(at) if self.is_reserved(&request.info.path[at..]) => true,
                     _ => access == Access::Admin,
                 };
                 // No policy can grant what is restricted to the admin.
@@ -238,14 +238,14 @@ impl Guard {
     /// Ensures that a request gets an audit record even though it never reaches authorization. Front ends call this
     /// when they can't identify the real client.
     pub fn mark_unidentified(&self, request: &mut Request<'_>) {
-        request.identity = request.peer.identity_or_unknown();
+        request.identity = request.info.peer.identity_or_unknown();
         request.is_unknown_client = true;
         request.is_due.set(request.trail.is_some());
     }
 
     fn authorize(&self, request: &mut Request<'_>) -> Result<(), Refusal> {
         let _span = request.step_span("authorize");
-        match &request.peer.identity {
+        match &request.info.peer.identity {
             Ok(identity) => request.identity = identity.clone(),
             Err(error) => {
                 let refusal = Refusal::NotAuthenticated(*error);
@@ -271,7 +271,7 @@ impl Guard {
                 return Err(refusal);
             }
         }
-        let decided = self.decide(&request.identity, &request.path);
+        let decided = self.decide(&request.identity, &request.info.path);
         let is_unknown_client = matches!(&decided, Err(reason) if matches!(reason.denied, AccessDenied::UnknownIdentity { .. }));
         if self.is_undecided(request, &decided) {
             request.is_unknown_client = is_unknown_client;
@@ -381,10 +381,10 @@ impl Guard {
         reason: &dyn fmt::Display,
         is_unknown_client: bool,
     ) {
-        let (identity, path) = (&request.identity, &request.path);
-        let is_news = self
-            .denials
-            .should_warn(identity, path, is_unknown_client, request.received);
+        let (identity, path) = (&request.identity, &request.info.path);
+        let is_news =
+            self.denials
+                .should_warn(identity, path, is_unknown_client, request.info.received);
         request.log_denied(reason, is_news);
     }
 }

@@ -9,7 +9,6 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::fmt;
-use std::ops::Deref;
 use std::time::Instant;
 
 use tracing::{Instrument as _, Span};
@@ -29,12 +28,12 @@ use crate::telemetry::traces::SPAN_TARGET;
 macro_rules! log {
     ($level:ident, $request:expr, $text:expr) => {
         tracing::$level!(
-            req.method = $request.method,
-            req.path = &*redact_keys(&$request.path),
-            req.ip = %DisplayIp($request.peer),
+            req.method = $request.info.method,
+            req.path = &*redact_keys(&$request.info.path),
+            req.ip = %DisplayIp($request.info.peer),
             req.identity = %DisplayIdentity(&$request.identity),
-            req.id = %$request.trace.request,
-            trace.id = %$request.trace.trace,
+            req.id = %$request.info.trace.request,
+            trace.id = %$request.info.trace.trace,
             "{}",
             $text
         )
@@ -75,7 +74,8 @@ pub struct RequestInfo<'a> {
 
 /// A request and the result of its authorization.
 pub struct Request<'a> {
-    asked: RequestInfo<'a>,
+    /// What the front end knew before authorization.
+    pub info: RequestInfo<'a>,
     pub(super) identity: Identity,
     /// Whether a policy allowed the request, or the client is the admin.
     pub(super) is_authorized: bool,
@@ -90,18 +90,10 @@ pub struct Request<'a> {
     pub(super) is_due: Cell<bool>,
 }
 
-impl<'a> Deref for Request<'a> {
-    type Target = RequestInfo<'a>;
-
-    fn deref(&self) -> &RequestInfo<'a> {
-        &self.asked
-    }
-}
-
 impl<'a> Request<'a> {
-    pub(super) fn new(asked: RequestInfo<'a>, trail: Option<&'a AuditLog>) -> Self {
+    pub(super) fn new(info: RequestInfo<'a>, trail: Option<&'a AuditLog>) -> Self {
         Self {
-            asked,
+            info,
             identity: Identity::unknown(),
             is_authorized: false,
             has_current_policies: false,
@@ -139,15 +131,15 @@ impl<'a> Request<'a> {
         RequestRecord {
             time: Timestamp::now(),
             identity: Cow::Borrowed(self.identity.as_str()),
-            method: Cow::Borrowed(self.method),
-            path: Cow::Borrowed(&*self.path),
-            key_at: self.key_at,
+            method: Cow::Borrowed(self.info.method),
+            path: Cow::Borrowed(&*self.info.path),
+            key_at: self.info.key_at,
             outcome,
             status,
             answer,
-            latency: self.received.elapsed(),
-            remote: self.peer.ip,
-            trace: self.trace,
+            latency: self.info.received.elapsed(),
+            remote: self.info.peer.ip,
+            trace: self.info.trace,
         }
     }
 
@@ -195,7 +187,7 @@ impl<'a> Request<'a> {
             return None;
         }
         let record = self.record(RequestOutcome::Allowed, status, ResponseDelivery::Sent);
-        if self.is_status_only {
+        if self.info.is_status_only {
             trail.submit(&record);
             return None;
         }
@@ -204,10 +196,10 @@ impl<'a> Request<'a> {
 
     /// Creates a child span for one step of the request.
     pub(super) fn step_span(&self, name: &'static str) -> Span {
-        match self.span.is_disabled() {
+        match self.info.span.is_disabled() {
             true => Span::none(),
             false => {
-                tracing::info_span!(target: SPAN_TARGET, parent: &self.span, "step", otel.name = name)
+                tracing::info_span!(target: SPAN_TARGET, parent: &self.info.span, "step", otel.name = name)
             }
         }
     }

@@ -81,10 +81,10 @@ pub(super) async fn dispatch(
         (body, _) => {
             // Pin the handler here: moving it would cost more than running it.
             let handler = pin!(for_request(
-                request.common.trace,
+                request.common.info.trace,
                 call.serve(api, request, body)
             ));
-            let span = &request.common.span;
+            let span = &request.common.info.span;
             let result = match span.is_disabled() {
                 true => with_lazy_timeout(timeout, handler).await,
                 false => {
@@ -110,7 +110,7 @@ pub(super) async fn dispatch(
             reply
         }
         Err(error) => {
-            let span = &request.common.span;
+            let span = &request.common.info.span;
             span.in_scope(|| log_failure(api, &request.common, &error));
             let mut reply = refuse(api, call, request, &error);
             // Close the connection, because the unread rest of an oversized body would be parsed as the next request.

@@ -53,6 +53,6 @@ impl<'a> RoutedRequest<'a> {
     /// Returns the resource name, which is the part of the path after the route prefix.
     pub(super) fn resource(&self) -> &str {
         let resource_at = self.route.path.len();
-        self.common.path.get(resource_at..).unwrap_or_default()
+        self.common.info.path.get(resource_at..).unwrap_or_default()
     }
 }

@@ -59,8 +59,9 @@ pub(super) fn begin(
 
 /// Adds the client's identity to the span, if it is known.
 pub(super) fn identify(request: &Request<'_>) {
-    if !request.span.is_disabled() && !request.identity().is_unknown() {
+    if !request.info.span.is_disabled() && !request.identity().is_unknown() {
         request
+            .info
             .span
             .record("kes.identity", request.identity().as_str());
     }
@@ -68,7 +69,7 @@ pub(super) fn identify(request: &Request<'_>) {
 
 /// Adds the response status to the span. The span itself ends when its last handle is dropped.
 pub(super) fn end(request: &Request<'_>, status: u16) {
-    let span = &request.span;
+    let span = &request.info.span;
     if span.is_disabled() {
         return;
     }

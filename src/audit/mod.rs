@@ -38,7 +38,7 @@ pub use audit_log::{AuditLog, PendingWrite};
 pub use check::check;
 pub use error::{AuditLogError, AuditLogUnwritable};
 pub use event::AuditEvent;
-pub use handle::{AuditPermit, AuditSink, Overloaded};
+pub use handle::{AuditSink, Overloaded};
 pub use key::load_key;
 pub use record::{CLIENT_CLOSED_REQUEST, RequestOutcome, RequestRecord, ResponseDelivery};
 pub use settings::{

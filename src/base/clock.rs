@@ -1,7 +1,6 @@
 //! Wall-clock timestamps in the API's formats, and monotonic clocks, including one that tests can advance.
 
 use std::fmt;
-use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
 use jiff::tz::TimeZone;
@@ -159,9 +158,11 @@ impl Clock for BootClock {
 }
 
 /// A clock for tests that advances only when `advance` is called.
+#[cfg(test)]
 #[derive(Default)]
-pub struct ManualClock(Mutex<Duration>);
+pub struct ManualClock(std::sync::Mutex<Duration>);
 
+#[cfg(test)]
 impl ManualClock {
     /// Advances the clock by `by`.
     pub fn advance(&self, by: Duration) {
@@ -172,6 +173,7 @@ impl ManualClock {
     }
 }
 
+#[cfg(test)]
 impl Clock for ManualClock {
     fn elapsed(&self) -> Duration {
         *self

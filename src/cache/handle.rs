@@ -266,6 +266,7 @@ impl KeyCache {
     }
 
     /// Returns whether the cache is empty.
+    #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

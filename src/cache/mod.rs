@@ -15,7 +15,7 @@ mod sweep;
 use std::time::Duration;
 
 pub use entry::CachedKey;
-pub use handle::{KeyCache, LoadError, OutageRetention};
+pub use handle::{KeyCache, LoadError};
 
 /// When keys are evicted from the cache. Zero disables a timer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -46,7 +46,6 @@ mod transport;
 
 pub use endpoint::without_scheme;
 pub use error::ClientError;
-pub use snapshot::{SavedSnapshot, StaleSnapshot};
 pub use stream::LogStream;
 
 use balance::Balancer;
@@ -96,12 +95,10 @@ pub enum Credentials {
 
 /// Which server certificates the client trusts.
 pub enum TrustedServerCertificates {
-    /// Trust the system's root certificates, or `SSL_CERT_FILE` and `SSL_CERT_DIR` if they are set.
-    System,
     /// Trust any certificate, without verification.
     Insecure,
-    /// Trust the system's root certificates like [`Self::System`]. For loopback addresses, also trust the given
-    /// development server certificates.
+    /// Trust the system's root certificates or, if they are set, `SSL_CERT_FILE` and `SSL_CERT_DIR`. For loopback
+    /// addresses, also trust the given development server certificates.
     Pinned(Vec<CertificateDer<'static>>),
 }
 
@@ -262,13 +259,6 @@ impl Client {
     ) -> Result<(), ClientError> {
         let call = post("/v1/key/import/", name, request::import(key, cipher))?;
         self.send_expecting_success(call).await
-    }
-
-    /// Returns the metadata of a key.
-    pub async fn describe_key(&self, name: &str) -> Result<KeyDescription, ClientError> {
-        let path = path("/v1/key/describe/", NameKind::Key, name)?;
-        self.get(&path, RESPONSE_BYTES_MAX, key::parse_key_description)
-            .await
     }
 
     /// Returns the metadata of a key, with its versions if it was rotated. Servers without key versions omit them.

@@ -78,7 +78,10 @@ async fn calls_are_sent_as_the_official_client_sends_them() {
         .import_key("k", b"a", "AES256")
         .await
         .expect("import");
-    client.describe_key("k").await.expect("describe");
+    client
+        .describe_key_with_versions("k")
+        .await
+        .expect("describe");
     client.generate_key("k", b"").await.expect("generate");
     client.generate_key("k", b"c").await.expect("generate");
     client.encrypt("k", b"p", b"c").await.expect("encrypt");
@@ -104,7 +107,7 @@ async fn calls_are_sent_as_the_official_client_sends_them() {
             "POST /v1/key/import/k",
             "{\"key\":\"YQ==\",\"cipher\":\"AES256\"}\n",
         ),
-        ("GET /v1/key/describe/k", ""),
+        ("GET /v1/key/describe/k?versions", ""),
         ("POST /v1/key/generate/k", "{}\n"),
         ("POST /v1/key/generate/k", "{\"context\":\"Yw==\"}\n"),
         (
@@ -175,7 +178,10 @@ async fn error_responses_keep_the_message_of_the_server() {
     })
     .await;
     let (client, pauses) = client(&[&server]);
-    let refused = client.describe_key("k").await.expect_err("404");
+    let refused = client
+        .describe_key_with_versions("k")
+        .await
+        .expect_err("404");
     assert!(refused.is_api(404, error::KEY_NOT_FOUND));
     assert_eq!(refused.to_string(), "key does not exist");
     let refused = client.version().await.expect_err("404");
@@ -513,7 +519,7 @@ async fn an_untrusted_server_is_rejected_unless_verification_is_disabled() {
             pauses,
         )
     };
-    let (client, pauses) = with_trust(TrustedServerCertificates::System);
+    let (client, pauses) = with_trust(TrustedServerCertificates::Pinned(Vec::new()));
     let refused = client.create_key("my-key").await.expect_err("unknown");
     assert_eq!(
         refused.to_string(),

@@ -42,10 +42,6 @@ impl TlsConfigs {
                     let any = Arc::new(AcceptAnyServer(Arc::clone(&provider)));
                     (any.clone(), any)
                 }
-                TrustedServerCertificates::System => {
-                    let known = Arc::new(server_verifier(system_roots(), Vec::new(), &provider)?);
-                    (known.clone(), known)
-                }
                 TrustedServerCertificates::Pinned(pinned) => {
                     let roots = system_roots();
                     let remote = server_verifier(roots.clone(), Vec::new(), &provider)?;

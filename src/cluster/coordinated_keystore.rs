@@ -378,7 +378,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     /// Finishes an abandoned key creation by writing the value stored with its lock.
     ///
-    /// Gives up if the keystore rejects the value and doesn't have the key. This is safe because no client was told
+    /// Gives up if the keystore rejects the value and doesn't have the key. This is safe because no client has learned
     /// that the key exists.
     async fn write_or_abandon(
         &self,

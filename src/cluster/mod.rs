@@ -26,22 +26,21 @@ mod shared_keystore;
 mod versions;
 
 pub use admin::{ClusterAdmin, ClusterStatusView, Health};
-pub use backup::{BackupError, BackupStream, BackupTruncated, Backups, write_backup};
+pub use backup::{BackupError, BackupStream, write_backup};
 pub use coordinated_keystore::CoordinatedKeyStore;
 pub use error::KeyLocationMismatch;
-pub use in_memory::{InMemoryError, InMemoryKeyStore};
-pub use key_holders::{KeyShareCollector, Sealed, UnsealProgress, UnusableShare};
+pub use in_memory::InMemoryKeyStore;
+pub use key_holders::{KeyShareCollector, Sealed, UnusableShare};
 pub use key_maintenance::{ClusterHourDuration, run_key_maintenance};
 pub use keystore::{KeyLifecycleSettings, RaftKeyStore};
 pub use migration::{CutOverError, MigratableKeyStore, MigrationError, MigrationProgress};
-pub use opened_backup::{BackupSummary, OpenBackupError};
+pub use opened_backup::OpenBackupError;
 pub use policies::{
     AssignedIdentities, EnforcedRevisionTracker, PolicyAdmin, PolicyChangeError,
     replicated_policies, replicated_update,
 };
-pub use replica::Replica;
-pub use restore::{MergeConflict, MergeReport, RestoreCoordinator, RestoreError, UploadError};
+pub use restore::{MergeConflict, MergeReport, RestoreError, UploadError};
 pub use root_key_availability::RootKeyAvailability;
-pub use root_rotation::{RootRotationResult, RotationError};
+pub use root_rotation::RotationError;
 pub use seals::{RecordSealer, SealError};
-pub use shared_keystore::{MemberProber, NotShared, SharedKeyStore};
+pub use shared_keystore::{NotShared, SharedKeyStore};

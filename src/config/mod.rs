@@ -43,7 +43,9 @@ use crate::telemetry::levels::Module;
 pub use audit::AuditConfig;
 pub use aws_kms::AwsKmsConfig;
 pub use cache::CacheConfig;
-pub use cluster::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
+#[cfg(test)]
+pub use cluster::SharedSecretKind;
+pub use cluster::{ClusterConfig, KeySource, SharedSecretLocation};
 pub use error::ConfigError;
 pub use keystore::KeystoreConfig;
 pub use level::Level;

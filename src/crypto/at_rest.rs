@@ -12,16 +12,15 @@ mod share_relay;
 mod tests;
 mod wrapped_root_key;
 
-pub use backup_format::{
-    BACKUP_HEAD_BYTES, BACKUP_RANDOM_BYTES, BackupError, BackupHeader, BackupReader, BackupWriter,
-};
-pub use join_secret::{JoinSecret, JoinSecretError};
+pub use backup_format::{BACKUP_HEAD_BYTES, BACKUP_RANDOM_BYTES, BackupError, BackupHeader};
+pub use join_secret::JoinSecret;
 pub use key_share::{KeyShare, KeyShareError, ShareSetMetadata};
+#[cfg(test)]
 pub use key_text::KeyTextError;
 pub use root_key::{Keyring, RootKey, RootKeyError, RootKeyId};
 pub use sealer::{OpenError, SEAL_RANDOM_BYTES, Sealer, TooLarge};
 pub use share_relay::ShareTransportKey;
-pub use wrapped_root_key::{InvalidWrappedKey, WRAPPED_KEY_PREFIX, WrappedRootKey};
+pub use wrapped_root_key::{WRAPPED_KEY_PREFIX, WrappedRootKey};
 
 use serde::{Deserialize, Serialize};
 

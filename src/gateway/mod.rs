@@ -13,7 +13,7 @@ mod predefined_keys;
 
 pub(crate) use handle::CurrentStore;
 pub use handle::{KeystoreHandle, KeystoreStatusSnapshot, StoreStatus};
-pub use health::{CallOutcome, CallStatistics, Failure, HealthView, StoreCall};
-pub use predefined_keys::{
-    EnsureKeyCause, EnsureKeysError, KeyCreationSettings, clients_key_warning, ensure_keys,
-};
+pub use health::StoreCall;
+#[cfg(test)]
+pub use health::{CallOutcome, Failure, HealthView};
+pub use predefined_keys::{EnsureKeysError, KeyCreationSettings, clients_key_warning, ensure_keys};

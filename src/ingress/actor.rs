@@ -7,7 +7,7 @@ use std::time::Duration;
 use actix::{Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, WrapFuture};
 use actix_server::{Server, ServerHandle};
 
-use super::expiry::ExpiryWarningTracker;
+use super::certificate_expiry::ExpiryWarningTracker;
 use super::listener::{Listeners, server};
 use super::messages::{Drain, ReplaceTls};
 use super::tls::TlsState;

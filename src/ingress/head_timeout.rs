@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{Sleep, sleep};
 
-use super::exchange::Connection;
+use super::request_handler::Connection;
 use crate::base::limits::REQUEST_HEAD_TIMEOUT;
 
 /// Enforces the timeout for an incomplete HTTP/1.1 request head (request line and headers).

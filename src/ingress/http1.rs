@@ -18,8 +18,8 @@ use futures_util::StreamExt;
 use tokio::time::Sleep;
 
 use super::body::{BodyAborted, BodySource};
-use super::exchange::{Connection, HandledRequest, RequestHandler};
 use super::listener::LocalFuture;
+use super::request_handler::{Connection, HandledRequest, RequestHandler};
 use super::stream::IdentifiedStream;
 use crate::api::{Draining, Headers, ReplyBody, RequestHead};
 use crate::base::limits::{IDLE_GRACE, KEEP_ALIVE, REQUEST_HEAD_TIMEOUT, SHUTDOWN_GRACE};
@@ -153,7 +153,7 @@ async fn serve_request(
         path: request.uri().path(),
         query: request.uri().query(),
         version: "1.1",
-        body_bytes: declared_length(request, &payload),
+        body_bytes: declared_length(request),
         traceparent: request
             .headers()
             .get(TRACEPARENT)
@@ -171,13 +171,12 @@ async fn serve_request(
 }
 
 /// Returns the body length that the headers declare, or `None` if the body is chunked.
-fn declared_length(request: &HttpRequest, payload: &Payload) -> Option<u64> {
+fn declared_length(request: &HttpRequest) -> Option<u64> {
     if request.headers().contains_key(TRANSFER_ENCODING) {
         return None;
     }
     match request.headers().get(CONTENT_LENGTH) {
         Some(length) => length.to_str().ok()?.trim().parse().ok(),
-        None if matches!(payload, Payload::None) => Some(0),
         None => Some(0),
     }
 }

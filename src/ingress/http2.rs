@@ -19,7 +19,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use tokio::time::{sleep_until, timeout};
 
 use super::body::{BodyAborted, BodySource};
-use super::exchange::{Connection, HandledRequest, RequestHandler};
+use super::request_handler::{Connection, HandledRequest, RequestHandler};
 use super::stream::IdentifiedStream;
 use crate::api::deadline::with_lazy_timeout;
 use crate::api::{Headers, ReplyBody, RequestHead, StreamAborted, StreamBody};

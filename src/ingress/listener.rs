@@ -19,7 +19,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::body::BodyMemoryBudget;
 use super::connection::peer;
-use super::exchange::{Connection, RequestHandler};
+use super::request_handler::{Connection, RequestHandler};
 use super::stream::IdentifiedStream;
 use super::tls::TlsState;
 use super::{http1, http2, plain_http};

@@ -6,10 +6,9 @@
 
 pub(crate) mod actor;
 mod body;
+pub(crate) mod certificate_expiry;
 mod connection;
 mod date;
-mod exchange;
-pub(crate) mod expiry;
 mod head_timeout;
 mod http1;
 mod http2;
@@ -17,8 +16,8 @@ pub mod listener;
 pub(crate) mod messages;
 mod plain_http;
 mod proxy;
+mod request_handler;
 mod stream;
 #[cfg(test)]
 mod tests;
 pub mod tls;
-mod verifier;

@@ -14,8 +14,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 use tokio_rustls::server::TlsStream;
 
-use super::exchange::Connection;
 use super::head_timeout::RequestHeadTimer;
+use super::request_handler::Connection;
 use crate::base::limits::WRITE_STALL_TIMEOUT;
 
 /// A TLS stream together with the peer's identity from the handshake.

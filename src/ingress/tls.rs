@@ -14,8 +14,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, version};
 use zeroize::Zeroizing;
 
-use self::client_verifier::TrustedClientVerifier;
-use super::verifier::AnyIssuerVerifier;
+use self::client_verifier::{ClientVerifier, TrustedIssuers};
 use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
 use crate::base::os_error;
@@ -367,23 +366,17 @@ fn client_verifier(
     roots: RootCertStore,
     clients: ClientAuth,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let signatures = AnyIssuerVerifier::new(provider, clients.required);
-    if !clients.verified {
-        return Ok(signatures);
+    let mut issuers = None;
+    if clients.verified {
+        let fallback = FallbackVerifier::new(&roots, provider);
+        let (roots, provider) = (Arc::new(roots), Arc::clone(provider));
+        let webpki = WebPkiClientVerifier::builder_with_provider(roots, provider).build()?;
+        issuers = Some(TrustedIssuers { webpki, fallback });
     }
-    let issuers = FallbackVerifier::new(&roots, provider);
-    let builder =
-        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
-            .clear_root_hint_subjects();
-    let builder = if clients.required {
-        builder
-    } else {
-        builder.allow_unauthenticated()
-    };
-    Ok(Arc::new(TrustedClientVerifier {
-        by_roots: builder.build()?,
+    Ok(Arc::new(ClientVerifier {
+        algorithms: provider.signature_verification_algorithms,
+        required: clients.required,
         issuers,
-        signatures,
     }))
 }
 

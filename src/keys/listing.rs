@@ -64,7 +64,7 @@ impl Keys {
         &self,
         permission: Permission<'_, ListDeleted>,
     ) -> Result<RemovedKeyPage, KeyError> {
-        self.list_deleted_matching(&permission.request.path, permission.target)
+        self.list_deleted_matching(&permission.request.info.path, permission.target)
             .await
     }
 

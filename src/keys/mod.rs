@@ -26,15 +26,14 @@ mod permission;
 mod tests;
 
 pub use by_size::offload_if_large;
-pub use changes::ChangeRequest;
 pub use clients_key::{HmacWithCreator, MacWithCreator};
-pub use encryption::{KeyUseFuture, UseRequest};
 pub use error::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
 pub use handle::Keys;
 pub use operation::{
-    Create, DataKey, Decrypt, Decrypted, Delete, Deleted, Describe, Disable, Enable, Encrypt,
-    Encrypted, Generate, Hmac, Import, KeyRequest, List, ListDeleted, Listing, Mac, Operation,
-    Purge, PurgePrecondition, Remove, RemovedKeyPage, Restore, RestoreHow, Rewrap, Rotate,
-    Schedule,
+    Create, DataKey, Decrypt, Delete, Deleted, Describe, Disable, Enable, Encrypt, Generate, Hmac,
+    Import, List, ListDeleted, Operation, Purge, PurgePrecondition, Remove, Restore, RestoreHow,
+    Rewrap, Rotate, Schedule,
 };
+#[cfg(test)]
+pub use operation::{KeyRequest, Listing};
 pub use permission::Permission;

@@ -22,7 +22,7 @@ impl<'r, R: KeyRequest> Permission<'r, R> {
     /// [`Refusal::NotAllowed`] if the request is not authorized for this operation. [`KeyError::InvalidName`] or
     /// [`KeyError::InvalidPattern`] if its target is invalid.
     pub fn of(request: &'r Request<'r>) -> Result<Self, KeyError> {
-        match request.path.strip_prefix(R::OPERATION.path()) {
+        match request.info.path.strip_prefix(R::OPERATION.path()) {
             Some(name) if request.is_authorized() => {
                 let target = R::target(name)?;
                 Ok(Self { request, target })

@@ -7,7 +7,7 @@ mod socket;
 
 pub use provider::Provider;
 pub use service::serve;
-pub use socket::{Socket, SocketError};
+pub use socket::Socket;
 
 /// Generated messages and service of `proto/kubernetes/kms/v2`.
 #[allow(

@@ -36,7 +36,7 @@ pub struct Command {
 /// A single requested change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proposal {
-    /// Identifies the request, so that a retry can be told from a new request with the same content. Retrying a request
+    /// Identifies the request, to distinguish a retry from a new request with the same content. Retrying a request
     /// that has already changed the state returns the same outcome and has no further effect.
     pub request_id: RequestId,
     /// The operation to apply.

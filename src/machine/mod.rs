@@ -32,7 +32,7 @@ pub use deleted_keys::{
 pub use key_settings::{KeySettings, Schedule, SettingChange};
 pub use key_uses::{KeyUse, LastUse};
 pub use level::{Level, MinimumRelease};
-pub use logged::{LoggedCommand, NewerCommand};
+pub use logged::LoggedCommand;
 pub use merge::{MergedKey, MergedRecord};
 pub use outcome::{Outcome, Rejection, Reply};
 pub use recent_changes::{PolicyChanges, VersionChanges};

@@ -13,7 +13,7 @@ use crate::base::name::KeyName;
 use crate::base::os_error;
 use crate::config::{self, KeystoreConfig};
 use crate::gateway::{KeyCreationSettings, clients_key_warning};
-use crate::ingress::expiry;
+use crate::ingress::certificate_expiry;
 use crate::keystore::encrypted_fs::EncryptedFsStore;
 use crate::keystore::kes::KesStore;
 use crate::keystore::vault::VaultStore;
@@ -54,7 +54,10 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
         warnings: parts.warnings,
         unchecked: Vec::new(),
     };
-    let validity = parts.tls.validity_seconds().and_then(expiry::warning);
+    let validity = parts
+        .tls
+        .validity_seconds()
+        .and_then(certificate_expiry::warning);
     findings.warnings.extend(validity);
     export::settings(config.telemetry, None)?;
     let data = match parts.cluster {

@@ -10,8 +10,6 @@ use rustix::process::{
 pub struct EnabledProtections {
     /// Whether memory is locked, so that it is never written to swap.
     pub memory_locked: bool,
-    /// Whether core dumps are disabled and the process can't be traced by its user.
-    pub undumpable: bool,
     /// Maximum number of open files, or `None` if unlimited.
     pub open_files: Option<u64>,
 }
@@ -41,12 +39,13 @@ pub fn harden(lock_memory: bool) -> EnabledProtections {
         current: Some(0),
         maximum: Some(0),
     };
-    let limited = setrlimit(Resource::Core, no_core).is_ok();
-    let undumpable = set_dumpable_behavior(DumpableBehavior::NotDumpable).is_ok() && limited;
+    // Disable core dumps, and tracing by other processes of the same user. Ignore the errors: a sandbox may forbid
+    // these calls.
+    let _ = setrlimit(Resource::Core, no_core);
+    let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
     let open_files = raise_open_files();
     EnabledProtections {
         memory_locked: lock_memory && lock_all(),
-        undumpable,
         open_files,
     }
 }
@@ -109,7 +108,6 @@ mod tests {
         ] {
             let hardening = EnabledProtections {
                 memory_locked,
-                undumpable: true,
                 open_files: None,
             };
             let warning = hardening.warning_with(swaps);

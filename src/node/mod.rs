@@ -32,7 +32,7 @@ mod tls;
 mod unseal;
 mod writable;
 
-pub use check::{Findings, check};
+pub use check::check;
 pub use dev::{DevCredentials, local_addresses};
 pub use error::NodeError;
 pub use hardening::{EnabledProtections, harden};

@@ -1,16 +1,17 @@
-//! A running node: starts its actors, reloads its configuration and shuts it down.
+//! A running node: reloads its configuration and shuts down.
 
-use std::future::ready;
+mod start;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Actor, Addr};
-use futures_util::future::BoxFuture;
-use tokio::runtime::Handle;
+use actix::Addr;
 use tokio::sync::{oneshot, watch};
 
+pub(super) use self::start::serve;
 use super::actor_reply::send_with_reply;
+use super::audit_log;
 use super::cluster::RunningCluster;
 use super::error::NodeError;
 use super::keystore::{NextKeystore, create_predefined_keys};
@@ -18,34 +19,25 @@ use super::listen::{DEFAULT_ADDRESS, listen_address};
 use super::logs::Telemetry;
 use super::migration::CurrentMigration;
 use super::prepare::PreparedConfig;
-use super::sealed::SealedServer;
 use super::tls::PreparedTls;
-use super::{audit_log, listen, pulse};
-use crate::api::{self, Api, DrainSignal, RouteSettingsTable};
+use crate::api::{DrainSignal, RouteSettingsTable};
 use crate::audit::actor::AuditConsoleSettings;
 use crate::audit::{AuditLogSettings, AuditSink};
 use crate::authz::actor::AuthzActor;
 use crate::authz::messages::ReplaceConfiguredPolicies;
-use crate::authz::policy_set::PolicySet;
-use crate::authz::{Authorizer, ClusterPolicySource};
 use crate::base::clock::Timestamp;
-use crate::base::exit::ActorExitGuard;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::published::Published;
-use crate::base::task;
 use crate::cache::KeyCache;
 use crate::cache::actor::KeyCacheActor;
 use crate::cache::messages::ReplaceExpiry;
-use crate::cluster::{InMemoryKeyStore, KeyShareCollector};
 use crate::gateway::actor::GatewayActor;
 use crate::gateway::messages::ReplaceStore;
 use crate::gateway::{self, KeystoreHandle};
 use crate::ingress::actor::IngressActor;
-use crate::ingress::listener::Listeners;
 use crate::ingress::messages::{Drain, ReplaceTls};
 use crate::ingress::tls::{TlsState, Validity};
-use crate::telemetry::metrics::{MetricExport, MetricExportSettings, Metrics};
-use crate::telemetry::process::usable_processors;
+use crate::telemetry::metrics::{MetricExport, Metrics};
 
 /// The failure that forces a node to stop.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -129,152 +121,6 @@ impl StartupSettings {
 }
 
 impl Node {
-    /// Binds `address`, creates the predefined keys, starts the actors layer by layer, and begins serving. Must run on
-    /// an actix system. The log settings must already be applied.
-    ///
-    /// # Errors
-    ///
-    /// [`NodeError`] if an address can't be bound, or the keystore, the cluster or another component can't start.
-    pub async fn start(
-        prepared: PreparedConfig,
-        address: SocketAddr,
-        telemetry: Telemetry,
-    ) -> Result<Self, NodeError> {
-        let at_start = StartupSettings::new(&prepared, address);
-        let traces = telemetry.traces.clone();
-        if let Some(settings) = prepared.exports.traces {
-            traces.start(settings, &Handle::current())?;
-        }
-        let listener = listen::bind(address)?;
-        let address = listen::local_address(&listener)?;
-        let (death_sender, deaths) = watch::channel(None);
-        let watch = move |actor| death_watch(actor, &death_sender);
-        let migration = CurrentMigration::none();
-        let (names, creator) = (&prepared.predefined_keys, &prepared.creator);
-        let key_holders = KeyShareCollector::default();
-        let keystore = prepared.keystore;
-        let holders = key_holders.clone();
-        let starting = keystore.start(&migration, names, creator, holders, watch.clone());
-        let mut starting = Box::pin(starting);
-        let started = tokio::select! {
-            started = &mut starting => Some(started?),
-            () = key_holders.until_shares_needed() => None,
-        };
-        let audit_settings = AuditConsoleSettings::new();
-        audit_settings.configure(prepared.audit_severity, prepared.format);
-        let metrics = create_metrics(&telemetry, prepared.metric_keys)?;
-        let console = (telemetry.audit_console.clone(), audit_settings.clone());
-        let audit = audit_log::start(console, prepared.audit.clone(), &metrics, &watch)?;
-        let routes = Published::new(prepared.routes);
-        let pulses = pulse::start();
-        let (store, cluster) = match started {
-            Some(started) => {
-                drop(starting);
-                started
-            }
-            None => {
-                let context = |cache: KeyCache, draining| api::Context {
-                    authorizer: sealed_authorizer(&prepared.policies),
-                    gateway: cache.gateway().clone(),
-                    cache,
-                    cluster: None,
-                    key_holders: Some(key_holders.clone()),
-                    policies: None,
-                    audit: audit.clone(),
-                    error_log: telemetry.error_log.clone(),
-                    metrics: Arc::clone(&metrics),
-                    traces: traces.clone(),
-                    routes: routes.clone(),
-                    uptime: telemetry.uptime,
-                    draining,
-                    pulses: pulses.clone(),
-                };
-                let (tls, watch) = (prepared.tls.clone(), watch("ingress"));
-                let sealed = SealedServer::start(&listener, tls, &key_holders, watch, context)?;
-                let started = starting.await?;
-                sealed.stop().await;
-                started
-            }
-        };
-        let (authz, authorizer) = AuthzActor::start_with(prepared.policies, watch("authorization"));
-        let policies = match &cluster {
-            Some(cluster) => {
-                let watch = watch("cluster policy");
-                Some(cluster.follow_policies(&authz, &authorizer, watch).await?)
-            }
-            None => None,
-        };
-        let gateway = KeystoreHandle::new(store, Handle::current());
-        let gateway_actor = GatewayActor::new(gateway.clone(), watch("gateway")).start();
-        let cache = match &cluster {
-            Some(cluster) => cluster.cache(gateway.clone()),
-            None => {
-                let cache = KeyCache::new(gateway.clone());
-                spawn_memory_store_maintenance(&cache);
-                cache
-            }
-        };
-        let cache_actor = KeyCacheActor::new(cache.clone(), prepared.expiry, watch("cache"));
-        let cache_actor = cache_actor.start();
-        let for_later = cache.clone();
-        let (draining, draining_seen) = api::drain_signal();
-        let api = Api::new(api::Context {
-            authorizer,
-            cache,
-            gateway: gateway.clone(),
-            cluster: cluster.as_ref().map(RunningCluster::admin),
-            key_holders: cluster.is_some().then_some(key_holders),
-            policies,
-            audit: audit.clone(),
-            error_log: telemetry.error_log.clone(),
-            metrics: Arc::clone(&metrics),
-            traces,
-            routes: routes.clone(),
-            uptime: telemetry.uptime,
-            draining: draining_seen,
-            pulses,
-        });
-        let metric_export = match prepared.exports.metrics {
-            Some(settings) => Some(export_metrics(settings, &metrics, &api, &telemetry)?),
-            None => None,
-        };
-        let validity = Published::new(prepared.tls.validity().clone());
-        let listeners = Listeners {
-            main: listener,
-            open: prepared
-                .other_addresses
-                .iter()
-                .map(|other| listen::bind(listen_address(other)?))
-                .collect::<Result<_, _>>()?,
-        };
-        let ingress = serve(listeners, api, prepared.tls, watch("ingress"))?;
-        for warning in &prepared.warnings {
-            tracing::warn!("{warning}");
-        }
-        Ok(Self {
-            address,
-            telemetry,
-            audit_settings,
-            routes,
-            gateway,
-            metrics,
-            metric_export,
-            authz,
-            gateway_actor,
-            cache: for_later,
-            cache_actor,
-            ingress,
-            validity,
-            draining,
-            deaths,
-            audit,
-            trail_settings: prepared.audit,
-            cluster,
-            at_start,
-            migration,
-        })
-    }
-
     /// Returns the address that the node listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -429,83 +275,4 @@ impl Node {
         self.telemetry.audit_console.flush(SHUTDOWN_GRACE);
         self.telemetry.error_log.flush(SHUTDOWN_GRACE);
     }
-}
-
-/// Returns an authorizer for a sealed node. It knows the configured policies, but not the ones stored in the cluster.
-fn sealed_authorizer(policies: &PolicySet) -> Authorizer {
-    let authorizer = Authorizer::new(Published::new(policies.clone()));
-    authorizer.set_policy_source(SealedPolicyPlaceholder);
-    authorizer
-}
-
-/// Stands in for the cluster's policies while this node is sealed.
-struct SealedPolicyPlaceholder;
-
-impl ClusterPolicySource for SealedPolicyPlaceholder {
-    fn is_outdated(&self) -> bool {
-        true
-    }
-
-    fn catch_up(&self) -> BoxFuture<'_, bool> {
-        Box::pin(ready(false))
-    }
-}
-
-/// If the keystore is in memory, spawns the task that rotates and purges its keys when they are due.
-fn spawn_memory_store_maintenance(cache: &KeyCache) {
-    let store = cache.gateway().store();
-    if let Some(memory) = InMemoryKeyStore::downcast(&*store) {
-        let (uses, forgets) = (Arc::clone(cache.uses()), cache.clone());
-        let kept = memory.run_key_maintenance(uses, move |name: &str| forgets.invalidate(name));
-        drop(task::spawn(kept));
-    }
-}
-
-/// Creates the node's metrics, with separate usage counters for up to `keys` keys.
-fn create_metrics(telemetry: &Telemetry, keys: usize) -> Result<Arc<Metrics>, NodeError> {
-    let metrics = Metrics::new(telemetry.uptime, api::measured_routes())?;
-    metrics.register_span_counters(telemetry.traces.counters())?;
-    metrics.set_max_counted_keys(keys);
-    Ok(Arc::new(metrics))
-}
-
-fn export_metrics(
-    settings: MetricExportSettings,
-    metrics: &Arc<Metrics>,
-    api: &Api,
-    telemetry: &Telemetry,
-) -> Result<MetricExport, NodeError> {
-    let (metrics, since) = (Arc::clone(metrics), telemetry.started_at);
-    let runtime = Handle::current();
-    Ok(MetricExport::start(
-        settings,
-        metrics,
-        since,
-        api.metrics_snapshot_fn(),
-        &runtime,
-    )?)
-}
-
-pub(super) fn serve(
-    listeners: Listeners,
-    api: Api,
-    tls: TlsState,
-    watch: ActorExitGuard,
-) -> Result<Addr<IngressActor>, NodeError> {
-    let started = IngressActor::start_with(listeners, usable_processors(), api, tls, watch);
-    started.map_err(|source| NodeError::System {
-        what: "the HTTPS server",
-        source,
-    })
-}
-
-fn death_watch(
-    actor: &'static str,
-    deaths: &watch::Sender<Option<&'static str>>,
-) -> ActorExitGuard {
-    let deaths = deaths.clone();
-    ActorExitGuard::new(actor, move |actor| {
-        // Report only the first actor that dies, because later failures are a consequence of it.
-        deaths.send_if_modified(|died| died.replace(actor).is_none());
-    })
 }

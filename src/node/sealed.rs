@@ -6,15 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::error::NodeError;
 use super::run::serve;
 use crate::api::{self, Api, DrainSignal};
+use crate::authz::policy_set::PolicySet;
+use crate::authz::{Authorizer, ClusterPolicySource};
 use crate::base::exit::ActorExitGuard;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::name::KeyName;
+use crate::base::published::Published;
 use crate::base::secret::SecretBytes;
 use crate::cache::KeyCache;
 use crate::cluster::KeyShareCollector;
@@ -36,7 +40,7 @@ pub(super) struct SealedServer {
 
 impl SealedServer {
     /// Starts serving on a clone of `listener`, so that the unsealed node can keep using the socket. `context` builds
-    /// the API context from a key cache and the drain signal.
+    /// the API context from an authorizer, a key cache and the drain signal.
     ///
     /// # Errors
     ///
@@ -44,9 +48,10 @@ impl SealedServer {
     pub(super) fn start(
         listener: &TcpListener,
         tls: TlsState,
+        policies: &PolicySet,
         key_holders: &KeyShareCollector,
         watch: ActorExitGuard,
-        context: impl FnOnce(KeyCache, api::Draining) -> api::Context,
+        context: impl FnOnce(Authorizer, KeyCache, api::Draining) -> api::Context,
     ) -> Result<Self, NodeError> {
         let listener = listener.try_clone().map_err(|source| NodeError::System {
             what: "the listening socket",
@@ -55,7 +60,14 @@ impl SealedServer {
         let store = SealedKeyStore(key_holders.clone());
         let gateway = KeystoreHandle::new(Arc::new(store), Handle::current());
         let (draining, draining_seen) = api::drain_signal();
-        let api = Api::new(context(KeyCache::new(gateway), draining_seen));
+        let api = Api::new(api::Context {
+            key_holders: Some(key_holders.clone()),
+            ..context(
+                sealed_authorizer(policies),
+                KeyCache::new(gateway),
+                draining_seen,
+            )
+        });
         Ok(Self {
             ingress: serve(listener.into(), api, tls, watch)?,
             draining,
@@ -69,6 +81,26 @@ impl SealedServer {
         if self.ingress.try_send(Drain { reply }).is_ok() {
             let _ = tokio::time::timeout(SHUTDOWN_GRACE, drained).await;
         }
+    }
+}
+
+/// Returns an authorizer for a sealed node. It knows the configured policies, but not the ones stored in the cluster.
+fn sealed_authorizer(policies: &PolicySet) -> Authorizer {
+    let authorizer = Authorizer::new(Published::new(policies.clone()));
+    authorizer.set_policy_source(SealedPolicyPlaceholder);
+    authorizer
+}
+
+/// Stands in for the cluster's policies while this node is sealed.
+struct SealedPolicyPlaceholder;
+
+impl ClusterPolicySource for SealedPolicyPlaceholder {
+    fn is_outdated(&self) -> bool {
+        true
+    }
+
+    fn catch_up(&self) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
     }
 }
 

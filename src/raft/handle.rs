@@ -53,14 +53,7 @@ pub(super) struct RaftShared {
     pub(super) used_root_keys: UsedRootKeys,
     /// Whether this node can take part in a key migration. Reported to other nodes.
     pub(super) can_migrate: Published<bool>,
-    /// Callback that returns this node's readiness, which is reported to other nodes.
-    pub(super) phase: OnceLock<Box<dyn Fn() -> Phase + Send + Sync>>,
-    /// Handles probes with which other nodes check that this node uses the same external keystore.
-    pub(super) prober: OnceLock<ProbeHandler>,
-    /// Handler that returns a root key to a restarted member that previously held it.
-    pub(super) answerer: OnceLock<RootKeyRequestHandler>,
-    /// Handler that passes the key shares entered on this node to members that are still sealed.
-    pub(super) key_shares: OnceLock<KeyShareRequestHandler>,
+    pub(super) callbacks: NodeCallbacks,
     /// ID of the last node that was refused a root key, to avoid logging every refusal.
     pub(super) refused_root_key: AtomicU64,
     pub(super) view: watch::Receiver<Arc<ClusterView>>,
@@ -88,6 +81,19 @@ pub(super) struct RaftShared {
     pub(super) duplicates: DuplicateClusters,
 }
 
+/// Callbacks into the layers above Raft, which answer requests of other nodes. Each is set once, after Raft has started.
+#[derive(Default)]
+pub(super) struct NodeCallbacks {
+    /// Returns this node's readiness.
+    phase: OnceLock<Box<dyn Fn() -> Phase + Send + Sync>>,
+    /// Handles probes with which other nodes check that this node uses the same external keystore.
+    pub(super) keystore_probe: OnceLock<ProbeHandler>,
+    /// Returns a root key to a restarted member that previously held it.
+    pub(super) root_key: OnceLock<RootKeyRequestHandler>,
+    /// Passes the key shares entered on this node to members that are still sealed.
+    pub(super) key_shares: OnceLock<KeyShareRequestHandler>,
+}
+
 impl RaftHandle {
     /// Returns this node's copy of the replicated state. The copy may lag behind the cluster, so call `read_barrier`
     /// before concluding that a record doesn't exist.
@@ -97,12 +103,12 @@ impl RaftHandle {
 
     /// Sets the callback that reports this node's readiness. Only the first call has an effect.
     pub fn set_phase_source(&self, phase: impl Fn() -> Phase + Send + Sync + 'static) {
-        let _ = self.shared.phase.set(Box::new(phase));
+        let _ = self.shared.callbacks.phase.set(Box::new(phase));
     }
 
     /// Returns the readiness that this node reports to other nodes, or `None` before `set_phase_source` is called.
     pub fn phase(&self) -> Option<Phase> {
-        self.shared.phase.get().map(|phase| phase())
+        self.shared.callbacks.phase.get().map(|phase| phase())
     }
 
     /// Queries the other members, and returns the status of those that respond.

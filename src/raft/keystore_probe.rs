@@ -50,7 +50,7 @@ impl RaftHandle {
         F: Future<Output = KeystoreProbeResult> + Send + 'static,
     {
         let prober: ProbeHandler = Box::new(move |probe| Box::pin(answer(probe)));
-        let _ = self.shared.prober.set(prober);
+        let _ = self.shared.callbacks.keystore_probe.set(prober);
     }
 
     /// Sends `probe` to all other members concurrently, and returns their names and responses. Returns `None` if this
@@ -76,7 +76,7 @@ impl RaftHandle {
     }
 
     pub(super) async fn handle_probe(&self, probe: SharedKeystoreChallenge) -> KeystoreProbeResult {
-        match self.shared.prober.get() {
+        match self.shared.callbacks.keystore_probe.get() {
             Some(prober) => prober(probe).await,
             None => KeystoreProbeResult::Away,
         }

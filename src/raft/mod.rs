@@ -6,6 +6,7 @@
 pub(crate) mod actor;
 mod barrier;
 mod bootstrap;
+mod detect_own_removal;
 mod disk_space;
 mod duplicate;
 mod elections;
@@ -27,7 +28,6 @@ mod pre_vote;
 mod propose;
 mod query_batcher;
 mod recovery;
-mod removal;
 mod retry;
 mod root_key_request;
 mod service;
@@ -39,15 +39,17 @@ mod used_root_keys;
 mod view;
 mod wait_applied;
 
-pub use error::{ClusterError, ProposeError, RespondingVoterCount};
+#[cfg(test)]
+pub use error::RespondingVoterCount;
+pub use error::{ClusterError, ProposeError};
 pub use handle::RaftHandle;
 pub use keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
 pub use levels::{FeatureLevelStatus, LevelWaitReason};
 pub use membership::MembershipError;
 pub use propose::{new_proposals, request_id};
-pub use recovery::{RecoveryError, RecoveryObjection, StoredClusterInfo, recover_as_single_node};
+pub use recovery::{RecoveryObjection, StoredClusterInfo, recover_as_single_node};
 pub use root_key_request::{KeyShareRequestHandler, RootKeyRequest, SealedNodePeerClient};
-pub use settings::{Settings, TimingError};
-pub use start::{ClusterNode, FoundingOpFn, RaftNodeParts, StartError};
+pub use settings::Settings;
+pub use start::{ClusterNode, RaftNodeParts};
 pub use used_root_keys::MemberRootKeys;
 pub use view::{ClusterView, MemberView, ReportedMemberStatus, Role};

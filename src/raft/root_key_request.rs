@@ -46,7 +46,7 @@ pub type KeyShareRequestHandler = Arc<dyn Fn(&Member, RootKeyId) -> Option<Vec<u
 impl RaftHandle {
     /// Sets the handler for key share requests from sealed members. Only the first call has an effect.
     pub fn set_key_share_source(&self, source: KeyShareRequestHandler) {
-        let _ = self.shared.key_shares.set(source);
+        let _ = self.shared.callbacks.key_shares.set(source);
     }
 
     /// Sets the handler for root key requests from other members. Only the first call has an effect.
@@ -54,7 +54,7 @@ impl RaftHandle {
         &self,
         answer: impl Fn(NodeId, &RootKeyRequest) -> Option<Vec<u8>> + Send + Sync + 'static,
     ) {
-        let _ = self.shared.answerer.set(Box::new(answer));
+        let _ = self.shared.callbacks.root_key.set(Box::new(answer));
     }
 
     /// Handles a root key request from `node`. Refuses former members, because they may be compromised.
@@ -79,7 +79,7 @@ impl RaftHandle {
             return Ok(None);
         };
         let (name, address) = (&member.name, &member.cluster_address);
-        let answerer = self.shared.answerer.get();
+        let answerer = self.shared.callbacks.root_key.get();
         let answer = answerer.and_then(|answer| answer(node, request));
         match answer {
             Some(_) => {

@@ -59,7 +59,7 @@ impl ControlRpc for RaftHandle {
     }
 
     fn key_shares(&self, member: &Member, root_key: RootKeyId) -> Option<Vec<u8>> {
-        self.shared.key_shares.get()?(member, root_key)
+        self.shared.callbacks.key_shares.get()?(member, root_key)
     }
 
     fn propose(

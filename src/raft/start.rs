@@ -1,7 +1,7 @@
 //! Starts and stops a node's Raft instance and its background tasks.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
@@ -11,11 +11,12 @@ use tokio::task::JoinHandle;
 use super::actor::{ForwardFn, RaftStoreActor};
 use super::barrier::{BarrierParts, CacheCatchUpTracker, barrier_rounds, leadership_rounds};
 use super::bootstrap::{self, BootstrapWaitReason};
+use super::detect_own_removal::watch_removal;
 use super::disk_space::monitor_disk_space;
 use super::duplicate::{DuplicateClusters, watch_for_duplicates};
 use super::elections::CampaignController;
 use super::error::ProposeError;
-use super::handle::{Raft, RaftHandle, RaftShared};
+use super::handle::{NodeCallbacks, Raft, RaftHandle, RaftShared};
 use super::joint_consensus::finish_membership_changes;
 use super::leadership_transfer::transfer_leadership;
 use super::levels::{FeatureLevelTracker, manage_feature_level};
@@ -24,7 +25,6 @@ use super::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
 use super::old_records::remove_old_records;
 use super::peers::PeerClient;
 use super::query_batcher::QueryBatcher;
-use super::removal::watch_removal;
 use super::retry::LeaderRetryPolicy;
 use super::settings::{Settings, TimingError};
 use super::stats::RaftStats;
@@ -202,10 +202,7 @@ impl ClusterNode {
             root_keys,
             used_root_keys: UsedRootKeys::new(handle.directory()),
             can_migrate,
-            phase: OnceLock::new(),
-            prober: OnceLock::new(),
-            answerer: OnceLock::new(),
-            key_shares: OnceLock::new(),
+            callbacks: NodeCallbacks::default(),
             refused_root_key: AtomicU64::new(0),
             view: view.clone(),
             contact: Arc::clone(&contact),

@@ -122,6 +122,10 @@ impl SnapshotFile {
     /// # Errors
     ///
     /// If writing fails, or if the snapshot is already complete.
+    #[expect(
+        clippy::needless_pass_by_ref_mut,
+        reason = "two appends must not overlap"
+    )]
     pub fn append(&mut self, content: &[u8]) -> io::Result<()> {
         if !self.0.temporary.load(Ordering::Acquire) {
             return Err(io::Error::other("the snapshot is complete"));

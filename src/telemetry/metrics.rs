@@ -21,7 +21,9 @@ use std::time::Duration;
 
 use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 
-pub use cluster::{ClusterStats, ROLES, StorageStats};
+#[cfg(test)]
+pub use cluster::ROLES;
+pub use cluster::{ClusterStats, StorageStats};
 pub use export::{MetricExport, MetricExportSettings};
 pub use exposition::{Format, MetricsSnapshot};
 use key_uses::KeyUseCounters;

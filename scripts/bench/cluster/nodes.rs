@@ -4,8 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use keswick::base::secret::SecretString;
-use keswick::crypto::at_rest::RootKey;
+use keswick::internals::{RootKey, SecretString};
 use serde_json::Value;
 
 use crate::Failure;

@@ -40,7 +40,7 @@ pub(super) async fn handle_operation(
     }
     let (keys, common) = (api.keys(), &request.common);
     let path = call.operation().path();
-    let name = common.path.strip_prefix(path).unwrap_or_default();
+    let name = common.info.path.strip_prefix(path).unwrap_or_default();
     match call {
         AwsOperation::Encrypt => return encrypt(api, request, name, body).await,
         AwsOperation::Decrypt => return decrypt(api, request, body).await,

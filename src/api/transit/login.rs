@@ -107,7 +107,7 @@ async fn is_known(api: &Api, identity: &Identity) -> Result<bool, ApiError> {
 
 fn token_reply(request: &RoutedRequest<'_>, token: &str, identity: &Identity) -> Reply {
     let answer = login_response(
-        &request.common.trace.request,
+        &request.common.info.trace.request,
         token,
         identity.as_str(),
         TOKEN_LEASE_SECONDS,

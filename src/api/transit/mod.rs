@@ -107,7 +107,7 @@ impl FrontEndOperation for TransitOperation {
             Self::LookUpSelf => login::lookup_self(api, request).await,
             Self::RevokeSelf => Ok(no_content()),
             Self::Unsupported => Err(ApiError::MethodNotAllowed {
-                received: request.common.method.to_owned(),
+                received: request.common.info.method.to_owned(),
                 expected: "",
             }),
         }
@@ -159,5 +159,5 @@ fn seal_status(api: &Api) -> Vec<u8> {
 
 /// Wraps `data` in a Vault response. `data` must not be secret, because the buffer is not wiped.
 fn data_reply(request: &RoutedRequest<'_>, data: &serde_json::Value) -> Reply {
-    Reply::json(data_response(&request.common.trace.request, data))
+    Reply::json(data_response(&request.common.info.trace.request, data))
 }

@@ -1,32 +1,47 @@
-//! Verifies client certificates against trusted CAs.
+//! Verifies client certificates.
+//!
+//! A client's identity is derived from its public key. By default, the certificate's issuer, validity and purpose
+//! therefore don't matter, and even X.509 version 1 is accepted. The handshake signature is always verified against the
+//! key in the first certificate.
 
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use crate::crypto::certificate::spki_of;
 use crate::crypto::chain::{FallbackVerifier, Purpose};
-use crate::ingress::verifier::AnyIssuerVerifier;
 
-/// Accepts a client certificate that chains to a trusted root.
+/// Accepts a client certificate whose key the client holds.
 #[derive(Debug)]
-pub(super) struct TrustedClientVerifier {
-    pub(super) by_roots: Arc<dyn ClientCertVerifier>,
-    /// Fallback for version 1 and CA certificates, which webpki always rejects.
-    pub(super) issuers: FallbackVerifier,
-    /// Verifies handshake signatures, even for certificates that webpki can't parse.
-    pub(super) signatures: Arc<AnyIssuerVerifier>,
+pub(super) struct ClientVerifier {
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+    /// Whether the handshake fails for a client without a certificate.
+    pub(super) required: bool,
+    /// The issuers that the certificate must chain to, or `None` to accept any issuer.
+    pub(super) issuers: Option<TrustedIssuers>,
 }
 
-impl ClientCertVerifier for TrustedClientVerifier {
+/// Verifies that a client certificate chains to a trusted root.
+#[derive(Debug)]
+pub(super) struct TrustedIssuers {
+    pub(super) webpki: Arc<dyn ClientCertVerifier>,
+    /// Fallback for version 1 and CA certificates, which webpki always rejects.
+    pub(super) fallback: FallbackVerifier,
+}
+
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        self.by_roots.client_auth_mandatory()
+        self.required
     }
 
+    /// Returns an empty list of CA hints. A Go client doesn't send its static certificate if there are hints that omit
+    /// its issuer.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.by_roots.root_hint_subjects()
+        &[]
     }
 
     fn verify_client_cert(
@@ -35,13 +50,12 @@ impl ClientCertVerifier for TrustedClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self
-            .by_roots
-            .verify_client_cert(end_entity, intermediates, now);
+        let Some(TrustedIssuers { webpki, fallback }) = &self.issuers else {
+            return spki(end_entity).map(|_| ClientCertVerified::assertion());
+        };
+        let verified = webpki.verify_client_cert(end_entity, intermediates, now);
         verified.or_else(|refusal| {
-            let purpose = Purpose::Client;
-            self.issuers
-                .verify_rejected(refusal, end_entity, intermediates, purpose, now)?;
+            fallback.verify_rejected(refusal, end_entity, intermediates, Purpose::Client, now)?;
             Ok(ClientCertVerified::assertion())
         })
     }
@@ -52,8 +66,24 @@ impl ClientCertVerifier for TrustedClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signatures
-            .verify_tls12_signature(message, certificate, signed)
+        let spki = spki(certificate)?;
+        let bad_signature = || Error::InvalidCertificate(CertificateError::BadSignature);
+        let key = webpki::RawPublicKeyEntity::try_from(&spki).map_err(|_| bad_signature())?;
+        let algorithms = self
+            .algorithms
+            .mapping
+            .iter()
+            .find_map(|(scheme, algorithms)| (*scheme == signed.scheme).then_some(*algorithms))
+            .ok_or_else(bad_signature)?;
+        let is_valid = algorithms.iter().any(|algorithm| {
+            key.verify_signature(*algorithm, message, signed.signature())
+                .is_ok()
+        });
+        if is_valid {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(bad_signature())
+        }
     }
 
     fn verify_tls13_signature(
@@ -62,42 +92,17 @@ impl ClientCertVerifier for TrustedClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signatures
-            .verify_tls13_signature(message, certificate, signed)
+        verify_tls13_signature_with_raw_key(message, &spki(certificate)?, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.signatures.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use rustls::{CertificateError, RootCertStore};
-
-    use super::super::{ClientAuth, client_verifier, provider};
-    use super::*;
-    use crate::crypto::pem;
-
-    #[test]
-    fn version_1_certificates_are_accepted_if_a_root_issued_them() {
-        let read = |file: &[u8]| pem::certificates(file).expect("a certificate").remove(0);
-        let client = read(include_bytes!("../../crypto/testdata/pem/v1-issued.pem"));
-        let verify = |root: &[u8]| {
-            let mut roots = RootCertStore::empty();
-            roots.add(read(root)).expect("a root");
-            let clients = ClientAuth {
-                required: true,
-                verified: true,
-                has_open_ports: false,
-            };
-            let verifier = client_verifier(&provider(), roots, clients).expect("a verifier");
-            let verified = verifier.verify_client_cert(&client, &[], UnixTime::now());
-            verified.map(drop)
-        };
-        let ca = include_bytes!("../../crypto/testdata/pem/v1-ca.pem");
-        assert_eq!(verify(ca), Ok(()));
-        let other = include_bytes!("../../crypto/testdata/pem/ca-with-text.pem");
-        assert_eq!(verify(other), Err(CertificateError::UnknownIssuer.into()));
-    }
+/// Returns the SubjectPublicKeyInfo of a certificate.
+fn spki<'a>(certificate: &'a CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'a>, Error> {
+    spki_of(certificate)
+        .map(SubjectPublicKeyInfoDer::from)
+        .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))
 }

@@ -55,6 +55,7 @@ pub struct AuthorityId([u8; 32]);
 
 impl AuthorityId {
     /// Returns the SHA-256 digest.
+    #[cfg(test)]
     pub fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }

@@ -1,0 +1,268 @@
+//! Starts the actors of a node, layer by layer.
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+
+use actix::{Actor, Addr};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::{Node, StartupSettings};
+use crate::api::{self, Api, Draining, RouteSettingsTable};
+use crate::audit::AuditSink;
+use crate::audit::actor::AuditConsoleSettings;
+use crate::authz::Authorizer;
+use crate::authz::actor::AuthzActor;
+use crate::base::exit::ActorExitGuard;
+use crate::base::published::Published;
+use crate::base::pulse::ThreadHeartbeat;
+use crate::base::task;
+use crate::cache::KeyCache;
+use crate::cache::actor::KeyCacheActor;
+use crate::cluster::{InMemoryKeyStore, KeyShareCollector};
+use crate::gateway::KeystoreHandle;
+use crate::gateway::actor::GatewayActor;
+use crate::ingress::actor::IngressActor;
+use crate::ingress::listener::Listeners;
+use crate::ingress::tls::TlsState;
+use crate::node::cluster::RunningCluster;
+use crate::node::error::NodeError;
+use crate::node::listen::{self, listen_address};
+use crate::node::logs::Telemetry;
+use crate::node::migration::CurrentMigration;
+use crate::node::prepare::PreparedConfig;
+use crate::node::sealed::SealedServer;
+use crate::node::{audit_log, pulse};
+use crate::telemetry::metrics::{MetricExport, MetricExportSettings, Metrics};
+use crate::telemetry::process::usable_processors;
+
+/// The parts of a node that need no keystore. A sealed node has them too.
+struct CommonParts {
+    telemetry: Telemetry,
+    audit: AuditSink,
+    metrics: Arc<Metrics>,
+    routes: Published<RouteSettingsTable>,
+    pulses: Vec<ThreadHeartbeat>,
+}
+
+impl CommonParts {
+    /// Returns the context of an API without a cluster.
+    fn context(&self, authorizer: Authorizer, cache: KeyCache, draining: Draining) -> api::Context {
+        api::Context {
+            authorizer,
+            gateway: cache.gateway().clone(),
+            cache,
+            cluster: None,
+            key_holders: None,
+            policies: None,
+            audit: self.audit.clone(),
+            error_log: self.telemetry.error_log.clone(),
+            metrics: Arc::clone(&self.metrics),
+            traces: self.telemetry.traces.clone(),
+            routes: self.routes.clone(),
+            uptime: self.telemetry.uptime,
+            draining,
+            pulses: self.pulses.clone(),
+        }
+    }
+}
+
+impl Node {
+    /// Binds `address`, creates the predefined keys, starts the actors layer by layer, and begins serving. Must run on
+    /// an actix system. The log settings must already be applied.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError`] if an address can't be bound, or the keystore, the cluster or another component can't start.
+    pub async fn start(
+        prepared: PreparedConfig,
+        address: SocketAddr,
+        telemetry: Telemetry,
+    ) -> Result<Self, NodeError> {
+        let at_start = StartupSettings::new(&prepared, address);
+        if let Some(settings) = prepared.exports.traces {
+            telemetry.traces.start(settings, &Handle::current())?;
+        }
+        let listener = listen::bind(address)?;
+        let address = listen::local_address(&listener)?;
+        let (death_sender, deaths) = watch::channel(None);
+        let watch = move |actor| death_watch(actor, &death_sender);
+
+        let migration = CurrentMigration::none();
+        let (names, creator) = (&prepared.predefined_keys, &prepared.creator);
+        let key_holders = KeyShareCollector::default();
+        let (keystore, holders) = (prepared.keystore, key_holders.clone());
+        let starting = keystore.start(&migration, names, creator, holders, watch.clone());
+        let mut starting = Box::pin(starting);
+        let started = tokio::select! {
+            started = &mut starting => Some(started?),
+            () = key_holders.until_shares_needed() => None,
+        };
+
+        let audit_settings = AuditConsoleSettings::new();
+        audit_settings.configure(prepared.audit_severity, prepared.format);
+        let metrics = create_metrics(&telemetry, prepared.metric_keys)?;
+        let console = (telemetry.audit_console.clone(), audit_settings.clone());
+        let common = CommonParts {
+            audit: audit_log::start(console, prepared.audit.clone(), &metrics, &watch)?,
+            telemetry,
+            metrics,
+            routes: Published::new(prepared.routes),
+            pulses: pulse::start(),
+        };
+        let (store, cluster) = match started {
+            Some(started) => started,
+            None => {
+                let (tls, policies) = (prepared.tls.clone(), &prepared.policies);
+                let sealed = SealedServer::start(
+                    &listener,
+                    tls,
+                    policies,
+                    &key_holders,
+                    watch("ingress"),
+                    |authorizer, cache, draining| common.context(authorizer, cache, draining),
+                )?;
+                let started = starting.as_mut().await?;
+                sealed.stop().await;
+                started
+            }
+        };
+        drop(starting);
+
+        let (authz, authorizer) = AuthzActor::start_with(prepared.policies, watch("authorization"));
+        let mut policies = None;
+        if let Some(cluster) = &cluster {
+            let watch = watch("cluster policy");
+            policies = Some(cluster.follow_policies(&authz, &authorizer, watch).await?);
+        }
+        let gateway = KeystoreHandle::new(store, Handle::current());
+        let gateway_actor = GatewayActor::new(gateway.clone(), watch("gateway")).start();
+        let cache = create_cache(gateway.clone(), cluster.as_ref());
+        let cache_actor =
+            KeyCacheActor::new(cache.clone(), prepared.expiry, watch("cache")).start();
+        let (draining, draining_seen) = api::drain_signal();
+        let api = Api::new(api::Context {
+            cluster: cluster.as_ref().map(RunningCluster::admin),
+            key_holders: cluster.is_some().then_some(key_holders),
+            policies,
+            ..common.context(authorizer, cache.clone(), draining_seen)
+        });
+
+        let export = |settings| export_metrics(settings, &common, &api);
+        let metric_export = prepared.exports.metrics.map(export).transpose()?;
+        let validity = Published::new(prepared.tls.validity().clone());
+        let listeners = bind_other_addresses(listener, &prepared.other_addresses)?;
+        let ingress = serve(listeners, api, prepared.tls, watch("ingress"))?;
+        for warning in &prepared.warnings {
+            tracing::warn!("{warning}");
+        }
+        Ok(Self {
+            address,
+            telemetry: common.telemetry,
+            audit_settings,
+            routes: common.routes,
+            gateway,
+            metrics: common.metrics,
+            metric_export,
+            authz,
+            gateway_actor,
+            cache,
+            cache_actor,
+            ingress,
+            validity,
+            draining,
+            deaths,
+            audit: common.audit,
+            trail_settings: prepared.audit,
+            cluster,
+            at_start,
+            migration,
+        })
+    }
+}
+
+/// Creates the key cache. If the keystore is in memory, also spawns the task that rotates and purges its keys.
+fn create_cache(gateway: KeystoreHandle, cluster: Option<&RunningCluster>) -> KeyCache {
+    if let Some(cluster) = cluster {
+        return cluster.cache(gateway);
+    }
+    let store = gateway.store();
+    let cache = KeyCache::new(gateway);
+    if let Some(memory) = InMemoryKeyStore::downcast(&*store) {
+        let (uses, cache) = (Arc::clone(cache.uses()), cache.clone());
+        let invalidate = move |name: &str| cache.invalidate(name);
+        drop(task::spawn(memory.run_key_maintenance(uses, invalidate)));
+    }
+    cache
+}
+
+fn bind_other_addresses(main: TcpListener, others: &[String]) -> Result<Listeners, NodeError> {
+    let bind = |other: &String| listen::bind(listen_address(other)?);
+    let open = others.iter().map(bind).collect::<Result<_, _>>()?;
+    Ok(Listeners { main, open })
+}
+
+/// Creates the node's metrics, with separate usage counters for up to `keys` keys.
+fn create_metrics(telemetry: &Telemetry, keys: usize) -> Result<Arc<Metrics>, NodeError> {
+    let metrics = Metrics::new(telemetry.uptime, api::measured_routes())?;
+    metrics.register_span_counters(telemetry.traces.counters())?;
+    metrics.set_max_counted_keys(keys);
+    Ok(Arc::new(metrics))
+}
+
+fn export_metrics(
+    settings: MetricExportSettings,
+    common: &CommonParts,
+    api: &Api,
+) -> Result<MetricExport, NodeError> {
+    let (metrics, since) = (Arc::clone(&common.metrics), common.telemetry.started_at);
+    let runtime = Handle::current();
+    Ok(MetricExport::start(
+        settings,
+        metrics,
+        since,
+        api.metrics_snapshot_fn(),
+        &runtime,
+    )?)
+}
+
+pub(in crate::node) fn serve(
+    listeners: Listeners,
+    api: Api,
+    tls: TlsState,
+    watch: ActorExitGuard,
+) -> Result<Addr<IngressActor>, NodeError> {
+    let started = IngressActor::start_with(listeners, usable_processors(), api, tls, watch);
+    started.map_err(|source| NodeError::System {
+        what: "the HTTPS server",
+        source,
+    })
+}
+
+fn death_watch(
+    actor: &'static str,
+    deaths: &watch::Sender<Option<&'static str>>,
+) -> ActorExitGuard {
+    let deaths = deaths.clone();
+    ActorExitGuard::new(actor, move |actor| {
+        // Report only the first actor that dies, because later failures are a consequence of it.
+        deaths.send_if_modified(|died| {
+            let is_first = died.is_none();
+            died.get_or_insert(actor);
+            is_first
+        });
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_actor_that_dies_is_reported() {
+        let deaths = watch::Sender::new(None);
+        drop(death_watch("cache", &deaths));
+        drop(death_watch("ingress", &deaths));
+        assert_eq!(*deaths.borrow(), Some("cache"));
+    }
+}
