@@ -49,7 +49,8 @@ pub mod docs;
 
 pub use cli::run;
 
-/// What the in-process tests and the benchmarks use. All other items are private, so that the compiler reports dead code.
+/// What the in-process tests and the benchmarks use. Everything else is private, so that the compiler reports dead
+/// code.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::audit::{

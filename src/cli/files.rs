@@ -79,45 +79,57 @@ fn read_bounded(source: impl Read) -> io::Result<SecretBytes> {
 ///
 /// [`FileError`] if the file cannot be written, or if it exists and `replace` is false.
 pub(super) fn write_private(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
-    write_all_private(&[(path, content)], replace)
-}
-
-/// Writes several files like [`write_private`]. Replaces no file until all are written, and then replaces them in order.
-///
-/// # Errors
-///
-/// [`FileError`] as for [`write_private`]. No new file is left behind.
-pub(super) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Result<(), FileError> {
-    let failed = |path: &Path, source| FileError {
+    let failed = |source| FileError {
         operation: "open",
         path: path.to_owned(),
         source,
     };
-    let mut created = Vec::new();
-    let mut written = files.iter().try_for_each(|&(path, content)| {
-        let mut new = path.as_os_str().to_owned();
-        if replace {
-            new.push(format!(".{}.tmp", std::process::id()));
-        }
-        create(new.as_ref(), content, 0o600).map_err(|error| failed(path, error))?;
-        created.push(new);
-        Ok(())
-    });
-    if replace && written.is_ok() {
-        written = files
-            .iter()
-            .zip(&created)
-            .try_for_each(|(&(path, _), new)| {
-                fs::rename(new, path).map_err(|error| failed(path, error))
-            });
+    if !replace {
+        return create(path, content, 0o600).map_err(failed);
     }
+    let temporary = sibling(path, "tmp");
+    let written = create(&temporary, content, 0o600).and_then(|()| fs::rename(&temporary, path));
     if written.is_err() {
-        for new in created {
-            // Ignore the error: the file may have been renamed already.
-            let _ = fs::remove_file(new);
-        }
+        // Ignore the error: the temporary file doesn't exist if creating it failed.
+        let _ = fs::remove_file(&temporary);
+    }
+    written.map_err(failed)
+}
+
+/// Writes several files like [`write_private`]: either all of them or none.
+///
+/// # Errors
+///
+/// [`FileError`] as for [`write_private`]. Replaced files are put back, if the file system supports hard links.
+pub(super) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Result<(), FileError> {
+    let [(path, content), rest @ ..] = files else {
+        return Ok(());
+    };
+    let backup = sibling(path, "old");
+    let existed = path.symlink_metadata().is_ok();
+    let has_backup = replace && fs::hard_link(path, &backup).is_ok();
+    let written = write_private(path, content, replace).and_then(|()| {
+        write_all_private(rest, replace).inspect_err(|_| {
+            // Ignore the errors: the caller reports the one that caused the rollback.
+            if has_backup {
+                let _ = fs::rename(&backup, path);
+            } else if !existed {
+                let _ = fs::remove_file(path);
+            }
+        })
+    });
+    if has_backup {
+        // Ignore the error: the rollback has renamed the backup.
+        let _ = fs::remove_file(&backup);
     }
     written
+}
+
+/// Returns the path of a temporary file next to `path`.
+fn sibling(path: &Path, extension: &str) -> PathBuf {
+    let mut sibling = path.as_os_str().to_owned();
+    sibling.push(format!(".{}.{extension}", std::process::id()));
+    sibling.into()
 }
 
 /// Creates a new world-readable file.
@@ -175,6 +187,12 @@ mod tests {
         assert!(write_all_private(&files, true).is_err());
         assert_eq!(fs::read(&key).expect("read"), b"old");
         assert_eq!(fs::read_dir(directory.path()).expect("listed").count(), 1);
+
+        let occupied = directory.path().join("directory");
+        fs::create_dir(&occupied).expect("created");
+        assert!(write_all_private(&[files[0], (&occupied, b"new")], true).is_err());
+        assert_eq!(fs::read(&key).expect("read"), b"old");
+        assert_eq!(fs::read_dir(directory.path()).expect("listed").count(), 2);
     }
 
     #[test]

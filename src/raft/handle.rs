@@ -81,7 +81,7 @@ pub(super) struct RaftShared {
     pub(super) duplicates: DuplicateClusters,
 }
 
-/// Callbacks into the layers above Raft, which answer requests of other nodes. Each is set once, after Raft has started.
+/// Callbacks into the layers above Raft, which answer requests of other nodes. Each is set once, after the start.
 #[derive(Default)]
 pub(super) struct NodeCallbacks {
     /// Returns this node's readiness.

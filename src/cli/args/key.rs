@@ -151,7 +151,7 @@ pub(in crate::cli) struct KeyRemoveArgs {
     pub(in crate::cli) keys: NamesArgs,
 }
 
-/// Parses a duration into whole hours, rounding down. Returns 0 for `never`.
+/// Parses a duration of whole hours. Returns 0 for `never`.
 fn parse_hours(text: &str) -> Result<u32, String> {
     if text == "never" {
         return Ok(0);

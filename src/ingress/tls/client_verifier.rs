@@ -106,3 +106,34 @@ fn spki<'a>(certificate: &'a CertificateDer<'_>) -> Result<SubjectPublicKeyInfoD
         .map(SubjectPublicKeyInfoDer::from)
         .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))
 }
+
+#[cfg(test)]
+mod tests {
+    use rustls::RootCertStore;
+
+    use super::super::{ClientAuth, client_verifier, provider};
+    use super::*;
+    use crate::crypto::pem;
+
+    #[test]
+    fn version_1_certificates_are_accepted_if_a_root_issued_them() {
+        let read = |file: &[u8]| pem::certificates(file).expect("a certificate").remove(0);
+        let client = read(include_bytes!("../../crypto/testdata/pem/v1-issued.pem"));
+        let verify = |root: &[u8]| {
+            let mut roots = RootCertStore::empty();
+            roots.add(read(root)).expect("a root");
+            let clients = ClientAuth {
+                required: true,
+                verified: true,
+                has_open_ports: false,
+            };
+            let verifier = client_verifier(&provider(), roots, clients).expect("a verifier");
+            let verified = verifier.verify_client_cert(&client, &[], UnixTime::now());
+            verified.map(drop)
+        };
+        let ca = include_bytes!("../../crypto/testdata/pem/v1-ca.pem");
+        assert_eq!(verify(ca), Ok(()));
+        let other = include_bytes!("../../crypto/testdata/pem/ca-with-text.pem");
+        assert_eq!(verify(other), Err(CertificateError::UnknownIssuer.into()));
+    }
+}

@@ -3,7 +3,7 @@
 //! To implement [`RemoteStore`]:
 //!
 //! * Use one [`HttpClient`] per service. It handles connections, TLS, limits, retries and failover, and has a circuit
-//!   breaker ([`circuit`]). The keystore builds a [`Request`], declares whether it may be retried ([`RetryPolicy`]), and
+//!   breaker. The keystore builds a [`Request`], declares whether it may be retried ([`RetryPolicy`]), and
 //!   gets a [`RemoteResponse`] with any status. It never sees a 429, a 5xx or a broken connection that a retry overcame.
 //! * If the service needs a login, use a [`Session`] with a [`Authenticator`]. `session.call(|token| ...)` supplies a valid
 //!   token, and logs in again once if the service rejects the token.
