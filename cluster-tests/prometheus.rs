@@ -480,25 +480,49 @@ async fn lose_nodes(stage: &mut MonitoredSetup) {
     stage.cluster.resume_all();
 }
 
-/// Sends creates that can't complete, and opens more log subscriptions than the server allows.
-async fn overload(stage: &mut MonitoredSetup) {
-    let survivor = (0..3).find(|index| stage.cluster.nodes[*index].is_running());
-    let node = &mut stage.cluster.nodes[survivor.expect("a node")];
-    // Restart the node with a long election timeout, so that it doesn't yet know that there is no quorum. Changes then
-    // wait for a leader, and their audit records wait for the changes.
+/// Restarts `survivor`, and sends it creates that can't complete. Returns whether they made the queue alert fire.
+///
+/// The node's long election timeout keeps it from learning that there is no quorum. Changes therefore wait for a
+/// leader, and their audit records wait for the changes. This lasts at most ten seconds, after which the node rejects
+/// changes immediately.
+async fn fill_audit_queue(stage: &mut MonitoredSetup, survivor: usize) -> bool {
+    const ALERT: &str = "KesAuditQueueFillingUp";
+    let node = &mut stage.cluster.nodes[survivor];
     node.kill();
-    let name = format!("  name: {}\n", node.name);
-    node.replace_in_config(&name, &format!("{name}  timing: {{ election: 5s }}\n"));
     node.start();
-    let dial = node.dial();
-    let is_over = Arc::new(AtomicBool::new(false));
-    for number in 0..1400 {
+    let (dial, is_over) = (node.dial(), Arc::new(AtomicBool::new(false)));
+    // The shortened alert needs more than 100 waiting changes. More clients would spend the ten seconds on handshakes.
+    for number in 0..200 {
         let create = Request::new("PUT", &format!("/v1/key/create/never-{number}"));
         stage
             .load
             .spawn(repeat(dial.clone(), create, Arc::clone(&is_over)));
     }
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while !stage.seen.contains(ALERT) && Instant::now() < deadline {
+        pace(Duration::from_millis(250)).await;
+        stage.seen.append(&mut stage.prometheus.firing_alerts());
+    }
+    is_over.store(true, Ordering::Relaxed);
+    stage.seen.contains(ALERT)
+}
+
+/// Fills the audit queue, and opens more log subscriptions than the server allows.
+async fn overload(stage: &mut MonitoredSetup) {
+    let survivor = (0..3).find(|index| stage.cluster.nodes[*index].is_running());
+    let survivor = survivor.expect("a node");
+    let node = &mut stage.cluster.nodes[survivor];
+    let name = format!("  name: {}\n", node.name);
+    node.replace_in_config(&name, &format!("{name}  timing: {{ election: 5s }}\n"));
+    // Retry, because the clients may connect too late on a busy machine.
+    for _ in 0..6 {
+        if fill_audit_queue(stage, survivor).await {
+            break;
+        }
+    }
     stage.until_firing(&["KesAuditQueueFillingUp"]).await;
+    let dial = stage.cluster.nodes[survivor].dial();
+    let is_over = Arc::new(AtomicBool::new(false));
     for _ in 0..LOG_SUBSCRIBERS {
         let follow = Request::new("GET", "/v1/log/error");
         stage
