@@ -134,7 +134,10 @@ done
 kill_in_turn() {
     while true; do
         for node in $(seq "$nodes"); do
-            kill -9 "$(cat "node$node.pid")"
+            pid=$(cat "node$node.pid")
+            kill -9 "$pid"
+            # Wait until all threads have closed their files. A thread in a slow fsync keeps the port in use.
+            while compgen -G "/proc/$pid/task/*/fd/*" >/dev/null; do sleep 0.05; done
             sleep 2
             start_node "$node"
             sleep 3
