@@ -1,9 +1,7 @@
-//! Applies commands to the state machine. Never fails or panics: an invalid operation is rejected and changes nothing.
-//!
-//! A node that loses contact with the leader resends its proposal, so a proposal may be applied again much later. Most
-//! operations are safe to repeat because they name the state that they expect. For the others, the outcomes of the last
-//! few thousand requests are remembered. Otherwise a late deletion could delete a newer key with the same name, and a
-//! late creation could bring back a deleted key.
+//! Applies commands to the state machine. Never fails or panics: an invalid operation is rejected and changes nothing,
+//! except that the rejection may be remembered.
+
+mod remembered;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +18,7 @@ use super::record::{
     RootKeyInfo, Sealed, SealedVersion, StoredRequestOutcome, VersionRecord,
 };
 use super::state::{self, Change, Map, Record, State};
-use crate::base::limits::{CLUSTER_RESPONSES_MAX, RECORD_BYTES_MAX};
+use crate::base::limits::RECORD_BYTES_MAX;
 use crate::crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH};
 
 /// Maximum number of root keys that a cluster uses at the same time.
@@ -63,11 +61,9 @@ impl Batch<'_> {
             return Ok(answer.outcome.clone());
         }
         self.admit(id, &proposal.op)?;
-        let outcome = self.perform(id, &proposal.op)?;
-        if must_remember_outcome(&proposal.op) {
-            self.remember_outcome(id, outcome.clone());
-        }
-        Ok(outcome)
+        let performed = self.perform(id, &proposal.op);
+        self.remember_if_needed(proposal, &performed);
+        performed
     }
 
     fn perform(&mut self, id: RequestId, op: &Op) -> Result<Outcome, Rejection> {
@@ -591,95 +587,6 @@ impl Batch<'_> {
         self.changes
             .insert(id, Some(state::expect_encoded(header.encode())));
         self.state.header = Arc::new(header);
-    }
-
-    /// Remembers the outcome of a request. A repeated proposal with the same request ID gets this outcome instead of
-    /// being applied again.
-    pub(super) fn remember_outcome(&mut self, request_id: RequestId, outcome: Outcome) {
-        let mut header = Header::clone(&self.state.header);
-        header.answers = header.answers.saturating_add(1);
-        let sequence = header.answers;
-        self.set_header(header);
-        let name = StoredRequestOutcome::name(request_id);
-        let answer = StoredRequestOutcome { sequence, outcome };
-        let id = RecordId::new(RecordKind::Answer, &name);
-        let value = state::expect_encoded(codec::encode(&answer));
-        self.changes.insert(id, Some(value));
-        self.state.answers.insert_mut(name, answer);
-        if self.state.answers.size() >= CLUSTER_RESPONSES_MAX {
-            self.drop_outcomes_up_to(sequence.saturating_sub(CLUSTER_RESPONSES_MAX as u64 / 2));
-        }
-    }
-
-    /// Drops all remembered outcomes with a sequence number up to and including `sequence`.
-    fn drop_outcomes_up_to(&mut self, sequence: u64) {
-        let answers = self.state.answers.iter();
-        let old: Vec<String> = answers
-            .filter(|(_, answer)| answer.sequence <= sequence)
-            .map(|(name, _)| name.clone())
-            .collect();
-        for name in old {
-            self.state.answers.remove_mut(&name);
-            self.changes
-                .insert(RecordId::new(RecordKind::Answer, &name), None);
-        }
-    }
-}
-
-/// Returns whether `op` is unsafe to repeat after other operations, so that its outcome must be remembered.
-fn must_remember_outcome(op: &Op) -> bool {
-    match op {
-        Op::DeleteKey { .. }
-        | Op::DeleteCopy { .. }
-        | Op::BeginMigration { .. }
-        | Op::EndMigration { .. }
-        | Op::PutPolicy { .. }
-        | Op::DeletePolicy { .. }
-        | Op::AssignIdentity { .. }
-        | Op::DeleteIdentity { .. }
-        | Op::Release { .. }
-        | Op::BeginRestore { .. }
-        | Op::RetireKey { .. }
-        | Op::ReviveKey { .. }
-        | Op::MoveDeletedKey { .. }
-        | Op::AddDeletedKey { .. }
-        | Op::PurgeKey { .. }
-        | Op::ChangeSetting { .. }
-        | Op::ChangeVersion { .. }
-        | Op::EndRestore { .. } => true,
-        // These operations are safe to repeat. A repeated key creation or claim (name lock) is recognized by its
-        // request ID, which is remembered after the key or claim is removed. The other operations name their exact
-        // target: an epoch, ciphertext, restore, migration, lock holder or key.
-        Op::Found { .. }
-        | Op::CreateKey { .. }
-        | Op::CreateCopy { .. }
-        | Op::CompleteMigration { .. }
-        | Op::BeginRootRotation { .. }
-        | Op::Reseal { .. }
-        | Op::EndRootRotation { .. }
-        | Op::Reserve { .. }
-        | Op::TakeOver { .. }
-        | Op::ResealReservation { .. }
-        | Op::RestoreKey { .. }
-        | Op::RestorePolicy { .. }
-        | Op::RestoreIdentity { .. }
-        | Op::RestoreVersion { .. }
-        | Op::RaiseLevel { .. }
-        | Op::Exclude { .. }
-        | Op::AddVersion { .. }
-        | Op::UseVersion { .. }
-        | Op::RestoreSettings { .. }
-        | Op::RestoreDeleted { .. }
-        | Op::RestoreDeletedVersion { .. }
-        | Op::RestoreHours { .. }
-        | Op::ResealDeleted { .. }
-        | Op::EraseVersion { .. }
-        | Op::NoteUses { .. }
-        | Op::MergeKeys { .. }
-        | Op::MergeVersion { .. }
-        | Op::PassHour { .. } => false,
-        #[cfg(debug_assertions)]
-        Op::Note { .. } => false,
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 #[cfg(debug_assertions)]
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde::{Deserialize, Serialize};
 
@@ -31,28 +31,30 @@ pub const KEY_VERSIONS_LEVEL: Level = 2;
 /// Feature level that introduced merging current and removed keys from a snapshot file.
 pub const KEY_MERGES_LEVEL: Level = 3;
 
+/// Feature level from which the state remembers the rejections of clients' requests.
+pub const FINAL_REJECTIONS_LEVEL: Level = 3;
+
 /// Test-only feature level of [`super::Op::Note`].
 #[cfg(debug_assertions)]
 pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;
 
-/// Overrides the supported feature level in tests.
+/// Supported feature level, which tests can override.
 #[cfg(debug_assertions)]
-static LEVEL_OVERRIDE: OnceLock<Level> = OnceLock::new();
+static SUPPORTED_LEVEL: AtomicU32 = AtomicU32::new(RELEASE_LEVEL);
 
 /// Returns the highest feature level that this program supports.
 pub fn supported() -> Level {
     #[cfg(debug_assertions)]
-    let level = LEVEL_OVERRIDE.get().copied().unwrap_or(RELEASE_LEVEL);
+    let level = SUPPORTED_LEVEL.load(Ordering::Relaxed);
     #[cfg(not(debug_assertions))]
     let level = RELEASE_LEVEL;
     level
 }
 
-/// Makes this process act as a release that supports `level`, to test clusters with mixed releases. Only the first call
-/// has an effect.
+/// Makes this process act as a release that supports `level`, to test clusters with mixed releases.
 #[cfg(debug_assertions)]
 pub fn override_supported(level: Level) {
-    let _ = LEVEL_OVERRIDE.set(level.min(TEST_ONLY_LEVEL));
+    SUPPORTED_LEVEL.store(level.min(TEST_ONLY_LEVEL), Ordering::Relaxed);
 }
 
 /// Minimum feature level and release needed to read some data.

@@ -398,6 +398,10 @@ pub(super) struct StoredRequestOutcome {
 }
 
 impl StoredRequestOutcome {
+    pub(super) fn is_rejection(&self) -> bool {
+        matches!(self.outcome, Outcome::Rejected(_))
+    }
+
     /// Returns the record name under which a request's outcome is stored.
     pub(super) fn name(request_id: RequestId) -> String {
         format!("{request_id:032x}")

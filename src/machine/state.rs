@@ -169,8 +169,15 @@ impl State {
     /// Returns whether a key was deleted, given the ID of the request that created it. Only recent deletions are
     /// remembered.
     pub fn has_deleted(&self, created_by: RequestId) -> bool {
-        self.answers
-            .contains_key(&StoredRequestOutcome::name(created_by))
+        let name = StoredRequestOutcome::name(created_by);
+        self.answers.contains_key(&name) && !self.has_rejected(created_by)
+    }
+
+    /// Returns whether the request `id` was rejected, so that a repetition of it is rejected too. Only recent
+    /// rejections are remembered.
+    pub fn has_rejected(&self, id: RequestId) -> bool {
+        let remembered = self.answers.get(&StoredRequestOutcome::name(id));
+        remembered.is_some_and(StoredRequestOutcome::is_rejection)
     }
 
     /// Returns the newest timestamp on any key, version, removed key, policy or assignment, or `None` if there are
@@ -307,10 +314,19 @@ impl State {
             note: String::new(),
             ..Header::clone(&self.header)
         };
+        // Leave out remembered rejections, because the first release can't decode all of them.
+        let mut answers = self.answers.clone();
+        for (name, _) in self
+            .answers
+            .iter()
+            .filter(|(_, answer)| answer.is_rejection())
+        {
+            answers.remove_mut(name);
+        }
         Self {
             keys,
             reservations: self.reservations.clone(),
-            answers: self.answers.clone(),
+            answers,
             ..self.content(header)
         }
     }

@@ -213,13 +213,15 @@ impl Planner<'_> {
         let name = self.name.to_owned();
         let (op, request_id) = match &keys[..] {
             [] => return,
-            // Prefer `CreateKey`, which every feature level supports. The next plan adds the versions.
+            // Prefer `CreateKey`, which every feature level supports. The next plan adds the versions. `CreateKey` has
+            // the key's ID as its request ID. If the cluster remembers a rejection of that ID, use `MergeKeys` instead.
             [
                 MergedKey {
                     record: MergedRecord::Current(record, settings),
                     versions,
                 },
             ] if *settings == KeySettings::default()
+                && !self.cluster.has_rejected(record.request_id)
                 && versions.iter().all(|(number, _)| *number > FIRST_VERSION) =>
             {
                 let (record, id) = (record.clone(), record.request_id);

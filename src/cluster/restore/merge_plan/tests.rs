@@ -435,6 +435,22 @@ fn a_merged_key_that_was_purged_does_not_return() {
 }
 
 #[test]
+fn a_key_whose_merge_lost_a_race_for_its_name_can_be_merged_later() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    let mut cluster = TestCluster::new(2, KEY_MERGES_LEVEL);
+    let step = cluster.plan(&snapshot, "key").steps.remove(0);
+    cluster.create("key");
+    let lost = cluster.propose(step.request_id, step.op);
+    assert_eq!(lost, Outcome::Rejected(Rejection::Exists));
+    let name = "key".to_owned();
+    cluster.apply(Op::DeleteKey { name });
+    let step = cluster.plan(&snapshot, "key").steps.remove(0);
+    cluster.propose(step.request_id, step.op);
+    assert_eq!(cluster.secrets("key"), snapshot.secrets("key"));
+}
+
+#[test]
 fn a_rejected_step_changes_nothing() {
     let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
     snapshot.create("key");

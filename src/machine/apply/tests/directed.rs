@@ -7,6 +7,7 @@ use crate::base::limits::{CLUSTER_POLICIES_MAX, CLUSTER_RESPONSES_MAX, RECORD_BY
 use crate::crypto::at_rest::ClusterId;
 use crate::machine::apply::CLUSTER_ROOTS_MAX;
 use crate::machine::codec;
+use crate::machine::level::FINAL_REJECTIONS_LEVEL;
 use crate::machine::samples::{
     CLUSTER, assignment, claim, command, founding_proposal, founding_proposal_with, key, policy,
     proposal, put_claim, reservation, root, sealed,
@@ -272,6 +273,60 @@ fn late_proposals_do_not_affect_a_newer_key_with_the_same_name() {
     }
     let left = state.key("k").expect("the second key");
     assert_eq!(left.request_id, 3);
+}
+
+#[test]
+fn a_rejected_request_stays_rejected_from_its_feature_level_on() {
+    for level in [FINAL_REJECTIONS_LEVEL - 1, FINAL_REJECTIONS_LEVEL] {
+        let mut state = bootstrapped_state();
+        run(&mut state, Op::RaiseLevel { level });
+        let name = "k".to_owned();
+        let late_delete = proposal(1, Op::DeleteKey { name });
+        assert_eq!(
+            apply_one(&mut state, &late_delete).0,
+            rejected(Rejection::NotFound)
+        );
+        assert_eq!(run(&mut state, create("k", key(1, 1))), Outcome::Created);
+        // Below that level, all members must do what older releases do.
+        let expected = match level {
+            FINAL_REJECTIONS_LEVEL => rejected(Rejection::NotFound),
+            _ => Outcome::Deleted,
+        };
+        assert_eq!(apply_one(&mut state, &late_delete).0, expected);
+    }
+}
+
+#[test]
+fn a_creation_with_the_wrong_root_key_can_be_repeated_under_its_request_id() {
+    let mut state = bootstrapped_state();
+    let level = FINAL_REJECTIONS_LEVEL;
+    run(&mut state, Op::RaiseLevel { level });
+    for (epoch, outcome) in [(2, rejected(Rejection::WrongEpoch)), (1, Outcome::Created)] {
+        let creation = proposal(1, create("k", key(epoch, 1)));
+        assert_eq!(apply_one(&mut state, &creation).0, outcome);
+    }
+}
+
+#[test]
+fn rejections_neither_displace_deletions_nor_reach_a_snapshot_file() {
+    let mut state = bootstrapped_state();
+    let level = FINAL_REJECTIONS_LEVEL;
+    run(&mut state, Op::RaiseLevel { level });
+    apply_one(&mut state, &proposal(1, create("k", key(1, 1))));
+    let last = 2 * CLUSTER_RESPONSES_MAX as u128;
+    let delete = |request| {
+        proposal(
+            request,
+            Op::DeleteKey {
+                name: "k".to_owned(),
+            },
+        )
+    };
+    state.apply(&command(&(2..=last).map(delete).collect::<Vec<_>>()));
+    assert!(state.has_deleted(1) && state.has_rejected(last) && !state.has_rejected(3));
+    assert!(state.answers.size() < CLUSTER_RESPONSES_MAX);
+    let saved = state.for_backup();
+    assert!(saved.has_deleted(1) && !saved.has_rejected(last));
 }
 
 #[test]

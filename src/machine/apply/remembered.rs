@@ -1,0 +1,174 @@
+//! Remembers the outcomes of recent requests, so that a repeated proposal has no second effect.
+//!
+//! A node that loses contact with the leader resends its proposal, so a proposal may be applied again much later. Most
+//! operations are safe to repeat because they name the state that they expect. For the others, the outcomes of the last
+//! few thousand requests are remembered. Otherwise a late deletion could delete a newer key with the same name, and a
+//! late creation could bring back a deleted key.
+//!
+//! From [`FINAL_REJECTIONS_LEVEL`] on, the state also remembers the rejections that clients take as final.
+
+use super::Batch;
+use crate::base::limits::CLUSTER_RESPONSES_MAX;
+use crate::machine::command::{Op, Proposal, RequestId};
+use crate::machine::level::FINAL_REJECTIONS_LEVEL;
+use crate::machine::outcome::{Outcome, Rejection};
+use crate::machine::record::{Header, RecordId, RecordKind, StoredRequestOutcome};
+use crate::machine::{codec, state};
+
+/// Number of successful outcomes that are kept when the limit is reached.
+const SUCCESSES_KEPT: usize = CLUSTER_RESPONSES_MAX / 2;
+
+/// Number of rejections that are kept when the limit is reached. They are counted separately, so that many rejected
+/// requests don't make the cluster forget which keys were deleted.
+const REJECTIONS_KEPT: usize = CLUSTER_RESPONSES_MAX / 8;
+
+impl Batch<'_> {
+    /// Remembers the result of `proposal` if a repetition could have another one.
+    pub(super) fn remember_if_needed(
+        &mut self,
+        proposal: &Proposal,
+        result: &Result<Outcome, Rejection>,
+    ) {
+        let remembers_rejections = self.state.level() >= FINAL_REJECTIONS_LEVEL;
+        let outcome = match result {
+            Ok(outcome) if must_remember_outcome(&proposal.op) => outcome.clone(),
+            Err(rejection)
+                if remembers_rejections && must_remember_rejection(&proposal.op, *rejection) =>
+            {
+                Outcome::Rejected(*rejection)
+            }
+            _ => return,
+        };
+        self.remember_outcome(proposal.request_id, outcome);
+    }
+
+    /// Remembers the outcome of a request. A repeated proposal with the same request ID gets this outcome instead of
+    /// being applied again.
+    pub(in crate::machine) fn remember_outcome(&mut self, request_id: RequestId, outcome: Outcome) {
+        let mut header = Header::clone(&self.state.header);
+        header.answers = header.answers.saturating_add(1);
+        let sequence = header.answers;
+        self.set_header(header);
+        let name = StoredRequestOutcome::name(request_id);
+        let answer = StoredRequestOutcome { sequence, outcome };
+        let id = RecordId::new(RecordKind::Answer, &name);
+        let value = state::expect_encoded(codec::encode(&answer));
+        self.changes.insert(id, Some(value));
+        self.state.answers.insert_mut(name, answer);
+        if self.state.answers.size() >= CLUSTER_RESPONSES_MAX {
+            self.drop_old_outcomes(sequence);
+        }
+    }
+
+    /// Drops the older outcomes. `newest` is the sequence number of the newest one.
+    fn drop_old_outcomes(&mut self, newest: u64) {
+        let answers = self.state.answers.iter();
+        let (mut rejections, mut successes): (Vec<_>, Vec<_>) =
+            answers.partition(|(_, answer)| answer.is_rejection());
+        if self.state.level() >= FINAL_REJECTIONS_LEVEL {
+            for (outcomes, kept) in [
+                (&mut successes, SUCCESSES_KEPT),
+                (&mut rejections, REJECTIONS_KEPT),
+            ] {
+                outcomes.sort_by_key(|(_, answer)| answer.sequence);
+                outcomes.truncate(outcomes.len().saturating_sub(kept));
+            }
+        } else {
+            // Older releases decide by the sequence number alone, and all members must drop the same outcomes.
+            successes.retain(|(_, answer)| {
+                answer.sequence <= newest.saturating_sub(SUCCESSES_KEPT as u64)
+            });
+        }
+        let old: Vec<String> = successes
+            .iter()
+            .chain(&rejections)
+            .map(|(name, _)| String::clone(name))
+            .collect();
+        for name in old {
+            self.state.answers.remove_mut(&name);
+            self.changes
+                .insert(RecordId::new(RecordKind::Answer, &name), None);
+        }
+    }
+}
+
+/// Returns whether `op` is unsafe to repeat after other operations, so that its outcome must be remembered.
+fn must_remember_outcome(op: &Op) -> bool {
+    match op {
+        Op::DeleteKey { .. }
+        | Op::DeleteCopy { .. }
+        | Op::BeginMigration { .. }
+        | Op::EndMigration { .. }
+        | Op::PutPolicy { .. }
+        | Op::DeletePolicy { .. }
+        | Op::AssignIdentity { .. }
+        | Op::DeleteIdentity { .. }
+        | Op::Release { .. }
+        | Op::BeginRestore { .. }
+        | Op::RetireKey { .. }
+        | Op::ReviveKey { .. }
+        | Op::MoveDeletedKey { .. }
+        | Op::AddDeletedKey { .. }
+        | Op::PurgeKey { .. }
+        | Op::ChangeSetting { .. }
+        | Op::ChangeVersion { .. }
+        | Op::EndRestore { .. } => true,
+        // These operations are safe to repeat. A repeated key creation or claim (name lock) is recognized by its
+        // request ID, which is remembered after the key or claim is removed. The other operations name their exact
+        // target: an epoch, ciphertext, restore, migration, lock holder or key.
+        Op::Found { .. }
+        | Op::CreateKey { .. }
+        | Op::CreateCopy { .. }
+        | Op::CompleteMigration { .. }
+        | Op::BeginRootRotation { .. }
+        | Op::Reseal { .. }
+        | Op::EndRootRotation { .. }
+        | Op::Reserve { .. }
+        | Op::TakeOver { .. }
+        | Op::ResealReservation { .. }
+        | Op::RestoreKey { .. }
+        | Op::RestorePolicy { .. }
+        | Op::RestoreIdentity { .. }
+        | Op::RestoreVersion { .. }
+        | Op::RaiseLevel { .. }
+        | Op::Exclude { .. }
+        | Op::AddVersion { .. }
+        | Op::UseVersion { .. }
+        | Op::RestoreSettings { .. }
+        | Op::RestoreDeleted { .. }
+        | Op::RestoreDeletedVersion { .. }
+        | Op::RestoreHours { .. }
+        | Op::ResealDeleted { .. }
+        | Op::EraseVersion { .. }
+        | Op::NoteUses { .. }
+        | Op::MergeKeys { .. }
+        | Op::MergeVersion { .. }
+        | Op::PassHour { .. } => false,
+        #[cfg(debug_assertions)]
+        Op::Note { .. } => false,
+    }
+}
+
+/// Returns whether a client takes this rejection of `op` as final. An earlier attempt of the same request may still be
+/// on its way to the leader, and must be rejected too, even if the state would allow it by then.
+fn must_remember_rejection(op: &Op, rejection: Rejection) -> bool {
+    let is_from_client = matches!(
+        op,
+        Op::CreateKey { .. }
+            | Op::DeleteKey { .. }
+            | Op::RetireKey { .. }
+            | Op::ReviveKey { .. }
+            | Op::MoveDeletedKey { .. }
+            | Op::AddDeletedKey { .. }
+            | Op::PurgeKey { .. }
+            | Op::EraseVersion { .. }
+            | Op::ChangeSetting { .. }
+            | Op::ChangeVersion { .. }
+            | Op::PutPolicy { .. }
+            | Op::DeletePolicy { .. }
+            | Op::AssignIdentity { .. }
+            | Op::DeleteIdentity { .. }
+    );
+    // After `WrongEpoch`, the node encrypts the key again and proposes it under the same request ID.
+    is_from_client && rejection != Rejection::WrongEpoch
+}
