@@ -1,6 +1,6 @@
 //! Injects network and node faults into a three-node cluster under load, with a proxy for each directed pair of nodes.
-//! The clients' history is checked after each round (`harness::history`). Here the nodes are real processes;
-//! `crate::in_process` runs the same rounds with nodes inside the test process.
+//! The clients' history is checked after each round (`harness::history`). The nodes are real processes. Disk faults
+//! and larger clusters are left to the simulation.
 //!
 //! `KES_FAULT_SEED=n KES_FAULT_ROUNDS=k cargo test --test cluster faults::` replays the rounds of a seed: the same
 //! faults at about the same times. The behavior of the processes is not deterministic.
@@ -10,10 +10,9 @@ mod mishap;
 mod mishap_rounds;
 mod operator;
 mod processes;
-mod rivals;
-pub(crate) mod rounds;
-pub(crate) mod scenarios;
-pub(crate) mod test_cluster;
+mod rounds;
+mod scenarios;
+mod test_cluster;
 
 use processes::ProcessCluster;
 

@@ -1,6 +1,6 @@
 //! Black-box tests of the whole product: they start the `kes` binary, talk to it over real TLS sockets and kill it. The
-//! assertions come from the documented contract and from the exchanges recorded in `data/`. Only `in_process` may use
-//! the crate itself, which `scripts/tidy.rs` enforces.
+//! assertions come from the documented contract and from the exchanges recorded in `data/`. They must not use the crate
+//! itself, which `scripts/tidy.rs` enforces. The folder `simulation` is a separate test program.
 //!
 //! Tests start in alphabetical order. Modules with long tests should sort early, so that they overlap with the other
 //! tests.
@@ -38,7 +38,6 @@ mod hostile;
 mod hsm;
 mod http_proxy;
 mod identity;
-mod in_process;
 mod isolation;
 mod join_secrets;
 mod key_shares;

@@ -3,7 +3,7 @@
 #
 #     scripts/random-rounds.sh [SUITE]...
 #
-# Suites (default: all): faults in-process rivals mishaps crashes races leaders migrations protocol power-cuts
+# Suites (default: all): faults mishaps crashes races leaders migrations protocol power-cuts
 # A failure prints the command that reproduces it. Set KES_FAULT_SEED to run the rounds of a specific seed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -17,8 +17,6 @@ play() {
 run() {
     case $1 in
     faults) KES_FAULT_ROUNDS=100 play faults::random_faults ;;
-    in-process) KES_FAULT_ROUNDS=100 play in_process::random_faults ;;
-    rivals) KES_MISHAP_ROUNDS=30 play in_process::membership_changes_by_two_leaders ;;
     mishaps) KES_MISHAP_ROUNDS=35 play random_mishaps ;;
     crashes) KES_CRASH_ROUNDS=100 play crash ;;
     races) KES_RACE_NAMES=500 play azure_race ;;
@@ -30,7 +28,7 @@ run() {
     esac
 }
 
-[ $# -gt 0 ] || set -- faults in-process rivals mishaps crashes races leaders migrations protocol power-cuts
+[ $# -gt 0 ] || set -- faults mishaps crashes races leaders migrations protocol power-cuts
 for suite in "$@"; do
     printf '\n== %s\n' "$suite"
     run "$suite"

@@ -56,6 +56,11 @@ const MAY_SLEEP: &[(&str, &str)] = &[
         "bounded polling and paced load, for all other tests",
     ),
     ("src/base/polling.rs", "the same for unit tests"),
+    ("cluster-tests/simulation/node.rs", "time is simulated"),
+    (
+        "cluster-tests/simulation/world/disk.rs",
+        "time is simulated",
+    ),
     (
         "src/cache/actor/tests.rs",
         "time is paused: a sleep only moves the clock",
@@ -151,12 +156,26 @@ const ENVIRONMENT: &[&str] = &[
     "crypto/system_roots.rs",
 ];
 
-/// The only file with `unsafe` code. It replaces a function of the C library.
-const UNSAFE: &str = "src/storage/db/engine_sync.rs";
+/// The only files with `unsafe` code. They replace functions of the C library, and the second is not part of `kes`.
+const UNSAFE: &[&str] = &[
+    "src/storage/db/engine_sync.rs",
+    "cluster-tests/simulation/world/c_library.rs",
+];
+
+/// Directories that the simulation runs. They must take their time from tokio, and leave threads to the executor of the
+/// storage.
+const SIMULATED: &[&str] = &["machine/", "storage/", "raft/", "cluster/"];
+const THREAD_EXCEPTIONS: &[&str] = &[
+    "storage/executor.rs",
+    // The simulation has no snapshot files and no migrations.
+    "cluster/backup.rs",
+    "cluster/restore.rs",
+    "cluster/migration/",
+];
 
 /// Directory of the black-box tests. Only the paths in `WHITE_BOX` may use the crate.
 const BLACK_BOX: &str = "cluster-tests/";
-const WHITE_BOX: &[&str] = &["cluster-tests/in_process.rs", "cluster-tests/in_process/"];
+const WHITE_BOX: &[&str] = &["cluster-tests/simulation/"];
 
 fn layer_of(module: &str) -> Option<usize> {
     LAYERS.iter().position(|row| row.contains(&module))
@@ -247,6 +266,25 @@ impl Source {
         let is_timeless = self.lies_in(NO_WALL_CLOCK) && !self.lies_in(WALL_CLOCK_EXCEPTIONS);
         if tells_time && self.test_depth == 0 && is_timeless {
             self.violation(span, "the time of day jumps: use `Instant`");
+        }
+        let is_simulated =
+            self.lies_in(SIMULATED) && self.test_depth == 0 && !self.path.contains("/tests/");
+        if is_simulated && segments == ["std", "time", "Instant"] {
+            self.violation(
+                span,
+                "the simulation can't control this clock: use `tokio::time::Instant`",
+            );
+        }
+        let starts_thread = matches!(
+            tail[..],
+            ["spawn_blocking" | "spawn_blocking_on", _]
+                | ["spawn" | "Builder", "thread" | "background"]
+        );
+        if is_simulated && starts_thread && !self.lies_in(THREAD_EXCEPTIONS) {
+            self.violation(
+                span,
+                "the simulation has no threads: use `storage::BlockingJobs`",
+            );
         }
         let sleeps = matches!(tail[..], ["sleep", "thread" | "time"]);
         let allowed = MAY_SLEEP.iter().any(|(path, _)| *path == self.path);
@@ -423,11 +461,11 @@ impl<'ast> Visit<'ast> for Source {
         if attribute.path().is_ident("ignore") {
             self.violation(attribute.span(), "a test must not be ignored");
         }
-        if self.path != UNSAFE
+        if !UNSAFE.contains(&self.path.as_str())
             && let syn::Meta::List(list) = &attribute.meta
             && list.tokens.to_string().contains("unsafe_code")
         {
-            let what = format!("`unsafe` code is allowed only in {UNSAFE}");
+            let what = format!("`unsafe` code is allowed only in {}", UNSAFE.join(", "));
             self.violation(attribute.span(), &what);
         }
         syn::visit::visit_attribute(self, attribute);
@@ -651,6 +689,16 @@ fn violations_are_found() {
         ("src/storage/a.rs", "//! x\nfn f() { Timestamp::now(); }", 1),
         ("src/raft/a.rs", "//! x\nfn f() { Instant::now(); }", 0),
         (
+            "src/raft/a.rs",
+            "//! x\nuse std::time::{Duration, Instant};",
+            1,
+        ),
+        (
+            "src/storage/a.rs",
+            "//! x\nfn f() { task::spawn_blocking(g); }",
+            1,
+        ),
+        (
             "src/raft/transport/tls.rs",
             "//! x\nfn f() { UnixTime::now(); }",
             0,
@@ -687,7 +735,7 @@ fn violations_are_found() {
         ),
         ("cluster-tests/a.rs", "//! x\nuse keswick::raft;", 1),
         (
-            "cluster-tests/in_process/a.rs",
+            "cluster-tests/simulation/a.rs",
             "//! x\nuse keswick::raft;",
             0,
         ),

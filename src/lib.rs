@@ -49,37 +49,52 @@ pub mod docs;
 
 pub use cli::run;
 
-/// What the in-process tests and the benchmarks use. Everything else is private, so that the compiler reports dead
-/// code.
+/// Items used by the simulation, the power-cut test and the benchmarks. Everything else is private, so that the
+/// compiler reports dead code.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::audit::{
         AuditLogSettings, FileSettings, Mode, RequestOutcome, RequestRecord, ResponseDelivery,
         SyncPolicy, writer,
     };
-    pub use crate::base::clock::Timestamp;
+    pub use crate::base::clock::{Clock, Timestamp};
     pub use crate::base::exit::ActorExitGuard;
     pub use crate::base::identity::Identity;
     pub use crate::base::name::KeyName;
+    pub use crate::base::phase::Phase;
     pub use crate::base::published::Published;
-    pub use crate::base::secret::{Key256, SecretString};
+    pub use crate::base::secret::{Key256, SecretBytes, SecretString};
     pub use crate::base::trace::RequestTrace;
-    pub use crate::cluster::{RaftKeyStore, RecordSealer, write_backup};
+    pub use crate::cluster::{
+        ClusterAdmin, KeyLifecycleSettings, RaftKeyStore, RecordSealer, write_backup,
+    };
     pub use crate::crypto::api_key::ApiKey;
-    pub use crate::crypto::at_rest::{ClusterId, Keyring, RootKey};
+    pub use crate::crypto::at_rest::{ClusterId, Keyring, RootKey, RootKeyId};
     pub use crate::crypto::certificate::CertificateRequest;
     pub use crate::crypto::cipher::Cipher;
     pub use crate::crypto::key_version::KeyVersion;
     pub use crate::crypto::{certificate, pem};
+    pub use crate::keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition};
     pub use crate::keystore::{KeyStore, StoreError};
-    pub use crate::machine::level::supported;
+    pub use crate::machine::level::{FINAL_REJECTIONS_LEVEL, supported};
+    #[cfg(debug_assertions)]
+    pub use crate::machine::level::{TEST_ONLY_LEVEL, override_supported};
     pub use crate::machine::{
         Command, KeyRecord, LoggedCommand, Op, Outcome, PolicyRecord, Proposal, RootKeyInfo,
         Sealed, SealedVersion, State, VersionRecord, VersionStage, version_id,
     };
-    pub use crate::raft::{ClusterNode, ProposeError, RaftHandle, RaftNodeParts, Settings};
+    pub use crate::raft::transport::channel::{
+        Channel, Connection, Connector, DialError, Listener, Services,
+    };
+    pub use crate::raft::transport::tls::{ClusterTls, Peer};
+    pub use crate::raft::{
+        ClusterNode, NodeEnvironment, ProposeError, RaftHandle, RaftNodeParts, Settings,
+        recover_as_single_node,
+    };
     pub use crate::storage::{
-        DiskFile, DiskHooks, Entry, LogId, NoopDiskHooks, Storage, StorageError, StorageHandle,
+        DataDirCopy, Database, DbError, DiskEnvironment, DiskExecutor, DiskFile, DiskHooks,
+        DiskOperation, Engine, EngineOpenFailure, Entry, JobKind, LogId, Member, NodeId,
+        NoopDiskHooks, Step, Storage, StorageError, StorageHandle, Tree, TreeChange, TreeRange,
         TypeConfig, Vote,
     };
     pub use crate::telemetry::metrics::Metrics;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::test_cluster::{DiskFault, NODES, TestCluster};
+use super::test_cluster::TestCluster;
 use crate::harness::proxy::LinkMode;
 use crate::harness::rng::Rng;
 
@@ -20,8 +20,6 @@ pub(super) enum Fault {
     Stop(usize),
     /// Pauses the nodes with SIGSTOP.
     Pause(Vec<usize>),
-    /// Makes the node's disk slow, full or failing.
-    Disk(usize, DiskFault),
     /// Cuts the node off from all other nodes, in both directions.
     Isolate(usize, LinkMode),
     /// Cuts the links from the node to all other nodes.
@@ -33,8 +31,6 @@ pub(super) enum Fault {
     /// Cuts the link from the first node to the second. The first node still executes the second node's requests, but
     /// the responses don't arrive, so the requests are retried.
     OneWay(usize, usize, LinkMode),
-    /// Cuts the links between the given pairs, in both directions.
-    Links(Vec<(usize, usize)>, LinkMode),
     /// Cuts all links.
     CutAllLinks(LinkMode),
     /// Makes all links slow or lossy.
@@ -55,9 +51,6 @@ impl Fault {
             LinkMode::Hold,
             LinkMode::Reset,
         ]);
-        if size > NODES && rng.chance(40) {
-            return Self::Links(random_node_pairs(rng, size), way);
-        }
         match rng.below(20) {
             0 | 1 => Self::Kill(vec![victim]),
             2 => Self::Kill(vec![victim, other]),
@@ -81,21 +74,6 @@ impl Fault {
         }
     }
 
-    /// Picks a random disk fault. At least half of the time, the victim is the leader.
-    pub(super) fn pick_random_disk_fault(rng: &mut Rng, leader: usize, size: usize) -> Self {
-        let victim = match rng.chance(50) {
-            true => leader,
-            false => rng.below(size),
-        };
-        let fault = match rng.below(8) {
-            0..3 => DiskFault::Slow(rng.millis(50..500)),
-            3..5 => DiskFault::Full,
-            5..7 => DiskFault::FsyncFails,
-            _ => DiskFault::WriteFails,
-        };
-        Self::Disk(victim, fault)
-    }
-
     /// Injects the fault. Nodes that are down stay down, unless the fault is `Crash`.
     pub(super) fn inject(&self, stage: &mut impl TestCluster, rng: &mut Rng) {
         let size = stage.size();
@@ -113,7 +91,6 @@ impl Fault {
             }
             Self::Stop(node) => stage.stop(*node),
             Self::Pause(nodes) => nodes.iter().for_each(|node| stage.pause(*node)),
-            Self::Disk(node, fault) => stage.inject_disk_fault(*node, *fault),
             Self::Isolate(node, way) => {
                 others(*node).for_each(|other| network.set_both(*node, other, *way));
             }
@@ -133,47 +110,7 @@ impl Fault {
                 }
             }
             Self::OneWay(from, to, way) => network.set(*from, *to, *way),
-            Self::Links(pairs, way) => {
-                pairs
-                    .iter()
-                    .for_each(|(one, other)| network.set_both(*one, *other, *way));
-            }
             Self::CutAllLinks(way) | Self::Everywhere(way) => network.set_all(*way),
         }
-    }
-
-    /// Returns whether this is a `Links` fault that leaves a fully connected majority, which can continue without the
-    /// other nodes.
-    pub(super) fn leaves_a_majority(&self, size: usize) -> bool {
-        let Self::Links(pairs, _) = self else {
-            return false;
-        };
-        (0_u32..1 << size).any(|nodes| {
-            let has = |node: usize| nodes & (1 << node) != 0;
-            let is_majority = 2 * nodes.count_ones() as usize > size;
-            is_majority && !pairs.iter().any(|(one, other)| has(*one) && has(*other))
-        })
-    }
-}
-
-fn random_node_pairs(rng: &mut Rng, size: usize) -> Vec<(usize, usize)> {
-    let pairs = (0..size).flat_map(|one| (0..one).map(move |other| (one, other)));
-    pairs.filter(|_| rng.chance(40)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_remaining_majority_must_be_fully_connected() {
-        let leaves = |pairs: &[(usize, usize)]| {
-            Fault::Links(pairs.to_vec(), LinkMode::Drop).leaves_a_majority(5)
-        };
-        assert!(leaves(&[]));
-        // In the first case, nodes 0, 1 and 2 stay connected. In the second, node 0 is isolated and the links 1-2 and
-        // 3-4 are cut.
-        assert!(leaves(&[(3, 0), (4, 1), (4, 3)]));
-        assert!(!leaves(&[(1, 0), (2, 0), (3, 0), (4, 0), (2, 1), (4, 3)]));
     }
 }

@@ -73,7 +73,6 @@ impl DiskOrMembershipFault {
         "relocation",
         "wrong-names",
         "wrong-removal",
-        // These kinds require nodes that are processes.
         "recovery",
         "releases",
         // This kind requires an external keystore.
@@ -152,11 +151,10 @@ impl DiskOrMembershipFault {
     }
 
     /// Returns the kinds of mishaps that run unless `KES_MISHAPS` selects others.
-    pub(super) fn default_kinds(has_processes: bool, is_fronted: bool) -> &'static [&'static str] {
-        match (has_processes, is_fronted) {
-            (_, true) => &Self::KINDS,
-            (true, false) => &Self::KINDS[..10],
-            (false, false) => &Self::KINDS[..8],
+    pub(super) fn default_kinds(has_external_keystore: bool) -> &'static [&'static str] {
+        match has_external_keystore {
+            true => &Self::KINDS,
+            false => &Self::KINDS[..10],
         }
     }
 

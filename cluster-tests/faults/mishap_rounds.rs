@@ -17,7 +17,7 @@
 use super::fault::Fault;
 use super::mishap::{DiskOrMembershipFault, MemberDeparture, OldDisks};
 use super::operator::{OperatedCluster, RoundStatistics};
-use super::rounds::heal;
+use super::rounds::{FAULT_DURATION_MILLIS, heal};
 use super::test_cluster::{MembershipCommand, NODES, TestCluster};
 use crate::harness::cluster::FEATURE_LEVEL;
 use crate::harness::history::{Call, CallResponse};
@@ -44,7 +44,7 @@ pub(super) async fn run_round<S: TestCluster>(
             let fault = Fault::pick_random(rng, site.stage.likely_leader().await, NODES);
             story.push(format!("{fault:?}"));
             fault.inject(&mut site.stage, rng);
-            pace(rng.millis(S::FAULT_DURATION_MILLIS)).await;
+            pace(rng.millis(FAULT_DURATION_MILLIS)).await;
             heal(&mut site.stage);
             site.repair_cluster(&[]).await;
         }

@@ -1,6 +1,5 @@
 //! A `TestCluster` (cluster under test) in which each node is a process.
 
-use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::test_cluster::{DiskFault, MembershipCommand, NODES, TestCluster};
+use super::test_cluster::{MembershipCommand, TestCluster};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::ClientSettings;
 use crate::harness::proxy::Network;
@@ -41,15 +40,7 @@ impl<const FRONTED: bool> ProcessCluster<FRONTED> {
 impl<const FRONTED: bool> TestCluster for ProcessCluster<FRONTED> {
     type Endpoints = Vec<ClientSettings>;
 
-    /// Processes use the real disk. `crate::disk` tests disk faults with processes.
-    const FAULTY_DISKS: bool = false;
-
     const HAS_EXTERNAL_KEYSTORE: bool = FRONTED;
-
-    /// Only `crate::in_process` tests larger clusters, because its nodes need fewer resources.
-    const SIZES: &'static [usize] = &[NODES];
-
-    const FAULT_DURATION_MILLIS: Range<u64> = 200..2500;
 
     async fn build(rng: &mut Rng, size: usize, stale_reads: Option<Duration>) -> Self {
         let mut cluster = Cluster::prepare(size);
@@ -89,10 +80,6 @@ impl<const FRONTED: bool> TestCluster for ProcessCluster<FRONTED> {
         self.cluster.likely_leader().await
     }
 
-    async fn is_leader(&self, node: usize) -> bool {
-        self.status(node).await["leader"] == *self.cluster.nodes[node].name
-    }
-
     fn kill(&mut self, node: usize) {
         if let Some(node) = self.running(node) {
             node.kill();
@@ -111,10 +98,6 @@ impl<const FRONTED: bool> TestCluster for ProcessCluster<FRONTED> {
         if let Some(node) = self.running(node) {
             node.server().signal(Signal::STOP);
         }
-    }
-
-    fn inject_disk_fault(&mut self, _: usize, fault: DiskFault) {
-        panic!("the disk of a process cannot be made {fault:?}");
     }
 
     fn start_all(&mut self) {
@@ -215,13 +198,6 @@ impl<const FRONTED: bool> TestCluster for ProcessCluster<FRONTED> {
         let mut args = vec!["cluster"];
         match &order {
             MembershipCommand::Join(name, address) => args.extend(["join", "-k", name, address]),
-            MembershipCommand::Learn(name, address) => {
-                args.extend(["join", "-k", "--learner", name, address]);
-            }
-            MembershipCommand::Promote(name) => args.extend(["promote", "-k", "--force", name]),
-            MembershipCommand::ForcedRemoval(name) => {
-                args.extend(["remove", "-k", "--force", name]);
-            }
             MembershipCommand::Remove(name) => args.extend(["remove", "-k", name]),
             MembershipCommand::Leave => args.extend(["leave", "-k"]),
         }

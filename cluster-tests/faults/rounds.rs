@@ -1,10 +1,12 @@
 //! Runs rounds of random faults against any `TestCluster` (cluster under test).
 
+use std::ops::Range;
+
 use super::fault::Fault;
 use super::mishap::DiskOrMembershipFault;
 use super::operator::RoundStatistics;
-use super::test_cluster::TestCluster;
-use super::{mishap_rounds, number_from_env, rivals};
+use super::test_cluster::{NODES, TestCluster};
+use super::{mishap_rounds, number_from_env};
 use crate::harness::history::{Call, CallResponse, OperationCounts};
 use crate::harness::proxy::LinkMode;
 use crate::harness::rng::Rng;
@@ -13,6 +15,8 @@ use crate::harness::workload::{Client, Load};
 
 /// Number of rounds after which a new cluster is created.
 const ROUNDS_PER_CLUSTER: u64 = 20;
+/// Duration of a fault, in milliseconds.
+pub(super) const FAULT_DURATION_MILLIS: Range<u64> = 200..2500;
 const CLIENTS: usize = 8;
 /// Number of keys that must be created before, between and after the faults.
 const CREATES: usize = 5;
@@ -72,10 +76,7 @@ pub(crate) async fn run_fault_rounds<S: TestCluster>(test: &'static str, rounds:
         }
         let stage = match &mut stage {
             Some(stage) => stage,
-            None => {
-                let size = *rng.pick(S::SIZES);
-                stage.insert(S::build(&mut rng, size, None).await)
-            }
+            None => stage.insert(S::build(&mut rng, NODES, None).await),
         };
         let figures = run_round(stage, round, &mut rng, &mut replay.story).await;
         eprintln!("round {round}: {} {figures:?}", replay.story.join(", "));
@@ -103,23 +104,13 @@ pub(crate) async fn run_mishap_rounds<S: TestCluster>(test: &'static str) {
     };
     let kinds = std::env::var("KES_MISHAPS").unwrap_or_default();
     let kinds: Vec<&str> = match kinds.is_empty() {
-        true => DiskOrMembershipFault::default_kinds(!S::FAULTY_DISKS, S::HAS_EXTERNAL_KEYSTORE)
-            .to_vec(),
+        true => DiskOrMembershipFault::default_kinds(S::HAS_EXTERNAL_KEYSTORE).to_vec(),
         false => kinds.split(',').collect(),
     };
     run_seeded_rounds(test, &seeds, async |rng, story| {
         mishap_rounds::run_round::<S>(&kinds, rng, story).await
     })
     .await;
-}
-
-/// Runs `KES_MISHAP_ROUNDS` rounds (default: one) in which two leaders change the membership. `test` is the name of the
-/// calling test.
-pub(crate) async fn run_rival_leader_rounds<S: TestCluster>(test: &'static str) {
-    let seed = number_from_env("KES_FAULT_SEED").unwrap_or_else(Rng::random_seed);
-    let rounds = number_from_env("KES_MISHAP_ROUNDS").unwrap_or(1);
-    let seeds: Vec<u64> = (0..rounds).map(|round| seed.wrapping_add(round)).collect();
-    run_seeded_rounds(test, &seeds, rivals::run_round::<S>).await;
 }
 
 /// Runs one round per seed, each on a new cluster.
@@ -162,29 +153,20 @@ async fn run_round<S: TestCluster>(
         story.push("quiet".to_owned());
         load.set_paused(true);
         if rng.chance(50) {
-            pace(rng.millis(S::FAULT_DURATION_MILLIS)).await;
+            pace(rng.millis(FAULT_DURATION_MILLIS)).await;
         }
     } else if rng.chance(15) {
         make_node_need_snapshot(stage, &load, rng, story).await;
     }
     let size = stage.size();
-    let mut is_whole = true;
     for _ in 0..1 + rng.below(3) {
         let leader = stage.likely_leader().await;
-        let fault = match S::FAULTY_DISKS && rng.chance(25) {
-            true => Fault::pick_random_disk_fault(rng, leader, size),
-            false => Fault::pick_random(rng, leader, size),
-        };
-        let hold = rng.millis(S::FAULT_DURATION_MILLIS);
+        let fault = Fault::pick_random(rng, leader, size);
+        let hold = rng.millis(FAULT_DURATION_MILLIS);
         story.push(format!("{fault:?} for {hold:?} (leader {leader})"));
         fault.inject(stage, rng);
-        if is_whole && !is_quiet && fault.leaves_a_majority(size) {
-            // The majority must make progress without waiting for the unreachable nodes.
-            load.until_created(CREATES, WAIT_TIMEOUT).await;
-        }
         pace(hold).await;
-        is_whole = rng.chance(70);
-        if is_whole {
+        if rng.chance(70) {
             heal(stage);
         }
     }

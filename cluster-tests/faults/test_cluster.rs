@@ -1,6 +1,5 @@
-//! Abstracts over a cluster under test, whose nodes are processes or run inside the test process.
+//! The operations that the rounds of faults need from a cluster under test.
 
-use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,33 +8,14 @@ use crate::harness::proxy::Network;
 use crate::harness::rng::Rng;
 use crate::harness::volume::DiskCopy;
 
-/// Default number of nodes in a cluster.
+/// Number of nodes in a cluster.
 pub(crate) const NODES: usize = 3;
-
-/// A fault to inject into a disk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum DiskFault {
-    /// Each fsync takes this long.
-    Slow(Duration),
-    /// The disk is full. This affects only changes that the node is allowed to reject.
-    Full,
-    /// The next fsync fails.
-    FsyncFails,
-    /// The next write fails.
-    WriteFails,
-}
 
 /// A membership command of the operator. Members are identified by name.
 #[derive(Clone, Debug)]
 pub(crate) enum MembershipCommand {
     /// `kes cluster join`, with the name and address of the node.
     Join(String, String),
-    /// `kes cluster join --learner`, with the name and address of the node.
-    Learn(String, String),
-    /// `kes cluster promote --force`.
-    Promote(String),
-    /// `kes cluster remove --force`.
-    ForcedRemoval(String),
     /// `kes cluster remove`.
     Remove(String),
     /// `kes cluster leave`, sent to the node that leaves.
@@ -49,17 +29,8 @@ pub(crate) trait TestCluster: Sized {
     /// Client endpoints of the nodes.
     type Endpoints: Endpoints;
 
-    /// Whether disk faults can be injected.
-    const FAULTY_DISKS: bool;
-
     /// Whether the cluster uses an external keystore: a directory that each node mounts.
     const HAS_EXTERNAL_KEYSTORE: bool;
-
-    /// Cluster sizes for rounds of random faults.
-    const SIZES: &'static [usize];
-
-    /// Duration of a fault, in milliseconds.
-    const FAULT_DURATION_MILLIS: Range<u64>;
 
     /// Starts `size` nodes and waits until they are ready. `stale_reads` overrides how long a node serves keys without
     /// contact to a quorum.
@@ -78,9 +49,6 @@ pub(crate) trait TestCluster: Sized {
     /// Returns the leader according to the first node that responds promptly, or an arbitrary node if none does.
     async fn likely_leader(&self) -> usize;
 
-    /// Returns whether the node considers itself the leader.
-    async fn is_leader(&self, node: usize) -> bool;
-
     /// Kills a node without warning.
     fn kill(&mut self, node: usize);
 
@@ -89,9 +57,6 @@ pub(crate) trait TestCluster: Sized {
 
     /// Suspends a node until `heal` is called.
     fn pause(&mut self, node: usize);
-
-    /// Injects a fault into the node's disk. Requires [`Self::FAULTY_DISKS`].
-    fn inject_disk_fault(&mut self, node: usize, fault: DiskFault);
 
     /// Starts all nodes that are down.
     fn start_all(&mut self);
@@ -139,16 +104,13 @@ pub(crate) trait TestCluster: Sized {
     /// Gives a stopped node a new address, effective from its next start.
     fn relocate(&mut self, node: usize);
 
-    /// Makes a stopped node run a release with the given feature level from its next start. Requires nodes that are
-    /// processes.
+    /// Makes a stopped node run a release with the given feature level from its next start.
     fn install_release(&mut self, node: usize, level: u32);
 
-    /// Makes a stopped node the only member of its cluster, with `kes cluster recover`. Requires nodes that are
-    /// processes.
+    /// Makes a stopped node the only member of its cluster, with `kes cluster recover`.
     fn recover(&mut self, node: usize);
 
-    /// Adds the keys that exist only in the data directory `data` to the cluster, through `node`. Requires nodes that
-    /// are processes.
+    /// Adds the keys that exist only in the data directory `data` to the cluster, through `node`.
     fn merge(&mut self, node: usize, data: &DiskCopy);
 
     /// Starts an extra node with an empty disk and returns its index. The node is not a member, and clients don't know

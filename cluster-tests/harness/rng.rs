@@ -48,6 +48,11 @@ impl Rng {
 
     /// Returns a random duration in `range`, in whole milliseconds.
     pub(crate) fn millis(&mut self, range: Range<u64>) -> Duration {
-        Duration::from_millis(range.start + self.next() % (range.end - range.start))
+        Duration::from_millis(self.within(range))
+    }
+
+    /// Returns a random number in `range`, which must not be empty.
+    pub(crate) fn within(&mut self, range: Range<u64>) -> u64 {
+        range.start + self.next() % (range.end - range.start)
     }
 }

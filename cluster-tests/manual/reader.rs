@@ -18,6 +18,7 @@ const DEVELOPER_PAGES: &[&str] = &[
     "architecture.md",
     "glossary.md",
     "performance.md",
+    "simulation.md",
     "testing.md",
 ];
 

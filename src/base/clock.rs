@@ -1,10 +1,12 @@
 //! Wall-clock timestamps in the API's formats, and monotonic clocks, including one that tests can advance.
 
 use std::fmt;
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use jiff::tz::TimeZone;
 use rustix::time::{ClockId, clock_gettime};
+use tokio::time::Instant;
 
 /// A point in time with nanosecond precision, as used in stored keys and in JSON.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
@@ -126,7 +128,13 @@ pub trait Clock: Send + Sync {
     fn elapsed(&self) -> Duration;
 }
 
-/// The operating system's monotonic clock.
+impl Clock for Arc<dyn Clock> {
+    fn elapsed(&self) -> Duration {
+        (**self).elapsed()
+    }
+}
+
+/// The monotonic clock that tokio's timers use.
 pub struct SystemClock(Instant);
 
 impl SystemClock {

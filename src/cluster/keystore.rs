@@ -8,7 +8,9 @@
 //! disk or between nodes.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::claims::timeout_error;
 use super::error::{KeyLocationMismatch, cluster_unavailable, failed, propose_error, unavailable};

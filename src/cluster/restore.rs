@@ -9,11 +9,12 @@ mod merge_plan;
 mod upload;
 
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
+use tokio::time::Instant;
 
 pub use self::merge::MergeReport;
 pub use self::merge_plan::MergeConflict;

@@ -3,7 +3,9 @@
 //! A running node has its root keys in memory, so the loss of their file would otherwise go unnoticed until the next
 //! restart, when it is too late.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::base::published::Published;
 use crate::crypto::at_rest::RootKeyId;

@@ -81,6 +81,9 @@ pub mod removed_keys {}
 #[doc = include_str!("security.md")]
 pub mod security {}
 
+#[doc = include_str!("simulation.md")]
+pub mod simulation {}
+
 #[doc = include_str!("snapshots.md")]
 pub mod snapshots {}
 

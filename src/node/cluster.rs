@@ -33,7 +33,7 @@ use crate::cluster::{
 use crate::crypto::at_rest::{Keyring, RootKey, RootKeyId};
 use crate::keystore::KeyStore;
 use crate::machine::State;
-use crate::raft::{ClusterNode, KeystoreProbeResult, RaftNodeParts};
+use crate::raft::{ClusterNode, KeystoreProbeResult, NodeEnvironment, RaftNodeParts};
 use crate::storage::{NoopDiskHooks, OpenError, Storage};
 
 fn ids(keyring: &Keyring) -> Vec<RootKeyId> {
@@ -133,7 +133,7 @@ impl RunningCluster {
         let parts = RaftNodeParts {
             storage,
             settings,
-            listener,
+            environment: NodeEnvironment::of_server(listener),
             authority_seeds: join_secrets.authority_seeds(&seals.keyring()),
             root_keys: root_keys.clone(),
             can_migrate: can_migrate_seen.clone(),

@@ -2,11 +2,12 @@
 //! that the leader has committed.
 
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::error::{CheckIsLeaderError, RaftError};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::error::ClusterError;
 use super::handle::Raft;
@@ -174,7 +175,7 @@ pub(super) async fn until_applied(
     deadline: Instant,
 ) -> Result<(), ClusterError> {
     let applied = storage.wait_applied(index);
-    match tokio::time::timeout_at(deadline.into(), applied).await {
+    match tokio::time::timeout_at(deadline, applied).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(DbError::Outdated(required))) => Err(ClusterError::Outdated(required.to_string())),
         Ok(Err(error)) => Err(ClusterError::Stopped(error.to_string())),

@@ -1,10 +1,11 @@
 //! Monitors the free space on this node's disk. A leader without space for changes transfers leadership.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::handle::RaftHandle;
 use super::leadership_transfer::{choose_transferee, transfer_leadership_to};
-use crate::base::task;
 use crate::storage::DbError;
 
 /// How often a node checks its free disk space.
@@ -18,10 +19,12 @@ pub(super) async fn monitor_disk_space(handle: RaftHandle) {
     let mut tried: Option<Instant> = None;
     loop {
         let storage = handle.shared.storage.clone();
-        match task::spawn_blocking(move || storage.measure_free_space()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(DbError::Closed)) | Err(_) => return,
-            Ok(Err(error)) => tracing::warn!(%error, "failed to check free disk space"),
+        let measure = move || storage.measure_free_space();
+        let jobs = handle.shared.storage.blocking();
+        match jobs.run("check free disk space", measure).await {
+            Ok(()) => {}
+            Err(DbError::Closed) => return,
+            Err(error) => tracing::warn!(%error, "failed to check free disk space"),
         }
         let is_due = tried.is_none_or(|tried| tried.elapsed() >= DISK_FULL_TRANSFER_PAUSE);
         if handle.is_disk_full() && is_due && handle.view().is_leader() {

@@ -237,6 +237,11 @@ impl RaftHandle {
         self.shared.view.clone()
     }
 
+    /// Returns the openraft instance, so that the simulation can check its metrics and trigger snapshots.
+    pub fn consensus(&self) -> &openraft::Raft<TypeConfig> {
+        &self.shared.raft
+    }
+
     /// Returns this node's cluster settings.
     pub fn settings(&self) -> &Settings {
         &self.shared.settings

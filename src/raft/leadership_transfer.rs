@@ -8,6 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::handle::RaftHandle;
+use super::retry::until_view_changes;
 use super::settings::LEASE_MARGIN;
 use super::view::MemberView;
 use crate::base::limits::{DESCRIBE_TIMEOUT, VIEW_INTERVAL};
@@ -81,15 +82,13 @@ pub(super) async fn transfer_leadership_to(handle: &RaftHandle, transferee: &Mem
 /// Waits briefly until `transferee` has the whole log, because voters reject a candidate with a shorter log.
 async fn until_caught_up(handle: &RaftHandle, transferee: &MemberView) {
     let deadline = Instant::now() + TRANSFER_STEP_TIMEOUT;
-    let mut views = handle.watch_view();
     loop {
         let view = handle.view();
         let matched = matched_index(view.member(&transferee.member.name));
-        let changed = tokio::time::timeout(VIEW_INTERVAL, views.changed());
         if matched >= Some(view.last_log_index) || Instant::now() >= deadline {
             return;
         }
-        let _ = changed.await;
+        until_view_changes(&handle.shared.view, VIEW_INTERVAL).await;
     }
 }
 

@@ -4,7 +4,9 @@
 //! `cluster.raise_level_after`, during which an upgrade can be rolled back.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::error::ProposeError;
 use super::handle::RaftHandle;

@@ -2,7 +2,8 @@
 //! neither completed nor undone, and would block all other changes.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+
+use tokio::time::Instant;
 
 use super::error::ClusterError;
 use super::handle::RaftHandle;

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
 
 use openraft::ChangeMembers;
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
 
 use super::barrier::until_applied;
 use super::error::ClusterError;
@@ -305,6 +305,7 @@ impl RaftHandle {
     }
 
     async fn add_learner(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
+        self.check_own_membership()?;
         // The last argument makes openraft wait until the learner has caught up.
         let added = self.shared.raft.add_learner(id, member, true);
         match tokio::time::timeout(MEMBERSHIP_TIMEOUT, added).await {
@@ -407,12 +408,22 @@ impl RaftHandle {
         }
     }
 
+    /// Returns `NotLeader` if this node has removed itself. It leads until openraft's next tick, and a membership change
+    /// before that tick fails an assertion in openraft.
+    fn check_own_membership(&self) -> Result<(), ClusterError> {
+        let metrics = self.shared.raft.metrics();
+        let metrics = metrics.borrow();
+        let own = metrics.membership_config.membership().get_node(&metrics.id);
+        own.map(drop).ok_or(ClusterError::NotLeader)
+    }
+
     pub(super) async fn change(
         &self,
         turn: MembershipGuard,
         change: ChangeMembers<NodeId, Member>,
         keeps_removed: bool,
     ) -> Result<LogId, MembershipError> {
+        self.check_own_membership()?;
         let raft = self.shared.raft.clone();
         // Spawn a task, so that the change completes even if the caller is cancelled. A half-finished change would
         // leave the cluster needing majorities of both the old and the new voters.

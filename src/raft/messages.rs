@@ -1,9 +1,8 @@
 //! Messages of the actor that batches proposals.
 
-use std::time::Instant;
-
 use actix::Message;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use tracing::Span;
 
 use super::error::ProposeError;

@@ -50,6 +50,6 @@ pub use propose::{new_proposals, request_id};
 pub use recovery::{RecoveryObjection, StoredClusterInfo, recover_as_single_node};
 pub use root_key_request::{KeyShareRequestHandler, RootKeyRequest, SealedNodePeerClient};
 pub use settings::Settings;
-pub use start::{ClusterNode, RaftNodeParts};
+pub use start::{ClusterNode, NodeEnvironment, RaftNodeParts};
 pub use used_root_keys::MemberRootKeys;
 pub use view::{ClusterView, MemberView, ReportedMemberStatus, Role};

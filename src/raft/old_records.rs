@@ -17,7 +17,6 @@ use super::peers::NodeDescription;
 use super::view::MemberView;
 use crate::base::backoff::random_up_to;
 use crate::base::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
-use crate::base::task;
 use crate::crypto::at_rest::Epoch;
 use crate::machine::State;
 use crate::storage::{DbError, LogId, OldRecordLocation, RenewalError};
@@ -118,8 +117,7 @@ pub(super) async fn remove_old_records(handle: RaftHandle) {
                     let _ = storage.remove_unfinished_renewal();
                     storage.prune_leftover_paths();
                 };
-                // Ignore the error: it only occurs when the runtime shuts down.
-                let _ = task::spawn_blocking(look).await;
+                clean_up(&handle, look).await;
                 Err(CleanupError::Left(left))
             }
             OldRecordLocation::InDatabase if handle.can_remove_old_records() => {
@@ -178,9 +176,20 @@ async fn try_remove_old_records(
     if renewed.is_err() {
         let storage = handle.shared.storage.clone();
         // Ignore the error: the next start or the next attempt cleans up.
-        let _ = task::spawn_blocking(move || storage.remove_unfinished_renewal()).await;
+        clean_up(handle, move || drop(storage.remove_unfinished_renewal())).await;
     }
     renewed.map(|()| true)
+}
+
+/// Runs `work`, which removes leftovers of a database rewrite, on a thread that may block.
+async fn clean_up(handle: &RaftHandle, work: impl FnOnce() + Send + 'static) {
+    let jobs = handle.shared.storage.blocking();
+    let cleaned = jobs.run("remove a copy of the database", move || {
+        work();
+        Ok(())
+    });
+    // Ignore the error: the runtime is shutting down.
+    let _ = cleaned.await;
 }
 
 /// While this guard exists, the node reports to its peers that it is rewriting its database.
@@ -249,7 +258,7 @@ async fn rewrite_database(handle: &RaftHandle) -> Result<(), CleanupError> {
     loop {
         if let Err(kept) = prepare(handle, entries_left, deadline).await {
             // Drop it on a blocking thread, because this closes a database.
-            let _ = task::spawn_blocking(move || drop(renewal)).await;
+            clean_up(handle, move || drop(renewal)).await;
             return Err(kept);
         }
         match renewal.finish().await? {
@@ -293,7 +302,9 @@ async fn prepare(
             _ => return Ok(()),
         };
         asked.map_err(|_| CleanupError::Ended)?;
-        if let Ok(Err(_ended)) = tokio::time::timeout(VIEW_INTERVAL, metrics.changed()).await {
+        // Don't wait for just any update of the metrics, because the trigger itself causes one.
+        let progressed = metrics.wait_for(|now| (now.snapshot, now.purged) != (snapshot, purged));
+        if let Ok(Err(_ended)) = tokio::time::timeout(VIEW_INTERVAL, progressed).await {
             return Err(CleanupError::Ended);
         }
     }

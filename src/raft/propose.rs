@@ -1,7 +1,8 @@
 //! Proposes changes to the leader, and retries until this node has applied them.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::barrier::{check_leader_not_behind, until_applied};

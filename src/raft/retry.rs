@@ -1,9 +1,10 @@
 //! Decides when, and for how long, failed cluster requests are retried.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::elections::CampaignController;
 use super::error::ClusterError;
@@ -118,14 +119,15 @@ impl LeaderOutageTracker {
     }
 }
 
-/// Waits until a request that failed with `error` is worth retrying. Returns false if the error is not retryable, or
-/// `deadline` is too close.
+/// Waits until a request that failed with `error` is worth retrying. Returns false if the error is not retryable, Raft
+/// has stopped, or `deadline` is too close.
 pub(super) async fn wait_if_retryable(
     view: &watch::Receiver<Arc<ClusterView>>,
     error: &ClusterError,
     deadline: Instant,
 ) -> bool {
-    if !is_retryable(error) || Instant::now() + FORWARD_RETRY_PAUSE > deadline {
+    let has_stopped = view.has_changed().is_err();
+    if has_stopped || !is_retryable(error) || Instant::now() + FORWARD_RETRY_PAUSE > deadline {
         return false;
     }
     until_view_changes(view, FORWARD_RETRY_PAUSE).await;
@@ -139,8 +141,14 @@ pub(super) async fn until_view_changes(
 ) {
     let mut view = view.clone();
     view.mark_unchanged();
+    let changed = async {
+        // After Raft has stopped, the view never changes again. Returning at once would make the caller's loop spin.
+        if view.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    };
     // Ignore a timeout: the caller retries in either case.
-    let _ = tokio::time::timeout(at_most, view.changed()).await;
+    let _ = tokio::time::timeout(at_most, changed).await;
 }
 
 /// Returns whether a retry may succeed shortly. Retrying a change that may have taken effect is safe, because of its

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::actor::{ForwardFn, RaftStoreActor};
 use super::barrier::{BarrierParts, CacheCatchUpTracker, barrier_rounds, leadership_rounds};
@@ -25,15 +26,17 @@ use super::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
 use super::old_records::remove_old_records;
 use super::peers::PeerClient;
 use super::query_batcher::QueryBatcher;
-use super::retry::LeaderRetryPolicy;
+use super::retry::{LeaderRetryPolicy, until_view_changes};
 use super::settings::{Settings, TimingError};
 use super::stats::RaftStats;
-use super::transport::dial::{DialAddressOverrides, Dialer};
+use super::transport::channel::{Connector, Listener};
+use super::transport::dial::{DialAddressOverrides, Dialer, TcpConnector};
 use super::transport::network::Network;
 use super::transport::serve::NodeServer;
 use super::transport::tls::{Authority, ClusterTls, TlsError};
 use super::used_root_keys::{UsedRootKeys, run_root_key_recorder};
 use super::view::{ClusterView, QuorumContactTracker, Role};
+use crate::base::clock::{BootClock, Clock};
 use crate::base::exit::ActorExitGuard;
 use crate::base::limits::{PROPOSE_TIMEOUT, RAFT_STOP_TIMEOUT, VIEW_INTERVAL};
 use crate::base::published::Published;
@@ -85,14 +88,35 @@ pub struct ClusterNode {
     failure: JoinHandle<()>,
 }
 
+/// The components through which a node reaches the network and reads the time since boot.
+pub struct NodeEnvironment {
+    /// Accepts the calls of other nodes.
+    pub listener: Box<dyn Listener>,
+    /// Opens connections to other nodes.
+    pub connector: Arc<dyn Connector>,
+    /// Clock that keeps running while the machine is suspended.
+    pub boot_clock: Arc<dyn Clock>,
+}
+
+impl NodeEnvironment {
+    /// Returns the environment of a server. `listener` is the non-blocking socket of the cluster port.
+    pub fn of_server(listener: std::net::TcpListener) -> Self {
+        Self {
+            listener: Box::new(listener),
+            connector: Arc::new(TcpConnector),
+            boot_clock: Arc::new(BootClock),
+        }
+    }
+}
+
 /// Everything needed to start a Raft node.
 pub struct RaftNodeParts {
     /// The open data directory.
     pub storage: Storage,
     /// Settings of the node and its cluster.
     pub settings: Settings,
-    /// Listener for the cluster port.
-    pub listener: std::net::TcpListener,
+    /// The node's network and clock.
+    pub environment: NodeEnvironment,
     /// Seeds from which the certificate authorities (CAs) for TLS between nodes are derived. The preferred CA comes
     /// first. Each seed comes from a join secret or root key.
     pub authority_seeds: Vec<Key256>,
@@ -122,7 +146,7 @@ impl ClusterNode {
         let RaftNodeParts {
             storage,
             settings,
-            listener,
+            environment,
             authority_seeds,
             root_keys,
             can_migrate,
@@ -136,7 +160,8 @@ impl ClusterNode {
         let moved = moved_members(&handle, &settings);
         let routes = Arc::new(DialAddressOverrides::new(&settings.routes, &moved));
         let dialer = Dialer::new(tls.clone(), runtime.clone(), routes);
-        let contact = Arc::new(QuorumContactTracker::new());
+        let dialer = dialer.with_connector(environment.connector);
+        let contact = Arc::new(QuorumContactTracker::with_clock(environment.boot_clock));
         let log_loss = Arc::new(LogLossTracker::default());
         let network = Network::new(
             dialer.clone(),
@@ -233,6 +258,10 @@ impl ClusterNode {
             control: Arc::new(raft_handle.clone()),
             tls: tls.clone(),
         };
+        let serving = server.serve(environment.listener, async {
+            // Stop both on a signal and when the sender is dropped.
+            let _ = stopped.await;
+        });
         let tasks = vec![
             task::spawn_on(
                 runtime,
@@ -246,7 +275,7 @@ impl ClusterNode {
                 ),
             ),
             task::spawn_on(runtime, elections.run()),
-            task::spawn_on(runtime, serve(server, listener, stopped)),
+            task::spawn_on(runtime, serving),
             task::spawn_on(runtime, tls.clone().keep_renewed()),
             task::spawn_on(runtime, join_or_found_cluster(raft_handle.clone(), found)),
             task::spawn_on(runtime, monitor_disk_space(raft_handle.clone())),
@@ -293,12 +322,10 @@ impl ClusterNode {
     /// immediately, and is thus ready when it starts serving.
     pub async fn until_founded(&self) {
         let founded = async {
-            let mut view = self.handle.watch_view();
             while self.handle.view().leader.is_none()
                 || self.handle.with_state(|state| state.cluster_id().is_none())
             {
-                // Ignore a timeout: check again in either case.
-                let _ = tokio::time::timeout(VIEW_INTERVAL, view.changed()).await;
+                until_view_changes(&self.handle.shared.view, VIEW_INTERVAL).await;
             }
         };
         // Ignore a timeout: the node starts anyway, and responds with 503.
@@ -379,23 +406,6 @@ pub(super) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec
 fn is_only_voter(view: &ClusterView) -> bool {
     let mut voters = view.voters();
     voters.next().is_some_and(|voter| voter.id == view.node_id) && voters.next().is_none()
-}
-
-async fn serve(
-    server: NodeServer,
-    listener: std::net::TcpListener,
-    stopped: oneshot::Receiver<()>,
-) {
-    match tokio::net::TcpListener::from_std(listener) {
-        Ok(listener) => {
-            let stop = async {
-                // Stop both on a signal and when the sender is dropped.
-                let _ = stopped.await;
-            };
-            server.serve(listener, stop).await;
-        }
-        Err(error) => tracing::error!("failed to listen on the cluster port: {error}"),
-    }
 }
 
 pub(super) fn authorities(seeds: &[Key256]) -> Result<Vec<Authority>, TlsError> {
@@ -502,7 +512,6 @@ async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn) {
         // Campaign immediately, since there is no other voter. A failure shows up in the view.
         shared.elections.campaign().await;
     }
-    let mut view = handle.watch_view();
     loop {
         if handle.with_state(|state| state.cluster_id().is_some()) {
             return;
@@ -510,8 +519,7 @@ async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn) {
         if handle.view().is_leader() {
             propose_founding(&handle, &found).await;
         }
-        // Ignore a timeout: check again in either case.
-        let _ = tokio::time::timeout(VIEW_INTERVAL, view.changed()).await;
+        until_view_changes(&shared.view, VIEW_INTERVAL).await;
     }
 }
 

@@ -12,7 +12,6 @@ use std::sync::{Mutex, PoisonError};
 use super::handle::RaftHandle;
 use crate::base::limits::ROOT_KEY_CHECK_INTERVAL;
 use crate::base::published::Published;
-use crate::base::task;
 use crate::crypto::at_rest::RootKeyId;
 use crate::machine::State;
 use crate::storage::replace_file;
@@ -125,14 +124,14 @@ impl RaftHandle {
     /// Records the cluster's current root keys, so that a later rotation can detect their reuse.
     pub async fn record_root_keys(&self) {
         let handle = self.clone();
-        let note = move || {
-            handle
-                .shared
-                .used_root_keys
-                .record_from_state(&handle.state());
+        let record = move || {
+            let used = &handle.shared.used_root_keys;
+            used.record_from_state(&handle.state());
+            Ok(())
         };
+        let jobs = self.shared.storage.blocking();
         // Ignore the error: the runtime is shutting down.
-        let _ = task::spawn_blocking(note).await;
+        let _ = jobs.run("record the root keys", record).await;
     }
 
     /// Returns the root keys of all members, starting with this node.

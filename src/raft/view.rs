@@ -1,5 +1,6 @@
 //! Read-only view of the cluster, as this node currently knows it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -177,7 +178,7 @@ fn role(state: ServerState) -> Role {
 /// be.
 ///
 /// Hot path: a read costs one atomic load and one clock read.
-pub(super) struct QuorumContactTracker<C = BootClock> {
+pub(super) struct QuorumContactTracker<C = Arc<dyn Clock>> {
     clock: C,
     /// When this node last heard from a quorum, in milliseconds on `clock`, plus one. Zero means never.
     last: AtomicU64,
@@ -188,7 +189,7 @@ pub(super) struct QuorumContactTracker<C = BootClock> {
 
 impl QuorumContactTracker {
     pub(super) fn new() -> Self {
-        Self::with_clock(BootClock)
+        Self::with_clock(Arc::new(BootClock))
     }
 }
 

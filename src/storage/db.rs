@@ -10,25 +10,20 @@
 
 mod engine_sync;
 mod replacement;
+mod sled_engine;
 
 use std::fs::File;
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Arc;
 
 use super::dir::{self, DataDir};
+use super::engine::{Database, Engine, EngineOpenFailure};
 use super::error::{DbError, OpenError};
 use super::table::Table;
 use crate::base::unwritten;
 pub(super) use replacement::ReplacementDb;
-
-/// Size of sled's page cache. It is small because the whole state is in memory anyway, and replication reads the newest
-/// entries.
-const DB_CACHE_BYTES: u64 = 4 << 20;
-
-/// Interval at which sled's background thread flushes and reclaims space. No acknowledgement relies on these flushes.
-const DB_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) use sled_engine::SledEngine;
 
 const LOG_TABLE: &str = "log";
 const META_TABLE: &str = "meta";
@@ -45,11 +40,9 @@ const CONFIG_FILE: &str = "conf";
 /// Name prefix of sled's summary files, which sled can rebuild from the data file.
 const SUMMARY_PREFIX: &str = "snap.";
 
-/// Part of sled's error message for files that another version of sled wrote.
-const OTHER_SLED_VERSION_MESSAGE: &str = "created using pagecache version";
-
 /// An open database.
 pub(super) struct DurableDb {
+    engine: Arc<dyn Engine>,
     tables: Tables,
     file: File,
     /// Declared last, so that the directory stays locked until sled is closed.
@@ -58,7 +51,7 @@ pub(super) struct DurableDb {
 
 /// The tables of the database.
 pub(super) struct Tables {
-    db: sled::Db,
+    db: Box<dyn Database>,
     /// Raft log entries by index.
     pub(super) log: Table,
     /// Metadata: the vote, the committed and purged log IDs, and the number of the current state table.
@@ -71,7 +64,7 @@ impl DurableDb {
     /// # Errors
     ///
     /// [`OpenError`] if the database can't be opened, even after sled's auxiliary files were quarantined.
-    pub(super) fn open(dir: DataDir) -> Result<Self, OpenError> {
+    pub(super) fn open(engine: Arc<dyn Engine>, dir: DataDir) -> Result<Self, OpenError> {
         let path = dir.database();
         dir::create_directory(&path)?;
         let written = wait_until_unlocked(&path)
@@ -80,20 +73,25 @@ impl DurableDb {
             path: dir.path().display().to_string(),
             reason: error.to_string(),
         })?;
-        Self::open_durable(dir)
+        Self::open_durable(engine, dir)
     }
 
     /// Opens the database in `dir`. Its files must already be synced to disk, and must not be in use. Blocks.
-    fn open_durable(dir: DataDir) -> Result<Self, OpenError> {
+    fn open_durable(engine: Arc<dyn Engine>, dir: DataDir) -> Result<Self, OpenError> {
         let path = dir.database();
         let failed = |error: &dyn std::fmt::Display| OpenError::Io {
             path: dir.path().display().to_string(),
             reason: error.to_string(),
         };
-        let db = open_or_repair(&dir)?;
+        let db = open_or_repair(&*engine, &dir)?;
         let tables = Tables::open(db).map_err(|error| failed(&error))?;
         let file = File::open(path.join(DATA_FILE)).map_err(|error| failed(&error))?;
-        let opened = Self { tables, file, dir };
+        let opened = Self {
+            engine,
+            tables,
+            file,
+            dir,
+        };
         // sled's recovery may have written data. Sync it, so that nothing that is read from now on can be lost.
         let synced = opened
             .check_engine_sync()
@@ -111,13 +109,13 @@ impl DurableDb {
     /// Checks that sled syncs its writes through `db::engine_sync`. Makes a test write if this process hasn't seen such
     /// a sync yet.
     fn check_engine_sync(&self) -> Result<(), DbError> {
-        if !engine_sync::is_called() {
+        if !self.engine.syncs_before_overwriting() {
             // Force a write by creating a dummy table. If a crash leaves the table behind, the next start removes it.
             drop(self.tables.state(u64::MAX)?);
             self.tables.drop_state(u64::MAX)?;
             self.barrier()?;
         }
-        match engine_sync::is_called() {
+        match self.engine.syncs_before_overwriting() {
             true => Ok(()),
             false => Err(DbError::Engine(
                 "this program was linked without its own 'sync_file_range', so a power cut could destroy the \
@@ -125,6 +123,10 @@ impl DurableDb {
                     .to_owned(),
             )),
         }
+    }
+
+    pub(super) fn engine(&self) -> Arc<dyn Engine> {
+        Arc::clone(&self.engine)
     }
 
     pub(super) fn tables(&self) -> &Tables {
@@ -167,14 +169,17 @@ impl DurableDb {
             reason: error.to_string(),
         };
         self.barrier().map_err(failed)?;
+        let engine = self.engine();
         let (dir, released) = self.release();
         released.map_err(failed)?;
-        Self::open_durable(dir)
+        Self::open_durable(engine, dir)
     }
 
     /// Closes the database and returns its data directory, which stays locked until it is dropped.
     fn release(self) -> (DataDir, Result<(), DbError>) {
-        let Self { tables, file, dir } = self;
+        let Self {
+            tables, file, dir, ..
+        } = self;
         drop(tables);
         let released = wait_for_engine(&file).and_then(|()| file.sync_data());
         let released = released.map_err(DbError::io("close the database"));
@@ -183,7 +188,7 @@ impl DurableDb {
 }
 
 impl Tables {
-    fn open(db: sled::Db) -> Result<Self, DbError> {
+    fn open(db: Box<dyn Database>) -> Result<Self, DbError> {
         Ok(Self {
             log: Table::new(LOG_TABLE, db.open_tree(LOG_TABLE)?),
             meta: Table::new(META_TABLE, db.open_tree(META_TABLE)?),
@@ -207,42 +212,25 @@ impl Tables {
     /// Removes the state table with the given generation number.
     pub(super) fn drop_state(&self, generation: u64) -> Result<(), DbError> {
         self.db
-            .drop_tree(format!("{STATE_TABLE_PREFIX}{generation}"))?;
-        Ok(())
+            .drop_tree(&format!("{STATE_TABLE_PREFIX}{generation}"))
     }
 
     /// Returns the generation numbers of all existing state tables.
     pub(super) fn state_generations(&self) -> Vec<u64> {
         let names = self.db.tree_names().into_iter();
         names
-            .filter_map(|name| {
-                str::from_utf8(&name)
-                    .ok()?
-                    .strip_prefix(STATE_TABLE_PREFIX)?
-                    .parse()
-                    .ok()
-            })
+            .filter_map(|name| name.strip_prefix(STATE_TABLE_PREFIX)?.parse().ok())
             .collect()
     }
 }
 
-/// Reason why sled failed to open.
-enum EngineOpenFailure {
-    /// An I/O error that is unrelated to the stored data.
-    Io(String),
-    /// Another version of sled wrote the files.
-    OtherEngine(String),
-    /// The stored data is corrupted.
-    Damage(String),
-}
-
 /// Opens sled. If its files are corrupted, retries without the summary files, and then without the configuration file.
 /// sled rebuilds the summaries from the data file, and the configuration never changes.
-fn open_or_repair(dir: &DataDir) -> Result<sled::Db, OpenError> {
+fn open_or_repair(engine: &dyn Engine, dir: &DataDir) -> Result<Box<dyn Database>, OpenError> {
     let path = dir.database();
     let mut aside = Vec::new();
     let reason = loop {
-        match open_engine(&path) {
+        match engine.open(&path) {
             Ok(db) => return Ok(db),
             Err(EngineOpenFailure::Io(reason)) => {
                 return Err(OpenError::Io {
@@ -308,30 +296,6 @@ fn files_with_prefix(path: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
         }
     }
     Ok(files)
-}
-
-fn open_engine(path: &Path) -> Result<sled::Db, EngineOpenFailure> {
-    let every = u64::try_from(DB_FLUSH_INTERVAL.as_millis()).unwrap_or(u64::MAX);
-    let config = sled::Config::new()
-        .path(path)
-        .cache_capacity(DB_CACHE_BYTES)
-        // Keep the background thread enabled: nothing else reclaims space in the data file.
-        .flush_every_ms(Some(every));
-    // sled panics on some kinds of corruption.
-    let opened = catch_unwind(AssertUnwindSafe(|| config.open()))
-        .map_err(|_| EngineOpenFailure::Damage("the database panicked".to_owned()))?;
-    opened.map_err(|error| match &error {
-        sled::Error::Io(source) => match source.kind() {
-            io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
-                EngineOpenFailure::Damage(error.to_string())
-            }
-            _ => EngineOpenFailure::Io(error.to_string()),
-        },
-        sled::Error::Unsupported(reason) if reason.contains(OTHER_SLED_VERSION_MESSAGE) => {
-            EngineOpenFailure::OtherEngine(reason.clone())
-        }
-        _ => EngineOpenFailure::Damage(error.to_string()),
-    })
 }
 
 /// Waits until a previous sled instance in this process has released its file lock. Such an instance may have just been

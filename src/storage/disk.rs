@@ -8,18 +8,17 @@
 
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Instant;
 
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use super::change_recorder::ChangeRecorder;
 use super::db::{DurableDb, Tables};
 use super::error::{DbError, catch_panic};
+use super::executor::{BlockingJobs, DiskOperation};
 use super::hooks::{DiskFile, DiskHooks, Step};
 use super::space::DiskSpace;
 use super::stats::DiskMetrics;
-use crate::base::background;
-use crate::base::task;
 use crate::machine::MinimumRelease;
 
 /// Maximum number of jobs queued for the disk thread.
@@ -62,6 +61,7 @@ struct Shared {
     db: RwLock<Option<DurableDb>>,
     failed: watch::Sender<FailureReason>,
     hooks: Arc<dyn DiskHooks>,
+    blocking: BlockingJobs,
     figures: DiskMetrics,
     space: DiskSpace,
     later_changes: ChangeRecorder,
@@ -69,28 +69,28 @@ struct Shared {
 
 impl Disk {
     /// Starts the disk thread and the state thread.
-    pub(super) fn start(db: DurableDb, hooks: Arc<dyn DiskHooks>) -> io::Result<Self> {
+    pub(super) fn start(
+        db: DurableDb,
+        hooks: Arc<dyn DiskHooks>,
+        blocking: BlockingJobs,
+    ) -> io::Result<Self> {
+        let executor = Arc::clone(&blocking.0);
         let shared = Arc::new(Shared {
             db: RwLock::new(Some(db)),
             failed: watch::Sender::new(None),
             hooks,
+            blocking,
             figures: DiskMetrics::new(),
             space: DiskSpace::new(),
             later_changes: ChangeRecorder::default(),
         });
         let (jobs, queue) = mpsc::channel(DISK_QUEUE);
-        let thread_shared = Arc::clone(&shared);
-        std::thread::Builder::new()
-            .name("disk".to_owned())
-            .spawn(move || run(&thread_shared, queue))?;
-        let (aside, mut queue) = mpsc::channel::<StateThreadJob>(DISK_QUEUE);
-        std::thread::Builder::new()
-            .name("state".to_owned())
-            .spawn(move || {
-                while let Some(work) = queue.blocking_recv() {
-                    work();
-                }
-            })?;
+        executor.start_worker("disk", Box::pin(write_log(Arc::clone(&shared), queue)))?;
+        let (aside, queue) = mpsc::channel(DISK_QUEUE);
+        executor.start_worker(
+            "state",
+            Box::pin(write_state(shared.blocking.clone(), queue)),
+        )?;
         Ok(Self {
             shared,
             jobs,
@@ -190,10 +190,11 @@ impl Disk {
         work: impl FnOnce(&Tables) -> Result<T, DbError> + Send + 'static,
     ) -> Result<T, DbError> {
         let shared = Arc::clone(&self.shared);
-        blocking(action, move || {
-            shared.with_db(action, |db| work(db.tables()))
-        })
-        .await
+        self.blocking()
+            .run(action, move || {
+                shared.with_db(action, |db| work(db.tables()))
+            })
+            .await
     }
 
     /// Durably marks the data directory so that older programs reject it. Call this before writing data that they can't
@@ -201,7 +202,9 @@ impl Disk {
     pub(super) async fn raise_level(&self, required: MinimumRelease) -> Result<(), DbError> {
         let disk = self.clone();
         let action = "record which release the data directory requires";
-        blocking(action, move || disk.raise_level_blocking(&required)).await
+        self.blocking()
+            .run(action, move || disk.raise_level_blocking(&required))
+            .await
     }
 
     /// Marks the data directory so that older programs reject it. Blocking version of [`Self::raise_level`].
@@ -283,6 +286,10 @@ impl Disk {
         self.shared.ensure_healthy()
     }
 
+    pub(super) fn blocking(&self) -> &BlockingJobs {
+        &self.shared.blocking
+    }
+
     pub(super) fn figures(&self) -> &DiskMetrics {
         &self.shared.figures
     }
@@ -314,7 +321,10 @@ impl Disk {
             synced => synced,
         };
         let shared = Arc::clone(&self.shared);
-        let closed = blocking("close the database", move || shared.close()).await;
+        let closed = self
+            .blocking()
+            .run("close the database", move || shared.close())
+            .await;
         synced.and(closed)
     }
 
@@ -405,9 +415,20 @@ impl Shared {
     }
 }
 
-fn run(shared: &Shared, mut queue: mpsc::Receiver<Job>) {
+/// Main loop of the state thread.
+async fn write_state(blocking: BlockingJobs, mut queue: mpsc::Receiver<StateThreadJob>) {
+    while let Some(work) = queue.recv().await {
+        blocking.0.before(DiskOperation::Write).await;
+        work();
+    }
+}
+
+/// Main loop of the disk thread.
+async fn write_log(shared: Arc<Shared>, mut queue: mpsc::Receiver<Job>) {
+    let executor = &shared.blocking.0;
     let mut group = Vec::new();
-    while queue.blocking_recv_many(&mut group, DISK_GROUP_MAX) > 0 {
+    while queue.recv_many(&mut group, DISK_GROUP_MAX).await > 0 {
+        executor.before(DiskOperation::Write).await;
         let mut waiting = Vec::new();
         for job in group.drain(..) {
             let outcome = shared.write("write to the database", job.work);
@@ -422,55 +443,12 @@ fn run(shared: &Shared, mut queue: mpsc::Receiver<Job>) {
         if waiting.is_empty() {
             continue;
         }
+        executor.before(DiskOperation::Fsync).await;
         let outcome = shared.barrier();
         for durable in waiting {
             durable(outcome.clone());
         }
     }
-}
-
-/// Runs `work` on Tokio's blocking thread pool.
-pub(super) async fn blocking<T: Send + 'static>(
-    action: &'static str,
-    work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
-) -> Result<T, DbError> {
-    match task::spawn_blocking(work).await {
-        Ok(outcome) => outcome,
-        Err(error) if error.is_panic() => Err(DbError::Panicked(action)),
-        // The runtime is shutting down.
-        Err(_) => Err(DbError::Closed),
-    }
-}
-
-/// Runs `work` on a low-priority thread. Only for work that no request waits for.
-pub(super) async fn run_at_low_priority<T: Send + 'static>(
-    action: &'static str,
-    work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
-) -> Result<T, DbError> {
-    let (done, wait) = oneshot::channel();
-    let work = move || {
-        // Ignore the error: the caller was cancelled.
-        let _ = done.send(work());
-    };
-    background::spawn("background", work).map_err(DbError::io("start a thread"))?;
-    wait.await.unwrap_or(Err(DbError::Panicked(action)))
-}
-
-/// Runs a long sled operation on a new thread with normal priority. All sled instances in a process share a lock, so a
-/// low-priority thread that holds it could stall them.
-pub(super) async fn run_on_own_thread<T: Send + 'static>(
-    action: &'static str,
-    work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
-) -> Result<T, DbError> {
-    let (done, wait) = oneshot::channel();
-    let spawned = std::thread::Builder::new()
-        .name("renewal".to_owned())
-        .spawn(move || {
-            // Ignore the error: the caller was cancelled.
-            let _ = done.send(work());
-        });
-    spawned.map_err(DbError::io("start a thread"))?;
-    wait.await.unwrap_or(Err(DbError::Panicked(action)))
 }
 
 #[cfg(test)]

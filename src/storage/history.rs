@@ -189,6 +189,11 @@ impl LogHistory {
         self.lock_state().committed
     }
 
+    /// Returns the log ID and fingerprint of the entry at `index`, or `None` if this node doesn't remember the entry.
+    pub fn entry_at(&self, index: u64) -> Option<(LogId, EntryFingerprint)> {
+        self.lock_state().entry_at(index).copied()
+    }
+
     /// Returns the fingerprints of the last few entries up to and including `last`. Empty if `last` is unknown.
     pub fn fingerprints_up_to(&self, last: LogId) -> Vec<EntryFingerprint> {
         let known = self.lock_state();

@@ -14,7 +14,9 @@ mod clean_mark;
 mod db;
 mod dir;
 mod disk;
+mod engine;
 mod error;
+mod executor;
 #[cfg(test)]
 pub(crate) mod fake_voter;
 mod history;
@@ -56,15 +58,15 @@ use crate::telemetry::metrics::StorageStats;
 pub use applied::AppliedState;
 use clean_mark::DiskCleanupTracker;
 pub use clean_mark::OldRecordLocation;
-use db::DurableDb;
+use db::{DurableDb, SledEngine};
 pub use dir::{DataDir, DirError, replace_file};
 use disk::Disk;
+pub use engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
 use error::catch_panic;
 pub use error::{DbError, OpenError};
+pub use executor::{BlockingJobs, DiskExecutor, DiskOperation, JobKind};
 pub use history::{Contradiction, EntryFingerprint, LogHistory};
-#[cfg(test)]
-pub use hooks::Step;
-pub use hooks::{DiskFile, DiskHooks, NoopDiskHooks};
+pub use hooks::{DiskFile, DiskHooks, NoopDiskHooks, Step};
 use image_store::RaftSnapshotStore;
 pub use leaders::LeaderHistory;
 pub use log_store::{AfterVoteHook, LogStore};
@@ -85,6 +87,16 @@ pub use working_copy::DataDirCopy;
 /// Describes the failed operation in error messages about reading the data at startup.
 const READ_ACTION: &str = "read the stored data";
 
+/// The components through which the storage reaches the disk.
+pub struct DiskEnvironment {
+    /// Hooks that can inject disk faults.
+    pub hooks: Arc<dyn DiskHooks>,
+    /// The database engine.
+    pub engine: Arc<dyn Engine>,
+    /// Runs the work that blocks.
+    pub executor: Arc<dyn DiskExecutor>,
+}
+
 /// An open data directory, split into the parts that Raft and the server use.
 pub struct Storage {
     /// Log and vote, for Raft.
@@ -103,6 +115,26 @@ impl Storage {
     ///
     /// [`OpenError`] if the directory can't be used. The message tells the operator what to do.
     pub fn open(path: &Path, hooks: Arc<dyn DiskHooks>) -> Result<Self, OpenError> {
+        let environment = DiskEnvironment {
+            hooks,
+            engine: Arc::new(SledEngine),
+            executor: BlockingJobs::default().0,
+        };
+        Self::open_in(path, environment)
+    }
+
+    /// Opens the data directory like [`Self::open`], but with the given engine and executor instead of sled and
+    /// threads.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError`] if the directory can't be used.
+    pub fn open_in(path: &Path, environment: DiskEnvironment) -> Result<Self, OpenError> {
+        let DiskEnvironment {
+            hooks,
+            engine,
+            executor,
+        } = environment;
         let dir = DataDir::open(path)?;
         let has_other = working_copy::has_renewal_database(&dir);
         if has_other {
@@ -116,7 +148,7 @@ impl Storage {
         }
         let node_id = dir.node_id();
         let witness = WitnessFile::open(&dir.witness())?;
-        let db = DurableDb::open(dir)?;
+        let db = DurableDb::open(engine, dir)?;
         let refused = |error: DbError| OpenError::from_read_error(path, &error);
         let history = LogHistory::default();
         let read = catch_panic(READ_ACTION, || {
@@ -141,7 +173,8 @@ impl Storage {
         let images = RaftSnapshotStore::open(db.dir(), Arc::clone(&hooks), applied, heads.purged)?;
         let images = Arc::new(images);
         let clean = DiskCleanupTracker::read(db.tables(), path).map_err(refused)?;
-        let disk = Disk::start(db, hooks).map_err(|error| OpenError::Io {
+        let disk = Disk::start(db, hooks, BlockingJobs(executor));
+        let disk = disk.map_err(|error| OpenError::Io {
             path: path.display().to_string(),
             reason: error.to_string(),
         })?;
@@ -195,6 +228,11 @@ impl StorageHandle {
     /// Returns the summary of the log, for comparison with the leader's log.
     pub fn history(&self) -> &LogHistory {
         &self.history
+    }
+
+    /// Returns the handle for running work that blocks on this node's disk.
+    pub fn blocking(&self) -> &BlockingJobs {
+        self.disk.blocking()
     }
 
     /// Returns the trace contexts of the proposals that are being traced.

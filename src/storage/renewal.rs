@@ -13,7 +13,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+
+use tokio::time::Instant;
 
 use super::StorageHandle;
 use super::applied::AppliedState;
@@ -22,8 +23,8 @@ use super::checksum::StateChecksum;
 use super::clean_mark::{LastCleanupRecord, write as write_mark};
 use super::db::{DurableDb, ReplacementDb, Tables};
 use super::dir::{DataDir, QUARANTINE, sync_directory};
-use super::disk::{blocking, run_on_own_thread};
 use super::error::{DbError, catch_panic};
+use super::executor::JobKind;
 use super::hooks::Step;
 use super::log_store::oldest_epoch;
 use super::log_table::{PURGED, get, next_index, parse_entry};
@@ -132,7 +133,8 @@ impl StorageHandle {
             return Err(RenewalError::Busy);
         };
         let (storage, root) = (self.clone(), root.clone());
-        let copied = run_on_own_thread("copy the state", move || {
+        let (jobs, kind) = (self.blocking(), JobKind::LongDatabaseAccess);
+        let copied = jobs.run_as(kind, "copy the state", move || {
             let copied = StateCopy::create(&storage, generation, &applied);
             Ok(copied.map(|copy| Renewal {
                 begun_at: applied.last_applied,
@@ -187,8 +189,9 @@ impl Renewal {
     /// [`RenewalError`] if the new database can't be completed or swapped in.
     pub async fn finish(self) -> Result<Option<Self>, RenewalError> {
         let (action, storage) = ("renew the database", self.storage.clone());
-        let (renewal, is_ready) =
-            blocking(action, move || Ok(self.copy_recorded_changes())).await??;
+        let jobs = storage.blocking().clone();
+        let copied = jobs.run(action, move || Ok(self.copy_recorded_changes()));
+        let (renewal, is_ready) = copied.await??;
         if !is_ready {
             return Ok(Some(renewal));
         }
@@ -209,7 +212,7 @@ impl Renewal {
         if let Some(unfinished) = replaced.await?? {
             return Ok(Some(unfinished));
         }
-        let removed = blocking(action, move || {
+        let removed = jobs.run(action, move || {
             storage.remove_unfinished_renewal()?;
             storage.disk.reached(Step::RenewalOldRemoved);
             storage.clean.prune_leftover_paths();
@@ -320,13 +323,13 @@ impl StateCopy {
         storage.disk.ensure_writable()?;
         storage.check_free_space()?;
         let action = "create a new database";
-        let path = storage.disk.with_db(action, |db| {
+        let (engine, path) = storage.disk.with_db(action, |db| {
             let checked = check_exchange(db.dir());
             checked.map_err(|error| DbError::io(action)(io::Error::other(error)))?;
-            Ok(db.dir().path().join(COPY_DIR))
+            Ok((db.engine(), db.dir().path().join(COPY_DIR)))
         })?;
         let mut copy = Self {
-            db: ReplacementDb::open(path)?,
+            db: ReplacementDb::open(engine, path)?,
             generation,
             tally: StateChecksum::default(),
             cached: 0,

@@ -2,16 +2,17 @@
 //! `storage::state_writer` persists it.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
 
 use super::applied::{AppliedState, RecordChanges};
-use super::disk::{Disk, FailureReason, blocking, run_at_low_priority};
+use super::disk::{Disk, FailureReason};
 use super::error::{DbError, RaftOperation};
+use super::executor::JobKind;
 use super::hooks::Step;
 use super::image_store::RaftSnapshotStore;
 use super::log_table::next_index;
@@ -222,7 +223,7 @@ impl StateStore {
         let apply = move || disk.run_or_fail_storage(ACTION, || applied.apply(entries));
         match is_short {
             true => apply(),
-            false => blocking(ACTION, apply).await,
+            false => self.disk.blocking().run(ACTION, apply).await,
         }
     }
 
@@ -235,22 +236,25 @@ impl StateStore {
             ));
         }
         let (images, disk) = (Arc::clone(&self.images), self.disk.clone());
-        let (applied, adopted) = blocking("read a snapshot", move || {
-            let state = file.load(&meta)?;
-            if let Some(required) = MinimumRelease::of(state.level()) {
-                disk.raise_level_blocking(&required)?;
-            }
-            let adopted = images.adopt(&file, &meta)?;
-            let applied = AppliedState {
-                state,
-                last_applied: meta.last_log_id,
-                membership: meta.last_membership,
-                policies: PolicyChanges::unknown_until(next_index(meta.last_log_id)),
-                versions: VersionChanges::unknown_until(next_index(meta.last_log_id)),
-            };
-            Ok((applied, adopted))
-        })
-        .await?;
+        let (applied, adopted) = self
+            .disk
+            .blocking()
+            .run("read a snapshot", move || {
+                let state = file.load(&meta)?;
+                if let Some(required) = MinimumRelease::of(state.level()) {
+                    disk.raise_level_blocking(&required)?;
+                }
+                let adopted = images.adopt(&file, &meta)?;
+                let applied = AppliedState {
+                    state,
+                    last_applied: meta.last_log_id,
+                    membership: meta.last_membership,
+                    policies: PolicyChanges::unknown_until(next_index(meta.last_log_id)),
+                    versions: VersionChanges::unknown_until(next_index(meta.last_log_id)),
+                };
+                Ok((applied, adopted))
+            })
+            .await?;
         let replaced = self.writer.replace_all(&applied).await?;
         self.publisher.publish(&applied);
         let images = Arc::clone(&self.images);
@@ -293,7 +297,11 @@ impl RaftStateMachine<TypeConfig> for StateStore {
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotFile>, StorageError> {
         let images = Arc::clone(&self.images);
-        let file = blocking("receive a snapshot", move || images.receive()).await;
+        let file = self
+            .disk
+            .blocking()
+            .run("receive a snapshot", move || images.receive())
+            .await;
         file.map(Box::new)
             .map_err(RaftOperation::WriteSnapshot.error_mapper())
     }
@@ -325,7 +333,11 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let healthy = self.disk.ensure_healthy();
         let started = Instant::now();
         let built = match healthy {
-            Ok(()) => run_at_low_priority("write a snapshot", move || images.build(&applied)).await,
+            Ok(()) => {
+                let (jobs, build) = (self.disk.blocking(), move || images.build(&applied));
+                jobs.run_as(JobKind::LowPriority, "write a snapshot", build)
+                    .await
+            }
             Err(error) => Err(error),
         };
         let times = self.disk.figures().snapshot_times();

@@ -10,6 +10,9 @@
 //!
 //! Keys of equal length sort like the user's keys, and the parts of a value are adjacent.
 
+use std::sync::Arc;
+
+use super::engine::{KeyValuePair, Tree, TreeChange, TreeRange};
 use super::error::DbError;
 use crate::base::limits::{DB_VALUE_BYTES_MAX, ENCODED_BYTES_MAX};
 
@@ -23,19 +26,19 @@ const PART_BYTES_MAX: usize = DB_VALUE_BYTES_MAX - PART_HEADER_BYTES;
 #[derive(Clone)]
 pub(super) struct Table {
     name: String,
-    tree: sled::Tree,
+    tree: Arc<dyn Tree>,
 }
 
 /// Atomic set of changes to one table. It may hold at most one change per key.
 #[derive(Default)]
 pub(super) struct Batch {
     /// Value parts to write, by sled key. `None` deletes the part.
-    changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    changes: Vec<TreeChange>,
     bytes: usize,
 }
 
 impl Table {
-    pub(super) fn new(name: &str, tree: sled::Tree) -> Self {
+    pub(super) fn new(name: &str, tree: Arc<dyn Tree>) -> Self {
         Self {
             name: name.to_owned(),
             tree,
@@ -56,7 +59,7 @@ impl Table {
         let start = stored_key(start, 0)?;
         Ok(Scan {
             table: self.name.clone(),
-            parts: self.tree.range(start..),
+            parts: self.tree.range(&start),
         })
     }
 
@@ -64,14 +67,14 @@ impl Table {
     pub(super) fn scan_all(&self) -> Scan {
         Scan {
             table: self.name.clone(),
-            parts: self.tree.iter(),
+            parts: self.tree.range(&[]),
         }
     }
 
     /// Returns the last key, which is the greatest if all keys have the same length. `None` if the table is empty.
     pub(super) fn last_key(&self) -> Result<Option<Vec<u8>>, DbError> {
-        match self.tree.last()? {
-            Some((stored, _)) => Ok(Some(parse_key(&self.name, &stored)?.0.to_vec())),
+        match self.tree.last_key()? {
+            Some(stored) => Ok(Some(parse_key(&self.name, &stored)?.0.to_vec())),
             None => Ok(None),
         }
     }
@@ -80,39 +83,23 @@ impl Table {
     pub(super) fn apply(&self, mut batch: Batch) -> Result<(), DbError> {
         // A single change is atomic anyway, and a sled batch costs three writes.
         if batch.changes.len() == 1
-            && let Some((key, part)) = batch.changes.pop()
+            && let Some(change) = batch.changes.pop()
         {
-            match part {
-                Some(part) => self.tree.insert(key, part)?,
-                None => self.tree.remove(key)?,
-            };
-            return Ok(());
+            return self.tree.apply(change);
         }
-        let mut all = sled::Batch::default();
-        for (key, part) in batch.changes {
-            match part {
-                Some(part) => all.insert(key, part),
-                None => all.remove(key),
-            }
-        }
-        Ok(self.tree.apply_batch(all)?)
+        self.tree.apply_all(batch.changes)
     }
 
     /// Applies the changes of `batch` one by one, so a crash may leave only some of them. An atomic batch would hold a
     /// sled lock that blocks all databases of the process.
     pub(super) fn apply_non_atomically(&self, batch: Batch) -> Result<(), DbError> {
-        for (key, part) in batch.changes {
-            match part {
-                Some(part) => self.tree.insert(key, part)?,
-                None => self.tree.remove(key)?,
-            };
-        }
-        Ok(())
+        let mut changes = batch.changes.into_iter();
+        changes.try_for_each(|change| self.tree.apply(change))
     }
 
     /// Returns how many parts the value for `key` is split into, or 0 if the key doesn't exist.
     fn stored_part_count(&self, key: &[u8]) -> Result<u16, DbError> {
-        match self.tree.get(stored_key(key, 0)?)? {
+        match self.tree.get(&stored_key(key, 0)?)? {
             Some(part) => Ok(parse_part(&self.name, &part)?.0),
             None => Ok(0),
         }
@@ -174,9 +161,6 @@ pub(super) fn required_part_count(value: &[u8]) -> Result<u16, DbError> {
     u16::try_from(count).map_err(|_| too_large())
 }
 
-/// A key and its value.
-type KeyValuePair = (Vec<u8>, Vec<u8>);
-
 /// One part of a split value, with the value's total part count.
 struct Part {
     key: Vec<u8>,
@@ -187,7 +171,7 @@ struct Part {
 /// Iterator over keys and values in ascending order. Callers must stop at the first error.
 pub(super) struct Scan {
     table: String,
-    parts: sled::Iter,
+    parts: TreeRange,
 }
 
 impl Scan {

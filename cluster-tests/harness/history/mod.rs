@@ -56,7 +56,7 @@ pub(crate) enum CallResponse {
 }
 
 /// Maximum number of nodes in a history.
-const NODES_MAX: usize = 8;
+pub(crate) const NODES_MAX: usize = 8;
 
 /// A request and its response. Times are nanoseconds on a single clock.
 #[derive(Clone, Debug)]
@@ -276,7 +276,8 @@ fn check_undeleted_name(events: &[Event]) -> Result<(), String> {
     }
 }
 
-fn format_events(events: &[Event]) -> String {
+/// Formats `events` as one line each, in the order of their requests.
+pub(crate) fn format_events(events: &[Event]) -> String {
     let mut sorted: Vec<&Event> = events.iter().collect();
     sorted.sort_by_key(|event| event.start);
     let line = |event: &&Event| {

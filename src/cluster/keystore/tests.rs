@@ -19,7 +19,7 @@ use crate::crypto::at_rest::{Keyring, RootKey};
 use crate::keystore::KeystoreGuarantees;
 use crate::keystore::command::{ChangeOutcome, KeyCommand};
 use crate::keystore::contract;
-use crate::raft::{ClusterNode, RaftNodeParts, Settings};
+use crate::raft::{ClusterNode, NodeEnvironment, RaftNodeParts, Settings};
 use crate::storage::{DiskFile, DiskHooks, NoopDiskHooks, Storage};
 
 /// A single-node cluster on its own thread. Dropping it stops the node.
@@ -92,7 +92,7 @@ async fn run(
     let parts = RaftNodeParts {
         storage,
         settings: settings(),
-        listener,
+        environment: NodeEnvironment::of_server(listener),
         authority_seeds: vec![Key256::new([2; 32])],
         root_keys: Published::new(Vec::new()),
         can_migrate: Published::new(false),

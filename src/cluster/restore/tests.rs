@@ -11,7 +11,7 @@ fn slot(id: RestoreId) -> Arc<UploadSlot> {
 #[tokio::test(start_paused = true)]
 async fn an_idle_upload_is_discarded() {
     let slot = slot(1);
-    let began = tokio::time::Instant::now();
+    let began = Instant::now();
     let watch = task::spawn(discard_upload_when_idle(Arc::downgrade(&slot), 1));
     let most = RESTORE_IDLE_TIMEOUT / 3 * 2;
     // Each chunk resets the timeout.

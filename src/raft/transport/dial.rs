@@ -11,11 +11,12 @@
 //! All callers share the connections to a node. openraft requests a new client for each vote and each read barrier,
 //! which must not cost a handshake.
 
-mod connection;
+mod destination;
 pub(super) mod link;
 mod pause;
 mod peers;
 mod routes;
+mod tcp;
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -24,9 +25,9 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+use super::channel::{Channel, Connector};
 use super::proto::control_service_client::ControlServiceClient;
 use super::refusal::membership_error;
 use super::tls::ClusterTls;
@@ -35,9 +36,10 @@ use crate::base::limits::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX};
 use crate::raft::error::ClusterError;
 use crate::raft::membership::{MembershipError, RemovalRequest};
 use crate::storage::{LogId, Member, NodeId};
-use connection::Route;
+use destination::Route;
 use link::{CallError, Link, request_with_timeout};
 pub(in crate::raft) use routes::DialAddressOverrides;
+pub(in crate::raft) use tcp::TcpConnector;
 
 /// Maps a node's address to the address to dial. Implemented by [`DialAddressOverrides`] and by tests.
 pub(in crate::raft) trait DialAddressMapper: Send + Sync + 'static {
@@ -54,6 +56,7 @@ pub(in crate::raft) trait DialAddressMapper: Send + Sync + 'static {
 #[derive(Clone)]
 pub(in crate::raft) struct Dialer {
     tls: ClusterTls,
+    connector: Arc<dyn Connector>,
     map: Arc<dyn DialAddressMapper>,
     runtime: Handle,
     nodes: Arc<Mutex<HashMap<NodeId, Arc<NodeLinks>>>>,
@@ -86,11 +89,17 @@ impl Dialer {
     ) -> Self {
         Self {
             tls,
+            connector: Arc::new(TcpConnector),
             map,
             runtime,
             nodes: Arc::default(),
             is_excluded: Arc::default(),
         }
+    }
+
+    /// Makes the dialer open its connections with `connector` instead of TCP.
+    pub(in crate::raft) fn with_connector(self, connector: Arc<dyn Connector>) -> Self {
+        Self { connector, ..self }
     }
 
     /// Waits until a member reports that a disaster recovery excluded this node.
@@ -136,6 +145,7 @@ impl Dialer {
     fn route(&self, expected: Option<NodeId>, address: &str) -> Route {
         Route {
             tls: self.tls.clone(),
+            connector: Arc::clone(&self.connector),
             map: Arc::clone(&self.map),
             expected,
             address: address.to_owned(),

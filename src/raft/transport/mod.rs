@@ -12,6 +12,7 @@
 //! * No message from a peer makes this node panic.
 
 mod accept;
+pub mod channel;
 pub(super) mod convert;
 pub(super) mod dial;
 pub(super) mod key_shares;

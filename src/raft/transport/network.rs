@@ -19,8 +19,8 @@ use openraft::raft::{
 };
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 
+use super::channel::Channel;
 use super::convert::ConvertError;
 use super::dial::link::{CallError, request_with_timeout};
 use super::dial::{Dialer, NodeLinks};
@@ -37,8 +37,8 @@ use crate::base::published::Published;
 use crate::raft::log_loss::LogLossTracker;
 use crate::raft::view::QuorumContactTracker;
 use crate::storage::{
-    AppliedState, LeaderHistory, LogHistory, LogId, Member, NodeId, Snapshot, StorageHandle,
-    TracedProposals, TypeConfig, Vote,
+    AppliedState, BlockingJobs, LeaderHistory, LogHistory, LogId, Member, NodeId, Snapshot,
+    StorageHandle, TracedProposals, TypeConfig, Vote,
 };
 use silence::{SilenceEvent, SilenceTracker};
 
@@ -56,6 +56,7 @@ const APPEND_BYTES_MAX: usize = 1 << 20;
 /// Creates openraft's clients for other nodes.
 pub(in crate::raft) struct Network {
     dialer: Dialer,
+    blocking: BlockingJobs,
     traced: TracedProposals,
     history: LogHistory,
     first_vote: VoteResponseTracker,
@@ -80,6 +81,7 @@ impl Network {
             first_vote: VoteResponseTracker::new(Arc::clone(&contact)),
             contact,
             applied: storage.applied().clone(),
+            blocking: storage.blocking().clone(),
             traced: storage.traced_proposals().clone(),
             history: storage.history().clone(),
             peers: HashMap::new(),
@@ -93,6 +95,7 @@ pub(in crate::raft) struct NodeClient {
     name: String,
     links: Arc<NodeLinks>,
     memory: Arc<Mutex<PeerReplicationStatus>>,
+    blocking: BlockingJobs,
     traced: TracedProposals,
     history: LogHistory,
     first_vote: VoteResponseTracker,
@@ -148,6 +151,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             own: self.dialer.own_id(),
             name: node.name.clone(),
             memory: Arc::clone(self.peers.entry(target).or_default()),
+            blocking: self.blocking.clone(),
             traced: self.traced.clone(),
             history: self.history.clone(),
             links: self.dialer.links(target, &node.cluster_address),
@@ -271,7 +275,8 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             self.history.leaders_up_to(last)
         });
         let call = self.links.snapshots.call(limit, limit, |channel| async {
-            let parts = ReceiverStream::new(snapshot::parts(&vote, &snapshot, &leaders));
+            let parts = snapshot::parts(self.blocking.clone(), &vote, &snapshot, &leaders);
+            let parts = ReceiverStream::new(parts);
             client(channel)
                 .install_snapshot(request_with_timeout(parts, limit))
                 .await

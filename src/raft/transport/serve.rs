@@ -2,21 +2,18 @@
 
 mod control_calls;
 mod raft_calls;
+pub(super) mod tcp;
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use tokio::net::TcpListener;
-use tokio::sync::{oneshot, watch};
-use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
 use self::raft_calls::RaftApi;
-use super::accept::Acceptor;
+use super::channel::{Listener, Services};
 use super::proto::control_service_server::ControlServiceServer;
 use super::proto::key_share_service_server::KeyShareServiceServer;
 use super::proto::raft_service_server::RaftServiceServer;
@@ -24,10 +21,7 @@ use super::refusal::wrong_sender;
 use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
 use crate::base::limits::{
-    CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_CONNECTION_AGE_MAX, CLUSTER_CONNECTION_WINDOW_BYTES,
-    CLUSTER_HEADER_LIST_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PING_INTERVAL,
-    CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES, DISK_FULL_PAUSE, MEMBERSHIP_TIMEOUT,
-    SHUTDOWN_GRACE,
+    CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_MESSAGE_BYTES_MAX, DISK_FULL_PAUSE, MEMBERSHIP_TIMEOUT,
 };
 use crate::crypto::at_rest::RootKeyId;
 use crate::machine::Command;
@@ -44,9 +38,6 @@ use crate::raft::view::QuorumContactTracker;
 use crate::storage::{
     Contradiction, EntryFingerprint, LogId, Member, NodeId, StorageHandle, TypeConfig, Vote,
 };
-
-/// Maximum number of concurrent calls on one connection between nodes.
-const CLUSTER_STREAMS_MAX: u32 = 256;
 
 /// Future returned by an RPC handler.
 pub(in crate::raft) type RpcFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -106,15 +97,13 @@ pub(in crate::raft) struct NodeServer {
 }
 
 impl NodeServer {
-    /// Serves `listener` until `stop` completes, and then gives calls in flight [`SHUTDOWN_GRACE`] to finish. Dropping
-    /// the future closes all connections immediately.
+    /// Serves the calls that arrive at `listener` until `stop` completes.
     pub(in crate::raft) async fn serve(
         self,
-        listener: TcpListener,
-        stop: impl Future<Output = ()> + Send,
+        listener: Box<dyn Listener>,
+        stop: impl Future<Output = ()> + Send + 'static,
     ) {
-        let (cut, is_cut) = watch::channel(false);
-        let incoming = Acceptor::new(listener, self.tls.clone(), is_cut).into_stream();
+        let tls = self.tls.clone();
         let raft = RaftServiceServer::new(RaftApi::new(self.clone()))
             .max_decoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX);
@@ -122,11 +111,6 @@ impl NodeServer {
         let control = ControlServiceServer::new(self)
             .max_decoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX);
-        let (stopping, stopped) = oneshot::channel();
-        let stop = async move {
-            stop.await;
-            let _ = stopping.send(());
-        };
         // The last service also responds to unknown calls, with the status "unimplemented".
         let services = ServiceRouter {
             service: raft,
@@ -135,15 +119,9 @@ impl NodeServer {
                 others: control,
             },
         };
-        let serving = builder().serve_with_incoming_shutdown(services, incoming, stop);
-        tokio::select! {
-            served = serving => {
-                if let Err(error) = served {
-                    tracing::error!("cluster listener failed: {error}");
-                }
-            }
-            never = close_after_grace_period(stopped, cut) => match never {},
-        }
+        listener
+            .serve(Services::new(services), tls, Box::pin(stop))
+            .await;
     }
 
     fn caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
@@ -266,30 +244,6 @@ pub(super) fn caller<T>(
         true => Err(ClusterError::Excluded.into()),
         false => Ok(peer.node),
     }
-}
-
-/// Closes the connections that are still open when the shutdown grace period ends.
-async fn close_after_grace_period(
-    stopped: oneshot::Receiver<()>,
-    cut: watch::Sender<bool>,
-) -> Infallible {
-    if stopped.await.is_ok() {
-        tokio::time::sleep(SHUTDOWN_GRACE).await;
-        // Ignore the error: it means that all connections are already closed.
-        let _ = cut.send(true);
-    }
-    std::future::pending().await
-}
-
-pub(super) fn builder() -> Server {
-    Server::builder()
-        .max_concurrent_streams(CLUSTER_STREAMS_MAX)
-        .http2_max_header_list_size(CLUSTER_HEADER_LIST_BYTES_MAX)
-        .initial_stream_window_size(CLUSTER_STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CLUSTER_CONNECTION_WINDOW_BYTES)
-        .http2_keepalive_interval(Some(CLUSTER_PING_INTERVAL))
-        .http2_keepalive_timeout(Some(CLUSTER_PING_TIMEOUT))
-        .max_connection_age(CLUSTER_CONNECTION_AGE_MAX)
 }
 
 /// Limits a call to `limit`, regardless of the timeout that the caller requested.

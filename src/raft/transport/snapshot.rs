@@ -1,5 +1,6 @@
 //! Streams a Raft snapshot between nodes as a header, data chunks and a final digest.
 
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +17,9 @@ use crate::base::limits::{SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
 use crate::base::task;
 use crate::base::version::VERSION;
 use crate::raft::error::ClusterError;
-use crate::storage::{DbError, LeaderHistory, Snapshot, SnapshotFile, StorageHandle, Vote};
+use crate::storage::{
+    BlockingJobs, DbError, LeaderHistory, Snapshot, SnapshotFile, StorageHandle, Vote,
+};
 
 /// Timeout for receiving the next part of a Raft snapshot.
 const SNAPSHOT_PART_TIMEOUT: Duration = Duration::from_secs(20);
@@ -27,6 +30,7 @@ const PARTS_AHEAD: usize = 2;
 /// Returns a channel that streams `snapshot` from its file, part by part. `leaders` is the leader history up to the
 /// snapshot's last entry.
 pub(super) fn parts(
+    jobs: BlockingJobs,
     vote: &Vote,
     snapshot: &Snapshot,
     leaders: &LeaderHistory,
@@ -34,44 +38,50 @@ pub(super) fn parts(
     let (send, parts) = mpsc::channel(PARTS_AHEAD);
     let file: SnapshotFile = (*snapshot.snapshot).clone();
     let header = convert::snapshot_header_to(vote, &snapshot.meta, file.bytes(), leaders);
-    task::spawn_blocking(move || {
-        // Ignore the error: the receiver was dropped or a read failed. The peer rejects an incomplete snapshot.
-        let _ = read_parts(&file, header, &send);
-    });
+    // The task ends early if the receiver is dropped or a read fails. The peer rejects an incomplete snapshot.
+    drop(task::spawn(read_parts(jobs, file, header, send)));
     parts
 }
 
-fn read_parts(
-    file: &SnapshotFile,
+async fn read_parts(
+    jobs: BlockingJobs,
+    file: SnapshotFile,
     header: super::proto::SnapshotHeader,
-    send: &mpsc::Sender<InstallSnapshotRequest>,
+    send: mpsc::Sender<InstallSnapshotRequest>,
 ) -> Option<()> {
-    let put = |part| {
-        let part = InstallSnapshotRequest { part: Some(part) };
-        send.blocking_send(part).ok()
-    };
-    put(Part::Header(header))?;
+    let put = |part| send.send(InstallSnapshotRequest { part: Some(part) });
+    put(Part::Header(header)).await.ok()?;
     let mut digest = Sha256::new();
     let mut offset = 0_u64;
-    loop {
-        let mut chunk = vec![0; SNAPSHOT_CHUNK_BYTES];
-        let count = match file.read_at(offset, &mut chunk) {
-            Ok(count) => count,
+    while offset < file.bytes() {
+        let file = file.clone();
+        let read = jobs.run("read a snapshot", move || {
+            Ok(read_chunk(&file, offset, digest))
+        });
+        let chunk;
+        (chunk, digest) = match read.await.ok()? {
+            Ok(read) => read,
             Err(error) => {
                 tracing::error!("failed to read a snapshot to send: {error}");
                 return None;
             }
         };
-        if count == 0 {
-            break;
-        }
-        chunk.truncate(count);
-        digest.update(&chunk);
-        offset += u64::try_from(count).ok()?;
-        put(Part::Chunk(Bytes::from(chunk)))?;
+        offset += u64::try_from(chunk.len()).ok()?;
+        put(Part::Chunk(chunk)).await.ok()?;
     }
     let digest = Bytes::copy_from_slice(&digest.finalize());
-    put(Part::Trailer(SnapshotTrailer { digest }))
+    put(Part::Trailer(SnapshotTrailer { digest })).await.ok()
+}
+
+/// Reads the chunk at `offset`, which must be before the end of the file, and adds it to `digest`. Blocks.
+fn read_chunk(file: &SnapshotFile, offset: u64, mut digest: Sha256) -> io::Result<(Bytes, Sha256)> {
+    let left = usize::try_from(file.bytes() - offset).unwrap_or(usize::MAX);
+    let mut chunk = vec![0; left.min(SNAPSHOT_CHUNK_BYTES)];
+    if file.read_at(offset, &mut chunk)? < chunk.len() {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    digest.update(&chunk);
+    Ok((Bytes::from(chunk), digest))
 }
 
 /// A Raft snapshot that was received completely and verified.
@@ -100,9 +110,8 @@ pub(super) async fn receive(
     if bytes > SNAPSHOT_BYTES_MAX {
         return Err(ConvertError::Invalid("the length of the snapshot").into());
     }
-    let storage = storage.clone();
     let receiving = storage.clone();
-    let mut file = blocking(move || receiving.receive_snapshot()).await?;
+    let mut file = blocking(storage, move || receiving.receive_snapshot()).await?;
     let mut digest = Sha256::new();
     let mut received = 0_u64;
     loop {
@@ -114,14 +123,14 @@ pub(super) async fn receive(
                     return Err(ConvertError::Invalid("the length of the snapshot").into());
                 }
                 digest.update(&chunk);
-                file = blocking(move || file.append(&chunk).map(|()| file)).await?;
+                file = blocking(storage, move || file.append(&chunk).map(|()| file)).await?;
             }
             Part::Trailer(trailer) => {
                 let is_whole = received == bytes && digest.finalize()[..] == trailer.digest[..];
                 if !is_whole {
                     return Err(ConvertError::Invalid("the digest of the snapshot").into());
                 }
-                return verify_snapshot(header, file, &storage).await;
+                return verify_snapshot(header, file, storage).await;
             }
             Part::Header(_) => return Err(ConvertError::Invalid("a second header").into()),
         }
@@ -136,17 +145,19 @@ async fn verify_snapshot(
 ) -> Result<ReceivedSnapshot, Status> {
     let (described, own) = (header.meta.clone(), storage.applied().load_full());
     // An I/O error is this node's failure. Any other error means that the received data is invalid.
-    let verified = blocking(move || match file.verify_as_successor(&described, &own) {
-        Ok(fits) => Ok(Ok((file, fits))),
-        Err(error @ (DbError::Io { .. } | DbError::Closed)) => Err(error),
-        Err(error) => {
-            if error.is_from_newer_version() {
-                tracing::error!(
-                    "version {VERSION} of this program cannot read a snapshot of the cluster \
+    let verified = blocking(storage, move || {
+        match file.verify_as_successor(&described, &own) {
+            Ok(fits) => Ok(Ok((file, fits))),
+            Err(error @ (DbError::Io { .. } | DbError::Closed)) => Err(error),
+            Err(error) => {
+                if error.is_from_newer_version() {
+                    tracing::error!(
+                        "version {VERSION} of this program cannot read a snapshot of the cluster \
                      ({error}); update this node. Its data is not corrupted"
-                );
+                    );
+                }
+                Ok(Err(damaged_snapshot_status(error.to_string())))
             }
-            Ok(Err(damaged_snapshot_status(error.to_string())))
         }
     });
     let (file, fits) = verified.await??;
@@ -172,10 +183,12 @@ async fn next(parts: &mut Streaming<InstallSnapshotRequest>) -> Result<Part, Sta
 }
 
 async fn blocking<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
+    storage: &StorageHandle,
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, Status> {
     let stopped = |reason: String| Status::from(ClusterError::Stopped(reason));
-    match task::spawn_blocking(work).await {
+    let jobs = storage.blocking();
+    match jobs.run("receive a snapshot", move || Ok(work())).await {
         Ok(result) => result.map_err(|error| stopped(error.to_string())),
         Err(aborted) => Err(stopped(aborted.to_string())),
     }

@@ -86,11 +86,11 @@ struct Shared {
 
 /// Identifies the certificate that this node presented on a connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PresentedCertificate {
+pub struct PresentedCertificate {
     /// Generation of the TLS configuration, which increases whenever the certificate is replaced.
     pub(super) generation: u64,
     /// CA that signed the certificate.
-    pub(super) authority: AuthorityId,
+    pub authority: AuthorityId,
 }
 
 /// The current certificate, trusted CAs and server configuration, which are always replaced together.
@@ -228,8 +228,13 @@ impl ClusterTls {
         self.0.current.load().generation
     }
 
+    /// Identifies the certificate that this node presents on new connections.
+    pub fn presented(&self) -> PresentedCertificate {
+        self.0.current.load().presented()
+    }
+
     /// Returns whether the given CA is currently trusted.
-    pub(super) fn trusts(&self, authority: AuthorityId) -> bool {
+    pub fn trusts(&self, authority: AuthorityId) -> bool {
         self.0.current.load().trust.contains(authority)
     }
 
@@ -257,11 +262,7 @@ impl ClusterTls {
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
-        let issued = PresentedCertificate {
-            generation: current.generation,
-            authority: current.authority,
-        };
-        Ok((Arc::new(config), issued))
+        Ok((Arc::new(config), current.presented()))
     }
 
     /// Verifies the peer's certificate after the handshake, and returns the peer. `dialed` is true if this node is the
@@ -287,6 +288,13 @@ impl ClusterTls {
 }
 
 impl TlsGeneration {
+    fn presented(&self) -> PresentedCertificate {
+        PresentedCertificate {
+            generation: self.generation,
+            authority: self.authority,
+        }
+    }
+
     fn new(
         node: NodeId,
         authorities: &[Arc<Authority>],

@@ -4,17 +4,17 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use super::{
-    DATA_FILE, DurableDb, EngineOpenFailure, Tables, open_engine, sync_files, wait_for_engine,
-    wait_until_unlocked,
-};
+use super::{DATA_FILE, DurableDb, Tables, sync_files, wait_for_engine, wait_until_unlocked};
 use crate::storage::dir;
+use crate::storage::engine::{Engine, EngineOpenFailure};
 use crate::storage::error::DbError;
 use crate::storage::working_copy::exchange;
 
 /// An open database that is being prepared to replace the node's database.
 pub(in crate::storage) struct ReplacementDb {
+    engine: Arc<dyn Engine>,
     tables: Tables,
     file: File,
     path: PathBuf,
@@ -22,12 +22,15 @@ pub(in crate::storage) struct ReplacementDb {
 
 impl ReplacementDb {
     /// Opens or creates a replacement database in the directory `path`. Blocks.
-    pub(in crate::storage) fn open(path: PathBuf) -> Result<Self, DbError> {
+    pub(in crate::storage) fn open(
+        engine: Arc<dyn Engine>,
+        path: PathBuf,
+    ) -> Result<Self, DbError> {
         let failed = DbError::io("open a new database");
         let opened = dir::create_directory(&path).map_err(io::Error::other);
         let opened = opened.and_then(|()| wait_until_unlocked(&path));
         let opened = opened.and_then(|()| {
-            open_engine(&path).map_err(|failure| match failure {
+            engine.open(&path).map_err(|failure| match failure {
                 EngineOpenFailure::Io(reason)
                 | EngineOpenFailure::OtherEngine(reason)
                 | EngineOpenFailure::Damage(reason) => io::Error::other(reason),
@@ -35,7 +38,12 @@ impl ReplacementDb {
         });
         let tables = Tables::open(opened.map_err(failed)?)?;
         let file = File::open(path.join(DATA_FILE)).map_err(DbError::io("open a new database"))?;
-        Ok(Self { tables, file, path })
+        Ok(Self {
+            engine,
+            tables,
+            file,
+            path,
+        })
     }
 
     pub(in crate::storage) fn tables(&self) -> &Tables {
@@ -51,7 +59,9 @@ impl ReplacementDb {
     /// Blocks.
     pub(in crate::storage) fn close(self) -> Result<PathBuf, DbError> {
         self.barrier()?;
-        let Self { tables, file, path } = self;
+        let Self {
+            tables, file, path, ..
+        } = self;
         drop(tables);
         let closed = wait_for_engine(&file).and_then(|()| file.sync_data());
         let closed = closed.and_then(|()| sync_files(&path));
@@ -63,7 +73,7 @@ impl ReplacementDb {
 
     /// Closes the database and opens it again, with an empty cache. Blocks.
     pub(in crate::storage) fn reopen(self) -> Result<Self, DbError> {
-        Self::open(self.close()?)
+        Self::open(Arc::clone(&self.engine), self.close()?)
     }
 }
 
@@ -83,6 +93,7 @@ impl DurableDb {
     ) -> Result<(Self, Result<(), DbError>), DbError> {
         let action = "replace the database";
         self.barrier()?;
+        let engine = self.engine();
         // Close the old database first: after the swap, its paths belong to the new one.
         let (dir, released) = self.release();
         released?;
@@ -93,7 +104,8 @@ impl DurableDb {
             let synced = dir::sync_directory(dir.path()).map_err(io::Error::other);
             synced.map_err(DbError::io(action))?;
         }
-        let opened = Self::open_durable(dir).map_err(|error| io::Error::other(error.to_string()));
+        let opened =
+            Self::open_durable(engine, dir).map_err(|error| io::Error::other(error.to_string()));
         let outcome = outcome.map_err(|error| DbError::io(action)(io::Error::other(error)));
         Ok((opened.map_err(DbError::io(action))?, outcome))
     }

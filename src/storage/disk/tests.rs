@@ -7,6 +7,7 @@ use super::super::dir::DataDir;
 use super::super::log_table::put;
 use super::*;
 use crate::base::task;
+use crate::storage::db::SledEngine;
 
 /// Disk hooks that announce each fsync and block it until the test releases it.
 struct FsyncGateHooks {
@@ -37,8 +38,8 @@ fn start_gated_disk() -> GatedDisk {
         begun: begun_sender,
         released: Mutex::new(released),
     };
-    let db = DurableDb::open(dir).expect("db");
-    let disk = Disk::start(db, Arc::new(gate)).expect("disk");
+    let db = DurableDb::open(Arc::new(SledEngine), dir).expect("db");
+    let disk = Disk::start(db, Arc::new(gate), BlockingJobs::default()).expect("disk");
     GatedDisk {
         _folder: folder,
         disk,

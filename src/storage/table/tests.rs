@@ -7,7 +7,7 @@ use super::*;
 fn table() -> (tempfile::TempDir, sled::Db, Table) {
     let folder = tempfile::tempdir().expect("folder");
     let db = sled::Config::new().path(folder.path()).open().expect("db");
-    let table = Table::new("t", db.open_tree("t").expect("tree"));
+    let table = Table::new("t", Arc::new(db.open_tree("t").expect("tree")));
     (folder, db, table)
 }
 
@@ -39,7 +39,7 @@ fn values_of_any_length_round_trip_in_small_parts() {
         .collect();
     assert_eq!(scanned, lengths[3..]);
     assert_eq!(table.last_key().expect("key"), Some(vec![8]));
-    for part in &table.tree {
+    for part in table.tree.range(&[]) {
         assert!(part.expect("part").1.len() <= DB_VALUE_BYTES_MAX);
     }
     let too_long = Batch::default().put(&table, b"x", &value((1 << 20) + 1));
@@ -51,13 +51,13 @@ fn overwriting_with_a_shorter_value_removes_the_extra_parts() {
     let (_folder, _db, table) = table();
     put(&table, b"key", &value(20_000));
     put(&table, b"key", b"short");
-    assert_eq!(table.tree.len(), 1);
+    assert_eq!(table.tree.range(&[]).count(), 1);
     assert_eq!(table.get(b"key").expect("get"), Some(b"short".to_vec()));
     let mut batch = Batch::default();
     batch.remove(&table, b"key").expect("remove");
     batch.remove(&table, b"other").expect("remove");
     table.apply(batch).expect("apply");
-    assert!(table.tree.is_empty());
+    assert!(table.tree.range(&[]).next().is_none());
 }
 
 #[test]
@@ -77,15 +77,16 @@ fn a_key_does_not_collide_with_its_prefix() {
 
 #[test]
 fn a_missing_part_is_reported_as_corruption() {
-    let (_folder, _db, table) = table();
+    let (_folder, db, table) = table();
+    let tree = db.open_tree("t").expect("tree");
     for missing in 0..3 {
         put(&table, b"key", &value(10_000));
         put(&table, b"kez", &value(10_000));
         let removed = stored_key(b"key", missing).expect("key");
-        table.tree.remove(removed).expect("remove");
+        tree.remove(removed).expect("remove");
         let damaged = table.scan_all().find_map(Result::err);
         assert!(matches!(damaged, Some(DbError::Damaged(_))), "{missing}");
-        table.tree.clear().expect("clear");
+        tree.clear().expect("clear");
     }
 }
 

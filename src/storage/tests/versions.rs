@@ -5,6 +5,7 @@ use crate::base::task;
 use crate::machine::codec::VERSION;
 use crate::machine::level::{TEST_ONLY_LEVEL, supported};
 use crate::machine::{LoggedCommand, MinimumRelease};
+use crate::storage::db::SledEngine;
 use crate::storage::db::Tables;
 use crate::storage::error::DbError;
 use crate::storage::log_table::{PURGED, VOTE};
@@ -15,7 +16,7 @@ const NEWER: u8 = 99;
 /// Modifies the database directly, bypassing the storage.
 fn edit(path: &Path, change: impl FnOnce(&Tables) -> Result<(), DbError>) {
     let dir = DataDir::open(path).expect("directory");
-    let db = DurableDb::open(dir).expect("database");
+    let db = DurableDb::open(Arc::new(SledEngine), dir).expect("database");
     change(db.tables()).expect("change");
     db.barrier().expect("barrier");
     db.close().expect("close");

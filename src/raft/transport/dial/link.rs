@@ -9,12 +9,12 @@ use futures_util::future::{BoxFuture, Shared};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use super::connection::{Connection, DialError, Route};
+use super::destination::Route;
 use super::pause::DialBackoff;
 use crate::base::task;
+use crate::raft::transport::channel::{Channel, Connection, DialError};
 use crate::raft::transport::refusal::is_exclusion;
 
 /// How long calls wait for a new connection after the certificates are renewed, before they fall back to the old

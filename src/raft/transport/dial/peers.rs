@@ -7,7 +7,6 @@ use tonic::Code;
 use tracing::Instrument as _;
 
 use super::Dialer;
-use super::connection::Connection;
 use super::link::{CallError, call_over, not_connected, request_with_timeout};
 use crate::machine::{Command, Reply, codec};
 use crate::raft::error::{ClusterError, ProposeError};
@@ -15,6 +14,7 @@ use crate::raft::levels::LevelSupport;
 use crate::raft::messages::CommittedBatch;
 use crate::raft::peers::{NodeDescription, PeerClient, PeerFuture};
 use crate::raft::pre_vote::PreVoteReply;
+use crate::raft::transport::channel::Connection;
 use crate::raft::transport::proto::describe_response::State;
 use crate::raft::transport::refusal::{cluster_error, is_exclusion};
 use crate::raft::transport::root_keys::ids_from;

@@ -105,6 +105,7 @@ fn client(memory: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
         links: dialer.links(2, "127.0.0.1:1"),
         memory: Arc::clone(memory),
         history: LogHistory::default(),
+        blocking: BlockingJobs::default(),
         first_vote: VoteResponseTracker::new(Arc::new(QuorumContactTracker::new())),
         contact: Arc::new(QuorumContactTracker::new()),
         log_loss: Arc::default(),

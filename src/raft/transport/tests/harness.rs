@@ -255,6 +255,7 @@ impl Node {
             tls: tls.clone(),
         };
         let (stop, stopped) = oneshot::channel();
+        let listener = Box::new(listener.into_std().expect("a socket"));
         let serving = task::spawn(server.serve(listener, async {
             let _ = stopped.await;
         }));

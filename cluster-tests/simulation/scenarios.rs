@@ -1,0 +1,375 @@
+//! Situations that begin with a healthy cluster: lost and old disks, rival leaders, a recovery.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use keswick::internals::{
+    DataDirCopy, Key256, KeyName, KeyStore as _, LogId, SecretBytes, Storage, StoreError,
+    recover_as_single_node,
+};
+
+use crate::cluster::{Cluster, NEVER};
+use crate::faults::compact_log;
+use crate::harness::rng::Rng;
+use crate::invariants::Invariant;
+use crate::node::{JOIN_SECRET, name_of};
+use crate::operator::{Operator, check_service, expect_service, repeat};
+use crate::plan::{NEW_RELEASE, OLD_RELEASE, Scenario};
+use crate::report::fail;
+use crate::trace;
+use crate::world::files::DiskImage;
+use crate::world::timeline::{Millis, SECOND, now};
+use crate::world::{disk, grpc, network};
+
+/// Time within which one step of a scenario must complete.
+const STEP_LIMIT: Millis = 30 * SECOND;
+
+pub(crate) fn play(cluster: &mut Cluster, operator: &Operator, scenario: Scenario, rng: &mut Rng) {
+    operator.restore_health(cluster);
+    let node = rng.below(cluster.nodes.len());
+    trace::event(format_args!("{scenario:?}: node{node}"));
+    match scenario {
+        Scenario::Idle => idle(cluster, rng),
+        Scenario::ConnectedMajority => connected_majority(cluster, node, rng),
+        Scenario::LostDisk => {
+            cluster.replace_disk(node, &DiskImage::EMPTY, rng.within(0..5 * SECOND));
+        }
+        Scenario::OldDisk => old_disk(cluster, node, rng),
+        Scenario::OutdatedMember => outdated_member(cluster, operator, node),
+        Scenario::RivalLeaders => rival_leaders(cluster, operator, rng),
+        Scenario::Recovery => recovery(cluster, operator, rng),
+    }
+    cluster.clients.interval = Some(cluster.setup.request_interval);
+}
+
+/// Stops the clients, and waits until all running nodes have applied the same log.
+pub(crate) fn quiesce(cluster: &mut Cluster) {
+    cluster.clients.interval = None;
+    repeat(cluster, STEP_LIMIT, |cluster| {
+        let views: Vec<_> = cluster
+            .nodes
+            .iter()
+            .filter_map(|node| Some(node.server()?.raft.view()))
+            .collect();
+        let last = views.iter().map(|view| view.last_log_index).max();
+        match cluster.clients.are_done()
+            && views.iter().all(|view| Some(view.applied_index) == last)
+        {
+            true => Ok(()),
+            false => Err("requests are in progress, or the nodes have different logs".to_owned()),
+        }
+    });
+}
+
+fn leader_and_term(cluster: &Cluster) -> Option<(usize, u64)> {
+    let leader = cluster.leader()?;
+    Some((leader, cluster.nodes[leader].server()?.raft.view().term))
+}
+
+fn idle(cluster: &mut Cluster, rng: &mut Rng) {
+    cluster.clients.interval = None;
+    // Leadership may still be transferred because of an earlier fault.
+    cluster.run_for(15 * SECOND);
+    let before = leader_and_term(cluster);
+    if cluster.run_until(rng.within(30 * SECOND..300 * SECOND), |cluster| {
+        leader_and_term(cluster) != before
+    }) {
+        fail(
+            Invariant::LeaderIsStable,
+            format_args!("the leader and its term were {before:?}"),
+        );
+    }
+}
+
+/// Cuts random links in both directions, but leaves a majority whose nodes all reach each other. The cluster must keep
+/// accepting changes without waiting for the partition to end.
+fn connected_majority(cluster: &mut Cluster, first: usize, rng: &mut Rng) {
+    let nodes = cluster.nodes.len();
+    let is_in_majority = |node: usize| (node + first) % nodes <= nodes / 2;
+    let pairs = (0..nodes).flat_map(|one| (0..one).map(move |other| (one, other)));
+    let pairs = pairs.filter(|(one, other)| !(is_in_majority(*one) && is_in_majority(*other)));
+    let cut: Vec<(usize, usize)> = pairs.filter(|_| rng.chance(60)).collect();
+    trace::event(format_args!("cut links: {cut:?}"));
+    network::partition(|from, to| cut.contains(&(from.max(to), from.min(to))));
+    cluster.run_for(rng.within(0..5 * SECOND));
+    repeat(cluster, STEP_LIMIT, |cluster| {
+        let leader = cluster
+            .leader()
+            .ok_or("the connected majority has no leader")?;
+        check_service(cluster, leader)
+    });
+    network::partition(|_, _| false);
+}
+
+fn copy_disk(node: usize) -> DiskImage {
+    disk::with(node, disk::Disk::surviving_content)
+}
+
+/// Returns one node to an earlier copy of its disk, while the other nodes have all entries.
+fn old_disk(cluster: &mut Cluster, node: usize, rng: &mut Rng) {
+    let copy = copy_disk(node);
+    if let Some(leader) = cluster.leader().filter(|_| rng.chance(30)) {
+        cluster.stop(leader, 0);
+    }
+    cluster.run_for(rng.within(SECOND..5 * SECOND));
+    expect_service(cluster);
+    quiesce(cluster);
+    if rng.chance(30) {
+        compact_log(cluster, cluster.leader().unwrap_or(node), 0);
+    }
+    trace::event(format_args!("node{node} returns to the copy of its disk"));
+    cluster.replace_disk(node, &copy, rng.within(0..SECOND) >> rng.below(5));
+    cluster.run_until(STEP_LIMIT, |cluster| cluster.nodes[node].server().is_some());
+    cluster.clients.probe(&cluster.nodes[node]);
+    cluster.clients.interval = Some(cluster.setup.request_interval);
+    expect_service(cluster);
+}
+
+/// Returns one node to its disk and its release from before an upgrade. The other nodes must keep serving, also when
+/// their leader restarts.
+fn outdated_member(cluster: &mut Cluster, operator: &Operator, node: usize) {
+    if cluster.nodes.iter().any(|node| node.release != OLD_RELEASE) {
+        return;
+    }
+    let copy = copy_disk(node);
+    for other in 0..cluster.nodes.len() {
+        operator.upgrade(cluster, other);
+        cluster.run_for(2 * SECOND);
+    }
+    repeat(cluster, STEP_LIMIT, |cluster| {
+        match cluster.call(node, STEP_LIMIT, async |server| {
+            server.admin.raise_level().await
+        }) {
+            Some(Ok(NEW_RELEASE)) => Ok(()),
+            other => Err(format!("the level is not raised: {other:?}")),
+        }
+    });
+    expect_service(cluster);
+    quiesce(cluster);
+    trace::event(format_args!(
+        "node{node} returns to its old disk and its old release"
+    ));
+    cluster.replace_disk(node, &copy, 0);
+    cluster.nodes[node].release = OLD_RELEASE;
+    cluster.clients.interval = Some(cluster.setup.request_interval);
+    for _ in 0..3 {
+        cluster.run_for(3 * SECOND);
+        let mut others = (0..cluster.nodes.len()).filter(move |other| *other != node);
+        repeat(cluster, STEP_LIMIT, |cluster| {
+            others
+                .clone()
+                .try_for_each(|other| check_service(cluster, other))
+        });
+        let stopped = cluster.leader().or(others.next()).expect("a node");
+        cluster.stop(stopped, 0);
+    }
+    cluster.run_for(SECOND);
+    expect_service(cluster);
+}
+
+/// Lets two leaders change the voters at the same time, in different parts of the network.
+///
+/// The leader and a learner are cut off from the other three nodes, and the leader promotes the learner. The other
+/// nodes elect a leader, which removes the first one, while one of its voters moves to the first leader's part. Without
+/// a joint configuration, both parts would have a majority.
+fn rival_leaders(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
+    let Some(first) = cluster.leader().filter(|_| cluster.nodes.len() == 5) else {
+        return;
+    };
+    let learner = (first + 1 + rng.below(4)) % 5;
+    if operator.remove_member(cluster, learner).is_err() {
+        return;
+    }
+    repeat(cluster, STEP_LIMIT, |cluster| {
+        operator.add_member(cluster, learner, false)
+    });
+    cluster.run_for(SECOND);
+    let Some(first) = cluster.leader() else {
+        return;
+    };
+    let split = |part: &[usize]| {
+        trace::event(format_args!("the nodes {part:?} are cut off"));
+        network::partition(|from, to| part.contains(&from) != part.contains(&to));
+    };
+    split(&[first, learner]);
+    cluster.request(first, async move |server| {
+        drop(server.raft.promote(&name_of(learner), true).await);
+    });
+    if cluster.run_until(STEP_LIMIT, |cluster| {
+        cluster.leader().is_some_and(|leader| leader != first)
+    }) {
+        let second = cluster.leader().expect("a leader");
+        let others: Vec<usize> = (0..5)
+            .filter(|node| ![first, learner, second].contains(node))
+            .collect();
+        split(&[first, learner, *rng.pick(&others)]);
+        cluster.request(second, async move |server| {
+            drop(server.raft.remove(&name_of(first), true).await);
+        });
+        cluster.run_for(rng.within(3 * SECOND..8 * SECOND));
+    }
+    operator.restore_health(cluster);
+}
+
+/// Cuts the power of all nodes, and continues with the longest log alone, as `kes cluster recover` does.
+fn recovery(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
+    cluster.run_for(rng.within(0..2 * SECOND));
+    let nodes = 0..cluster.nodes.len();
+    for node in nodes.clone() {
+        cluster.cut_power(node, NEVER);
+    }
+    let newest_release = cluster
+        .nodes
+        .iter()
+        .map(|node| node.release)
+        .max()
+        .expect("a node");
+    for node in &mut cluster.nodes {
+        node.release = newest_release;
+    }
+    let survivor = nodes
+        .clone()
+        .max_by_key(|node| recover(cluster, *node, false))
+        .expect("a node");
+    trace::event(format_args!("node{survivor} continues alone"));
+    recover(cluster, survivor, true);
+    // The operator has no more use for the database that the recovery has replaced.
+    let mut image = disk::with(survivor, disk::Disk::surviving_content);
+    image.remove(&["data", "before-recovery"]);
+    disk::replace_content(survivor, &image);
+    let former_member = (survivor + 1) % nodes.len();
+    for node in nodes {
+        match node == survivor || node == former_member {
+            true => cluster.nodes[node].starts_at = now() + rng.within(0..SECOND),
+            false => cluster.replace_disk(node, &DiskImage::EMPTY, 0),
+        }
+    }
+    cluster.run_for(rng.within(2 * SECOND..5 * SECOND));
+    operator.restore_health(cluster);
+}
+
+/// Recovers a copy of a stopped node's data directory, and returns the ID of the node's last log entry. The copy
+/// replaces the original only if `is_final` is set.
+fn recover(cluster: &mut Cluster, node: usize, is_final: bool) -> LogId {
+    let process = cluster.nodes[node].start_process().id;
+    let result = Rc::new(Cell::new(None));
+    let slot = Rc::clone(&result);
+    cluster.nodes[node].spawn(async move {
+        let copy = DataDirCopy::create(&disk::data_directory(node)).expect("a copy");
+        let storage = Storage::open_in(copy.path(), disk::environment(process)).expect("a storage");
+        let (stored, _) = recover_as_single_node(storage, &[Key256::new(JOIN_SECRET)])
+            .await
+            .expect("a recovery");
+        let ended = if is_final {
+            copy.replace_original().map(drop)
+        } else {
+            copy.discard()
+        };
+        ended.expect("a data directory");
+        slot.set(Some(stored.last));
+    });
+    cluster.run_until(STEP_LIMIT, |_| Rc::strong_count(&result) == 1);
+    cluster.kill(node, NEVER);
+    grpc::set_silent(node, false);
+    result.take().unwrap_or_else(|| {
+        fail(
+            Invariant::ClusterRecovers,
+            format_args!("the recovery of node{node} hangs"),
+        )
+    })
+}
+
+/// Returns a majority to old copies of their disks, and lets it create other keys under the names that it has lost.
+/// This ends a run, because the cluster may need a merge of snapshot files afterwards.
+pub(crate) fn old_majority(cluster: &mut Cluster, rng: &mut Rng) {
+    let nodes = cluster.nodes.len();
+    let first = rng.below(nodes);
+    let is_old = move |node: usize| (node + first) % nodes <= nodes / 2;
+    let copies: BTreeMap<usize, DiskImage> = (0..nodes)
+        .filter(|node| is_old(*node))
+        .map(|node| (node, copy_disk(node)))
+        .collect();
+    let current: Vec<usize> = (0..nodes).filter(|node| !is_old(*node)).collect();
+    let names: Vec<String> = (0..3).map(|number| format!("newest-{number}")).collect();
+    for name in &names {
+        repeat(cluster, STEP_LIMIT, |cluster| {
+            create(cluster, current[0], name, b"current")
+        });
+    }
+    quiesce(cluster);
+    trace::event(format_args!(
+        "all nodes except {current:?} return to copies of their disks"
+    ));
+    cluster.observer.has_old_majority = true;
+    network::partition(|from, to| is_old(from) != is_old(to));
+    for (node, copy) in &copies {
+        cluster.replace_disk(*node, copy, rng.within(0..SECOND));
+    }
+    cluster.run_for(5 * SECOND);
+    let at = *copies.keys().next().expect("a node");
+    for number in 0..rng.below(8) {
+        // Ignore the error: the scenario is valid with any number of changes.
+        let _ = create(cluster, at, &format!("newest-{number}"), b"other");
+    }
+    if rng.chance(50) {
+        copies
+            .keys()
+            .for_each(|node| compact_log(cluster, *node, 0));
+        cluster.run_for(SECOND);
+    }
+    trace::event(format_args!("the partition ends"));
+    network::partition(|_, _| false);
+    for _ in 0..40 {
+        let (node, name) = (*rng.pick(&current), rng.pick(&names).clone());
+        check_newest_key(cluster, node, name);
+        cluster.run_for(rng.within(0..200));
+    }
+}
+
+fn create(
+    cluster: &mut Cluster,
+    node: usize,
+    name: &str,
+    value: &'static [u8],
+) -> Result<(), String> {
+    let name = name.to_owned();
+    let created = cluster.call(node, STEP_LIMIT, async move |server| {
+        server
+            .store
+            .create(
+                KeyName::parse(&name).expect("a name"),
+                SecretBytes::new(value.to_vec()),
+            )
+            .await
+    });
+    match created {
+        Some(Ok(()) | Err(StoreError::Exists)) => Ok(()),
+        other => Err(format!("node{node} creates no key: {other:?}")),
+    }
+}
+
+/// Checks that `node` still has the key `name`, and serves either its value or nothing.
+fn check_newest_key(cluster: &mut Cluster, node: usize, name: String) {
+    let found = cluster.call(node, STEP_LIMIT, async move |server| {
+        let read = server
+            .store
+            .get(KeyName::parse(&name).expect("a name"))
+            .await;
+        match read {
+            _ if server.raft.with_state(|state| state.key(&name).is_none()) => {
+                Err(format!("has lost {name}"))
+            }
+            Ok(value) if value.expose() == b"current" => Ok(()),
+            Err(StoreError::Unavailable { .. }) => Ok(()),
+            Ok(_) => Err(format!("serves another key as {name}")),
+            Err(error) => Err(format!("fails to read {name}: {error}")),
+        }
+    });
+    if let Err(problem) = found.unwrap_or_else(|| Err("does not respond".to_owned())) {
+        fail(
+            Invariant::NewestKeysSurvive,
+            format_args!("node{node} {problem}"),
+        );
+    }
+}

@@ -1,0 +1,79 @@
+//! The runs that `cargo test` plays.
+
+use std::num::NonZero;
+
+use libtest_mimic::{Failed, Trial};
+
+use crate::harness::rng::Rng;
+use crate::launch::Run;
+use crate::search::{OnFailure, Search};
+use crate::shrink::explain;
+
+/// Time for which each of the two searches plays seeds. They run at the same time.
+const SEARCH_SECONDS: u64 = 60;
+
+/// Seeds that have found faults of the product.
+const PAST_FAILURES: &[(&str, u64)] = &[];
+
+pub(crate) fn all() -> Vec<Trial> {
+    let mut trials = vec![
+        Trial::test("fixed_seeds_violate_no_invariant", || search_from(0)),
+        Trial::test("new_seeds_violate_no_invariant", || {
+            search_from(Rng::random_seed() >> 16)
+        }),
+        Trial::test(
+            "a_seed_always_produces_the_same_trace",
+            a_seed_always_produces_the_same_trace,
+        ),
+    ];
+    trials.extend(
+        PAST_FAILURES
+            .iter()
+            .map(|(name, seed)| Trial::test(*name, || passes(Run::of(*seed)))),
+    );
+    trials
+}
+
+fn search_from(from: u64) -> Result<(), Failed> {
+    let search = Search {
+        from,
+        count: 200,
+        seconds: Some(SEARCH_SECONDS),
+        jobs: NonZero::new(1),
+        progress: None,
+        on_failure: OnFailure::Shrink,
+    };
+    let summary = search.run()?;
+    println!(
+        "from seed {from} on, {}",
+        summary.lines().last().unwrap_or_default()
+    );
+    Ok(())
+}
+
+fn passes(run: Run) -> Result<(), Failed> {
+    match run.play().violation {
+        Some(violation) => Err(explain(run, violation).into()),
+        None => Ok(()),
+    }
+}
+
+fn a_seed_always_produces_the_same_trace() -> Result<(), Failed> {
+    let run = Run {
+        steps: Some((0..12).collect()),
+        ..Run::of(Rng::random_seed() >> 16)
+    };
+    let other = Run {
+        seed: run.seed + 1,
+        ..run.clone()
+    };
+    let [first, second, other] = [&run, &run, &other].map(|run| run.play().digest);
+    assert_eq!(
+        first,
+        second,
+        "compare two traces of: {} --trace",
+        run.command_line()
+    );
+    assert_ne!(first, other, "the digest doesn't depend on the seed");
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! Opens a connection to a node: TCP, mutual TLS and HTTP/2.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+
+use futures_util::future::BoxFuture;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tonic::Status;
+use tonic::transport::{self, Endpoint};
+use tower::ServiceExt as _;
+
+use crate::base::limits::{
+    CLUSTER_CONNECTION_WINDOW_BYTES, CLUSTER_HEADER_LIST_BYTES_MAX, CLUSTER_PING_INTERVAL,
+    CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES,
+};
+use crate::raft::transport::channel::{Channel, Connection, Connector, DialError};
+use crate::raft::transport::tls::{ClusterTls, placeholder_server_name, speaks_h2};
+use crate::storage::NodeId;
+
+/// Placeholder origin for requests. It has no effect, because nodes are identified by their certificates.
+const ORIGIN: &str = "http://kes-node";
+
+/// Maximum number of calls queued on one connection.
+const BUFFERED_CALLS: usize = 256;
+
+/// Connects to other nodes over TCP.
+pub(in crate::raft) struct TcpConnector;
+
+impl Connector for TcpConnector {
+    fn connect<'a>(
+        &'a self,
+        address: &'a str,
+        tls: &'a ClusterTls,
+        expected: Option<NodeId>,
+    ) -> BoxFuture<'a, Result<Connection, DialError>> {
+        Box::pin(connect(address, tls, expected))
+    }
+}
+
+async fn connect(
+    address: &str,
+    tls: &ClusterTls,
+    expected: Option<NodeId>,
+) -> Result<Connection, DialError> {
+    let failed = |error| DialError::Tcp(address.to_owned(), error);
+    let tcp = TcpStream::connect(address).await.map_err(failed)?;
+    // Disable Nagle's algorithm, because messages are small and the sender waits for each.
+    tcp.set_nodelay(true).map_err(failed)?;
+    let (config, issued) = tls.client_config(expected)?;
+    let stream = TlsConnector::from(config)
+        .connect(placeholder_server_name(), tcp)
+        .await
+        .map_err(|error| DialError::Handshake(address.to_owned(), error))?;
+    let connection = stream.get_ref().1;
+    if !speaks_h2(connection) {
+        return Err(DialError::OtherProtocol(address.to_owned()));
+    }
+    let peer = tls.peer_of(connection, true)?;
+    let is_open = Arc::new(AtomicBool::new(true));
+    let stream = DialedStream {
+        tls: stream,
+        is_open: Arc::clone(&is_open),
+    };
+    let channel = channel_over(stream).await?;
+    let channel = Channel::new(channel.map_err(|error| Status::from_error(error.into())));
+    Ok(Connection::new(channel, peer, issued, is_open))
+}
+
+/// Creates a gRPC channel over `stream` that never reconnects, so that only the dialer decides when and where to
+/// connect.
+async fn channel_over(stream: DialedStream) -> Result<transport::Channel, transport::Error> {
+    let mut stream = Some(TokioIo::new(stream));
+    let once = tower::service_fn(move |_: http::Uri| {
+        let stream = stream.take();
+        std::future::ready(stream.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
+    });
+    Endpoint::from_static(ORIGIN)
+        .buffer_size(BUFFERED_CALLS)
+        .initial_stream_window_size(CLUSTER_STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CLUSTER_CONNECTION_WINDOW_BYTES)
+        .http2_max_header_list_size(CLUSTER_HEADER_LIST_BYTES_MAX)
+        .http2_keep_alive_interval(CLUSTER_PING_INTERVAL)
+        .keep_alive_timeout(CLUSTER_PING_TIMEOUT)
+        .keep_alive_while_idle(true)
+        .connect_with_connector(once)
+        .await
+}
+
+/// TLS stream of an outgoing connection. Clears `is_open` when it is dropped.
+struct DialedStream {
+    tls: TlsStream<TcpStream>,
+    is_open: Arc<AtomicBool>,
+}
+
+impl Drop for DialedStream {
+    fn drop(&mut self) {
+        self.is_open.store(false, Ordering::Release);
+    }
+}
+
+impl AsyncRead for DialedStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tls).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for DialedStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.tls).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tls).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tls).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,85 @@
+//! Serves the cluster port: TCP, mutual TLS and HTTP/2.
+
+use std::convert::Infallible;
+
+use futures_util::future::BoxFuture;
+use tokio::net::TcpListener;
+use tokio::sync::{oneshot, watch};
+use tonic::transport::Server;
+
+use crate::base::limits::{
+    CLUSTER_CONNECTION_AGE_MAX, CLUSTER_CONNECTION_WINDOW_BYTES, CLUSTER_HEADER_LIST_BYTES_MAX,
+    CLUSTER_PING_INTERVAL, CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES, SHUTDOWN_GRACE,
+};
+use crate::raft::transport::accept::Acceptor;
+use crate::raft::transport::channel::{Listener, Services};
+use crate::raft::transport::tls::ClusterTls;
+
+/// Maximum number of concurrent calls on one connection between nodes.
+const CLUSTER_STREAMS_MAX: u32 = 256;
+
+impl Listener for std::net::TcpListener {
+    /// Gives calls in flight [`SHUTDOWN_GRACE`] to finish after `stop`. Dropping the future closes all connections
+    /// immediately. The socket must be non-blocking.
+    fn serve(
+        self: Box<Self>,
+        services: Services,
+        tls: ClusterTls,
+        stop: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            match TcpListener::from_std(*self) {
+                Ok(listener) => serve(listener, services, tls, stop).await,
+                Err(error) => tracing::error!("failed to listen on the cluster port: {error}"),
+            }
+        })
+    }
+}
+
+async fn serve(
+    listener: TcpListener,
+    services: Services,
+    tls: ClusterTls,
+    stop: BoxFuture<'static, ()>,
+) {
+    let (cut, is_cut) = watch::channel(false);
+    let incoming = Acceptor::new(listener, tls, is_cut).into_stream();
+    let (stopping, stopped) = oneshot::channel();
+    let stop = async move {
+        stop.await;
+        let _ = stopping.send(());
+    };
+    let serving = builder().serve_with_incoming_shutdown(services, incoming, stop);
+    tokio::select! {
+        served = serving => {
+            if let Err(error) = served {
+                tracing::error!("cluster listener failed: {error}");
+            }
+        }
+        never = close_after_grace_period(stopped, cut) => match never {},
+    }
+}
+
+/// Closes the connections that are still open when the shutdown grace period ends.
+async fn close_after_grace_period(
+    stopped: oneshot::Receiver<()>,
+    cut: watch::Sender<bool>,
+) -> Infallible {
+    if stopped.await.is_ok() {
+        tokio::time::sleep(SHUTDOWN_GRACE).await;
+        // Ignore the error: it means that all connections are already closed.
+        let _ = cut.send(true);
+    }
+    std::future::pending().await
+}
+
+pub(in crate::raft::transport) fn builder() -> Server {
+    Server::builder()
+        .max_concurrent_streams(CLUSTER_STREAMS_MAX)
+        .http2_max_header_list_size(CLUSTER_HEADER_LIST_BYTES_MAX)
+        .initial_stream_window_size(CLUSTER_STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CLUSTER_CONNECTION_WINDOW_BYTES)
+        .http2_keepalive_interval(Some(CLUSTER_PING_INTERVAL))
+        .http2_keepalive_timeout(Some(CLUSTER_PING_TIMEOUT))
+        .max_connection_age(CLUSTER_CONNECTION_AGE_MAX)
+}

@@ -1,0 +1,113 @@
+//! Implements the engine traits with sled.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::engine_sync;
+use crate::storage::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
+use crate::storage::error::DbError;
+
+/// Size of sled's page cache. It is small because the whole state is in memory anyway, and replication reads the newest
+/// entries.
+const DB_CACHE_BYTES: u64 = 4 << 20;
+
+/// Interval at which sled's background thread flushes and reclaims space. No acknowledgement relies on these flushes.
+const DB_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Part of sled's error message for files that another version of sled wrote.
+const OTHER_SLED_VERSION_MESSAGE: &str = "created using pagecache version";
+
+/// The database engine of a server.
+pub(in crate::storage) struct SledEngine;
+
+impl Engine for SledEngine {
+    fn open(&self, path: &Path) -> Result<Box<dyn Database>, EngineOpenFailure> {
+        let every = u64::try_from(DB_FLUSH_INTERVAL.as_millis()).unwrap_or(u64::MAX);
+        let config = sled::Config::new()
+            .path(path)
+            .cache_capacity(DB_CACHE_BYTES)
+            // Keep the background thread enabled: nothing else reclaims space in the data file.
+            .flush_every_ms(Some(every));
+        // sled panics on some kinds of corruption.
+        let opened = catch_unwind(AssertUnwindSafe(|| config.open()))
+            .map_err(|_| EngineOpenFailure::Damage("the database panicked".to_owned()))?;
+        let db = opened.map_err(|error| match &error {
+            sled::Error::Io(source) => match source.kind() {
+                io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
+                    EngineOpenFailure::Damage(error.to_string())
+                }
+                _ => EngineOpenFailure::Io(error.to_string()),
+            },
+            sled::Error::Unsupported(reason) if reason.contains(OTHER_SLED_VERSION_MESSAGE) => {
+                EngineOpenFailure::OtherEngine(reason.clone())
+            }
+            _ => EngineOpenFailure::Damage(error.to_string()),
+        })?;
+        Ok(Box::new(db))
+    }
+
+    fn syncs_before_overwriting(&self) -> bool {
+        engine_sync::is_called()
+    }
+}
+
+impl Database for sled::Db {
+    fn open_tree(&self, name: &str) -> Result<Arc<dyn Tree>, DbError> {
+        Ok(Arc::new(Self::open_tree(self, name)?))
+    }
+
+    fn drop_tree(&self, name: &str) -> Result<(), DbError> {
+        Self::drop_tree(self, name)?;
+        Ok(())
+    }
+
+    fn tree_names(&self) -> Vec<String> {
+        let names = Self::tree_names(self).into_iter();
+        let names = names.map(|name| String::from_utf8_lossy(&name).into_owned());
+        names.collect()
+    }
+
+    fn flush(&self) -> Result<(), DbError> {
+        sled::Tree::flush(self)?;
+        Ok(())
+    }
+}
+
+impl Tree for sled::Tree {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
+        Ok(Self::get(self, key)?.map(|value| value.to_vec()))
+    }
+
+    fn range(&self, start: &[u8]) -> TreeRange {
+        Box::new(Self::range(self, start..).map(|pair| {
+            let (key, value) = pair?;
+            Ok((key.to_vec(), value.to_vec()))
+        }))
+    }
+
+    fn last_key(&self) -> Result<Option<Vec<u8>>, DbError> {
+        Ok(self.last()?.map(|(key, _)| key.to_vec()))
+    }
+
+    fn apply(&self, (key, value): TreeChange) -> Result<(), DbError> {
+        match value {
+            Some(value) => self.insert(key, value)?,
+            None => self.remove(key)?,
+        };
+        Ok(())
+    }
+
+    fn apply_all(&self, changes: Vec<TreeChange>) -> Result<(), DbError> {
+        let mut batch = sled::Batch::default();
+        for (key, value) in changes {
+            match value {
+                Some(value) => batch.insert(key, value),
+                None => batch.remove(key),
+            }
+        }
+        Ok(self.apply_batch(batch)?)
+    }
+}

@@ -1,0 +1,123 @@
+//! Runs the storage's blocking work: on threads in a server, and as tasks of a single thread in the simulation.
+
+use std::io;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use super::error::{DbError, catch_panic};
+use crate::base::{background, task};
+
+/// Kind of blocking job, which selects the thread that runs it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum JobKind {
+    /// Work for tokio's blocking thread pool.
+    Pooled,
+    /// Work that no request waits for. It gets a thread with low priority.
+    LowPriority,
+    /// A long sled operation. It gets a thread with normal priority: all sled instances in a process share a lock, so a
+    /// low-priority thread that holds it could stall them.
+    LongDatabaseAccess,
+}
+
+/// Operation that the disk thread or the state thread is about to perform.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskOperation {
+    /// One or more writes to the database.
+    Write,
+    /// An fsync of the database.
+    Fsync,
+}
+
+/// Decides where and when blocking work runs.
+pub trait DiskExecutor: Send + Sync + 'static {
+    /// Starts a long-lived worker, which may block whenever it is polled.
+    ///
+    /// # Errors
+    ///
+    /// The operating system's error if it can't create a thread.
+    fn start_worker(&self, name: &'static str, worker: BoxFuture<'static, ()>) -> io::Result<()>;
+
+    /// Starts a job that may block.
+    ///
+    /// # Errors
+    ///
+    /// The operating system's error if it can't create a thread.
+    fn start_job(&self, kind: JobKind, job: Box<dyn FnOnce() + Send>) -> io::Result<()>;
+
+    /// Returns a future that a worker awaits before `operation`. A simulated disk spends its latency here, because it
+    /// must not block its thread.
+    fn before(&self, operation: DiskOperation) -> BoxFuture<'static, ()>;
+}
+
+/// Runs blocking work on threads of the operating system.
+struct ThreadExecutor;
+
+impl DiskExecutor for ThreadExecutor {
+    fn start_worker(&self, name: &'static str, worker: BoxFuture<'static, ()>) -> io::Result<()> {
+        start_thread(name, move || futures_executor::block_on(worker))
+    }
+
+    fn start_job(&self, kind: JobKind, job: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        match kind {
+            JobKind::Pooled => {
+                drop(task::spawn_blocking(job));
+                Ok(())
+            }
+            JobKind::LowPriority => background::spawn("background", job),
+            JobKind::LongDatabaseAccess => start_thread("renewal", job),
+        }
+    }
+
+    fn before(&self, _operation: DiskOperation) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+}
+
+fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let builder = std::thread::Builder::new().name(name.to_owned());
+    builder.spawn(work).map(drop)
+}
+
+/// Handle for running blocking jobs and waiting for their results. The default runs them on threads.
+#[derive(Clone)]
+pub struct BlockingJobs(pub(super) Arc<dyn DiskExecutor>);
+
+impl Default for BlockingJobs {
+    fn default() -> Self {
+        Self(Arc::new(ThreadExecutor))
+    }
+}
+
+impl BlockingJobs {
+    /// Runs `work` on the blocking thread pool. `action` describes the work in error messages.
+    ///
+    /// # Errors
+    ///
+    /// The error of `work`, [`DbError::Panicked`] if it panics, or [`DbError::Closed`] if the runtime is shutting down.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        action: &'static str,
+        work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
+    ) -> Result<T, DbError> {
+        self.run_as(JobKind::Pooled, action, work).await
+    }
+
+    /// Runs `work` like [`Self::run`], but on the thread that `kind` selects.
+    pub(super) async fn run_as<T: Send + 'static>(
+        &self,
+        kind: JobKind,
+        action: &'static str,
+        work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
+    ) -> Result<T, DbError> {
+        let (done, result) = oneshot::channel();
+        let job = Box::new(move || {
+            // Ignore the error: the caller was cancelled.
+            let _ = done.send(catch_panic(action, work));
+        });
+        let started = self.0.start_job(kind, job);
+        started.map_err(DbError::io("start a thread"))?;
+        result.await.unwrap_or(Err(DbError::Closed))
+    }
+}
