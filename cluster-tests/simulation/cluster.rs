@@ -217,7 +217,7 @@ impl Cluster {
             // Read both before and after the node has handled the messages that have waited.
             for delay in [0, 2, 5] {
                 self.later(delay, move |cluster| {
-                    cluster.clients.probe(&cluster.nodes[index])
+                    cluster.clients.probe(&cluster.nodes[index]);
                 });
             }
         }

@@ -82,10 +82,23 @@ pub(crate) fn inject(cluster: &mut Cluster, operator: &mut Operator, fault: Faul
             for other in (0..cluster.nodes.len()).filter(|other| is_everywhere || *other == node) {
                 compact_log(cluster, other, rng.within(0..3) * rng.within(0..10));
             }
+            if rng.chance(50) {
+                // The first purge may still be waiting for a member that lags.
+                cluster.later(rng.within(200..1500), move |cluster| {
+                    compact_log(cluster, node, 0);
+                });
+            }
         }
         Fault::BurstOfRequests => change_request_interval(cluster, Some(5), duration.min(300)),
         Fault::NoRequests => change_request_interval(cluster, None, duration),
-        Fault::RemoveMember => operator.start_removal(cluster, node, any),
+        Fault::RemoveMember => {
+            operator.start_removal(cluster, node, any);
+            if rng.chance(30) {
+                // The second command reaches the leader while it is busy with the first one.
+                cluster.run_for(rng.within(0..30));
+                operator.start_removal(cluster, any, node);
+            }
+        }
         Fault::AddMember => operator.start_admission(cluster, node, rng),
         Fault::RotateRootKey => operator.start_root_key_rotation(cluster, node, rng),
         Fault::PurgeKey => operator.start_purge(cluster, node),

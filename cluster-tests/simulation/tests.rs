@@ -13,7 +13,11 @@ use crate::shrink::explain;
 const SEARCH_SECONDS: u64 = 60;
 
 /// Seeds that have found faults of the product.
-const PAST_FAILURES: &[(&str, u64)] = &[];
+const PAST_FAILURES: &[(&str, u64)] = &[
+    ("no_task_spins_after_a_stop_or_during_a_snapshot", 0),
+    ("a_removed_leader_rejects_membership_changes", 35),
+    ("a_snapshot_does_not_shorten_a_pending_purge", 387),
+];
 
 pub(crate) fn all() -> Vec<Trial> {
     let mut trials = vec![

@@ -19,6 +19,7 @@ mod leadership_transfer;
 mod levels;
 mod log_divergence;
 mod log_loss;
+mod log_purge;
 mod majority;
 mod membership;
 pub(crate) mod messages;

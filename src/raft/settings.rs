@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::SnapshotPolicy;
 
 use super::elections::Timing;
-use crate::base::limits::{SNAPSHOT_LOG_ENTRIES, SNAPSHOT_LOG_KEPT, SNAPSHOT_SEND_TIMEOUT};
+use crate::base::limits::{SNAPSHOT_LOG_ENTRIES, SNAPSHOT_SEND_TIMEOUT};
 
 /// Maximum number of log entries per message.
 const APPEND_ENTRIES_MAX: u64 = 64;
@@ -92,7 +92,8 @@ impl Settings {
             enable_elect: false,
             max_payload_entries: APPEND_ENTRIES_MAX,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_LOG_ENTRIES),
-            max_in_snapshot_log_to_keep: SNAPSHOT_LOG_KEPT,
+            // openraft purges nothing by itself, see `raft::log_purge`.
+            max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: SNAPSHOT_LOG_ENTRIES,
             install_snapshot_timeout: millis(SNAPSHOT_SEND_TIMEOUT),
             ..openraft::Config::default()

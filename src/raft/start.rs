@@ -23,6 +23,7 @@ use super::leadership_transfer::transfer_leadership;
 use super::levels::{FeatureLevelTracker, manage_feature_level};
 use super::log_divergence::LeaderRejectionTracker;
 use super::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
+use super::log_purge::LogPurger;
 use super::old_records::remove_old_records;
 use super::peers::PeerClient;
 use super::query_batcher::QueryBatcher;
@@ -416,8 +417,8 @@ async fn within_stop_timeout<T>(step: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(RAFT_STOP_TIMEOUT, step).await.ok()
 }
 
-/// Background task that updates the cluster view from openraft's metrics, and tracks when this node last heard from a
-/// quorum.
+/// Background task that updates the cluster view from openraft's metrics, tracks when this node last heard from a
+/// quorum, and purges the log after snapshots.
 async fn follow_metrics(
     raft: Raft,
     elections: CampaignController,
@@ -428,14 +429,20 @@ async fn follow_metrics(
 ) {
     let mut metrics = raft.metrics();
     let mut last_leader = None;
+    let mut purger = LogPurger::default();
     // Remember when the metrics arrived. Their durations are relative to that time, and openraft sends no updates while
     // it waits for the disk.
     let mut logged_at = Instant::now();
     loop {
-        let (mut view, acknowledged) = {
+        let (mut view, acknowledged, snapshot) = {
             let metrics = metrics.borrow_and_update();
-            (ClusterView::new(&metrics), metrics.millis_since_quorum_ack)
+            (
+                ClusterView::new(&metrics),
+                metrics.millis_since_quorum_ack,
+                metrics.snapshot,
+            )
         };
+        purger.purge_before(&raft, snapshot).await;
         if view.role == Role::Leader {
             let is_only_voter = view.voters().count() == 1;
             match acknowledged {

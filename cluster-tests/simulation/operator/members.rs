@@ -11,7 +11,7 @@ use crate::world::files::DiskImage;
 use crate::world::grpc::address_of;
 
 impl Operator {
-    /// Asks the node `at` to remove `member`, unless that would leave fewer than two voters.
+    /// Asks the node `at` to remove `member`, unless the cluster has only two voters.
     pub(crate) fn start_removal(&self, cluster: &Cluster, member: usize, at: usize) {
         if cluster.observer.membership().voter_ids().count() <= 2 {
             return;
