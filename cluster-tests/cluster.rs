@@ -562,6 +562,9 @@ async fn leader_changes_and_unresponsive_members_are_logged() {
     .await;
     let silent = format!("member {name} has not responded to this leader for ");
     until_any_node_logs(&mut cluster, &others, &silent).await;
+    let address = cluster.nodes[former].cluster_address();
+    let reason = format!("can be opened: failed to connect to {address}: Connection refused");
+    until_any_node_logs(&mut cluster, &others, &reason).await;
     cluster.nodes[former].start();
     let back = format!("member {name} is responding again after ");
     until_any_node_logs(&mut cluster, &others, &back).await;

@@ -41,9 +41,9 @@ const ALPN_H2: &[u8] = b"h2";
 /// nodes would consider the certificate not yet valid.
 pub(super) const RENEWAL_AGE: Duration = Duration::from_secs(24 * 3600);
 
-/// How often a node checks the age of its certificate. Less than an hour, so that after a clock correction, a
-/// certificate with the wrong validity is soon replaced.
-const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// How often a node checks the age of its certificate. After a correction of the clock, other nodes may reject the
+/// certificate for this long.
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// TLS can't be set up, or a certificate can't be created.
 #[derive(Debug, thiserror::Error)]

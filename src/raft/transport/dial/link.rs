@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
 use super::destination::Route;
+use super::failures::DialFailures;
 use super::pause::DialBackoff;
 use crate::base::task;
 use crate::raft::transport::channel::{Channel, Connection, DialError};
@@ -62,6 +63,7 @@ pub(in super::super) struct Link {
     runtime: Handle,
     connections: Mutex<Connections>,
     pause: Arc<Mutex<DialBackoff>>,
+    failures: Arc<Mutex<DialFailures>>,
     /// Set when the peer reports that a disaster recovery excluded this node.
     is_excluded: Arc<watch::Sender<bool>>,
 }
@@ -77,7 +79,8 @@ impl Link {
             route,
             runtime,
             connections: Mutex::default(),
-            pause: Arc::new(Mutex::new(DialBackoff::default())),
+            pause: Arc::default(),
+            failures: Arc::default(),
         }
     }
 
@@ -156,13 +159,23 @@ impl Link {
     /// network, a connection would never open within the timeout of a heartbeat.
     fn start_attempt(&self) -> Attempt {
         let route = self.route.clone();
-        let pause = Arc::clone(&self.pause);
+        let (pause, failures) = (Arc::clone(&self.pause), Arc::clone(&self.failures));
         let task = task::spawn_on(&self.runtime, async move {
             let begin_at = lock(&pause).next(Instant::now());
             tokio::time::sleep_until(begin_at).await;
             let opened = route.open().await;
-            if opened.is_ok() {
-                lock(&pause).record_success(Instant::now());
+            match &opened {
+                Ok(_) => {
+                    lock(&pause).record_success(Instant::now());
+                    *lock(&failures) = DialFailures::default();
+                }
+                Err(error) if lock(&failures).record(&error.to_string(), Instant::now()) => {
+                    tracing::warn!(
+                        "no connection to the member at {} can be opened: {error}",
+                        route.address
+                    );
+                }
+                Err(_) => {}
             }
             opened.map_err(Arc::new)
         });
@@ -220,7 +233,7 @@ pub(super) fn not_connected(timeout: Duration) -> CallError {
     CallError::Unreachable(format!("no connection within {timeout:?}"))
 }
 
-fn lock(pause: &Mutex<DialBackoff>) -> std::sync::MutexGuard<'_, DialBackoff> {
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     // Ignore poisoning: no operation leaves the value half-updated.
-    pause.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

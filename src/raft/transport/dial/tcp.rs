@@ -16,6 +16,7 @@ use tonic::Status;
 use tonic::transport::{self, Endpoint};
 use tower::ServiceExt as _;
 
+use super::addresses::connect_to_any;
 use crate::base::limits::{
     CLUSTER_CONNECTION_WINDOW_BYTES, CLUSTER_HEADER_LIST_BYTES_MAX, CLUSTER_PING_INTERVAL,
     CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES,
@@ -50,7 +51,8 @@ async fn connect(
     expected: Option<NodeId>,
 ) -> Result<Connection, DialError> {
     let failed = |error| DialError::Tcp(address.to_owned(), error);
-    let tcp = TcpStream::connect(address).await.map_err(failed)?;
+    let addresses = tokio::net::lookup_host(address).await.map_err(failed)?;
+    let tcp = connect_to_any(addresses).await.map_err(failed)?;
     // Disable Nagle's algorithm, because messages are small and the sender waits for each.
     tcp.set_nodelay(true).map_err(failed)?;
     let (config, issued) = tls.client_config(expected)?;

@@ -310,6 +310,20 @@ async fn certificates_are_renewed_before_they_expire() {
     assert!(met.answered && met.seen.is_ok());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_certificate_is_renewed_soon_after_the_clock_is_corrected() {
+    let clock = TestClock::at(NOW - 30 * DAY);
+    let member = node_at(1, 7, &clock);
+    let mut renewing = std::pin::pin!(member.clone().keep_renewed());
+    let before = member.generation();
+    for (now, renewals) in [(NOW - 30 * DAY, 0), (NOW, 1)] {
+        clock.set(now);
+        let renewing = tokio::time::timeout(Duration::from_secs(5), &mut renewing);
+        renewing.await.expect_err("an endless task");
+        assert_eq!(member.generation(), before + renewals);
+    }
+}
+
 #[tokio::test]
 async fn nodes_stay_connected_during_a_root_key_rotation() {
     let (one, two) = (node(1, 7), node(2, 7));

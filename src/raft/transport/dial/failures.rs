@@ -1,0 +1,44 @@
+//! Decides when to log why a node can't be reached.
+
+use tokio::time::Instant;
+
+use crate::base::limits::MEMBER_SILENCE_MAX;
+
+/// Maximum number of reasons that are logged during one outage.
+const REASONS_MAX: usize = 8;
+
+/// The failed attempts to connect to one node since the last connection was opened.
+#[derive(Default)]
+pub(super) struct DialFailures {
+    first_at: Option<Instant>,
+    logged: Vec<String>,
+}
+
+impl DialFailures {
+    /// Records a failed attempt, and returns whether to log `reason`. Each reason is logged once, and only if the outage
+    /// lasts longer than a restart of the node.
+    pub(super) fn record(&mut self, reason: &str, now: Instant) -> bool {
+        let is_due = now - *self.first_at.get_or_insert(now) >= MEMBER_SILENCE_MAX
+            && self.logged.len() < REASONS_MAX
+            && !self.logged.iter().any(|logged| logged == reason);
+        self.logged.extend(is_due.then(|| reason.to_owned()));
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_reason_of_a_long_outage_is_logged_once() {
+        let (mut failures, start) = (DialFailures::default(), Instant::now());
+        let later = start + MEMBER_SILENCE_MAX;
+        assert!(!failures.record("refused", start));
+        let logged =
+            ["refused", "unknown name", "refused"].map(|reason| failures.record(reason, later));
+        assert_eq!(logged, [true, true, false]);
+        let logged = (0..100).filter(|number| failures.record(&number.to_string(), later));
+        assert_eq!(logged.count(), REASONS_MAX - 2);
+    }
+}
