@@ -180,6 +180,30 @@ async fn a_stopped_node_can_be_backed_up() {
     assert_eq!(values(&other.nodes[0], &keys).await, before);
 }
 
+/// A leader applies its own removal, so its last membership doesn't list it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_was_removed_can_be_backed_up() {
+    let mut cluster = Cluster::prepare(3);
+    cluster.remove_predefined_keys();
+    cluster.start_all();
+    cluster.until_all_ready().await;
+    create_on(&cluster.nodes[0], names("key", 10).into_iter()).await;
+    let leader = cluster.leader().await;
+    let name = cluster.nodes[leader].name.clone();
+    let removed = cluster.nodes[leader].kes(&["cluster", "remove", "-k", &name]);
+    assert!(removed.status.success(), "{removed:?}");
+    cluster.nodes[leader].stop();
+
+    let saved = report(&recover(&cluster.nodes[leader], &["--save", "old.kes"]));
+    assert_eq!((&saved["name"], &saved["keys"]), (&name.into(), &10.into()));
+    let refused = recover(&cluster.nodes[leader], &["--alone"]);
+    let complaint = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        complaint.contains("are responding and form a majority"),
+        "{complaint}"
+    );
+}
+
 fn snapshot(node: &Node, args: &[&str]) -> Output {
     node.kes(&[&["cluster", "snapshot"], args, &["-k"]].concat())
 }

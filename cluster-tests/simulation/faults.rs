@@ -57,7 +57,7 @@ pub(crate) fn inject(cluster: &mut Cluster, operator: &mut Operator, fault: Faul
         Fault::Partition => partition(cluster, node, duration, rng),
         Fault::BadLinks => degrade_links(cluster, node, duration, rng),
         Fault::SlowDisk => {
-            let latency = rng.pick(&[20..80, 50..500]).clone();
+            let latency = rng.pick(&[20..80, 50..500, 500..SECOND]).clone();
             break_disk(cluster, node, duration, |faults| {
                 faults.slow_fsync = Some(latency);
             });
@@ -168,7 +168,9 @@ fn degrade_links(cluster: &mut Cluster, node: usize, duration: Millis, rng: &mut
     let allows_late_copies =
         usize::from(cluster.observer.state().level() >= FINAL_REJECTIONS_LEVEL);
     let quality = LinkQuality {
-        latency: rng.pick(&[usual.latency.clone(), 1..50, 25..125]).clone(),
+        latency: rng
+            .pick(&[usual.latency.clone(), 1..50, 25..125, 140..160])
+            .clone(),
         bytes_per_milli: *rng.pick(&[usual.bytes_per_milli, 625]),
         lost_percent: *rng.pick(&[0, 2, 20]),
         repeated_percent: allows_late_copies * rng.pick(&[0, 10, 50]),

@@ -54,6 +54,12 @@ pub(crate) enum Invariant {
     ClusterRecovers,
     /// A cluster without faults keeps its leader, because requests wait during an election.
     LeaderIsStable,
+    /// With slow links or disks, every request succeeds, and a killed leader is soon replaced. Operators don't choose
+    /// their network and their disks, and can't tune timeouts during an outage.
+    SlowClustersWork,
+    /// A new cluster raises its feature level without delay, whichever node leads. Until then, removals of keys are
+    /// final.
+    NewClustersRaiseTheLevel,
     /// A disk that is reported as clean has no key in plaintext, no purged key, and nothing that a former root key
     /// decrypts. Operators rely on that report when they give up a root key.
     DisksHaveNoOldSecrets,

@@ -27,6 +27,7 @@ mod run;
 mod scenarios;
 mod search;
 mod shrink;
+mod slow_cluster;
 mod tests;
 mod trace;
 mod world;

@@ -143,7 +143,7 @@ impl Node {
     }
 
     /// Returns the default settings of a server, except for those that `setup` varies.
-    fn settings(&self, setup: &Setup) -> Settings {
+    pub(crate) fn settings(&self, setup: &Setup) -> Settings {
         Settings {
             name: name_of(self.index),
             cluster_address: address_of(self.index),

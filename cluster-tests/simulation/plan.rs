@@ -69,6 +69,8 @@ pub(crate) enum Scenario {
     OutdatedMember,
     RivalLeaders,
     Recovery,
+    InterruptedJoin,
+    SlowCluster,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -128,6 +130,9 @@ const SCENARIOS: &[Scenario] = &[
     Scenario::OutdatedMember,
     Scenario::RivalLeaders,
     Scenario::Recovery,
+    Scenario::InterruptedJoin,
+    Scenario::SlowCluster,
+    Scenario::SlowCluster,
 ];
 
 impl Plan {

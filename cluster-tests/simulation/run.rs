@@ -85,6 +85,10 @@ fn play_plan(plan: Plan, selected: Option<&[usize]>, rng: &mut Rng) -> ! {
     let mut cluster = Cluster::new(plan.setup, rng);
     let mut operator = Operator::new();
     cluster.clients.interval = Some(cluster.setup.request_interval);
+    if rng.chance(10) {
+        count("leader change after the founding");
+        scenarios::kill_founding_leader(&mut cluster);
+    }
     // Some runs have faults while the cluster is being founded.
     cluster.run_for(rng.within(0..6 * SECOND));
     for (number, mut step) in plan.steps.into_iter().enumerate() {

@@ -13,17 +13,17 @@ use crate::cluster::{Cluster, NEVER};
 use crate::faults::compact_log;
 use crate::harness::rng::Rng;
 use crate::invariants::Invariant;
-use crate::node::{JOIN_SECRET, name_of};
+use crate::node::{JOIN_SECRET, Server, name_of};
 use crate::operator::{Operator, check_service, expect_service, repeat};
 use crate::plan::{NEW_RELEASE, OLD_RELEASE, Scenario};
 use crate::report::fail;
-use crate::trace;
 use crate::world::files::DiskImage;
 use crate::world::timeline::{Millis, SECOND, now};
 use crate::world::{disk, grpc, network};
+use crate::{slow_cluster, trace};
 
 /// Time within which one step of a scenario must complete.
-const STEP_LIMIT: Millis = 30 * SECOND;
+pub(crate) const STEP_LIMIT: Millis = 30 * SECOND;
 
 pub(crate) fn play(cluster: &mut Cluster, operator: &Operator, scenario: Scenario, rng: &mut Rng) {
     operator.restore_health(cluster);
@@ -39,6 +39,8 @@ pub(crate) fn play(cluster: &mut Cluster, operator: &Operator, scenario: Scenari
         Scenario::OutdatedMember => outdated_member(cluster, operator, node),
         Scenario::RivalLeaders => rival_leaders(cluster, operator, rng),
         Scenario::Recovery => recovery(cluster, operator, rng),
+        Scenario::InterruptedJoin => interrupted_join(cluster, operator, node, rng),
+        Scenario::SlowCluster => slow_cluster::play(cluster, rng),
     }
     cluster.clients.interval = Some(cluster.setup.request_interval);
 }
@@ -65,6 +67,27 @@ pub(crate) fn quiesce(cluster: &mut Cluster) {
 fn leader_and_term(cluster: &Cluster) -> Option<(usize, u64)> {
     let leader = cluster.leader()?;
     Some((leader, cluster.nodes[leader].server()?.raft.view().term))
+}
+
+/// Kills the leader of a new cluster before it can raise the feature level.
+pub(crate) fn kill_founding_leader(cluster: &mut Cluster) {
+    cluster.run_until(STEP_LIMIT, |cluster| {
+        cluster.observer.state().cluster_id().is_some()
+    });
+    if let Some(leader) = cluster.leader() {
+        // The level is only raised while all members respond. Keep the former leader away until another node leads.
+        cluster.kill(leader, NEVER);
+        cluster.run_until(STEP_LIMIT, |cluster| cluster.leader().is_some());
+        cluster.nodes[leader].starts_at = now();
+    }
+    if !cluster.run_until(STEP_LIMIT, |cluster| {
+        cluster.observer.state().level() == OLD_RELEASE
+    }) {
+        fail(
+            Invariant::NewClustersRaiseTheLevel,
+            "the next leader doesn't raise the level",
+        );
+    }
 }
 
 fn idle(cluster: &mut Cluster, rng: &mut Rng) {
@@ -212,6 +235,43 @@ fn rival_leaders(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
     operator.restore_health(cluster);
 }
 
+/// Lets a leader without a majority begin to add `joiner`. The next leader must accept the node, although its disk now
+/// has a vote and possibly log entries.
+fn interrupted_join(cluster: &mut Cluster, operator: &Operator, joiner: usize, rng: &mut Rng) {
+    if cluster.nodes.len() < 4 || operator.remove_member(cluster, joiner).is_err() {
+        return;
+    }
+    cluster.replace_disk(joiner, &DiskImage::EMPTY, 0);
+    cluster.run_for(2 * SECOND);
+    let Some(first) = cluster.leader() else {
+        return;
+    };
+    let part = [first, joiner];
+    trace::event(format_args!("the nodes {part:?} are cut off"));
+    network::partition(|from, to| part.contains(&from) != part.contains(&to));
+    let admit = async move |server: Rc<Server>| {
+        server
+            .raft
+            .admit(&name_of(joiner), &grpc::address_of(joiner), true)
+            .await
+    };
+    cluster.request(first, async move |server| drop(admit(server).await));
+    cluster.run_for(rng.within(0..500) >> rng.below(4));
+    cluster.kill(first, NEVER);
+    repeat(cluster, STEP_LIMIT, |cluster| {
+        let leader = cluster.leader().ok_or("there is no leader")?;
+        check_service(cluster, leader)
+    });
+    cluster.end_faults();
+    repeat(cluster, STEP_LIMIT, |cluster| {
+        let leader = cluster.leader().ok_or("there is no leader")?;
+        match cluster.call(leader, STEP_LIMIT, admit) {
+            Some(Ok(())) => Ok(()),
+            other => Err(format!("node{joiner} can't join: {other:?}")),
+        }
+    });
+}
+
 /// Cuts the power of all nodes, and continues with the longest log alone, as `kes cluster recover` does.
 fn recovery(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
     cluster.run_for(rng.within(0..2 * SECOND));
@@ -255,10 +315,11 @@ fn recover(cluster: &mut Cluster, node: usize, is_final: bool) -> LogId {
     let process = cluster.nodes[node].start_process().id;
     let result = Rc::new(Cell::new(None));
     let slot = Rc::clone(&result);
+    let member = cluster.nodes[node].settings(&cluster.setup).member();
     cluster.nodes[node].spawn(async move {
         let copy = DataDirCopy::create(&disk::data_directory(node)).expect("a copy");
         let storage = Storage::open_in(copy.path(), disk::environment(process)).expect("a storage");
-        let (stored, _) = recover_as_single_node(storage, &[Key256::new(JOIN_SECRET)])
+        let (stored, _) = recover_as_single_node(storage, member, &[Key256::new(JOIN_SECRET)])
             .await
             .expect("a recovery");
         let ended = if is_final {
@@ -327,7 +388,8 @@ pub(crate) fn old_majority(cluster: &mut Cluster, rng: &mut Rng) {
     }
 }
 
-fn create(
+/// Creates the key `name` at `node`, unless it exists.
+pub(crate) fn create(
     cluster: &mut Cluster,
     node: usize,
     name: &str,

@@ -139,6 +139,9 @@ pub struct AppendEntriesRequest {
     /// entries at the same position. Empty if the leader doesn't know them.
     #[prost(fixed64, repeated, tag = "5")]
     pub marks: ::prost::alloc::vec::Vec<u64>,
+    /// Time since a majority last responded to the leader, in milliseconds, if that is more than two seconds. Otherwise 0.
+    #[prost(uint32, tag = "6")]
+    pub quorum_age_ms: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -732,6 +735,12 @@ pub struct DescribeResponse {
     /// Names of the nodes that this node has had contact with and that belong to a second cluster with the same ID.
     #[prost(string, repeated, tag = "14")]
     pub duplicates: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the node has no log entries. It may have stored a vote.
+    #[prost(bool, tag = "15")]
+    pub has_empty_log: bool,
+    /// ID of the cluster whose log entries the node has applied, if those entries don't list the node as a member.
+    #[prost(bytes = "bytes", tag = "16")]
+    pub unlisted_cluster_id: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `DescribeResponse`.
 pub mod describe_response {

@@ -241,8 +241,8 @@ pub const STATE_WRITE_PAUSE: Duration = Duration::from_millis(100);
 /// changes.
 pub const DISK_FREE_BYTES_MIN: u64 = 64 << 20;
 
-/// Delay before a follower with a nearly full disk rejects Raft log entries. It is well below the heartbeat interval,
-/// after which the leader stops waiting for the response.
+/// Delay before a follower with a nearly full disk rejects Raft log entries, which the leader then sends again. It is
+/// well below the heartbeat interval, because the leader sends no heartbeat while it waits.
 pub const DISK_FULL_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long the CLI waits for a server before it tells the user that it is still waiting.
@@ -251,7 +251,7 @@ pub const SLOW_RESPONSE_NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// How long a member may fail to respond to the leader before it is reported as unresponsive.
 pub const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// How long a leader keeps its role without a response from a majority.
+/// How long a leader keeps its role without a response from a majority. Slow disks extend this time.
 pub const LEADER_QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The `nice` value of background threads.
@@ -265,7 +265,15 @@ pub const SNAPSHOT_LOG_ENTRIES: u64 = if cfg!(debug_assertions) { 500 } else { 5
 /// snapshot.
 pub const SNAPSHOT_LOG_KEPT: u64 = SNAPSHOT_LOG_ENTRIES / 5;
 
-/// Timeout for sending a Raft snapshot to another node.
+/// Timeout for a call with a vote, a heartbeat or log entries. It allows for several slow fsyncs. A node that is down
+/// is detected earlier, because its connection closes or doesn't respond to pings.
+pub const RAFT_CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Approximate size limit of the log entries in one call. A single larger entry is sent alone. At 5 Mbit/s, a call of
+/// this size takes 0.2 s, so the follower doesn't conclude that the leader is down.
+pub const APPEND_BYTES_MAX: usize = 128 << 10;
+
+/// Timeout for sending a small Raft snapshot to another node. Larger snapshots get more time.
 pub const SNAPSHOT_SEND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Maximum number of proposals in one Raft log entry.
@@ -338,8 +346,9 @@ pub const CLUSTER_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Maximum HTTP/2 header list size for calls between nodes.
 pub const CLUSTER_HEADER_LIST_BYTES_MAX: u32 = 16 << 10;
 
-/// HTTP/2 per-stream flow-control window for calls between nodes.
-pub const CLUSTER_STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// HTTP/2 per-stream flow-control window for calls between nodes. A ping waits behind this much data of a Raft
+/// snapshot, which at 5 Mbit/s must take less than [`CLUSTER_PING_TIMEOUT`].
+pub const CLUSTER_STREAM_WINDOW_BYTES: u32 = 512 << 10;
 
 /// HTTP/2 per-connection flow-control window for calls between nodes.
 pub const CLUSTER_CONNECTION_WINDOW_BYTES: u32 = 4 << 20;

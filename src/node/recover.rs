@@ -91,7 +91,7 @@ pub async fn recover(
     let config = config::load(path)?;
     let cluster = PreparedCluster::load(&config)?;
     let missing = || recovery_error("the configuration has no section 'cluster'");
-    let (place, root_keys, join_secrets, routes) =
+    let (place, root_keys, join_secrets, settings) =
         cluster.ok_or_else(missing)?.into_recovery_parts();
     let place = data.map_or(place, Path::to_owned);
     let nobody = KeyShareCollector::default();
@@ -106,11 +106,11 @@ pub async fn recover(
         let open = move || Storage::open(&opened, Arc::new(NoopDiskHooks)).map_err(recovery_error);
         let storage = blocking(open).await?;
         let id = storage.handle.node_id();
-        let (remains, state) = recover_as_single_node(storage, &seeds)
+        let (remains, state) = recover_as_single_node(storage, settings.member(), &seeds)
             .await
             .map_err(recovery_error)?;
         if recovery == RecoveryMode::SingleNode {
-            let objection = remains.find_objection(id, &seeds, &routes).await;
+            let objection = remains.find_objection(id, &seeds, &settings.routes).await;
             if let Some(objection) = objection.map_err(recovery_error)? {
                 return Err(recovery_error(explain(&objection, &remains.member.name)));
             }

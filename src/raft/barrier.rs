@@ -18,14 +18,18 @@ use super::retry::LeaderRetryPolicy;
 use super::view::{ClusterView, QuorumContactTracker};
 use crate::base::limits::{BARRIER_TIMEOUT, READ_INDEX_TIMEOUT};
 use crate::base::task;
-use crate::storage::{DbError, LogId, StorageHandle};
+use crate::storage::{DbError, LogId, StorageHandle, WriteDelay};
 
 /// Starts the task that confirms that this node is still the leader. Each round sends one heartbeat to a quorum.
-pub(super) fn leadership_rounds(runtime: &Handle, raft: Raft) -> QueryBatcher<Option<LogId>> {
+pub(super) fn leadership_rounds(
+    runtime: &Handle,
+    raft: Raft,
+    write_delay: WriteDelay,
+) -> QueryBatcher<Option<LogId>> {
     QueryBatcher::start(runtime, move || {
-        let raft = raft.clone();
+        let (raft, timeout) = (raft.clone(), read_index_timeout(&write_delay));
         async move {
-            match tokio::time::timeout(READ_INDEX_TIMEOUT, raft.get_read_log_id()).await {
+            match tokio::time::timeout(timeout, raft.get_read_log_id()).await {
                 Ok(Ok((read_log_id, _applied))) => Ok(read_log_id),
                 Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_)))) => {
                     Err(ClusterError::NotLeader)
@@ -37,6 +41,11 @@ pub(super) fn leadership_rounds(runtime: &Handle, raft: Raft) -> QueryBatcher<Op
             }
         }
     })
+}
+
+/// Returns how long a leader may take to confirm its leadership. The heartbeats wait behind writes to the disks.
+fn read_index_timeout(write_delay: &WriteDelay) -> Duration {
+    (READ_INDEX_TIMEOUT + write_delay.extra_timeout()).min(BARRIER_TIMEOUT)
 }
 
 /// How often a newly started node checks whether it has verified its leader's log.
@@ -146,7 +155,10 @@ impl BarrierParts {
         let view = Arc::clone(&self.view.borrow());
         match &view.leader {
             Some((id, _)) if *id == view.node_id => self.leadership.next().await,
-            Some((id, member)) => self.peers.read_index(*id, member, READ_INDEX_TIMEOUT).await,
+            Some((id, member)) => {
+                let timeout = read_index_timeout(self.storage.write_delay());
+                self.peers.read_index(*id, member, timeout).await
+            }
             None if view.is_member() => Err(ClusterError::NoLeader),
             None => Err(ClusterError::NotMember),
         }

@@ -209,6 +209,8 @@ async fn query_founders(
                 id: own_id,
                 member: own.clone(),
                 is_fresh: true,
+                has_empty_log: true,
+                unlisted_cluster_id: None,
                 root_keys: root_keys.load().to_vec(),
                 used_root_keys: Vec::new(),
                 is_disk_full: false,
@@ -340,6 +342,8 @@ mod tests {
                 ..Member::default()
             },
             is_fresh,
+            has_empty_log: is_fresh,
+            unlisted_cluster_id: None,
             root_keys: Vec::new(),
             used_root_keys: Vec::new(),
             is_disk_full: false,

@@ -7,24 +7,29 @@
 //!
 //! A leader without a majority steps down. Otherwise the nodes that still hear from it would block an election, and
 //! would serve keys that were deleted elsewhere.
+//!
+//! Slow disks extend all of these timeouts ([`WriteDelay`]).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::{CommittedLeaderId, RaftMetrics, ServerState};
+use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::time::Instant;
 
 use super::error::{ClusterError, RespondingVoterCount};
 use super::handle::Raft;
 use super::peers::PeerClient;
-use super::pre_vote::{Electorate, PreVoteOutcome, PreVoteReply};
+use super::pre_vote::{
+    Electorate, PreVoteOutcome, PreVoteReply, REACH_CANDIDATE_TIMEOUT, pre_vote_timeout,
+};
 use super::view::QuorumContactTracker;
 use crate::base::backoff::random_up_to;
 use crate::base::clock::{SystemClock, Timestamp};
 use crate::base::limits::LEADER_QUORUM_TIMEOUT;
-use crate::storage::{AfterVoteHook, LogId, Member, NodeId, Vote};
+use crate::storage::{LogId, Member, NodeId, Vote, WriteDelay};
 
 /// Placeholder node ID, lower than the ID of every real node.
 const PLACEHOLDER_NODE_ID: NodeId = 0;
@@ -55,6 +60,9 @@ struct Inner {
     raft: Raft,
     peers: Arc<dyn PeerClient>,
     timing: Timing,
+    write_delay: WriteDelay,
+    /// Each call of a leader or a candidate holds a read lock until Raft has handled it.
+    calls: RwLock<()>,
     started: Instant,
     /// When this node last heard from a leader.
     heard: QuorumContactTracker<SystemClock>,
@@ -80,11 +88,18 @@ enum ElectionStep {
 }
 
 impl CampaignController {
-    pub(super) fn new(raft: Raft, peers: Arc<dyn PeerClient>, timing: Timing) -> Self {
+    pub(super) fn new(
+        raft: Raft,
+        peers: Arc<dyn PeerClient>,
+        timing: Timing,
+        write_delay: WriteDelay,
+    ) -> Self {
         Self(Arc::new(Inner {
             raft,
             peers,
             timing,
+            write_delay,
+            calls: RwLock::new(()),
             started: Instant::now(),
             heard: QuorumContactTracker::with_clock(SystemClock::start()),
             paused_until: Mutex::new(None),
@@ -100,25 +115,47 @@ impl CampaignController {
         self.0.heard.record_confirmed(Duration::ZERO);
     }
 
-    /// Records that this node has voted for another node, and delays its own campaign. This node can still vote for a
-    /// later candidate.
-    pub(super) fn record_vote(&self) {
-        // A node only campaigns after it has reached a majority, so a quorum is available.
-        self.record_turnout(None);
-        self.pause(self.0.timing.lease);
+    /// Marks a call of a leader or a candidate as in progress until the guard is dropped. The caller sends nothing
+    /// while it waits for this node's disk, so its silence is no reason for an election.
+    pub(super) async fn begin_call(&self) -> RwLockReadGuard<'_, ()> {
+        self.0.calls.read().await
     }
 
-    /// Returns whether this node may vote. It may if it is not the leader and the last leader's lease has expired.
+    /// Passes a request for a vote to Raft. If the vote is granted, this node delays its own campaign, but can still
+    /// vote for a later candidate.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::Stopped`] if Raft has ended.
+    pub(super) async fn vote(
+        &self,
+        request: VoteRequest<NodeId>,
+    ) -> Result<VoteResponse<NodeId>, ClusterError> {
+        let _in_progress = self.begin_call().await;
+        let response = self.0.raft.vote(request).await;
+        let response = response.map_err(|error| ClusterError::Stopped(error.to_string()))?;
+        if response.vote_granted {
+            // A node only campaigns after it has reached a majority, so a quorum is available.
+            self.record_quorum();
+            self.pause_for_election();
+        }
+        Ok(response)
+    }
+
+    /// Returns whether this node may vote. It may if it is not the leader, no leader or candidate waits for its
+    /// response, and the last leader's lease has expired.
     fn may_vote(&self) -> bool {
         let is_leader = self.0.raft.metrics().borrow().state == ServerState::Leader;
-        !is_leader && self.time_since_leader_contact() >= self.0.timing.lease
+        let is_called = self.0.calls.try_write().is_err();
+        !is_leader && !is_called && self.time_since_leader_contact() >= self.0.timing.lease
     }
 
     /// Returns whether this node has not heard from any leader for a long time. openraft doesn't notice this: it
     /// reports the last leader until there is a new one.
     pub(super) fn is_leaderless(&self) -> bool {
         let silence = self.0.heard.age();
-        silence.unwrap_or_else(|| self.0.started.elapsed()) >= 2 * self.0.timing.election_timeout
+        let limit = 2 * self.0.timing.election_timeout + self.0.write_delay.extra_timeout();
+        silence.unwrap_or_else(|| self.0.started.elapsed()) >= limit
     }
 
     /// Returns the number of responding voters if a majority has been unreachable for longer than `limit`, or `None`
@@ -129,19 +166,22 @@ impl CampaignController {
         (!is_heard && alone.time > limit).then_some(alone.turnout)
     }
 
-    /// Records how many voters responded when no majority was reached. Pass `None` if a majority is reachable.
-    fn record_turnout(&self, turnout: Option<RespondingVoterCount>) {
-        let now = Instant::now();
-        // Cap the time that is counted between two pre-votes. A longer interval means that the process was suspended.
-        let longest = self.0.timing.lease * 3;
+    /// Records that a majority of the voters is reachable.
+    fn record_quorum(&self) {
+        *self.quorum_loss() = None;
+    }
+
+    /// Records that too few voters responded to the pre-vote that began at `began`.
+    fn record_no_quorum(&self, turnout: RespondingVoterCount, began: Instant) {
+        let (now, lease) = (Instant::now(), self.0.timing.lease);
+        // Cap the time that is counted for one pre-vote. A longer interval means that the process was suspended.
+        let longest = pre_vote_timeout(lease) + lease * 2;
         let mut alone = self.quorum_loss();
-        let time = alone.map_or(Duration::ZERO, |alone| {
-            alone.time + now.duration_since(alone.last).min(longest)
-        });
-        *alone = turnout.map(|turnout| FailedPreVoteStreak {
+        let (time, last) = alone.map_or((Duration::ZERO, began), |alone| (alone.time, alone.last));
+        *alone = Some(FailedPreVoteStreak {
             turnout,
             last: now,
-            time,
+            time: time + now.duration_since(last).min(longest),
         });
     }
 
@@ -160,6 +200,11 @@ impl CampaignController {
         let until = Instant::now() + time;
         let mut paused_until = self.paused_until();
         *paused_until = (*paused_until).max(Some(until));
+    }
+
+    /// Prevents this node from campaigning until the winner of an election that has just begun can have contacted it.
+    fn pause_for_election(&self) {
+        self.pause(self.0.timing.lease + self.0.write_delay.extra_timeout());
     }
 
     fn paused_until(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -187,27 +232,36 @@ impl CampaignController {
         self.0.is_retired.load(Ordering::SeqCst)
     }
 
-    /// Delays the next campaign after a vote was slow to persist. openraft handles no messages while it waits for the
-    /// disk, and the node should first process the responses that arrived in the meantime.
-    ///
-    /// The log store holds a Raft handle from now on, so only [`Raft::shutdown`] stops Raft.
-    pub(super) fn pause_after_slow_votes(&self, after_vote: &AfterVoteHook) {
-        let elections = self.clone();
-        let pause_if_slow = move |took: Duration| {
-            if took >= elections.0.timing.lease {
-                elections.pause(elections.0.timing.election_timeout);
-            }
-        };
-        // This can't fail, because the hook is only set here.
-        let _ = after_vote.set(Box::new(pause_if_slow));
+    /// Waits until Raft has finished its current disk writes, and returns this node's vote, or `None` if Raft has
+    /// ended. The metrics show an older vote until then.
+    async fn stored_vote(&self) -> Option<Vote> {
+        self.0
+            .raft
+            .with_raft_state(|state| *state.vote_ref())
+            .await
+            .ok()
+    }
+
+    /// Returns whether this node's vote is still `vote`, and the leader is still silent.
+    async fn is_election_due(&self, vote: Vote) -> bool {
+        self.stored_vote().await == Some(vote)
+            && self.time_since_leader_contact() >= self.0.timing.lease
     }
 
     /// Campaigns when an election is due, and steps down as leader without a majority. Never returns.
     pub(super) async fn run(self) {
         let lease = self.0.timing.lease;
-        let (mut refusals, mut led_since) = (0, None);
+        let (mut refusals, mut led_since, mut last_vote) = (0, None, None);
         loop {
-            let pause = match self.next(refusals, &mut led_since).await {
+            let metrics = self.0.raft.metrics().borrow().clone();
+            if last_vote
+                .replace(metrics.vote)
+                .is_some_and(|last| last != metrics.vote)
+            {
+                // An election is in progress, and with slow disks its winner stays silent for a while.
+                self.pause(self.0.write_delay.extra_timeout());
+            }
+            let pause = match self.next(&metrics, refusals, &mut led_since).await {
                 ElectionStep::Wait(time) => {
                     refusals = 0;
                     time
@@ -225,20 +279,24 @@ impl CampaignController {
         }
     }
 
-    async fn next(&self, refusals: u32, led_since: &mut Option<Instant>) -> ElectionStep {
+    async fn next(
+        &self,
+        metrics: &RaftMetrics<NodeId, Member>,
+        refusals: u32,
+        led_since: &mut Option<Instant>,
+    ) -> ElectionStep {
         let Timing {
             lease,
             election_timeout,
         } = self.0.timing;
-        let metrics = self.0.raft.metrics().borrow().clone();
         if metrics.state == ServerState::Leader {
             let since = *led_since.get_or_insert_with(Instant::now);
-            self.record_turnout(None);
-            self.step_down_if_needed(&metrics, since).await;
+            self.record_quorum();
+            self.step_down_if_needed(metrics, since).await;
             return ElectionStep::Wait(lease);
         }
         *led_since = None;
-        let electorate = Electorate::new(&metrics);
+        let electorate = Electorate::new(metrics);
         let electorate = electorate.filter(|_| !self.is_retired());
         let Some(electorate) = electorate else {
             return ElectionStep::Wait(lease);
@@ -247,45 +305,61 @@ impl CampaignController {
         if let Some(until) = *self.paused_until()
             && until > now
         {
-            return ElectionStep::Wait(until - now);
+            return ElectionStep::Wait((until - now).min(lease));
         }
+        let election_timeout = election_timeout + self.0.write_delay.extra_timeout();
         let silence = self.time_since_leader_contact();
         if self.0.is_barred.load(Ordering::SeqCst) && silence < election_timeout {
             return ElectionStep::Wait(lease);
         }
         if silence < lease {
-            self.record_turnout(None);
+            self.record_quorum();
             // Add jitter, so that the nodes don't all campaign at the same time.
             return ElectionStep::Wait(lease - silence + random_up_to(lease / 4));
         }
-        let election_timeout = election_timeout + random_up_to(election_timeout / 3);
-        if silence < election_timeout && !self.is_leader_down(&metrics).await {
-            return ElectionStep::Wait(
-                election_timeout.saturating_sub(self.time_since_leader_contact()),
-            );
+        let election_timeout = election_timeout + random_up_to(lease);
+        if silence < election_timeout && !self.is_leader_down(metrics).await {
+            let left = election_timeout.saturating_sub(self.time_since_leader_contact());
+            return ElectionStep::Wait(left.min(lease * 3));
         }
-        let last_log_id = self.0.raft.data_metrics().borrow().last_log;
-        let peers = &*self.0.peers;
-        let asked = electorate
-            .run_pre_vote(peers, last_log_id, lease, refusals)
+        self.campaign_after_pre_vote(&electorate, metrics.vote, refusals)
+            .await
+    }
+
+    /// Holds a pre-vote (trial election), and campaigns if a majority would vote for this node and its vote is still
+    /// `vote`. `refusals` is the number of consecutive failed pre-votes.
+    async fn campaign_after_pre_vote(
+        &self,
+        electorate: &Electorate,
+        vote: Vote,
+        refusals: u32,
+    ) -> ElectionStep {
+        let lease = self.0.timing.lease;
+        if !self.is_election_due(vote).await {
+            return ElectionStep::Wait(lease / 4);
+        }
+        let (began, last_log_id) = (Instant::now(), self.0.raft.data_metrics().borrow().last_log);
+        let outcome = electorate
+            .run_pre_vote(&*self.0.peers, last_log_id, lease, refusals)
             .await;
-        self.record_turnout(match asked {
-            PreVoteOutcome::Alone(turnout) => Some(turnout),
-            PreVoteOutcome::Won | PreVoteOutcome::Refused => None,
-        });
-        match asked {
-            PreVoteOutcome::Refused | PreVoteOutcome::Alone(_) => {
-                tracing::debug!(
-                    "no contact with a leader, and no majority would vote for this node"
-                );
-                ElectionStep::Refused
-            }
-            PreVoteOutcome::Won => {
-                tracing::debug!("no contact with a leader, starting an election");
-                self.campaign().await;
-                ElectionStep::Stands
-            }
+        match outcome {
+            PreVoteOutcome::Alone(turnout) => self.record_no_quorum(turnout, began),
+            PreVoteOutcome::Won | PreVoteOutcome::Refused => self.record_quorum(),
         }
+        if outcome != PreVoteOutcome::Won {
+            tracing::debug!("no contact with a leader, and no majority would vote for this node");
+            return ElectionStep::Refused;
+        }
+        // Over slow links, another election can begin or end during the pre-vote.
+        if !self.is_election_due(vote).await {
+            return ElectionStep::Wait(lease / 4);
+        }
+        tracing::debug!("no contact with a leader, starting an election");
+        self.campaign().await;
+        // Wait until the vote is stored, because the requests are only sent afterwards.
+        self.stored_vote().await;
+        self.pause_for_election();
+        ElectionStep::Stands
     }
 
     /// Campaigns immediately, because the leader transfers leadership to this node.
@@ -298,6 +372,7 @@ impl CampaignController {
             let reason = "this node cannot lead: it does not serve";
             return Err(ClusterError::Stopped(reason.to_owned()));
         }
+        self.pause_for_election();
         let elected = self.0.raft.trigger().elect().await;
         elected.map_err(|error| ClusterError::Stopped(error.to_string()))
     }
@@ -351,9 +426,10 @@ impl CampaignController {
         // openraft doesn't update this value while it waits for the disk, but it sends no heartbeats then either.
         let unanswered = metrics.millis_since_quorum_ack.map(Duration::from_millis);
         let unanswered = unanswered.unwrap_or(Duration::MAX).min(since.elapsed());
+        let limit = LEADER_QUORUM_TIMEOUT + self.0.write_delay.extra_timeout();
         let reason = match self.is_retired() {
             true => "this node does not serve",
-            false if is_alone || unanswered < LEADER_QUORUM_TIMEOUT => return,
+            false if is_alone || unanswered < limit => return,
             false => "no response from a majority of the voters",
         };
         tracing::warn!("stepping down as leader: {reason}");
@@ -403,16 +479,21 @@ impl CampaignController {
     }
 
     async fn can_reach(&self, node: NodeId) -> bool {
-        let address = {
+        let member = {
             let metrics = self.0.raft.metrics();
             let metrics = metrics.borrow();
-            let member = metrics.membership_config.membership().get_node(&node);
-            member.map(|member| member.cluster_address.clone())
+            metrics
+                .membership_config
+                .membership()
+                .get_node(&node)
+                .cloned()
         };
-        let Some(address) = address else { return false };
-        let limit = self.0.timing.lease / 2;
-        let answer = self.0.peers.describe(&address, limit).await;
-        answer.is_ok_and(|answer| answer.id == node)
+        let Some(member) = member else { return false };
+        let answer = self
+            .0
+            .peers
+            .describe_member(node, &member, REACH_CANDIDATE_TIMEOUT);
+        answer.await.is_ok()
     }
 
     /// Calls [`Self::forget_leader`] so that this node can vote again. Fails if this node follows a leader other than

@@ -59,7 +59,7 @@ pub(super) struct FeatureLevelTracker {
     /// How long all members must support a feature level before it is raised automatically. `None` disables automatic
     /// raising.
     after: Option<Duration>,
-    /// Whether this process founded the cluster. If so, no older release has ever been a member.
+    /// Whether this process took part in founding the cluster. If so, there is no upgrade that could be rolled back.
     is_new: AtomicBool,
 }
 
@@ -82,7 +82,7 @@ impl FeatureLevelTracker {
         }
     }
 
-    /// Records that this node has founded the cluster, so the level can be raised without a delay.
+    /// Records that this process took part in founding the cluster, so the level can be raised without a delay.
     pub(super) fn record_founding(&self) {
         self.is_new.store(true, Ordering::Relaxed);
     }

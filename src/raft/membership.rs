@@ -58,8 +58,9 @@ pub(super) struct RemovalRequest {
 }
 
 impl RaftHandle {
-    /// Asks the leader to add the node at `address` to the cluster. The node must have an empty data directory. It
-    /// joins as a learner. If `as_voter` is set, it becomes a voter once it has caught up.
+    /// Asks the leader to add the node at `address` to the cluster. Its data directory must be empty, or have only
+    /// what an uncommitted attempt to join has left. It joins as a learner. If `as_voter` is set, it becomes a voter
+    /// once it has caught up.
     ///
     /// If the node is already a member, updates its address.
     ///
@@ -201,6 +202,7 @@ impl RaftHandle {
             )));
         }
         self.check_level(&described)?;
+        let can_join = described.can_join(self.with_state(|state| state.cluster_id()));
         let member = Member {
             cluster_address: address.to_owned(),
             ..described.member
@@ -217,7 +219,7 @@ impl RaftHandle {
                     "member '{name}' already exists; remove it first"
                 )));
             }
-            None if !described.is_fresh => {
+            None if !can_join => {
                 return Err(MembershipError::Conflict(format!(
                     "the node at {address} already belongs to a cluster: only nodes with an empty \
                      data directory can join"

@@ -10,7 +10,7 @@ use super::levels::LevelSupport;
 use super::messages::CommittedBatch;
 use super::pre_vote::PreVoteReply;
 use crate::base::phase::Phase;
-use crate::crypto::at_rest::{Epoch, RootKeyId};
+use crate::crypto::at_rest::{ClusterId, Epoch, RootKeyId};
 use crate::machine::Command;
 use crate::machine::level::Level;
 use crate::storage::{LogId, Member, NodeId};
@@ -27,6 +27,10 @@ pub(super) struct NodeDescription {
     pub member: Member,
     /// Whether the node has never been part of a cluster.
     pub is_fresh: bool,
+    /// Whether the node has no log entries. False if not reported.
+    pub has_empty_log: bool,
+    /// ID of the cluster whose log entries the node has applied, if those entries don't list the node as a member.
+    pub unlisted_cluster_id: Option<ClusterId>,
     /// Root keys that the node has loaded, in the order of its configuration.
     pub root_keys: Vec<RootKeyId>,
     /// Root keys that the cluster has used, as far as the node knows. Empty if the node doesn't report them.
@@ -54,6 +58,14 @@ pub(super) struct NodeDescription {
 }
 
 impl NodeDescription {
+    /// Returns whether the node's data directory allows it to join `cluster`. An earlier attempt to join that was never
+    /// committed leaves a vote there, and possibly log entries of `cluster`.
+    pub(super) fn can_join(&self, cluster: Option<ClusterId>) -> bool {
+        self.is_fresh
+            || self.has_empty_log
+            || (cluster.is_some() && self.unlisted_cluster_id == cluster)
+    }
+
     /// Returns whether the node is ready to lead a cluster with the feature level `level`.
     pub(super) fn can_lead(&self, level: Level) -> bool {
         // Older releases don't report their readiness, so assume that they are ready.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::RaftMetrics;
+use tokio::time::Instant;
 
 use super::error::{ClusterError, RespondingVoterCount};
 use super::peers::PeerClient;
@@ -15,6 +16,15 @@ use crate::storage::{LogId, Member, NodeId};
 /// Number of failed pre-votes after which a node campaigns even if the voters can't connect to it. By then, a better
 /// candidate is unlikely to appear.
 const REFUSALS_MAX: u32 = 6;
+
+/// How long a voter tries to call the candidate before it responds to a pre-vote. Opening a connection and making the
+/// call takes three round trips.
+pub(super) const REACH_CANDIDATE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the timeout for one voter's response to a pre-vote. It allows for opening a connection in each direction.
+pub(super) fn pre_vote_timeout(lease: Duration) -> Duration {
+    lease.max(2 * REACH_CANDIDATE_TIMEOUT)
+}
 
 /// A voter's response to a pre-vote (trial election).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,15 +69,17 @@ impl Electorate {
         })
     }
 
-    /// Asks the voters whether they would elect this node, whose log ends with `last_log_id`. Each voter has `timeout`
-    /// to respond. `refusals` is the number of consecutive failed pre-votes.
+    /// Asks the voters whether they would elect this node, whose log ends with `last_log_id`. `lease` is the leader's
+    /// lease, and `refusals` is the number of consecutive failed pre-votes.
     pub(super) async fn run_pre_vote(
         &self,
         peers: &dyn PeerClient,
         last_log_id: Option<LogId>,
-        timeout: Duration,
+        lease: Duration,
         refusals: u32,
     ) -> PreVoteOutcome {
+        let (began, timeout) = (Instant::now(), pre_vote_timeout(lease));
+        let mut deadline = None;
         let mut granted = BTreeSet::from([self.own]);
         let mut reached = granted.clone();
         let mut answering = granted.clone();
@@ -81,7 +93,18 @@ impl Electorate {
             if self.is_majority(&granted) && is_reached {
                 return PreVoteOutcome::Won;
             }
-            let Some((id, answer)) = answers.next().await else {
+            // Once a majority has responded, don't wait the whole timeout for voters that may be down.
+            if deadline.is_none() && self.is_majority(&answering) {
+                deadline = Some(began + lease.max(began.elapsed() * 4));
+            }
+            let next = match deadline {
+                Some(deadline) => tokio::time::timeout_at(deadline, answers.next())
+                    .await
+                    .ok()
+                    .flatten(),
+                None => answers.next().await,
+            };
+            let Some((id, answer)) = next else {
                 return self.failure_outcome(&answering);
             };
             let answer = match answer {

@@ -145,14 +145,16 @@ fn dialer(
 }
 
 /// Makes this node the only member of its cluster, and closes `storage`. Returns the former membership and the
-/// recovered state.
+/// recovered state. `configured` names the node if its last membership doesn't, as with a leader that has removed
+/// itself.
 ///
 /// # Errors
 ///
-/// [`RecoveryError`] if the node was never a member, or its log can't be applied. `storage` may then be partly changed,
+/// [`RecoveryError`] if the node has no log, or its log can't be applied. `storage` may then be partly changed,
 /// and must not be used.
 pub async fn recover_as_single_node(
     storage: Storage,
+    configured: Member,
     authority_seeds: &[Key256],
 ) -> Result<(StoredClusterInfo, State), RecoveryError> {
     let Storage {
@@ -165,9 +167,8 @@ pub async fn recover_as_single_node(
     let known = applied.membership.membership().clone();
     let known = last_membership(&mut log).await?.unwrap_or(known);
     let last = log.get_log_state().await?.last_log_id;
-    let (Some(member), Some(last)) = (known.get_node(&node).cloned(), last) else {
-        return Err(RecoveryError::NotMember);
-    };
+    let last = last.ok_or(RecoveryError::NotMember)?;
+    let member = known.get_node(&node).cloned().unwrap_or(configured);
     let voters: BTreeSet<NodeId> = known.voter_ids().collect();
     let others = known.nodes().filter(|(id, _)| **id != node);
     let others = others.map(|(id, member)| (*id, member.clone(), voters.contains(id)));

@@ -10,7 +10,6 @@ use super::membership::{MembershipError, RemovalRequest};
 use super::messages::CommittedBatch;
 use super::peers::NodeDescription;
 use super::root_key_request::RootKeyRequest;
-use super::start::own_member;
 use super::transport::serve::{ControlRpc, RpcFuture};
 use crate::base::phase::Phase;
 use crate::base::version::VERSION;
@@ -23,10 +22,17 @@ impl ControlRpc for RaftHandle {
         Box::pin(async {
             // On error, report the node as already initialized, so that no new cluster is founded by mistake.
             let is_fresh = matches!(self.shared.raft.is_initialized().await, Ok(false));
+            let (id, applied) = (
+                self.shared.storage.node_id(),
+                self.shared.storage.applied().load(),
+            );
+            let is_listed = applied.membership.membership().get_node(&id).is_some();
             NodeDescription {
-                id: self.shared.storage.node_id(),
-                member: own_member(&self.shared.settings),
+                id,
+                member: self.shared.settings.member(),
                 is_fresh,
+                has_empty_log: self.shared.raft.data_metrics().borrow().last_log.is_none(),
+                unlisted_cluster_id: applied.state.cluster_id().filter(|_| !is_listed),
                 root_keys: self.shared.root_keys.load().to_vec(),
                 used_root_keys: self.shared.used_root_keys.ids(),
                 is_disk_full: self.shared.storage.is_nearly_full(),

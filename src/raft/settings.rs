@@ -7,9 +7,10 @@ use openraft::SnapshotPolicy;
 
 use super::elections::Timing;
 use crate::base::limits::{SNAPSHOT_LOG_ENTRIES, SNAPSHOT_SEND_TIMEOUT};
+use crate::storage::Member;
 
-/// Maximum number of log entries per message.
-const APPEND_ENTRIES_MAX: u64 = 64;
+/// Maximum number of log entries per message. A follower catches up by at most this many entries per round trip.
+const APPEND_ENTRIES_MAX: u64 = 512;
 
 /// Settings of a node and its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,6 +47,15 @@ pub(super) const LEASE_MARGIN: Duration = Duration::from_millis(30);
 pub struct TimingError(String);
 
 impl Settings {
+    /// Returns the name and the addresses of this node.
+    pub fn member(&self) -> Member {
+        Member {
+            name: self.name.clone(),
+            cluster_address: self.cluster_address.clone(),
+            api_address: self.api_address.clone(),
+        }
+    }
+
     /// Returns the maximum time without a leader before an election starts.
     pub fn election_timeout_max(&self) -> Duration {
         self.election_timeout * 2
@@ -80,8 +90,8 @@ impl Settings {
         }
     }
 
-    /// Converts the settings for openraft. It uses `election_timeout_max` as the leader's lease, and
-    /// `election_timeout_min` as the timeout for vote requests.
+    /// Converts the settings for openraft, which uses `election_timeout_max` as the leader's lease.
+    /// `storage::raft_runtime` extends the timeouts that openraft derives from these settings.
     pub(super) fn openraft_config(&self) -> Result<Arc<openraft::Config>, TimingError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let config = openraft::Config {

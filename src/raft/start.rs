@@ -170,7 +170,7 @@ impl ClusterNode {
             Arc::clone(&contact),
             Arc::clone(&log_loss),
         );
-        let after_vote = log.after_vote();
+        let was_empty = handle.applied().load().last_applied.is_none();
         let raft = task::spawn_on(runtime, async move {
             Raft::new(node_id, config, network, log, state).await
         })
@@ -179,8 +179,9 @@ impl ClusterNode {
         .map_err(|error| StartError::Raft(error.to_string()))?;
         let peers: Arc<dyn PeerClient> = Arc::new(dialer.clone());
         let timing = settings.election_timing();
-        let elections = CampaignController::new(raft.clone(), Arc::clone(&peers), timing);
-        elections.pause_after_slow_votes(&after_vote);
+        let write_delay = handle.write_delay().clone();
+        let elections =
+            CampaignController::new(raft.clone(), Arc::clone(&peers), timing, write_delay);
         let figures = Arc::new(RaftStats::new());
         let first_view = Arc::new(ClusterView::new(&raft.metrics().borrow()));
         elections
@@ -188,7 +189,7 @@ impl ClusterNode {
             .await;
         let refused = Arc::new(LeaderRejectionTracker::new(elections.clone()));
         let (views, view) = watch::channel(first_view);
-        let leadership = leadership_rounds(runtime, raft.clone());
+        let leadership = leadership_rounds(runtime, raft.clone(), handle.write_delay().clone());
         let retry_policy = LeaderRetryPolicy::new(
             view.clone(),
             elections.clone(),
@@ -278,7 +279,10 @@ impl ClusterNode {
             task::spawn_on(runtime, elections.run()),
             task::spawn_on(runtime, serving),
             task::spawn_on(runtime, tls.clone().keep_renewed()),
-            task::spawn_on(runtime, join_or_found_cluster(raft_handle.clone(), found)),
+            task::spawn_on(
+                runtime,
+                join_or_found_cluster(raft_handle.clone(), found, was_empty),
+            ),
             task::spawn_on(runtime, monitor_disk_space(raft_handle.clone())),
             task::spawn_on(runtime, manage_feature_level(raft_handle.clone())),
             task::spawn_on(
@@ -502,10 +506,11 @@ async fn until_failed(
     }
 }
 
-/// Waits until this node is a member, and founds the cluster if it has no ID yet.
-async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn) {
+/// Waits until this node is a member, and founds the cluster if it has no ID yet. `was_empty` is whether this node had
+/// applied no log entry when it started.
+async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn, was_empty: bool) {
     let shared = &handle.shared;
-    let own = own_member(&shared.settings);
+    let own = shared.settings.member();
     let own: (NodeId, &Member) = (shared.storage.node_id(), &own);
     let tell = |waiting: &BootstrapWaitReason| tracing::warn!("{waiting}");
     let (raft, settings) = (&shared.raft, &shared.settings);
@@ -521,6 +526,9 @@ async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn) {
     }
     loop {
         if handle.with_state(|state| state.cluster_id().is_some()) {
+            if was_empty && is_initial_member(&shared.storage) {
+                shared.levels.record_founding();
+            }
             return;
         }
         if handle.view().is_leader() {
@@ -528,6 +536,15 @@ async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn) {
         }
         until_view_changes(&shared.view, VIEW_INTERVAL).await;
     }
+}
+
+/// Returns whether this node belongs to the membership of the first log entry, and no later entry has changed the
+/// members.
+fn is_initial_member(storage: &StorageHandle) -> bool {
+    let applied = storage.applied().load();
+    let members = &applied.membership;
+    members.log_id().is_some_and(|log_id| log_id.index == 0)
+        && members.membership().get_node(&storage.node_id()).is_some()
 }
 
 async fn propose_founding(handle: &RaftHandle, found: &FoundingOpFn) {
@@ -543,14 +560,6 @@ async fn propose_founding(handle: &RaftHandle, found: &FoundingOpFn) {
         // Another leader has founded the cluster first.
         Err(ProposeError::Rejected(Rejection::AlreadyFounded)) => {}
         Err(error) => tracing::warn!(%error, "failed to bootstrap the cluster; will retry"),
-    }
-}
-
-pub(super) fn own_member(settings: &Settings) -> Member {
-    Member {
-        name: settings.name.clone(),
-        cluster_address: settings.cluster_address.clone(),
-        api_address: settings.api_address.clone(),
     }
 }
 

@@ -7,8 +7,8 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
@@ -33,22 +33,17 @@ use super::table::Batch;
 use super::traced::TracedProposals;
 use super::types::{Entry, LogId, NodeId, StorageError, TypeConfig, Vote};
 use super::witness::WitnessFile;
+use super::write_delay::WriteDelay;
+use crate::base::limits::APPEND_BYTES_MAX;
 use crate::base::task;
 use crate::crypto::at_rest::Epoch;
 use crate::machine::MinimumRelease;
-
-/// Approximate size limit of one log read for replication.
-const LOG_READ_BYTES: usize = 1 << 20;
 
 /// Number of purged log entries that one disk job deletes. That takes about a millisecond, so other writes barely wait.
 const LOG_FREE_BATCH: usize = 16;
 
 /// Pause between two batches that delete purged log entries.
 const LOG_FREE_PAUSE: Duration = Duration::from_millis(5);
-
-/// Optional callback that runs after a vote is synced to disk, before Raft continues. It receives the duration of the
-/// write.
-pub type AfterVoteHook = Arc<OnceLock<Box<dyn Fn(Duration) + Send + Sync>>>;
 
 /// The Raft log. There is one instance, which openraft owns.
 pub struct LogStore {
@@ -66,7 +61,7 @@ pub struct LogStore {
     /// Task that deletes purged entries.
     removal: Option<JoinHandle<()>>,
     traced: TracedProposals,
-    after_vote: AfterVoteHook,
+    write_delay: WriteDelay,
     history: LogHistory,
     clean: DiskCleanupTracker,
 }
@@ -81,7 +76,7 @@ pub struct LogReader {
 
 impl LogStore {
     pub(super) fn new(
-        node_id: NodeId,
+        (node_id, write_delay): (NodeId, WriteDelay),
         disk: Disk,
         witness: WitnessFile,
         (heads, history): (LogPositions, LogHistory),
@@ -101,7 +96,7 @@ impl LogStore {
             first: Arc::new(AtomicU64::new(next_index(heads.purged))),
             removal: None,
             traced,
-            after_vote: AfterVoteHook::default(),
+            write_delay,
             history,
             clean,
         }
@@ -111,11 +106,6 @@ impl LogStore {
     pub fn was_leader(&self) -> bool {
         let led = |vote: &Vote| vote.committed && vote.leader_id.node_id == self.node_id;
         self.heads.vote.as_ref().is_some_and(led)
-    }
-
-    /// Returns a handle for setting the callback that runs after each vote is stored.
-    pub fn after_vote(&self) -> AfterVoteHook {
-        Arc::clone(&self.after_vote)
     }
 
     /// Disables the invariant checks for openraft's test suite, which purges unapplied entries and appends out of
@@ -188,6 +178,7 @@ impl LogStore {
         let clean = self.clean.clone();
         let promised = self.witness_update_callback(heads, Step::EntriesSynced);
         let appending = self.traced.start_append_spans(&entries);
+        let (write_delay, started) = (self.write_delay.clone(), Instant::now());
         let disk = self.disk.clone();
         self.disk
             .write_then(
@@ -204,6 +195,7 @@ impl LogStore {
                 move |outcome| {
                     let outcome = promised(outcome);
                     appending.finish();
+                    write_delay.record(started.elapsed());
                     callback.log_io_completed(outcome.map_err(io::Error::other));
                 },
             )
@@ -409,7 +401,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, StorageError> {
-        let entries = self.entries(start, end, LOG_READ_BYTES).await;
+        let entries = self.entries(start, end, APPEND_BYTES_MAX).await;
         entries.map_err(RaftOperation::ReadLog.error_mapper())
     }
 }
@@ -448,9 +440,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let started = Instant::now();
         let stored = self.store_vote(*vote).await;
-        if let Some(after_vote) = self.after_vote.get() {
-            after_vote(started.elapsed());
-        }
+        self.write_delay.record(started.elapsed());
         stored.map_err(RaftOperation::WriteVote.error_mapper())
     }
 

@@ -26,6 +26,7 @@ mod leaders;
 mod log_store;
 mod log_table;
 mod packed_records;
+mod raft_runtime;
 mod recent_entries;
 mod renewal;
 mod snapshot_file;
@@ -39,6 +40,7 @@ mod traced;
 mod types;
 mod witness;
 mod working_copy;
+mod write_delay;
 
 #[cfg(test)]
 mod suite;
@@ -69,7 +71,7 @@ pub use history::{Contradiction, EntryFingerprint, LogHistory};
 pub use hooks::{DiskFile, DiskHooks, NoopDiskHooks, Step};
 use image_store::RaftSnapshotStore;
 pub use leaders::LeaderHistory;
-pub use log_store::{AfterVoteHook, LogStore};
+pub use log_store::LogStore;
 pub use renewal::RenewalError;
 pub use snapshot_file::SnapshotFile;
 use state_store::AppliedWatch;
@@ -83,6 +85,7 @@ pub use types::{
 };
 use witness::WitnessFile;
 pub use working_copy::DataDirCopy;
+pub use write_delay::WriteDelay;
 
 /// Describes the failed operation in error messages about reading the data at startup.
 const READ_ACTION: &str = "read the stored data";
@@ -192,12 +195,13 @@ impl Storage {
             history: history.clone(),
             clean: clean.clone(),
             writer: state.writer(),
+            write_delay: WriteDelay::default(),
         };
         // Measure the free space before the first write needs the value. Ignore the error: the measurement is repeated
         // later.
         let _ = handle.measure_free_space();
         let log = LogStore::new(
-            node_id,
+            (node_id, handle.write_delay.clone()),
             disk,
             witness,
             (heads, history),
@@ -222,6 +226,7 @@ pub struct StorageHandle {
     history: LogHistory,
     clean: DiskCleanupTracker,
     writer: StateWriter,
+    write_delay: WriteDelay,
 }
 
 impl StorageHandle {
@@ -233,6 +238,11 @@ impl StorageHandle {
     /// Returns the handle for running work that blocks on this node's disk.
     pub fn blocking(&self) -> &BlockingJobs {
         self.disk.blocking()
+    }
+
+    /// Returns the measured duration of durable writes.
+    pub fn write_delay(&self) -> &WriteDelay {
+        &self.write_delay
     }
 
     /// Returns the trace contexts of the proposals that are being traced.

@@ -19,6 +19,7 @@ use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader};
 
 use super::*;
 use crate::base::clock::Timestamp;
+use crate::base::limits::APPEND_BYTES_MAX;
 use crate::base::task;
 use crate::crypto::at_rest::ClusterId;
 use crate::machine::{Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion};
@@ -240,7 +241,7 @@ async fn reads_for_replication_are_bounded_and_never_empty() {
             index,
             Op::CreateKey {
                 name: "key".to_owned(),
-                record: key(400 << 10),
+                record: key(APPEND_BYTES_MAX * 2 / 5),
             },
         ),
     };

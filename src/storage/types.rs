@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::raft_runtime::RaftRuntime;
 use super::snapshot_file::SnapshotFile;
 use crate::machine::{LoggedCommand, Reply};
 
@@ -29,7 +30,7 @@ openraft::declare_raft_types!(
         Node = Member,
         Entry = openraft::Entry<TypeConfig>,
         SnapshotData = SnapshotFile,
-        AsyncRuntime = openraft::TokioRuntime,
+        AsyncRuntime = RaftRuntime,
 );
 
 /// ID of a log entry: its leader and its index.

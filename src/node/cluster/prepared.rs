@@ -88,17 +88,11 @@ impl PreparedCluster {
         }
     }
 
-    /// Returns the data directory, the root keys, the join secrets and the routes to other nodes.
+    /// Returns the data directory, the root keys, the join secrets and the Raft settings.
     pub(in crate::node) fn into_recovery_parts(
         self,
-    ) -> (
-        PathBuf,
-        ConfiguredRootKeys,
-        JoinSecrets,
-        Vec<(String, String)>,
-    ) {
-        let routes = self.settings.routes;
-        (self.path, self.root_keys, self.join_secrets, routes)
+    ) -> (PathBuf, ConfiguredRootKeys, JoinSecrets, Settings) {
+        (self.path, self.root_keys, self.join_secrets, self.settings)
     }
 
     /// Checks that the root keys can be obtained. Returns the data directory, and warnings about the services that

@@ -266,6 +266,7 @@ pub(super) fn append_request_to(
         entries,
         leader_commit: request.leader_commit.as_ref().map(log_id_to),
         marks,
+        quorum_age_ms: 0,
     })
 }
 

@@ -30,15 +30,15 @@ use super::startup_vote::VoteResponseTracker;
 use super::traced::ReplicationSpans;
 use super::{convert, proto, snapshot};
 use crate::base::limits::{
-    CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX, CLUSTER_REDIAL_PAUSE_MAX,
-    CLUSTER_REDIAL_PAUSE_MIN, SNAPSHOT_SEND_TIMEOUT,
+    APPEND_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX, CLUSTER_REDIAL_PAUSE_MAX,
+    CLUSTER_REDIAL_PAUSE_MIN, LEADER_QUORUM_TIMEOUT, RAFT_CALL_TIMEOUT, SNAPSHOT_SEND_TIMEOUT,
 };
 use crate::base::published::Published;
 use crate::raft::log_loss::LogLossTracker;
 use crate::raft::view::QuorumContactTracker;
 use crate::storage::{
     AppliedState, BlockingJobs, LeaderHistory, LogHistory, LogId, Member, NodeId, Snapshot,
-    StorageHandle, TracedProposals, TypeConfig, Vote,
+    StorageHandle, TracedProposals, TypeConfig, Vote, WriteDelay,
 };
 use silence::{SilenceEvent, SilenceTracker};
 
@@ -50,8 +50,12 @@ const LOG_LOSS_ELECTION_DELAY: Duration = Duration::from_secs(2);
 /// A running node with a more recent log responds within this time.
 const FIRST_VOTE_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// Maximum total size of the log entries in one message. A single larger entry is sent alone.
-const APPEND_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of read barriers that wait for one member. A barrier ends when a majority has responded, so the calls
+/// to a slower member would pile up.
+const BARRIER_CALLS_MAX: usize = 32;
+
+/// Lowest speed at which a Raft snapshot is sent within its timeout, in bytes per second.
+const SNAPSHOT_SPEED_MIN: u64 = 256 << 10;
 
 /// Creates openraft's clients for other nodes.
 pub(in crate::raft) struct Network {
@@ -65,6 +69,7 @@ pub(in crate::raft) struct Network {
     peers: HashMap<NodeId, Arc<Mutex<PeerReplicationStatus>>>,
     contact: Arc<QuorumContactTracker>,
     log_loss: Arc<LogLossTracker>,
+    write_delay: WriteDelay,
 }
 
 impl Network {
@@ -84,6 +89,7 @@ impl Network {
             blocking: storage.blocking().clone(),
             traced: storage.traced_proposals().clone(),
             history: storage.history().clone(),
+            write_delay: storage.write_delay().clone(),
             peers: HashMap::new(),
         }
     }
@@ -102,6 +108,9 @@ pub(in crate::raft) struct NodeClient {
     contact: Arc<QuorumContactTracker>,
     log_loss: Arc<LogLossTracker>,
     applied: Published<AppliedState>,
+    write_delay: WriteDelay,
+    /// Whether this client has made a call. openraft creates a client for each read barrier.
+    is_used: bool,
 }
 
 /// In-memory replication status of another node, kept until the process exits.
@@ -113,6 +122,10 @@ struct PeerReplicationStatus {
     silence: SilenceTracker,
     /// The last logged reason why the node rejects this node as leader.
     refusal: Option<String>,
+    /// This leader's vote, and the time of its first call to the peer.
+    first_call: Option<(Vote, Instant)>,
+    /// Each call of a read barrier holds a clone of this token.
+    barrier_token: Arc<()>,
 }
 
 impl PeerReplicationStatus {
@@ -127,6 +140,11 @@ impl PeerReplicationStatus {
 #[derive(Debug, thiserror::Error)]
 #[error("member {0} is missing log entries that it had acknowledged")]
 struct LostEntriesError(String);
+
+/// Error returned when too many read barriers wait for a member.
+#[derive(Debug, thiserror::Error)]
+#[error("the member has not responded to the last {BARRIER_CALLS_MAX} read barriers")]
+struct TooManyBarriersError;
 
 /// Error returned when a granted vote is ignored, because another node has committed entries that the candidate lacks.
 #[derive(Debug, thiserror::Error)]
@@ -148,6 +166,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             contact: Arc::clone(&self.contact),
             log_loss: Arc::clone(&self.log_loss),
             applied: self.applied.clone(),
+            write_delay: self.write_delay.clone(),
+            is_used: false,
             own: self.dialer.own_id(),
             name: node.name.clone(),
             memory: Arc::clone(self.peers.entry(target).or_default()),
@@ -170,15 +190,19 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
+        let _barrier_token = self
+            .count_barrier_call(&request)
+            .map_err(RPCError::Unreachable)?;
         // Count the member as silent until it responds, because openraft may cancel this future first.
         self.record_silence(request.vote, true);
         let known = self.peer_state().last_acknowledged(&request.vote);
         let before = request.prev_log_id;
         let marks = before.map_or_else(Vec::new, |before| self.history.fingerprints_up_to(before));
         let message = convert::append_request_to(&request, marks, APPEND_BYTES_MAX);
-        let message = message.map_err(invalid_response_error)?;
+        let mut message = message.map_err(invalid_response_error)?;
+        message.quorum_age_ms = self.overdue_quorum_age_ms(request.vote);
         let sent = message.entries.len();
-        let mut message = request_with_timeout(message, option.hard_ttl());
+        let mut message = request_with_timeout(message, call_timeout(&option));
         let entries = request.entries.get(..sent).unwrap_or_default();
         let traced = self.traced.contexts_of(entries);
         let spans = ReplicationSpans::begin(traced, &self.name, self.links.address());
@@ -186,10 +210,14 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let call = self.call(RPCTypes::AppendEntries, &option, |mut client| async move {
             client.append_entries(message).await
         });
+        let started = Instant::now();
         let called = call.await;
         drop(spans);
         if called.is_ok() {
             self.record_silence(request.vote, false);
+            if sent > 0 {
+                self.write_delay.record(started.elapsed());
+            }
         }
         let answer =
             validate_append_response(&request, sent, called?).map_err(invalid_response_error)?;
@@ -211,10 +239,11 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         request: VoteRequest<NodeId>,
         option: RPCOption,
     ) -> Result<VoteResponse<NodeId>, Failure> {
-        let limit = option.hard_ttl();
-        // Leave some margin, because openraft cancels the whole call after `limit`.
-        let deadline = Instant::now() + FIRST_VOTE_TIMEOUT.min(limit / 2);
-        let message = request_with_timeout(convert::vote_request_to(&request), limit);
+        let started = Instant::now();
+        // Stop waiting for objections before the candidate starts its next election.
+        let deadline = started + FIRST_VOTE_TIMEOUT.min(option.hard_ttl() / 2);
+        let message =
+            request_with_timeout(convert::vote_request_to(&request), call_timeout(&option));
         let call = self.call(RPCTypes::Vote, &option, |mut client| async move {
             client.request_vote(message).await
         });
@@ -230,6 +259,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let committed = answer.committed.map(convert::log_id_from);
         let mut answer = convert::vote_response_from(answer).map_err(invalid_response_error)?;
         if answer.vote_granted {
+            self.write_delay.record(started.elapsed());
             self.first_vote.record_response(asked, false);
             let applied = self.applied.load_full();
             let voters = applied.membership.membership().voter_ids().count();
@@ -269,7 +299,8 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<NodeId>, SnapshotFailure> {
-        let limit = SNAPSHOT_SEND_TIMEOUT;
+        let limit = SNAPSHOT_SEND_TIMEOUT
+            + Duration::from_secs(snapshot.snapshot.bytes() / SNAPSHOT_SPEED_MIN);
         let last = snapshot.meta.last_log_id;
         let leaders = last.map_or_else(LeaderHistory::default, |last| {
             self.history.leaders_up_to(last)
@@ -304,6 +335,40 @@ impl NodeClient {
     fn peer_state(&self) -> MutexGuard<'_, PeerReplicationStatus> {
         // Ignore poisoning: no operation leaves the value half-updated.
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a token that counts `request` as the call of a read barrier, or `None` if it is another call. Fails if
+    /// too many read barriers wait for this member.
+    fn count_barrier_call(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<Option<Arc<()>>, Unreachable> {
+        if std::mem::replace(&mut self.is_used, true) || !request.entries.is_empty() {
+            return Ok(None);
+        }
+        let token = &self.peer_state().barrier_token;
+        match Arc::strong_count(token) > BARRIER_CALLS_MAX {
+            true => Err(Unreachable::new(&TooManyBarriersError)),
+            false => Ok(Some(Arc::clone(token))),
+        }
+    }
+
+    /// Returns how long this leader has had no response from a majority, or 0 if that time is within
+    /// [`LEADER_QUORUM_TIMEOUT`]. With slow disks, a leader keeps its role for longer, but its followers must not count
+    /// as up to date for longer.
+    fn overdue_quorum_age_ms(&self, vote: Vote) -> u32 {
+        let first_call = &mut self.peer_state().first_call;
+        first_call.take_if(|(known, _)| *known != vote);
+        let (_, since) = first_call.get_or_insert_with(|| (vote, Instant::now()));
+        let age = self
+            .contact
+            .age()
+            .unwrap_or(Duration::MAX)
+            .min(since.elapsed());
+        match age > LEADER_QUORUM_TIMEOUT {
+            true => u32::try_from(age.as_millis()).unwrap_or(u32::MAX),
+            false => 0,
+        }
     }
 
     /// Redirects a vote for this node to the peer, keeping the term. Returns other votes unchanged.
@@ -386,8 +451,8 @@ impl NodeClient {
         }
     }
 
-    /// Makes a call within openraft's timeouts. A failure to connect is reported a little before openraft's own
-    /// timeout, because openraft would otherwise retry without backing off.
+    /// Makes a call within [`call_timeout`]. Waits only briefly for a new connection, which keeps opening in the
+    /// background, so that heartbeats fall back to an old connection in time.
     async fn call<T, F>(
         &self,
         action: RPCTypes,
@@ -401,7 +466,7 @@ impl NodeClient {
         let called = self
             .links
             .calls
-            .call(option.soft_ttl(), option.hard_ttl(), rpc);
+            .call(option.soft_ttl(), call_timeout(option), rpc);
         called.await.map_err(|error| match error {
             CallError::TimedOut(timeout) => RPCError::Timeout(Timeout {
                 action,
@@ -458,6 +523,11 @@ impl NodeClient {
             memory.refusal = Some(reason);
         }
     }
+}
+
+/// Returns the timeout for a call with a vote, a heartbeat or log entries.
+fn call_timeout(option: &RPCOption) -> Duration {
+    option.hard_ttl().max(RAFT_CALL_TIMEOUT)
 }
 
 /// Doubles the pause, up to the maximum. Never returns `None`, because openraft needs an endless backoff.

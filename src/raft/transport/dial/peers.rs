@@ -8,6 +8,7 @@ use tracing::Instrument as _;
 
 use super::Dialer;
 use super::link::{CallError, call_over, not_connected, request_with_timeout};
+use crate::crypto::at_rest::ClusterId;
 use crate::machine::{Command, Reply, codec};
 use crate::raft::error::{ClusterError, ProposeError};
 use crate::raft::levels::LevelSupport;
@@ -233,6 +234,10 @@ fn description(
     let garbled = |reason: &str| ClusterError::LeaderUnreachable(reason.to_owned());
     // Treat an unknown status as already initialized, so that no new cluster is founded by mistake.
     let is_fresh = answer.state() == State::Fresh;
+    let unlisted_cluster_id = answer.unlisted_cluster_id[..]
+        .try_into()
+        .ok()
+        .map(ClusterId);
     let root_keys = ids_from(&answer.root_key_ids);
     let used_root_keys = ids_from(&answer.used_root_key_ids);
     let is_disk_full = answer.disk_full;
@@ -251,6 +256,8 @@ fn description(
                 age: Duration::from_secs(answer.level_age_seconds),
             },
             is_fresh,
+            has_empty_log: answer.has_empty_log,
+            unlisted_cluster_id,
             root_keys,
             used_root_keys,
             is_disk_full,
@@ -280,7 +287,9 @@ mod tests {
                 node_id,
                 member: Some(proto::Member::default()),
             }),
-            state: State::Fresh.into(),
+            state: State::Member.into(),
+            has_empty_log: false,
+            unlisted_cluster_id: vec![6; 16].into(),
             root_key_ids: vec![vec![1; 8].into(), vec![2; 7].into()],
             used_root_key_ids: vec![vec![3; 8].into()],
             disk_full: true,
@@ -295,7 +304,9 @@ mod tests {
             duplicates: Vec::new(),
         };
         let described = description(answer(7), 7).expect("a description");
-        assert!(described.id == 7 && described.is_fresh && described.is_disk_full);
+        assert!(described.id == 7 && !described.is_fresh && described.is_disk_full);
+        assert!(described.can_join(Some(ClusterId([6; 16]))));
+        assert!(!described.can_join(Some(ClusterId([7; 16]))) && !described.can_join(None));
         assert!(described.can_migrate);
         assert_eq!((described.applied, &*described.version), (Some(9), "v"));
         assert_eq!(described.phase, "sealed");

@@ -99,6 +99,8 @@ fn client(memory: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
     let routes = Arc::new(DialAddressOverrides::new(&[], &[]));
     let dialer = Dialer::new(tls, tokio::runtime::Handle::current(), routes);
     NodeClient {
+        write_delay: WriteDelay::default(),
+        is_used: false,
         traced: TracedProposals::default(),
         own: 1,
         name: "node2".to_owned(),

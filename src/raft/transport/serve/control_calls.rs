@@ -39,6 +39,11 @@ impl ControlService for NodeServer {
         Ok(Response::new(proto::DescribeResponse {
             node: Some(convert::member_to(description.id, &description.member)),
             state: state.into(),
+            has_empty_log: description.has_empty_log,
+            unlisted_cluster_id: description
+                .unlisted_cluster_id
+                .map(|id| id.0.to_vec().into())
+                .unwrap_or_default(),
             root_key_ids: root_keys::ids_to(&description.root_keys),
             used_root_key_ids: root_keys::ids_to(&description.used_root_keys),
             disk_full: description.is_disk_full,

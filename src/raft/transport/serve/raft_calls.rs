@@ -87,10 +87,7 @@ impl RaftService for RaftApi {
         let request = convert::vote_request_from(request.into_inner())?;
         NodeServer::ensure_sender(&request.vote, caller)?;
         let answered = async {
-            let response = self.node.raft.vote(request).await.map_err(stopped)?;
-            if response.vote_granted {
-                self.node.elections.record_vote();
-            }
+            let response = self.node.elections.vote(request).await?;
             // A node that rejects its leader doesn't campaign, so it must not keep other nodes from being elected.
             let committed = match self.node.refused.is_refused() {
                 true => None,
@@ -110,6 +107,10 @@ impl RaftService for RaftApi {
         let traced = received_proposal_spans(&request);
         let mut request = request.into_inner();
         let marks = std::mem::take(&mut request.marks);
+        let (received, quorum_age) = (
+            self.node.contact.now(),
+            Duration::from_millis(request.quorum_age_ms.into()),
+        );
         let (request, unknown) = convert::decodable_append_request_from(request)?;
         NodeServer::ensure_sender(&request.vote, caller)?;
         // Record that the leader is alive before appending, because the disk may be slow.
@@ -119,6 +120,7 @@ impl RaftService for RaftApi {
             self.node.storage.traced_proposals().register(*id, *place);
         }
         let answered = async {
+            let (_in_progress, vote) = (self.node.elections.begin_call().await, request.vote);
             let last = request.entries.last().map(|entry| entry.log_id);
             // A node that lacks committed entries may serve deleted keys, so it must not count as up to date.
             let has_all = request.leader_commit <= last.or(request.prev_log_id);
@@ -126,10 +128,13 @@ impl RaftService for RaftApi {
                 None => self.node.append(request).await?,
                 Some(error) => self.append_decodable(request, &error).await?,
             };
+            // The leader's next call only follows this response.
+            self.node.record_leader_contact(&vote);
             let is_applied = !self.node.storage.is_outdated();
             if response.is_success() && has_all && is_confirmed && is_applied {
                 // This node has everything that the leader has committed, so its state is not stale.
-                self.node.contact.record_message(Duration::ZERO);
+                let waited = self.node.contact.now().saturating_sub(received);
+                self.node.contact.record_message(quorum_age + waited);
             }
             Ok(convert::append_response_to(&response))
         };

@@ -208,6 +208,7 @@ fn append(entries: Vec<proto::Entry>) -> proto::AppendEntriesRequest {
         prev_log_id: None,
         entries,
         leader_commit: None,
+        quorum_age_ms: 0,
         marks: Vec::new(),
     }
 }

@@ -223,11 +223,9 @@ async fn leader_fsyncs_of_one_second_lose_no_writes() {
     write_in_time(&[0], 1000, false).await;
 }
 
-/// An election needs two consecutive fsyncs, so this test uses a shorter delay. With one second on all nodes, no
-/// candidate would win before the next one campaigns, and clients would keep getting 503.
 #[tokio::test(flavor = "multi_thread")]
-async fn fsyncs_of_250_ms_on_all_nodes_lose_no_writes() {
-    write_in_time(&[0, 1, 2], 250, false).await;
+async fn fsyncs_of_one_second_on_all_nodes_lose_no_writes() {
+    write_in_time(&[0, 1, 2], 1000, false).await;
 }
 
 /// The candidate takes longer than an election timeout to persist a vote. It must not keep campaigning without noticing

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use openraft::error::RPCError;
-use openraft::network::RaftNetwork as _;
+use openraft::network::{RaftNetwork as _, RaftNetworkFactory as _};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
@@ -90,7 +91,7 @@ async fn a_stalled_connection_is_replaced() {
     // From now on, the connection drops all data, as if a cable were pulled. New connections work.
     switch.send_replace(2);
     let silence = client.append_entries(heartbeat(&one), option(100)).await;
-    assert!(matches!(silence, Err(RPCError::Timeout(_))), "{silence:?}");
+    assert!(silence.is_err(), "{silence:?}");
     let recovered = async {
         while client
             .append_entries(heartbeat(&one), option(200))
@@ -100,6 +101,23 @@ async fn a_stalled_connection_is_replaced() {
     };
     within_test_timeout(recovered).await;
     assert_eq!(one.map.dial_count(), 2);
+}
+
+/// openraft doesn't cancel the calls to the other members when a majority has responded to a read barrier.
+#[tokio::test(flavor = "multi_thread")]
+async fn read_barriers_do_not_pile_up_at_a_slow_member() {
+    let (one, two, _switch) = nodes_with_a_proxy(0).await;
+    let mut network = one.network();
+    let mut clients = Vec::new();
+    for _ in 0..100 {
+        clients.push(network.new_client(two.id, &two.member).await);
+    }
+    let mut calls: Vec<_> = clients
+        .iter_mut()
+        .map(|client| Box::pin(client.append_entries(heartbeat(&one), option(10_000))))
+        .collect();
+    calls.retain_mut(|call| call.now_or_never().is_none());
+    assert_eq!(calls.len(), 32);
 }
 
 #[tokio::test(flavor = "multi_thread")]

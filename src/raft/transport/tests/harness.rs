@@ -106,6 +106,8 @@ impl ControlRpc for StubControlService {
                 id: self.id,
                 member: self.member.clone(),
                 is_fresh: true,
+                has_empty_log: true,
+                unlisted_cluster_id: None,
                 root_keys: Vec::new(),
                 used_root_keys: Vec::new(),
                 is_disk_full: false,
@@ -230,7 +232,6 @@ impl Node {
             Arc::clone(&contact),
             Arc::default(),
         ));
-        let after_vote = log.after_vote();
         let raft = Raft::new(id, Arc::clone(&config), network, log, state).await;
         let raft = raft.expect("consensus");
         let peers = Arc::new(dialer.clone());
@@ -238,8 +239,8 @@ impl Node {
             lease: Duration::from_millis(config.election_timeout_min),
             election_timeout: Duration::from_millis(config.election_timeout_min) * 3,
         };
-        let elections = CampaignController::new(raft.clone(), peers, timing);
-        elections.pause_after_slow_votes(&after_vote);
+        let elections =
+            CampaignController::new(raft.clone(), peers, timing, handle.write_delay().clone());
         let proposed = Arc::new(Notify::new());
         let server = NodeServer {
             raft: raft.clone(),
@@ -277,11 +278,15 @@ impl Node {
         }
     }
 
+    /// Returns a factory for openraft's clients.
+    pub(super) fn network(&self) -> Network {
+        let contact = Arc::clone(&self.contact);
+        Network::new(self.dialer.clone(), &self.storage, contact, Arc::default())
+    }
+
     /// Returns openraft's client for calling `other`.
     pub(super) async fn client_of(&self, other: &Self) -> NodeClient {
-        let contact = Arc::clone(&self.contact);
-        let mut network = Network::new(self.dialer.clone(), &self.storage, contact, Arc::default());
-        network.new_client(other.id, &other.member).await
+        self.network().new_client(other.id, &other.member).await
     }
 
     /// Lets this node campaign when it hears no leader, and step down when no majority responds.
