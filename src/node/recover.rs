@@ -17,7 +17,7 @@ use crate::config;
 use crate::crypto::at_rest::Keyring;
 use crate::machine::State;
 use crate::raft::{RecoveryObjection, StoredClusterInfo, recover_as_single_node};
-use crate::storage::{DataDirCopy, NoopDiskHooks, Storage};
+use crate::storage::{DataDirCopy, NoopDiskHooks, OpenError, Storage};
 
 /// What to do with a stopped node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,9 +101,12 @@ pub async fn recover(
     let seeds = join_secrets.authority_seeds(&keyring);
 
     let copy = blocking(move || DataDirCopy::create(&place).map_err(recovery_error)).await?;
-    let opened = copy.path().to_owned();
+    let (opened, other_database) = (copy.path().to_owned(), copy.renewal_database());
     let recovered = async {
-        let open = move || Storage::open(&opened, Arc::new(NoopDiskHooks)).map_err(recovery_error);
+        let open = move || {
+            let storage = Storage::open(&opened, Arc::new(NoopDiskHooks));
+            storage.map_err(|error| open_error(&error, other_database.as_deref()))
+        };
         let storage = blocking(open).await?;
         let id = storage.handle.node_id();
         let (remains, state) = recover_as_single_node(storage, settings.member(), &seeds)
@@ -150,6 +153,18 @@ fn explain(objection: &RecoveryObjection, name: &str) -> String {
              'kes cluster join'. 'kes cluster snapshot merge FILE' adds the keys that only this node has"
         ),
     }
+}
+
+/// Converts the error from opening the database. Names `other_database`, if an interrupted renewal has left one.
+fn open_error(error: &OpenError, other_database: Option<&Path>) -> NodeError {
+    let Some(other) = other_database else {
+        return recovery_error(error);
+    };
+    recovery_error(format_args!(
+        "{error}. An interrupted renewal has left a second database in '{}', which may be intact. To try it, copy the \
+         data directory, replace 'db' in the copy with that database, and repeat this command with `--data COPY`",
+        other.display()
+    ))
 }
 
 fn recovery_error(error: impl std::fmt::Display) -> NodeError {

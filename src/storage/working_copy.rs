@@ -7,6 +7,7 @@
 //! ```
 //!
 //! While a node runs, `<dir>/recovery/` holds the new database of `storage::renewal`, and after the swap the old one.
+//! If a crash has left such a database, the working copy is in `<dir>/recovery/copy/`.
 
 use std::fs::File;
 use std::io;
@@ -22,6 +23,7 @@ use super::dir::{
 };
 
 pub(super) const COPY_DIR: &str = "recovery";
+const NESTED_COPY_DIR: &str = "copy";
 pub(super) const REPLACED_DIR: &str = "before-recovery";
 
 /// A copy of a data directory. The original stays locked while the copy exists.
@@ -43,8 +45,11 @@ impl DataDirCopy {
         let identity = path.join(IDENTITY);
         std::fs::metadata(&identity).map_err(to_dir_error("read", &identity))?;
         let original = DataDir::open(path)?;
-        remove_leftover(&original)?;
-        let copy = path.join(COPY_DIR);
+        let copy = match has_renewal_database(&original) {
+            true => path.join(COPY_DIR).join(NESTED_COPY_DIR),
+            false => path.join(COPY_DIR),
+        };
+        remove_directory(&copy)?;
         let written = latest_modified_time(&original.database());
         if let Err(error) = copy_data(path, &copy) {
             // Remove the partial copy: it may have filled the disk, and the node needs space to start.
@@ -61,6 +66,12 @@ impl DataDirCopy {
     /// Returns the path of the copy.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Returns the path of a second database that an interrupted renewal (database rewrite) has left, or `None` if
+    /// there is none. The second database may be intact if the current one is corrupted.
+    pub fn renewal_database(&self) -> Option<PathBuf> {
+        has_renewal_database(&self.original).then(|| self.original.path().join(COPY_DIR))
     }
 
     /// Returns the modification time of the original database, if the file system reports one.
@@ -294,6 +305,33 @@ mod tests {
         std::fs::create_dir(place.join(COPY_DIR)).expect("a directory");
         remove_leftover(&DataDir::open(&place).expect("it can be used")).expect("removed");
         assert!(!place.join(COPY_DIR).exists());
+    }
+
+    #[test]
+    fn a_working_copy_keeps_the_database_of_an_interrupted_renewal() {
+        let folder = tempfile::tempdir().expect("folder");
+        let place = folder.path();
+        drop(DataDir::open(place).expect("new"));
+        std::fs::write(place.join(WITNESS), "1").expect("written");
+        for name in [DATABASE, COPY_DIR] {
+            std::fs::create_dir(place.join(name)).expect("a directory");
+            std::fs::write(place.join(name).join(DATABASE), name).expect("written");
+        }
+        let copy = DataDirCopy::create(place).expect("a copy");
+        assert_eq!(copy.renewal_database(), Some(place.join(COPY_DIR)));
+        assert_eq!(read(&copy.path().join(DATABASE).join(DATABASE)), DATABASE);
+        copy.discard().expect("removed");
+        DataDirCopy::create(place)
+            .expect("a copy")
+            .replace_original()
+            .expect("replaced");
+        assert_eq!(read(&place.join(COPY_DIR).join(DATABASE)), COPY_DIR);
+        assert_eq!(
+            std::fs::read_dir(place.join(COPY_DIR))
+                .expect("a list")
+                .count(),
+            1
+        );
     }
 
     #[test]
