@@ -125,6 +125,11 @@ impl Cluster {
             Status::Serving(server) => {
                 self.nodes[index].id = Some(server.storage.node_id());
                 self.observer.check_step(&self.nodes[index], &server);
+                if !self.nodes[index].has_had_contact && server.raft.contact_age().is_some() {
+                    // The node now serves keys from its own state, which a power cut may have set back.
+                    self.nodes[index].has_had_contact = true;
+                    self.clients.probe(&self.nodes[index]);
+                }
             }
             Status::Exited(exit) => self.after_exit(index, &exit),
         }

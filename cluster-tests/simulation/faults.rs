@@ -39,6 +39,11 @@ pub(crate) fn inject(cluster: &mut Cluster, operator: &mut Operator, fault: Faul
             disk::with(node, |disk| disk.faults.power_cut = Some(moment));
         }
         Fault::PowerCutOfAll => {
+            if rng.chance(50) {
+                // The disks then have the deletion, but no record that it is committed.
+                cluster.clients.delete_old_key(&cluster.nodes[node]);
+                cluster.run_for(rng.within(0..120));
+            }
             for node in 0..cluster.nodes.len() {
                 cluster.cut_power(node, rng.within(10..SECOND));
             }

@@ -39,6 +39,8 @@ pub(crate) struct Node {
     pub(crate) root_keys: Vec<u8>,
     /// Time at which the node is started if it isn't running.
     pub(crate) starts_at: Millis,
+    /// Whether the running process has had contact with a quorum.
+    pub(crate) has_had_contact: bool,
     generations: u32,
     pub(crate) process: Option<Process>,
     status: Rc<RefCell<Status>>,
@@ -101,6 +103,7 @@ impl Node {
             installed_at: 0,
             root_keys: vec![1],
             starts_at: 0,
+            has_had_contact: false,
             generations: 0,
             process: None,
             status: Rc::default(),
@@ -175,7 +178,7 @@ impl Node {
 
     /// Drops the process with all of its tasks.
     pub(crate) fn end_process(&mut self) {
-        self.process = None;
+        (self.process, self.has_had_contact) = (None, false);
         (self.status, self.stop) = (Rc::default(), Rc::default());
     }
 

@@ -38,6 +38,7 @@ mod stats;
 pub mod transport;
 mod used_root_keys;
 mod view;
+mod view_updates;
 mod wait_applied;
 
 #[cfg(test)]

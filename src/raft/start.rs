@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 
 use super::actor::{ForwardFn, RaftStoreActor};
 use super::barrier::{BarrierParts, CacheCatchUpTracker, barrier_rounds, leadership_rounds};
@@ -23,10 +21,8 @@ use super::leadership_transfer::transfer_leadership;
 use super::levels::{FeatureLevelTracker, manage_feature_level};
 use super::log_divergence::LeaderRejectionTracker;
 use super::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
-use super::log_purge::LogPurger;
 use super::old_records::remove_old_records;
 use super::peers::PeerClient;
-use super::query_batcher::QueryBatcher;
 use super::retry::{LeaderRetryPolicy, until_view_changes};
 use super::settings::{Settings, TimingError};
 use super::stats::RaftStats;
@@ -36,7 +32,8 @@ use super::transport::network::Network;
 use super::transport::serve::NodeServer;
 use super::transport::tls::{Authority, ClusterTls, TlsError};
 use super::used_root_keys::{UsedRootKeys, run_root_key_recorder};
-use super::view::{ClusterView, QuorumContactTracker, Role};
+use super::view::{ClusterView, QuorumContactTracker};
+use super::view_updates::follow_metrics;
 use crate::base::clock::{BootClock, Clock};
 use crate::base::exit::ActorExitGuard;
 use crate::base::limits::{PROPOSE_TIMEOUT, RAFT_STOP_TIMEOUT, VIEW_INTERVAL};
@@ -323,11 +320,12 @@ impl ClusterNode {
         Ok(self.tls.replace_authorities(authorities(seeds)?)?)
     }
 
-    /// Waits until the cluster has an ID and a leader, for at most [`PROPOSE_TIMEOUT`]. A single-node cluster gets both
-    /// immediately, and is thus ready when it starts serving.
+    /// Waits until the cluster has an ID and an up-to-date leader, for at most [`PROPOSE_TIMEOUT`]. A single-node
+    /// cluster gets both immediately, and is thus ready when it starts serving.
     pub async fn until_founded(&self) {
         let founded = async {
             while self.handle.view().leader.is_none()
+                || self.handle.contact_age().is_none()
                 || self.handle.with_state(|state| state.cluster_id().is_none())
             {
                 until_view_changes(&self.handle.shared.view, VIEW_INTERVAL).await;
@@ -421,71 +419,6 @@ async fn within_stop_timeout<T>(step: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(RAFT_STOP_TIMEOUT, step).await.ok()
 }
 
-/// Background task that updates the cluster view from openraft's metrics, tracks when this node last heard from a
-/// quorum, and purges the log after snapshots.
-async fn follow_metrics(
-    raft: Raft,
-    elections: CampaignController,
-    views: watch::Sender<Arc<ClusterView>>,
-    contact: Arc<QuorumContactTracker>,
-    figures: Arc<RaftStats>,
-    barriers: QueryBatcher<()>,
-) {
-    let mut metrics = raft.metrics();
-    let mut last_leader = None;
-    let mut purger = LogPurger::default();
-    // Remember when the metrics arrived. Their durations are relative to that time, and openraft sends no updates while
-    // it waits for the disk.
-    let mut logged_at = Instant::now();
-    loop {
-        let (mut view, acknowledged, snapshot) = {
-            let metrics = metrics.borrow_and_update();
-            (
-                ClusterView::new(&metrics),
-                metrics.millis_since_quorum_ack,
-                metrics.snapshot,
-            )
-        };
-        purger.purge_before(&raft, snapshot).await;
-        if view.role == Role::Leader {
-            let is_only_voter = view.voters().count() == 1;
-            match acknowledged {
-                _ if is_only_voter => contact.record_confirmed(Duration::ZERO),
-                Some(millis) => {
-                    contact.record_message(Duration::from_millis(millis) + logged_at.elapsed());
-                }
-                None => {}
-            }
-        }
-        if contact.take_needs_barrier() {
-            let barriers = barriers.clone();
-            // Use a separate task, because the barrier waits for the view that is published below. If the barrier
-            // fails, the next contact with a quorum triggers another one.
-            drop(task::spawn(async move { drop(barriers.next().await) }));
-        }
-        if view.role != Role::Leader && elections.is_leaderless() {
-            view.leader = None;
-        }
-        views.send_if_modified(|published| {
-            let is_news = **published != view;
-            if is_news {
-                let former = figures.record_view_change(&mut last_leader, published, &view);
-                if let (Some(former), Some((_, leader))) = (former, &view.leader) {
-                    tracing::info!("leader changed from {1} to {0}", leader.name, former.name);
-                }
-                *published = Arc::new(view);
-            }
-            is_news
-        });
-        // On a timeout, refresh the time-dependent parts of the view. An error means that Raft has stopped.
-        match tokio::time::timeout(VIEW_INTERVAL, metrics.changed()).await {
-            Ok(Ok(())) => logged_at = Instant::now(),
-            Ok(Err(_ended)) => return,
-            Err(_elapsed) => {}
-        }
-    }
-}
-
 /// Waits until Raft or the storage fails, and returns the reason.
 async fn until_failed(
     storage: &StorageHandle,
@@ -565,7 +498,10 @@ async fn propose_founding(handle: &RaftHandle, found: &FoundingOpFn) {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::raft::view::Role;
     use crate::storage::NoopDiskHooks;
 
     /// A Raft task that panics only closes its channel, which must count as a failure.

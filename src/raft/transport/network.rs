@@ -4,6 +4,7 @@
 //! failure except a timeout is reported as `Unreachable`, which makes openraft back off. A node that rejects a request
 //! or sends an invalid response would do the same on an immediate retry.
 
+mod responses;
 mod silence;
 
 use std::collections::HashMap;
@@ -28,7 +29,7 @@ use super::proto::raft_service_client::RaftServiceClient;
 use super::refusal::{divergence_reason, is_refusal};
 use super::startup_vote::VoteResponseTracker;
 use super::traced::ReplicationSpans;
-use super::{convert, proto, snapshot};
+use super::{convert, snapshot};
 use crate::base::limits::{
     APPEND_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX, CLUSTER_REDIAL_PAUSE_MAX,
     CLUSTER_REDIAL_PAUSE_MIN, LEADER_QUORUM_TIMEOUT, RAFT_CALL_TIMEOUT, SNAPSHOT_SEND_TIMEOUT,
@@ -40,6 +41,7 @@ use crate::storage::{
     AppliedState, BlockingJobs, LeaderHistory, LogHistory, LogId, Member, NodeId, Snapshot,
     StorageHandle, TracedProposals, TypeConfig, Vote, WriteDelay,
 };
+use responses::{is_higher_vote_too_early, validate_append_response};
 use silence::{SilenceEvent, SilenceTracker};
 
 /// How long a leader waits without a majority before it forces a new election. The new term lets members that lost log
@@ -141,6 +143,11 @@ impl PeerReplicationStatus {
 #[error("member {0} is missing log entries that it had acknowledged")]
 struct LostEntriesError(String);
 
+/// Error returned instead of a higher vote that openraft must not see yet.
+#[derive(Debug, thiserror::Error)]
+#[error("the member has a higher vote")]
+struct HigherVoteError;
+
 /// Error returned when too many read barriers wait for a member.
 #[derive(Debug, thiserror::Error)]
 #[error("the member has not responded to the last {BARRIER_CALLS_MAX} read barriers")]
@@ -222,15 +229,19 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let answer =
             validate_append_response(&request, sent, called?).map_err(invalid_response_error)?;
         let answer = self.replace_own_vote_in_response(answer);
-        match self.record_acknowledgement(&request, &answer, known) {
-            Ok(()) => Ok(answer),
+        let answer = match self.record_acknowledgement(&request, &answer, known) {
+            Ok(()) => answer,
             Err(_) if self.needs_members_with_log_loss() => {
                 // Force a new term, in which the leader has no record of this member's log and brings it up to date.
                 let later = request.vote.leader_id.term + 1;
                 let later = Vote::new(later, self.links.node);
-                Ok(AppendEntriesResponse::HigherVote(later))
+                AppendEntriesResponse::HigherVote(later)
             }
-            Err(forgotten) => Err(RPCError::Unreachable(Unreachable::new(&forgotten))),
+            Err(forgotten) => return Err(RPCError::Unreachable(Unreachable::new(&forgotten))),
+        };
+        match is_higher_vote_too_early(&request, &answer) {
+            true => Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError))),
+            false => Ok(answer),
         }
     }
 
@@ -543,38 +554,6 @@ fn client(channel: Channel) -> RaftServiceClient<Channel> {
     RaftServiceClient::new(channel)
         .max_decoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
-}
-
-/// Validates an append response, given that only the first `sent` entries were sent. Converts it into a response to the
-/// whole `request`.
-fn validate_append_response(
-    request: &AppendEntriesRequest<TypeConfig>,
-    sent: usize,
-    answer: proto::AppendEntriesResponse,
-) -> Result<AppendEntriesResponse<NodeId>, ConvertError> {
-    let before = request.prev_log_id;
-    let last = request.entries.iter().take(sent).next_back();
-    let last = last.map(|entry| entry.log_id).or(before);
-    match convert::append_response_from(answer)? {
-        AppendEntriesResponse::Success if sent < request.entries.len() => {
-            Ok(AppendEntriesResponse::PartialSuccess(last))
-        }
-        AppendEntriesResponse::PartialSuccess(None) => Err(ConvertError::Invalid(
-            "a partial success without a log position",
-        )),
-        AppendEntriesResponse::PartialSuccess(matching) if matching < before || matching > last => {
-            Err(ConvertError::Invalid(
-                "a partial success for entries that were not sent",
-            ))
-        }
-        AppendEntriesResponse::Conflict if before.is_none() => {
-            Err(ConvertError::Invalid("a conflict at the start of the log"))
-        }
-        AppendEntriesResponse::HigherVote(vote) if vote <= request.vote => {
-            Err(ConvertError::Invalid("a higher vote that is not higher"))
-        }
-        answer => Ok(answer),
-    }
 }
 
 #[cfg(test)]

@@ -61,6 +61,25 @@ fn a_match_outside_the_sent_entries_is_rejected() {
 }
 
 #[test]
+fn a_higher_vote_is_withheld_only_while_a_snapshot_may_be_due() {
+    let higher = AppendEntriesResponse::HigherVote(Vote::new(4, 2));
+    for (matched, entries, is_withheld) in [
+        (None, 0, true),
+        (Some(4), 0, true),
+        (Some(4), 1, false),
+        (Some(5), 0, false),
+    ] {
+        let mut request = request(matched, entries);
+        request.leader_commit = Some(log_id(5));
+        assert_eq!(is_higher_vote_too_early(&request, &higher), is_withheld);
+        assert!(!is_higher_vote_too_early(
+            &request,
+            &AppendEntriesResponse::Success
+        ));
+    }
+}
+
+#[test]
 fn a_conflict_at_the_start_of_the_log_is_rejected() {
     let conflict = AppendEntriesResponse::Conflict;
     assert!(converted_response(&request(Some(4), 1), 1, &conflict).is_some());

@@ -16,7 +16,7 @@ use crate::raft::error::ClusterError;
 use crate::raft::transport::proto::raft_service_server::RaftService;
 use crate::raft::transport::traced::received_proposal_spans;
 use crate::raft::transport::{convert, proto, snapshot};
-use crate::storage::{NodeId, TypeConfig};
+use crate::storage::{LogId, NodeId, TypeConfig};
 
 /// gRPC service for votes, log entries and Raft snapshots.
 pub(super) struct RaftApi {
@@ -59,6 +59,18 @@ impl RaftApi {
             }
             other => Ok(other),
         }
+    }
+
+    /// Waits until a node that has just started has applied the entry `committed`. Returns false if it never will.
+    /// After a power cut, the node's state can be older than the state from which it has already responded to clients.
+    async fn has_caught_up_since_start(&self, committed: LogId) -> bool {
+        self.node.contact.age().is_some()
+            || self
+                .node
+                .storage
+                .wait_applied(committed.index)
+                .await
+                .is_ok()
     }
 
     fn log_outdated_release(&self, unknown: &CodecError) {
@@ -124,6 +136,10 @@ impl RaftService for RaftApi {
             let last = request.entries.last().map(|entry| entry.log_id);
             // A node that lacks committed entries may serve deleted keys, so it must not count as up to date.
             let has_all = request.leader_commit <= last.or(request.prev_log_id);
+            // A new leader doesn't know which entries are committed until it has committed an entry itself.
+            let committed = request
+                .leader_commit
+                .filter(|committed| committed.leader_id == vote.leader_id);
             let response = match unknown {
                 None => self.node.append(request).await?,
                 Some(error) => self.append_decodable(request, &error).await?,
@@ -131,7 +147,13 @@ impl RaftService for RaftApi {
             // The leader's next call only follows this response.
             self.node.record_leader_contact(&vote);
             let is_applied = !self.node.storage.is_outdated();
-            if response.is_success() && has_all && is_confirmed && is_applied {
+            if response.is_success()
+                && has_all
+                && is_confirmed
+                && is_applied
+                && let Some(committed) = committed
+                && self.has_caught_up_since_start(committed).await
+            {
                 // This node has everything that the leader has committed, so its state is not stale.
                 let waited = self.node.contact.now().saturating_sub(received);
                 self.node.contact.record_message(quorum_age + waited);

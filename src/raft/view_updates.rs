@@ -1,0 +1,97 @@
+//! Derives this node's view of the cluster from openraft's metrics.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::RaftMetrics;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::elections::CampaignController;
+use super::handle::Raft;
+use super::log_purge::LogPurger;
+use super::query_batcher::QueryBatcher;
+use super::stats::RaftStats;
+use super::view::{ClusterView, QuorumContactTracker, Role};
+use crate::base::limits::VIEW_INTERVAL;
+use crate::base::task;
+use crate::storage::{LogId, Member, NodeId};
+
+/// Background task that updates the cluster view from openraft's metrics, tracks when this node last heard from a
+/// quorum, and purges the log after snapshots.
+pub(super) async fn follow_metrics(
+    raft: Raft,
+    elections: CampaignController,
+    views: watch::Sender<Arc<ClusterView>>,
+    contact: Arc<QuorumContactTracker>,
+    figures: Arc<RaftStats>,
+    barriers: QueryBatcher<()>,
+) {
+    let mut metrics = raft.metrics();
+    let mut last_leader = None;
+    let mut purger = LogPurger::default();
+    // Remember when the metrics arrived. Their durations are relative to that time, and openraft sends no updates while
+    // it waits for the disk.
+    let mut logged_at = Instant::now();
+    loop {
+        let (mut view, is_current_leader, acknowledged, snapshot) = {
+            let metrics = metrics.borrow_and_update();
+            (
+                ClusterView::new(&metrics),
+                is_up_to_date_leader(&metrics),
+                metrics.millis_since_quorum_ack,
+                metrics.snapshot,
+            )
+        };
+        purger.purge_before(&raft, snapshot).await;
+        if is_current_leader {
+            let is_only_voter = view.voters().count() == 1;
+            match acknowledged {
+                _ if is_only_voter => contact.record_confirmed(Duration::ZERO),
+                Some(millis) => {
+                    contact.record_message(Duration::from_millis(millis) + logged_at.elapsed());
+                }
+                None => {}
+            }
+        }
+        if contact.take_needs_barrier() {
+            let barriers = barriers.clone();
+            // Use a separate task, because the barrier waits for the view that is published below. If the barrier
+            // fails, the next contact with a quorum triggers another one.
+            drop(task::spawn(async move { drop(barriers.next().await) }));
+        }
+        if view.role != Role::Leader && elections.is_leaderless() {
+            view.leader = None;
+        }
+        views.send_if_modified(|published| {
+            let is_news = **published != view;
+            if is_news {
+                let former = figures.record_view_change(&mut last_leader, published, &view);
+                if let (Some(former), Some((_, leader))) = (former, &view.leader) {
+                    tracing::info!("leader changed from {1} to {0}", leader.name, former.name);
+                }
+                *published = Arc::new(view);
+            }
+            is_news
+        });
+        // On a timeout, refresh the time-dependent parts of the view. An error means that Raft has stopped.
+        match tokio::time::timeout(VIEW_INTERVAL, metrics.changed()).await {
+            Ok(Ok(())) => logged_at = Instant::now(),
+            Ok(Err(_ended)) => return,
+            Err(_elapsed) => {}
+        }
+    }
+}
+
+/// Returns whether this node is the leader, and has applied all entries of earlier leaders.
+///
+/// A new leader doesn't know which of those entries are committed until it commits an entry itself. After a power cut,
+/// it may not even know that of entries that it had applied.
+fn is_up_to_date_leader(metrics: &RaftMetrics<NodeId, Member>) -> bool {
+    let has_applied_all = |applied: LogId| {
+        // The leader's own first entry is blank, and can't be committed while the disks of the followers are full.
+        applied.leader_id == metrics.vote.leader_id
+            || metrics.last_log_index == Some(applied.index + 1)
+    };
+    metrics.state.is_leader() && metrics.last_applied.is_some_and(has_applied_all)
+}
