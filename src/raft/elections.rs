@@ -10,21 +10,21 @@
 //!
 //! Slow disks extend all of these timeouts ([`WriteDelay`]).
 
+mod voter;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, RaftMetrics, ServerState};
-use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::sync::RwLock;
 use tokio::time::Instant;
 
 use super::error::{ClusterError, RespondingVoterCount};
 use super::handle::Raft;
 use super::peers::PeerClient;
-use super::pre_vote::{
-    Electorate, PreVoteOutcome, PreVoteReply, REACH_CANDIDATE_TIMEOUT, pre_vote_timeout,
-};
+use super::pre_vote::{Electorate, PreVoteOutcome, pre_vote_timeout};
 use super::view::QuorumContactTracker;
 use crate::base::backoff::random_up_to;
 use crate::base::clock::{SystemClock, Timestamp};
@@ -67,6 +67,8 @@ struct Inner {
     /// When this node last heard from a leader.
     heard: QuorumContactTracker<SystemClock>,
     paused_until: Mutex<Option<Instant>>,
+    /// The vote that this node had when it last delayed its campaign for another candidate.
+    gave_way_at: Mutex<Option<Vote>>,
     /// Set while fewer than a majority of the voters respond to this node.
     alone: Mutex<Option<FailedPreVoteStreak>>,
     /// Whether this node rejects the current leader and must not campaign against it.
@@ -103,6 +105,7 @@ impl CampaignController {
             started: Instant::now(),
             heard: QuorumContactTracker::with_clock(SystemClock::start()),
             paused_until: Mutex::new(None),
+            gave_way_at: Mutex::new(None),
             alone: Mutex::new(None),
             is_barred: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
@@ -113,41 +116,6 @@ impl CampaignController {
     /// Records that this node has heard from the leader, which may be busy sending a snapshot.
     pub(super) fn record_leader_contact(&self) {
         self.0.heard.record_confirmed(Duration::ZERO);
-    }
-
-    /// Marks a call of a leader or a candidate as in progress until the guard is dropped. The caller sends nothing
-    /// while it waits for this node's disk, so its silence is no reason for an election.
-    pub(super) async fn begin_call(&self) -> RwLockReadGuard<'_, ()> {
-        self.0.calls.read().await
-    }
-
-    /// Passes a request for a vote to Raft. If the vote is granted, this node delays its own campaign, but can still
-    /// vote for a later candidate.
-    ///
-    /// # Errors
-    ///
-    /// [`ClusterError::Stopped`] if Raft has ended.
-    pub(super) async fn vote(
-        &self,
-        request: VoteRequest<NodeId>,
-    ) -> Result<VoteResponse<NodeId>, ClusterError> {
-        let _in_progress = self.begin_call().await;
-        let response = self.0.raft.vote(request).await;
-        let response = response.map_err(|error| ClusterError::Stopped(error.to_string()))?;
-        if response.vote_granted {
-            // A node only campaigns after it has reached a majority, so a quorum is available.
-            self.record_quorum();
-            self.pause_for_election();
-        }
-        Ok(response)
-    }
-
-    /// Returns whether this node may vote. It may if it is not the leader, no leader or candidate waits for its
-    /// response, and the last leader's lease has expired.
-    fn may_vote(&self) -> bool {
-        let is_leader = self.0.raft.metrics().borrow().state == ServerState::Leader;
-        let is_called = self.0.calls.try_write().is_err();
-        !is_leader && !is_called && self.time_since_leader_contact() >= self.0.timing.lease
     }
 
     /// Returns whether this node has not heard from any leader for a long time. openraft doesn't notice this: it
@@ -461,39 +429,6 @@ impl CampaignController {
         answer
             .map(drop)
             .map_err(|error| ClusterError::Stopped(error.to_string()))
-    }
-
-    /// Answers a pre-vote (trial election). Reports whether this node can reach the candidate and would vote for it,
-    /// given the candidate's last log ID.
-    pub(super) async fn pre_vote(
-        &self,
-        candidate: NodeId,
-        last_log_id: Option<LogId>,
-    ) -> PreVoteReply {
-        let own = self.0.raft.data_metrics().borrow().last_log;
-        let is_granted = self.may_vote() && last_log_id >= own;
-        PreVoteReply {
-            is_granted,
-            can_reach: is_granted && self.can_reach(candidate).await,
-        }
-    }
-
-    async fn can_reach(&self, node: NodeId) -> bool {
-        let member = {
-            let metrics = self.0.raft.metrics();
-            let metrics = metrics.borrow();
-            metrics
-                .membership_config
-                .membership()
-                .get_node(&node)
-                .cloned()
-        };
-        let Some(member) = member else { return false };
-        let answer = self
-            .0
-            .peers
-            .describe_member(node, &member, REACH_CANDIDATE_TIMEOUT);
-        answer.await.is_ok()
     }
 
     /// Calls [`Self::forget_leader`] so that this node can vote again. Fails if this node follows a leader other than
