@@ -138,6 +138,9 @@ async fn an_unreachable_learner_is_not_promoted() {
         "{refused:?}"
     );
     assert_eq!(voters(&cluster, 0).await, ["node1"]);
+    let status = cluster.nodes[0].kes(&["cluster", "status", "-k"]);
+    let status = String::from_utf8_lossy(&status.stdout);
+    assert!(status.contains("No contact node2: "), "{status}");
     assert_creates(&cluster, 0, "one-voter").await;
     cluster.nodes[1].start();
     let promoted = cluster.nodes[0].kes(&["cluster", "promote", "-k", "node2"]);

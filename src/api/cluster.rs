@@ -282,6 +282,7 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
         .iter()
         .find(|member| member.id == known.id);
     let reachable = is_own || asked.is_some();
+    let failure = overview.unreachable.iter().find(|(id, _)| *id == known.id);
     let disk_full = match is_own {
         true => overview.is_disk_full,
         false => asked.is_some_and(|member| member.is_disk_full),
@@ -308,6 +309,7 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
         applied,
         lag: applied.map(|applied| newest_index(overview).saturating_sub(applied)),
         reachable,
+        error: failure.map_or_else(String::new, |(_, reason)| reason.clone()),
         disk_full,
         version: if is_own {
             VERSION.to_owned()

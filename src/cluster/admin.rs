@@ -84,6 +84,8 @@ pub struct ClusterStatusView {
     pub old_records: Vec<String>,
     /// The other members that responded.
     pub reachable: Vec<ReportedMemberStatus>,
+    /// The members that didn't respond, each with the reason.
+    pub unreachable: Vec<(NodeId, String)>,
     /// Whether the disk of this node is nearly full.
     pub is_disk_full: bool,
     /// This node's phase, which indicates whether it can serve keys. `None` if not yet known.
@@ -177,9 +179,9 @@ impl ClusterAdmin {
 
     /// Returns the status of the cluster as this node sees it. Contacts the other members to check for a quorum.
     pub async fn overview(&self) -> ClusterStatusView {
-        let (quorum, reachable, level) = futures_util::future::join3(
+        let (quorum, (reachable, unreachable), level) = futures_util::future::join3(
             self.raft.read_barrier(),
-            self.raft.reachable_members(),
+            self.raft.member_reports(),
             self.raft.level_view(),
         )
         .await;
@@ -231,6 +233,7 @@ impl ClusterAdmin {
             root_problem,
             old_records,
             reachable,
+            unreachable,
             is_disk_full,
             phase,
             level,

@@ -32,7 +32,7 @@ use crate::base::phase::Phase;
 use crate::base::published::Published;
 use crate::crypto::at_rest::RootKeyId;
 use crate::machine::{PolicyChanges, State, VersionChanges};
-use crate::storage::{DbError, LogId, StorageHandle, TypeConfig};
+use crate::storage::{DbError, LogId, NodeId, StorageHandle, TypeConfig};
 
 pub(super) type Raft = openraft::Raft<TypeConfig>;
 
@@ -113,25 +113,41 @@ impl RaftHandle {
 
     /// Queries the other members, and returns the status of those that respond.
     pub async fn reachable_members(&self) -> Vec<ReportedMemberStatus> {
-        let asked = self.query_members().await.into_iter();
-        let answering = asked.filter_map(|(member, answer)| {
-            let answer = answer?;
-            Some(ReportedMemberStatus {
-                id: member.id,
-                is_disk_full: answer.is_disk_full,
-                applied: answer.applied,
-                version: answer.version,
-                phase: answer.phase,
-                level: answer.support.level,
-                clean_epoch: answer.clean_epoch,
-            })
-        });
-        answering.collect()
+        self.member_reports().await.0
+    }
+
+    /// Queries the other members. Returns the status of those that respond, and for each other one the reason why it
+    /// doesn't.
+    pub async fn member_reports(&self) -> (Vec<ReportedMemberStatus>, Vec<(NodeId, String)>) {
+        let (mut reachable, mut unreachable) = (Vec::new(), Vec::new());
+        for (member, answer) in self.describe_members().await {
+            match answer {
+                Ok(answer) => reachable.push(ReportedMemberStatus {
+                    id: member.id,
+                    is_disk_full: answer.is_disk_full,
+                    applied: answer.applied,
+                    version: answer.version,
+                    phase: answer.phase,
+                    level: answer.support.level,
+                    clean_epoch: answer.clean_epoch,
+                }),
+                Err(reason) => unreachable.push((member.id, reason)),
+            }
+        }
+        (reachable, unreachable)
     }
 
     /// Queries the status of all other members concurrently. A member's status is `None` if it doesn't respond, or if a
     /// different node responds at its address.
     pub(super) async fn query_members(&self) -> Vec<(MemberView, Option<NodeDescription>)> {
+        let asked = self.describe_members().await.into_iter();
+        asked
+            .map(|(member, answer)| (member, answer.ok()))
+            .collect()
+    }
+
+    /// Queries the status of all other members concurrently. An error says why a member's status is unknown.
+    async fn describe_members(&self) -> Vec<(MemberView, Result<NodeDescription, String>)> {
         let view = self.view();
         let others = view
             .members
@@ -139,8 +155,17 @@ impl RaftHandle {
             .filter(|member| member.id != view.node_id);
         let asked = others.map(|member| async move {
             let address = &member.member.cluster_address;
-            let answer = self.shared.peers.describe(address, DESCRIBE_TIMEOUT).await;
-            let answer = answer.ok().filter(|answer| answer.id == member.id);
+            let answer = match self.shared.peers.describe(address, DESCRIBE_TIMEOUT).await {
+                Ok(answer) if answer.id == member.id => Ok(answer),
+                Ok(_) => Err(format!(
+                    "the node at {address} has another data directory than this member"
+                )),
+                Err(ClusterError::LeaderUnreachable(reason)) => Err(reason),
+                Err(ClusterError::TimedOut) => {
+                    Err(format!("no response within {DESCRIBE_TIMEOUT:?}"))
+                }
+                Err(error) => Err(error.to_string()),
+            };
             (member.clone(), answer)
         });
         futures_util::future::join_all(asked).await

@@ -220,6 +220,9 @@ pub struct MemberStatus {
     pub lag: Option<u64>,
     /// Whether the member responds.
     pub reachable: bool,
+    /// Why the responding node can't reach the member; omitted if it can.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub error: String,
     /// Whether the member's disk is too full for writes.
     pub disk_full: bool,
     /// Program version of the member; empty if it doesn't respond.
@@ -503,6 +506,7 @@ mod tests {
                 applied: Some(41),
                 lag: Some(1),
                 reachable: true,
+                error: String::new(),
                 disk_full: false,
                 version: "v".to_owned(),
                 level: Some(3),

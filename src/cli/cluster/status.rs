@@ -87,6 +87,13 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             rows.push(("Problem", status.problem.clone()));
         }
     }
+    let unreachable = status.members.iter();
+    let unreachable = unreachable.filter(|member| !member.error.is_empty());
+    rows.extend(unreachable.map(|member| {
+        // The reason may contain text from the network.
+        let reason = member.error.replace(char::is_control, " ");
+        ("No contact", format!("{}: {reason}", member.name))
+    }));
     rows
 }
 

@@ -226,6 +226,19 @@ async fn the_status_is_printed_as_a_table() {
 }
 
 #[tokio::test]
+async fn the_status_says_why_a_member_is_unreachable() {
+    let with_error = r#""reachable":false,"error":"connection\nrefused""#;
+    let status = STATUS.replace(r#""reachable":false"#, with_error);
+    let server = Server::start(move |_, _| json(200, &status)).await;
+    let text = run_and_capture("kes cluster status", &server, &PIPE).await;
+    let text = text.expect("a status");
+    assert!(
+        text.contains("\n  No contact node-2: connection refused\n"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
 async fn a_member_that_cannot_serve_is_not_ok() {
     for (phase, expected) in [
         ("ready", "0   ok"),
