@@ -51,7 +51,7 @@ impl Fault {
             LinkMode::Hold,
             LinkMode::Reset,
         ]);
-        match rng.below(20) {
+        match rng.below(21) {
             0 | 1 => Self::Kill(vec![victim]),
             2 => Self::Kill(vec![victim, other]),
             3 => Self::Kill((0..size).collect()),
@@ -67,6 +67,7 @@ impl Fault {
             16 => Self::OneWay(victim, other, way),
             17 if rng.chance(30) => Self::CutAllLinks(way),
             17 | 18 => Self::Everywhere(LinkMode::Lossy(10)),
+            19 => Self::Everywhere(LinkMode::Slowest),
             _ => Self::Everywhere(LinkMode::Delay {
                 mean: MEAN,
                 jitter: JITTER,

@@ -31,6 +31,8 @@ pub(crate) enum LinkMode {
     Pass,
     /// Data is delivered in order, after `mean` plus or minus `jitter`.
     Delay { mean: Duration, jitter: Duration },
+    /// Data is delivered as over the slowest link that the product supports: after 150 ms, at 5 Mbit/s per connection.
+    Slowest,
     /// Data is held back until the link is set to another mode.
     Hold,
     /// Data is dropped, and the connection stays half-open: it never delivers anything again.
@@ -194,7 +196,7 @@ async fn pump(
                 drop(chunks);
                 return discard_until_closed(from).await;
             }
-            last = last.max(Instant::now() + latency(now, &mut rng));
+            last = last.max(Instant::now() + latency(now, &mut rng)) + transfer_time(now, length);
             if chunks.send((last, chunk)).await.is_err() {
                 return Ok(());
             }
@@ -224,11 +226,22 @@ async fn discard_until_closed(mut from: ReadHalf<'_>) -> io::Result<()> {
 }
 
 fn latency(way: LinkMode, rng: &mut Rng) -> Duration {
-    let LinkMode::Delay { mean, jitter } = way else {
-        return Duration::ZERO;
-    };
-    let spread = u64::try_from(jitter.as_millis() * 2).expect("a jitter") + 1;
-    (mean + rng.millis(0..spread)).saturating_sub(jitter)
+    match way {
+        LinkMode::Delay { mean, jitter } => {
+            let spread = u64::try_from(jitter.as_millis() * 2).expect("a jitter") + 1;
+            (mean + rng.millis(0..spread)).saturating_sub(jitter)
+        }
+        LinkMode::Slowest => Duration::from_millis(150),
+        _ => Duration::ZERO,
+    }
+}
+
+/// Returns how long `bytes` occupy the link.
+fn transfer_time(way: LinkMode, bytes: usize) -> Duration {
+    match way {
+        LinkMode::Slowest => Duration::from_micros(bytes as u64 * 8 / 5),
+        _ => Duration::ZERO,
+    }
 }
 
 #[cfg(test)]
@@ -281,6 +294,15 @@ mod tests {
         let asked = Instant::now();
         assert_eq!(ping(&mut stream, LONG).await.expect("open"), Some(1));
         assert!(asked.elapsed() >= mean - jitter, "{:?}", asked.elapsed());
+    }
+
+    #[tokio::test]
+    async fn the_slowest_link_limits_the_bandwidth() {
+        let (_network, mut stream) = connect_to_echo_server(LinkMode::Slowest).await;
+        let (mut data, sent) = (vec![0; 62_500], Instant::now());
+        stream.write_all(&data).await.expect("open");
+        stream.read_exact(&mut data).await.expect("open");
+        assert!(sent.elapsed() >= Duration::from_millis(150 + 99));
     }
 
     #[tokio::test]
