@@ -400,10 +400,14 @@ impl RaftHandle {
     }
 
     /// Takes the lock for membership changes, waiting for this node's previous change to finish.
+    ///
+    /// Returns `NotLeader` if an unfinished change removes this node. The first step of another change would complete
+    /// that removal, and its second step would then fail an assertion in openraft.
     async fn lock_membership(&self) -> Result<MembershipGuard, MembershipError> {
         let turn = Arc::clone(&self.shared.membership).lock_owned();
         match tokio::time::timeout(PROPOSE_TIMEOUT, turn).await {
-            Ok(turn) => Ok(turn),
+            Ok(turn) if self.voters().contains(&self.shared.storage.node_id()) => Ok(turn),
+            Ok(_) => Err(ClusterError::NotLeader.into()),
             Err(_elapsed) => Err(self
                 .change_timeout_error("an earlier membership change")
                 .await),
