@@ -59,7 +59,7 @@ async fn the_root_key_is_rotated_only_if_it_is_first_on_all_nodes() {
     }
 }
 
-/// A script removes the old root key immediately after the rotation (steps 4 and 5 of the manual), while log entries
+/// A script removes the old root key immediately after the rotation (without step 5 of the manual), while log entries
 /// reach one follower late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_follower_accepts_the_removal_of_the_old_root_key() {

@@ -28,7 +28,7 @@ use crate::base::published::Published;
 use crate::base::task;
 use crate::cluster::{
     ClusterAdmin, EnforcedRevisionTracker, KeyLifecycleSettings, KeyShareCollector,
-    MigrationProgress, PolicyAdmin, RecordSealer, RootKeyAvailability, SharedKeyStore,
+    MigrationProgress, PolicyAdmin, RecordSealer, RootKeyAvailability, SealError, SharedKeyStore,
 };
 use crate::crypto::at_rest::{Keyring, RootKey, RootKeyId};
 use crate::keystore::KeyStore;
@@ -38,6 +38,18 @@ use crate::storage::{NoopDiskHooks, OpenError, Storage};
 
 fn ids(keyring: &Keyring) -> Vec<RootKeyId> {
     keyring.keys().iter().map(RootKey::id).collect()
+}
+
+/// Converts the error from checking the root keys at startup. A missing key may be a former one, because the node only
+/// knows the state from before it stopped.
+fn root_key_error(error: SealError) -> NodeError {
+    NodeError::Cluster(match error {
+        SealError::UnknownRootKey { .. } => format!(
+            "{error}. If that key was replaced while this node was stopped, add it below the new key until the node \
+             has caught up, or replace this member with an empty node"
+        ),
+        error => error.to_string(),
+    })
 }
 
 /// The running cluster components of this node.
@@ -120,9 +132,7 @@ impl RunningCluster {
             never = handed_back => match never {},
         };
         let seals = Arc::new(RecordSealer::new(keyring));
-        seals
-            .check(&state)
-            .map_err(|error| NodeError::Cluster(error.to_string()))?;
+        seals.check(&state).map_err(root_key_error)?;
         let keys_elsewhere = external.is_some();
         check_key_location(&state, keys_elsewhere, can_migrate)?;
         let founder = Arc::clone(&seals);

@@ -170,7 +170,11 @@ pub(super) async fn rotate(
         ("Epoch", summary.epoch.to_string()),
         ("Re-encrypted", summary.resealed.to_string()),
     ];
-    Ok(format!("{}\n{saved}", rows(output, &values)))
+    Ok(format!(
+        "{}\n{saved}Keep the former root key in the nodes' files until 'kes cluster status' names no members with \
+         older records.\n",
+        rows(output, &values)
+    ))
 }
 
 #[cfg(test)]
