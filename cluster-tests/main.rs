@@ -26,6 +26,7 @@ mod canary;
 mod central;
 mod cluster;
 mod config_check;
+mod corruption;
 mod crash;
 mod crash_loop;
 mod disk;

@@ -66,10 +66,12 @@ pub(crate) enum Scenario {
     ConnectedMajority,
     LostDisk,
     OldDisk,
+    CorruptedDatabase,
     OutdatedMember,
     RivalLeaders,
     Recovery,
     InterruptedJoin,
+    InterruptedRemoval,
     SlowCluster,
 }
 
@@ -127,10 +129,12 @@ const SCENARIOS: &[Scenario] = &[
     Scenario::LostDisk,
     Scenario::OldDisk,
     Scenario::OldDisk,
+    Scenario::CorruptedDatabase,
     Scenario::OutdatedMember,
     Scenario::RivalLeaders,
     Scenario::Recovery,
     Scenario::InterruptedJoin,
+    Scenario::InterruptedRemoval,
     Scenario::SlowCluster,
     Scenario::SlowCluster,
 ];

@@ -1,7 +1,8 @@
-//! Situations that begin with a healthy cluster: lost and old disks, rival leaders, a recovery.
+//! Situations that begin with a healthy cluster: lost, old and corrupted disks, rival leaders, a recovery.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::rc::Rc;
 
 use keswick::internals::{
@@ -36,10 +37,12 @@ pub(crate) fn play(cluster: &mut Cluster, operator: &Operator, scenario: Scenari
             cluster.replace_disk(node, &DiskImage::EMPTY, rng.within(0..5 * SECOND));
         }
         Scenario::OldDisk => old_disk(cluster, node, rng),
+        Scenario::CorruptedDatabase => corrupted_database(cluster, node, rng),
         Scenario::OutdatedMember => outdated_member(cluster, operator, node),
         Scenario::RivalLeaders => rival_leaders(cluster, operator, rng),
         Scenario::Recovery => recovery(cluster, operator, rng),
         Scenario::InterruptedJoin => interrupted_join(cluster, operator, node, rng),
+        Scenario::InterruptedRemoval => interrupted_removal(cluster, operator, node, rng),
         Scenario::SlowCluster => slow_cluster::play(cluster, rng),
     }
     cluster.clients.interval = Some(cluster.setup.request_interval);
@@ -147,6 +150,32 @@ fn old_disk(cluster: &mut Cluster, node: usize, rng: &mut Rng) {
     cluster.clients.probe(&cluster.nodes[node]);
     cluster.clients.interval = Some(cluster.setup.request_interval);
     expect_service(cluster);
+}
+
+/// Kills one node while clients make changes, and removes the end of its database. The node must start by itself.
+fn corrupted_database(cluster: &mut Cluster, node: usize, rng: &mut Rng) {
+    cluster.clients.interval = Some(cluster.setup.request_interval);
+    cluster.run_for(rng.within(0..3 * SECOND));
+    if cluster.nodes[node].server().is_none() {
+        return;
+    }
+    cluster.kill(node, 0);
+    let path = disk::data_directory(node).join("db/db");
+    let file = File::options().write(true).open(path).expect("a database");
+    let bytes = file.metadata().expect("a database").len();
+    let cut = file.set_len(rng.within(0..bytes));
+    cut.expect("a writable file");
+    expect_service(cluster);
+    cluster.kill(node, 0);
+    remove_replaced_database(node, disk::with(node, disk::Disk::content));
+    expect_service(cluster);
+}
+
+/// Gives a stopped node the disk `image`, without the database that a rebuild or a recovery has replaced. An operator
+/// deletes that database too.
+fn remove_replaced_database(node: usize, mut image: DiskImage) {
+    image.remove(&["data", "before-recovery"]);
+    disk::replace_content(node, &image);
 }
 
 /// Returns one node to its disk and its release from before an upgrade. The other nodes must keep serving, also when
@@ -272,6 +301,34 @@ fn interrupted_join(cluster: &mut Cluster, operator: &Operator, joiner: usize, r
     });
 }
 
+/// Kills the leader between the two steps that remove the member `removed`. The next leader, which may be that member,
+/// is told to remove the former leader before it has completed the first removal.
+fn interrupted_removal(cluster: &mut Cluster, operator: &Operator, removed: usize, rng: &mut Rng) {
+    quiesce(cluster);
+    let is_suitable = |first: &usize| *first != removed && cluster.nodes.len() >= 4;
+    let Some(first) = cluster.leader().filter(is_suitable) else {
+        return;
+    };
+    let last_index = |cluster: &Cluster| {
+        let server = cluster.nodes[removed].server();
+        server.map(|server| server.raft.view().last_log_index)
+    };
+    let before = last_index(cluster);
+    cluster.request(first, async move |server| {
+        drop(server.raft.remove(&name_of(removed), true).await);
+    });
+    cluster.run_until(SECOND, |cluster| last_index(cluster) != before);
+    cluster.kill(first, NEVER);
+    cluster.run_until(10 * SECOND, |cluster| cluster.leader().is_some());
+    cluster.run_for(rng.within(0..SECOND));
+    if let Some(second) = cluster.leader() {
+        cluster.call(second, STEP_LIMIT, async move |server| {
+            drop(server.raft.remove(&name_of(first), true).await);
+        });
+    }
+    operator.restore_health(cluster);
+}
+
 /// Cuts the power of all nodes, and continues with the longest log alone, as `kes cluster recover` does.
 fn recovery(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
     cluster.run_for(rng.within(0..2 * SECOND));
@@ -294,10 +351,7 @@ fn recovery(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
         .expect("a node");
     trace::event(format_args!("node{survivor} continues alone"));
     recover(cluster, survivor, true);
-    // The operator has no more use for the database that the recovery has replaced.
-    let mut image = disk::with(survivor, disk::Disk::surviving_content);
-    image.remove(&["data", "before-recovery"]);
-    disk::replace_content(survivor, &image);
+    remove_replaced_database(survivor, copy_disk(survivor));
     let former_member = (survivor + 1) % nodes.len();
     for node in nodes {
         match node == survivor || node == former_member {

@@ -9,8 +9,8 @@ use crate::launch::Run;
 use crate::search::{OnFailure, Search};
 use crate::shrink::explain;
 
-/// Time for which each of the two searches plays seeds. They run at the same time.
-const SEARCH_SECONDS: u64 = 60;
+/// Time after which the two searches start no further seed. They run at the same time, and end after about a minute.
+const SEARCH_SECONDS: u64 = 50;
 
 /// Seeds that have found faults of the product.
 const PAST_FAILURES: &[(&str, u64)] = &[

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use keswick::internals::{Entry, LogId, NoopDiskHooks, State, Storage, StorageError, Vote};
+use keswick::internals::{
+    DiskHooks, Entry, LogId, NoopDiskHooks, State, Storage, StorageError, Vote,
+};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{RaftLogReader, StorageHelper};
 
@@ -81,13 +83,22 @@ fn next_index(log_id: Option<LogId>) -> u64 {
     log_id.map_or(0, |log_id| log_id.index + 1)
 }
 
+/// Hooks for a machine that has been restarted since the recording.
+struct AfterReboot;
+
+impl DiskHooks for AfterReboot {
+    fn boot_id(&self) -> Option<String> {
+        Some("after the power cut".to_owned())
+    }
+}
+
 /// Checks the data directory at `path`. The error describes what is lost or wrong.
 pub(super) async fn check(
     path: &Path,
     acknowledged: &AcknowledgedState,
     reference: &ExpectedLogStates,
 ) -> Result<(), String> {
-    let storage = Storage::open(path, Arc::new(NoopDiskHooks));
+    let storage = Storage::open(path, Arc::new(AfterReboot));
     let mut storage = storage.map_err(|error| format!("does not open: {error}"))?;
     let checked = check_open(&mut storage, acknowledged, reference).await;
     let closed = storage.handle.close().await;

@@ -225,7 +225,7 @@ impl Reader {
                 from: path_at(0, 1)?,
                 to: path_at(2, 3)?,
             }],
-            "unlink" => vec![Call::Unlink {
+            "unlink" | "rmdir" => vec![Call::Unlink {
                 path: String::from_utf8(decode_quoted(argument(0))?)?,
             }],
             "unlinkat" => vec![Call::Unlink {
@@ -237,6 +237,8 @@ impl Reader {
             "mkdirat" => vec![Call::MakeDirectory {
                 path: path_at(0, 1)?,
             }],
+            // A start copies the database to verify it. The next start removes such a copy without reading it.
+            "copy_file_range" if is_trial_copy(argument(2)) => Vec::new(),
             _ if mentions_folder(&arguments, &self.folder) => {
                 return Err(format!("`{name}` is not understood").into());
             }
@@ -291,6 +293,10 @@ impl Reader {
 fn is_below(path: &str, folder: &str) -> bool {
     path.strip_prefix(folder)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+fn is_trial_copy(descriptor: &str) -> bool {
+    descriptor_path(descriptor).is_some_and(|path| path.contains("/recovery/trial/"))
 }
 
 fn mentions_folder(arguments: &[&str], folder: &str) -> bool {

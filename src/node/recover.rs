@@ -4,7 +4,6 @@ use std::fs::OpenOptions;
 use std::io::{BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use super::cluster::PreparedCluster;
 use super::error::NodeError;
@@ -17,7 +16,7 @@ use crate::config;
 use crate::crypto::at_rest::Keyring;
 use crate::machine::State;
 use crate::raft::{RecoveryObjection, StoredClusterInfo, recover_as_single_node};
-use crate::storage::{DataDirCopy, NoopDiskHooks, OpenError, Storage};
+use crate::storage::{DataDirCopy, OpenError, Storage};
 
 /// What to do with a stopped node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,6 +42,8 @@ pub struct RecoveryPreview {
     pub written: Option<Timestamp>,
     /// Path of the replaced database, if the node was made the only member.
     pub replaced: Option<PathBuf>,
+    /// Descriptions of the corrupted files and of what is missing because of them.
+    pub damage: Vec<String>,
     keyring: Keyring,
 }
 
@@ -100,14 +101,23 @@ pub async fn recover(
         .await?;
     let seeds = join_secrets.authority_seeds(&keyring);
 
-    let copy = blocking(move || DataDirCopy::create(&place).map_err(recovery_error)).await?;
+    let copied = blocking(move || {
+        let copied = match recovery {
+            RecoveryMode::Inspect => DataDirCopy::create_for_reading(&place),
+            _ => DataDirCopy::create(&place).map(|copy| (copy, None)),
+        };
+        copied.map_err(recovery_error)
+    });
+    let (copy, file_damage) = copied.await?;
+    let mut damage = Vec::from_iter(file_damage.map(|error| error.to_string()));
     let (opened, other_database) = (copy.path().to_owned(), copy.renewal_database());
     let recovered = async {
         let open = move || {
-            let storage = Storage::open(&opened, Arc::new(NoopDiskHooks));
+            let storage = Storage::open_for_recovery(&opened);
             storage.map_err(|error| open_error(&error, other_database.as_deref()))
         };
-        let storage = blocking(open).await?;
+        let (storage, database_damage) = blocking(open).await?;
+        damage.extend(database_damage);
         let id = storage.handle.node_id();
         let (remains, state) = recover_as_single_node(storage, settings.member(), &seeds)
             .await
@@ -121,6 +131,8 @@ pub async fn recover(
         Ok((id, remains, state))
     };
     let recovered = recovered.await;
+    let other_database = copy.renewal_database().filter(|_| !damage.is_empty());
+    damage.extend(other_database.as_deref().map(describe_other_database));
     let written = copy.original_modified_time().map(Timestamp::from);
     let is_final = recovered.is_ok() && recovery != RecoveryMode::Inspect;
     let ended = blocking(move || match is_final {
@@ -135,6 +147,7 @@ pub async fn recover(
         state,
         written,
         replaced: ended?,
+        damage,
         keyring,
     })
 }
@@ -157,14 +170,18 @@ fn explain(objection: &RecoveryObjection, name: &str) -> String {
 
 /// Converts the error from opening the database. Names `other_database`, if an interrupted renewal has left one.
 fn open_error(error: &OpenError, other_database: Option<&Path>) -> NodeError {
-    let Some(other) = other_database else {
-        return recovery_error(error);
-    };
-    recovery_error(format_args!(
-        "{error}. An interrupted renewal has left a second database in '{}', which may be intact. To try it, copy the \
-         data directory, replace 'db' in the copy with that database, and repeat this command with `--data COPY`",
-        other.display()
-    ))
+    match other_database.map(describe_other_database) {
+        Some(other) => recovery_error(format_args!("{error}; {other}")),
+        None => recovery_error(error),
+    }
+}
+
+fn describe_other_database(path: &Path) -> String {
+    format!(
+        "an interrupted renewal has left a second database in '{}', which may be intact. To try it, copy the data \
+         directory, replace 'db' in the copy with that database, and repeat this command with `--data COPY`",
+        path.display()
+    )
 }
 
 fn recovery_error(error: impl std::fmt::Display) -> NodeError {

@@ -7,10 +7,12 @@
 //!   written to disk again before sled opens them: a vote that was read must never be lost later.
 //! * sled fails to open if its auxiliary files are corrupted. They hold nothing essential, so they are quarantined.
 //! * If the data file is corrupted, sled may silently open without the newest writes. `storage::witness` detects that.
+//!   sled also overwrites those writes, so a start first verifies a copy of the database (`db::trial`).
 
 mod engine_sync;
 mod replacement;
 mod sled_engine;
+mod trial;
 
 use std::fs::File;
 use std::io;
@@ -24,6 +26,7 @@ use super::table::Table;
 use crate::base::unwritten;
 pub(super) use replacement::ReplacementDb;
 pub(super) use sled_engine::SledEngine;
+pub(super) use trial::read_copy;
 
 const LOG_TABLE: &str = "log";
 const META_TABLE: &str = "meta";
@@ -59,31 +62,16 @@ pub(super) struct Tables {
 }
 
 impl DurableDb {
-    /// Opens or creates the database of `dir`. Blocks.
+    /// Opens or creates the database of `dir`. Call [`make_files_durable`] first, unless this process has closed the
+    /// database. Blocks.
     ///
     /// # Errors
     ///
     /// [`OpenError`] if the database can't be opened, even after sled's auxiliary files were quarantined.
     pub(super) fn open(engine: Arc<dyn Engine>, dir: DataDir) -> Result<Self, OpenError> {
         let path = dir.database();
-        dir::create_directory(&path)?;
-        let written = wait_until_unlocked(&path)
-            .and_then(|()| each_file(&path, unwritten::rewrite_lost_pages));
-        written.map_err(|error| OpenError::Io {
-            path: dir.path().display().to_string(),
-            reason: error.to_string(),
-        })?;
-        Self::open_durable(engine, dir)
-    }
-
-    /// Opens the database in `dir`. Its files must already be synced to disk, and must not be in use. Blocks.
-    fn open_durable(engine: Arc<dyn Engine>, dir: DataDir) -> Result<Self, OpenError> {
-        let path = dir.database();
-        let failed = |error: &dyn std::fmt::Display| OpenError::Io {
-            path: dir.path().display().to_string(),
-            reason: error.to_string(),
-        };
-        let db = open_or_repair(&*engine, &dir)?;
+        let failed = |error: &dyn std::fmt::Display| OpenError::io(dir.path(), error);
+        let db = open_original(&*engine, &dir)?;
         let tables = Tables::open(db).map_err(|error| failed(&error))?;
         let file = File::open(path.join(DATA_FILE)).map_err(|error| failed(&error))?;
         let opened = Self {
@@ -97,10 +85,7 @@ impl DurableDb {
             .check_engine_sync()
             .and_then(|()| opened.barrier())
             .and_then(|()| sync_files(&path).map_err(DbError::io("sync the database")));
-        synced.map_err(|error| OpenError::Io {
-            path: opened.dir.path().display().to_string(),
-            reason: error.to_string(),
-        })?;
+        synced.map_err(|error| OpenError::io(opened.dir.path(), &error))?;
         dir::sync_directory(&path)?;
         dir::sync_directory(opened.dir.path())?;
         Ok(opened)
@@ -141,7 +126,11 @@ impl DurableDb {
     pub(super) fn bytes(&self) -> io::Result<u64> {
         let mut bytes = 0;
         for entry in std::fs::read_dir(self.dir.database())? {
-            bytes += entry?.metadata()?.len();
+            bytes += match entry?.metadata() {
+                // A purge of the log has just removed a file of the log mirror.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+                metadata => metadata?.len(),
+            };
         }
         Ok(bytes)
     }
@@ -158,21 +147,6 @@ impl DurableDb {
     pub(super) fn close(self) -> Result<(), DbError> {
         let (_dir, released) = self.release();
         released
-    }
-
-    /// Makes everything durable, closes the database and opens it again, with an empty cache. The
-    /// directory stays locked. Blocks.
-    pub(super) fn reopen(self) -> Result<Self, OpenError> {
-        let path = self.dir.path().to_owned();
-        let failed = |error: DbError| OpenError::Io {
-            path: path.display().to_string(),
-            reason: error.to_string(),
-        };
-        self.barrier().map_err(failed)?;
-        let engine = self.engine();
-        let (dir, released) = self.release();
-        released.map_err(failed)?;
-        Self::open_durable(engine, dir)
     }
 
     /// Closes the database and returns its data directory, which stays locked until it is dropped.
@@ -224,67 +198,59 @@ impl Tables {
     }
 }
 
-/// Opens sled. If its files are corrupted, retries without the summary files, and then without the configuration file.
-/// sled rebuilds the summaries from the data file, and the configuration never changes.
-fn open_or_repair(engine: &dyn Engine, dir: &DataDir) -> Result<Box<dyn Database>, OpenError> {
+/// Creates the database's directory, and writes again what the page cache has but the disk lacks. Blocks.
+pub(super) fn make_files_durable(dir: &DataDir) -> Result<(), OpenError> {
     let path = dir.database();
-    let mut aside = Vec::new();
-    let reason = loop {
-        match engine.open(&path) {
-            Ok(db) => return Ok(db),
-            Err(EngineOpenFailure::Io(reason)) => {
-                return Err(OpenError::Io {
-                    path: dir.path().display().to_string(),
-                    reason,
-                });
-            }
-            Err(EngineOpenFailure::OtherEngine(reason)) => {
-                return Err(OpenError::Newer {
-                    path: dir.path().display().to_string(),
-                    reason,
-                });
-            }
-            Err(EngineOpenFailure::Damage(reason)) => {
-                match quarantine_auxiliary_files(dir, &mut aside)? {
-                    0 => break reason,
-                    files => tracing::error!(
-                        files,
-                        quarantine = %dir.quarantine().display(),
-                        "the database is corrupted ({reason}); quarantined auxiliary database files; \
-                         retrying"
-                    ),
-                }
-            }
-        }
-    };
-    Err(OpenError::Unusable {
-        path: dir.path().display().to_string(),
-        reason,
+    dir::create_directory(&path)?;
+    let written =
+        wait_until_unlocked(&path).and_then(|()| each_file(&path, unwritten::rewrite_lost_pages));
+    written.map_err(|error| OpenError::io(dir.path(), &error))
+}
+
+/// Opens the database of `dir`, and quarantines auxiliary files that prevent this.
+fn open_original(engine: &dyn Engine, dir: &DataDir) -> Result<Box<dyn Database>, OpenError> {
+    open_or_repair(engine, dir, &dir.database(), |files, reason| {
+        dir.move_to_quarantine(files)?;
+        tracing::error!(
+            files = files.len(),
+            quarantine = %dir.quarantine().display(),
+            "the database is corrupted ({reason}); quarantined auxiliary database files; retrying"
+        );
+        Ok(())
     })
 }
 
-/// Quarantines sled's summary files or, if that was already tried, its configuration file. Returns the number of files
-/// moved.
-fn quarantine_auxiliary_files(
+/// Opens the database at `path`, which belongs to `dir`. If its files are corrupted, retries without the summary files,
+/// and then without the configuration file: sled rebuilds the summaries from the data file, and the configuration never
+/// changes. `remove` gets those files and the engine's error.
+fn open_or_repair(
+    engine: &dyn Engine,
     dir: &DataDir,
-    done: &mut Vec<&'static str>,
-) -> Result<usize, OpenError> {
-    let Some(prefix) = [SUMMARY_PREFIX, CONFIG_FILE]
+    path: &Path,
+    remove: impl Fn(&[PathBuf], &str) -> Result<(), OpenError>,
+) -> Result<Box<dyn Database>, OpenError> {
+    let name = || dir.path().display().to_string();
+    let mut auxiliary = [SUMMARY_PREFIX, CONFIG_FILE]
         .into_iter()
-        .find(|prefix| !done.contains(prefix))
-    else {
-        return Ok(0);
-    };
-    done.push(prefix);
-    let files = files_with_prefix(&dir.database(), prefix).map_err(|error| OpenError::Io {
-        path: dir.path().display().to_string(),
-        reason: error.to_string(),
-    })?;
-    if files.is_empty() {
-        return quarantine_auxiliary_files(dir, done);
+        .map(|prefix| files_with_prefix(path, prefix))
+        .filter(|files| !files.as_ref().is_ok_and(Vec::is_empty));
+    loop {
+        let reason = match engine.open(path) {
+            Ok(db) => return Ok(db),
+            Err(EngineOpenFailure::Io(reason)) => return Err(OpenError::io(dir.path(), &reason)),
+            Err(EngineOpenFailure::OtherEngine(reason)) => {
+                let path = name();
+                return Err(OpenError::Newer { path, reason });
+            }
+            Err(EngineOpenFailure::Damage(reason)) => reason,
+        };
+        let Some(files) = auxiliary.next() else {
+            let path = name();
+            return Err(OpenError::Unusable { path, reason });
+        };
+        let files = files.map_err(|error| OpenError::io(dir.path(), &error))?;
+        remove(&files, &reason)?;
     }
-    dir.move_to_quarantine(&files)?;
-    Ok(files.len())
 }
 
 fn files_with_prefix(path: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {

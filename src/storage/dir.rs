@@ -5,7 +5,7 @@
 //! <dir>/VERSION     which programs may use it (`storage::dir::version`)
 //! <dir>/node.json   {"format":1,"node_id":"<16 hex digits>"}
 //! <dir>/witness     the least that the database must have when it is opened (`storage::witness`)
-//! <dir>/db/         the database
+//! <dir>/db/         the database, and a second copy of its log (`storage::log_mirror`)
 //! <dir>/snapshots/  Raft snapshots
 //! <dir>/quarantine/ files of the database that were moved aside because they were damaged
 //! <dir>/recovery/, <dir>/before-recovery/    see `storage::working_copy` and `storage::renewal`
@@ -86,7 +86,7 @@ pub enum DirError {
     /// `VERSION` is corrupted, or the directory has a format that this program doesn't know.
     #[error(
         "data directory '{}' has an unsupported format ('{found}'); use the version of this \
-         program that wrote it",
+         program that wrote it. If the file is corrupted, 'kes cluster recover --save FILE' saves the data",
         path.display()
     )]
     UnknownVersion {
@@ -123,7 +123,8 @@ pub enum DirError {
     /// `node.json` can't be parsed.
     #[error(
         "the identity file of this node, '{}', is corrupted ({reason}); restore the file that \
-         belongs to this directory, or {RECOVERY_ADVICE}",
+         belongs to this directory, or {RECOVERY_ADVICE}. If no other members have the keys, \
+         'kes cluster recover --save FILE' saves them",
         path.display()
     )]
     IdentityDamaged {
@@ -271,6 +272,19 @@ impl DataDir {
     }
 }
 
+/// Replaces `VERSION` and `node.json` in the data directory at `path` if they are unreadable. The node may then have
+/// another ID, so this is only for a copy whose data is read.
+pub(super) fn replace_unreadable_files(path: &Path) -> Result<(), DirError> {
+    let found = entries(path)?;
+    if read_feature_level(path, &found).is_err() {
+        replace_file(&path.join(VERSION), version::LEVEL_0_CONTENT.as_bytes())?;
+    }
+    if read_node_id(path, &found).is_err() {
+        create_node_id(path)?;
+    }
+    Ok(())
+}
+
 fn remove_if_exists(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -297,7 +311,7 @@ pub(super) fn create_directory(path: &Path) -> Result<(), DirError> {
     Ok(())
 }
 
-fn parent_of(path: &Path) -> &Path {
+pub(super) fn parent_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
@@ -348,7 +362,7 @@ pub(super) fn to_dir_error(
 
 /// Exclusive lock on a data directory, released when it is dropped.
 #[derive(Debug)]
-struct DirectoryLock(File);
+pub(super) struct DirectoryLock(File);
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
@@ -358,7 +372,7 @@ impl Drop for DirectoryLock {
     }
 }
 
-fn lock(path: &Path) -> Result<DirectoryLock, DirError> {
+pub(super) fn lock(path: &Path) -> Result<DirectoryLock, DirError> {
     let file = path.join(LOCK);
     let opened = OpenOptions::new()
         .write(true)
@@ -417,9 +431,10 @@ fn read_feature_level(path: &Path, found: &BTreeSet<String>) -> Result<Option<Le
 }
 
 fn read_or_create_node_id(path: &Path, found: &BTreeSet<String>) -> Result<NodeId, DirError> {
-    if let Some(node_id) = read_node_id(path, found)? {
-        return Ok(node_id);
-    }
+    read_node_id(path, found)?.map_or_else(|| create_node_id(path), Ok)
+}
+
+fn create_node_id(path: &Path) -> Result<NodeId, DirError> {
     let node_id = generate_node_id()?;
     let text = format!("{{\"format\":{IDENTITY_FORMAT},\"node_id\":\"{node_id:016x}\"}}\n");
     replace_file(&path.join(IDENTITY), text.as_bytes())?;

@@ -17,6 +17,7 @@ use super::db::{DurableDb, Tables};
 use super::error::{DbError, catch_panic};
 use super::executor::{BlockingJobs, DiskOperation};
 use super::hooks::{DiskFile, DiskHooks, Step};
+use super::log_mirror::LogMirror;
 use super::space::DiskSpace;
 use super::stats::DiskMetrics;
 use crate::machine::MinimumRelease;
@@ -59,6 +60,7 @@ pub(super) struct Disk {
 struct Shared {
     /// The database, or `None` once it is closed. Closing waits for operations in progress.
     db: RwLock<Option<DurableDb>>,
+    mirror: LogMirror,
     failed: watch::Sender<FailureReason>,
     hooks: Arc<dyn DiskHooks>,
     blocking: BlockingJobs,
@@ -71,12 +73,14 @@ impl Disk {
     /// Starts the disk thread and the state thread.
     pub(super) fn start(
         db: DurableDb,
+        mirror: LogMirror,
         hooks: Arc<dyn DiskHooks>,
         blocking: BlockingJobs,
     ) -> io::Result<Self> {
         let executor = Arc::clone(&blocking.0);
         let shared = Arc::new(Shared {
             db: RwLock::new(Some(db)),
+            mirror,
             failed: watch::Sender::new(None),
             hooks,
             blocking,
@@ -286,6 +290,10 @@ impl Disk {
         self.shared.ensure_healthy()
     }
 
+    pub(super) fn mirror(&self) -> &LogMirror {
+        &self.shared.mirror
+    }
+
     pub(super) fn blocking(&self) -> &BlockingJobs {
         &self.shared.blocking
     }
@@ -411,6 +419,8 @@ impl Shared {
             .write()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
+        // Close the mirror first, while the directory is still locked.
+        self.mirror.close();
         db.map_or(Ok(()), DurableDb::close)
     }
 }

@@ -14,6 +14,10 @@ use crate::machine::MinimumRelease;
 use crate::machine::codec::{CodecError, DecodeErrorCause};
 use crate::machine::image::ImageError;
 
+/// Advice in error messages about a corrupted database, for a node that has the only copy of the keys.
+const LAST_COPY_ADVICE: &str = "If no other members have the keys, keep the directory instead: 'kes cluster \
+     recover' saves the readable data with '--save FILE', or continues with it with '--alone'";
+
 /// A failed read or write. Except for [`Self::Closed`] and a rejected Raft snapshot, every error is fatal: the node
 /// must stop. Only acknowledged writes are guaranteed to be on disk.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -79,7 +83,9 @@ pub enum OpenError {
     #[error(transparent)]
     Dir(#[from] DirError),
     /// The database can't be opened, even after attempts to repair it.
-    #[error("failed to open the database in '{path}': {reason}; {RECOVERY_ADVICE}")]
+    #[error(
+        "failed to open the database in '{path}': {reason}; {RECOVERY_ADVICE}. {LAST_COPY_ADVICE}"
+    )]
     Unusable {
         /// Path of the data directory.
         path: String,
@@ -87,7 +93,9 @@ pub enum OpenError {
         reason: String,
     },
     /// The database opens, but has lost data that the node relies on.
-    #[error("refusing to use the database in '{path}': {reason}; {RECOVERY_ADVICE}")]
+    #[error(
+        "refusing to use the database in '{path}': {reason}; {RECOVERY_ADVICE}. {LAST_COPY_ADVICE}"
+    )]
     Untrustworthy {
         /// Path of the data directory.
         path: String,
@@ -129,6 +137,14 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Returns the error for a failed I/O operation in the data directory at `path`.
+    pub(super) fn io(path: &Path, reason: &dyn std::fmt::Display) -> Self {
+        Self::Io {
+            path: path.display().to_string(),
+            reason: reason.to_string(),
+        }
+    }
+
     /// Converts an error from reading the database at `path` into the matching `OpenError`.
     pub(super) fn from_read_error(path: &Path, error: &DbError) -> Self {
         let (path, reason) = (path.display().to_string(), error.to_string());

@@ -1,4 +1,4 @@
-//! Hooks that let tests simulate a slow, full or broken disk, or stop between two steps.
+//! Hooks that let tests simulate a slow, full or broken disk or a reboot, or stop between two steps.
 //!
 //! The server uses [`NoopDiskHooks`], whose hooks do nothing.
 
@@ -65,6 +65,12 @@ pub trait DiskHooks: Send + Sync + 'static {
     /// Returns the free space to assume when the file system reports `actual`.
     fn free_bytes(&self, actual: u64) -> u64 {
         actual
+    }
+
+    /// Returns an ID that changes whenever the machine is restarted, or `None` if the system provides none. As long as
+    /// the ID is the same, the files have all writes, even those that were not synced.
+    fn boot_id(&self) -> Option<String> {
+        std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
     }
 
     /// Called when `step` is done and the next one has not begun.

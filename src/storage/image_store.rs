@@ -289,6 +289,21 @@ fn newest_usable(
     Ok(None)
 }
 
+/// Returns the state in the newest intact Raft snapshot of `dir`, or `None` if there is no such snapshot. Changes
+/// nothing. Blocks.
+pub(super) fn newest_intact_state(dir: &DataDir) -> Option<AppliedState> {
+    let files = list_newest_first(&dir.snapshots()).ok()?;
+    files.iter().find_map(|file| {
+        let StoredSnapshot { meta, file } = check_file(file).ok()?;
+        Some(AppliedState {
+            state: file.load(&meta).ok()?,
+            last_applied: meta.last_log_id,
+            membership: meta.last_membership,
+            ..AppliedState::default()
+        })
+    })
+}
+
 /// Lists the complete Raft snapshots, newest first.
 fn list_newest_first(path: &Path) -> Result<Vec<PathBuf>, DirError> {
     let mut files = all_files(path)?;

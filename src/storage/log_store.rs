@@ -22,6 +22,7 @@ use super::disk::Disk;
 use super::error::{DbError, RaftOperation};
 use super::history::{LogHistory, fingerprint_of};
 use super::hooks::Step;
+use super::log_mirror::{LogMirror, MirrorRecords};
 use super::log_table::{
     LEADERS, LogPositions, PURGED, VOTE, check_consecutive, encode, encode_entry, next_index,
     parse_entry, parse_index, put, remove_newest, remove_oldest,
@@ -126,17 +127,20 @@ impl LogStore {
         }
     }
 
-    /// Returns a callback that updates the witness file once the database write is durable. The witness file is used to
-    /// detect data loss at startup.
-    fn witness_update_callback(
+    /// Returns a callback that updates the witness file and the log mirror once the database write is durable. Both are
+    /// used to detect data loss at startup.
+    fn durable_write_callback(
         &self,
         heads: LogPositions,
         step: Step,
+        update_mirror: impl FnOnce(&LogMirror) + Send + 'static,
     ) -> impl FnOnce(Result<(), DbError>) -> Result<(), DbError> + Send + 'static {
         let (disk, witness) = (self.disk.clone(), Arc::clone(&self.witness));
         move |outcome| {
             outcome?;
             disk.reached(step);
+            // Update the mirror first, so that it has everything that the witness file demands.
+            update_mirror(disk.mirror());
             let raised = witness.advance(&heads.witness_record());
             raised.inspect_err(|error| disk.fail(error))
         }
@@ -169,14 +173,17 @@ impl LogStore {
             .collect();
         let mut encoded = Vec::with_capacity(entries.len());
         let mut sizes = Vec::with_capacity(entries.len());
+        let mut mirrored = MirrorRecords::default();
         for entry in &entries {
             let entry_encoded = encode_entry(entry)?;
+            mirrored.push_entry(entry.log_id.index, &entry_encoded);
             sizes.push(entry_encoded.len());
             encoded.push((entry.log_id.index, entry_encoded));
         }
         let oldest = entries.iter().filter_map(oldest_epoch).min();
         let clean = self.clean.clone();
-        let promised = self.witness_update_callback(heads, Step::EntriesSynced);
+        let update_mirror = move |mirror: &LogMirror| mirror.append(&mirrored);
+        let promised = self.durable_write_callback(heads, Step::EntriesSynced, update_mirror);
         let appending = self.traced.start_append_spans(&entries);
         let (write_delay, started) = (self.write_delay.clone(), Instant::now());
         let disk = self.disk.clone();
@@ -218,7 +225,8 @@ impl LogStore {
             disk.reached(Step::VoteWritten);
             Ok(())
         };
-        let promised = self.witness_update_callback(heads, Step::VoteSynced);
+        let update_mirror = move |mirror: &LogMirror| mirror.record_vote(vote);
+        let promised = self.durable_write_callback(heads, Step::VoteSynced, update_mirror);
         self.history.record_vote(vote);
         self.disk.write_durably_then(work, promised).await?;
         self.heads = heads;
@@ -247,10 +255,11 @@ impl LogStore {
         };
         let heads = LogPositions { last, ..self.heads };
         self.recent.truncate_from(start.index);
-        let witness = Arc::clone(&self.witness);
+        let (disk, witness) = (self.disk.clone(), Arc::clone(&self.witness));
         self.disk
             .write_durably(move |tables| {
                 witness.rewind(&heads.witness_record())?;
+                disk.mirror().truncate_from(start.index);
                 remove_newest(&tables.log, start.index, newest.index)
             })
             .await?;
@@ -312,9 +321,10 @@ impl LogStore {
         }
         let leaders = encode("the leaders of the log", &self.history.leaders_up_to(end))?;
         let encoded = encode("the purged position", &end)?;
-        let witness = Arc::clone(&self.witness);
+        let (disk, witness) = (self.disk.clone(), Arc::clone(&self.witness));
         self.disk
             .write(move |tables| {
+                disk.mirror().purge_up_to(end.index);
                 // The last log ID may decrease: the last entry may have been an uncommitted one of a later leader.
                 if covers_all {
                     witness.rewind(&heads.witness_record())?;

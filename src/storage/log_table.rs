@@ -15,7 +15,7 @@ use super::db::Tables;
 use super::error::DbError;
 use super::history::{LogHistory, fingerprint_of};
 use super::leaders::LeaderHistory;
-use super::table::{Batch, Table};
+use super::table::{Batch, Scan, Table};
 use super::types::{Entry, LogId, Vote};
 use super::witness::{WitnessFile, WitnessRecord};
 use crate::machine::LoggedCommand;
@@ -54,7 +54,8 @@ impl LogPositions {
 }
 
 /// Loads the vote and the log metadata, and fills `history` with the entries. Checks that the metadata, the entries and
-/// the witness file are consistent. `applied` is the last log ID in the stored state.
+/// the witness file are consistent. `applied` is the last log ID in the stored state. Writes nothing: call
+/// [`finish_purge`] before using the log.
 pub(super) fn load(
     tables: &Tables,
     applied: Option<LogId>,
@@ -76,21 +77,14 @@ pub(super) fn load(
     }
     // The node crashed after installing a Raft snapshot, but before purging the log that it replaces.
     if next_index(applied) > next_index(newest).max(next_index(purged)) {
-        witness.rewind(&WitnessRecord {
-            vote,
-            last: applied,
-        })?;
         purged = applied;
-        let encoded = encode("the purged position", &applied.unwrap_or_default())?;
-        put(&tables.meta, PURGED, &encoded)?;
     }
-    finish_purge(&tables.log, purged)?;
     if let Some(purged) = purged {
         let leaders: Option<LeaderHistory> = get(&tables.meta, LEADERS, "the leaders of the log")?;
         history.set_purged_leaders(leaders.unwrap_or_default().up_to(purged));
     }
     let mut last = purged;
-    for stored in tables.log.scan_all() {
+    for stored in entries_after(tables, purged)? {
         let (key, value) = stored?;
         let entry = parse_entry(&key, &value)?;
         let (entry, mark) = (entry.log_id, fingerprint_of(&entry));
@@ -142,7 +136,13 @@ pub(super) fn load(
     })
 }
 
-fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
+/// Iterates over the keys and values of the entries that follow `last`.
+pub(super) fn entries_after(tables: &Tables, last: Option<LogId>) -> Result<Scan, DbError> {
+    tables.log.scan(&next_index(last).to_be_bytes())
+}
+
+/// Returns the ID of the entry with the highest index, or `None` if the table is empty.
+pub(super) fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
     let Some(key) = log.last_key()? else {
         return Ok(None);
     };
@@ -150,11 +150,24 @@ fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
     Ok(Some(parse_entry(&key, &value)?.log_id))
 }
 
-/// Deletes purged entries that a crash has left behind.
-fn finish_purge(log: &Table, purged: Option<LogId>) -> Result<(), DbError> {
-    if let Some(purged) = purged {
-        while remove_oldest(log, purged.index, LOG_REMOVE_BATCH)? {}
+/// Completes a purge that a crash has interrupted. `heads` is the result of [`load`].
+pub(super) fn finish_purge(
+    tables: &Tables,
+    heads: LogPositions,
+    witness: &WitnessFile,
+) -> Result<(), DbError> {
+    let Some(purged) = heads.purged else {
+        return Ok(());
+    };
+    if get(&tables.meta, PURGED, "the purged position")? != Some(purged) {
+        witness.rewind(&heads.witness_record())?;
+        put(
+            &tables.meta,
+            PURGED,
+            &encode("the purged position", &purged)?,
+        )?;
     }
+    while remove_oldest(&tables.log, purged.index, LOG_REMOVE_BATCH)? {}
     Ok(())
 }
 
@@ -171,7 +184,8 @@ pub(super) fn check_consecutive(last: Option<LogId>, entries: &[Entry]) -> Resul
     Ok(())
 }
 
-fn follows(last: Option<LogId>, next: LogId) -> bool {
+/// Returns whether `next` may directly follow `last` in a log.
+pub(super) fn follows(last: Option<LogId>, next: LogId) -> bool {
     last.is_none_or(|last| {
         last.index.checked_add(1) == Some(next.index) && last.leader_id <= next.leader_id
     })

@@ -1,8 +1,8 @@
 //! Persistent storage of a cluster node: the Raft log, the vote, the applied state and Raft snapshots.
 //!
 //! A write is acknowledged only after an explicit fsync, so it survives a killed process and a power loss. If the disk
-//! fails or has lost data, the node stops or refuses to start, and tells the operator what to do. It never continues
-//! without data that it has acknowledged. Such a node is repaired from the other members.
+//! fails, the node stops. It rebuilds a corrupted database at its next start if nothing is lost. Otherwise it refuses
+//! to start and tells the operator what to do: it never continues without data that it has acknowledged.
 //!
 //! [`Storage::open`] returns the log store and the state store, which Raft owns, and a [`StorageHandle`] for the rest
 //! of the server.
@@ -23,14 +23,17 @@ mod history;
 mod hooks;
 mod image_store;
 mod leaders;
+mod log_mirror;
 mod log_store;
 mod log_table;
 mod packed_records;
 mod raft_runtime;
+mod rebuild;
 mod recent_entries;
 mod renewal;
 mod snapshot_file;
 mod space;
+mod startup;
 mod state_store;
 mod state_table;
 mod state_writer;
@@ -60,11 +63,10 @@ use crate::telemetry::metrics::StorageStats;
 pub use applied::AppliedState;
 use clean_mark::DiskCleanupTracker;
 pub use clean_mark::OldRecordLocation;
-use db::{DurableDb, SledEngine};
+use db::SledEngine;
 pub use dir::{DataDir, DirError, replace_file};
 use disk::Disk;
 pub use engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
-use error::catch_panic;
 pub use error::{DbError, OpenError};
 pub use executor::{BlockingJobs, DiskExecutor, DiskOperation, JobKind};
 pub use history::{Contradiction, EntryFingerprint, LogHistory};
@@ -74,6 +76,7 @@ pub use leaders::LeaderHistory;
 pub use log_store::LogStore;
 pub use renewal::RenewalError;
 pub use snapshot_file::SnapshotFile;
+use startup::{OnDataLoss, OpenedDb};
 use state_store::AppliedWatch;
 pub use state_store::StateStore;
 use state_writer::StateWriter;
@@ -83,12 +86,8 @@ pub use types::{
     Entry, LogId, Member, NodeId, Snapshot, SnapshotMeta, StorageError, StoredMembership,
     TypeConfig, Vote,
 };
-use witness::WitnessFile;
 pub use working_copy::DataDirCopy;
 pub use write_delay::WriteDelay;
-
-/// Describes the failed operation in error messages about reading the data at startup.
-const READ_ACTION: &str = "read the stored data";
 
 /// The components through which the storage reaches the disk.
 pub struct DiskEnvironment {
@@ -98,6 +97,17 @@ pub struct DiskEnvironment {
     pub engine: Arc<dyn Engine>,
     /// Runs the work that blocks.
     pub executor: Arc<dyn DiskExecutor>,
+}
+
+impl DiskEnvironment {
+    /// Returns the environment of a server: sled and threads.
+    fn of_server(hooks: Arc<dyn DiskHooks>) -> Self {
+        Self {
+            hooks,
+            engine: Arc::new(SledEngine),
+            executor: BlockingJobs::default().0,
+        }
+    }
 }
 
 /// An open data directory, split into the parts that Raft and the server use.
@@ -118,12 +128,20 @@ impl Storage {
     ///
     /// [`OpenError`] if the directory can't be used. The message tells the operator what to do.
     pub fn open(path: &Path, hooks: Arc<dyn DiskHooks>) -> Result<Self, OpenError> {
-        let environment = DiskEnvironment {
-            hooks,
-            engine: Arc::new(SledEngine),
-            executor: BlockingJobs::default().0,
-        };
-        Self::open_in(path, environment)
+        Self::open_in(path, DiskEnvironment::of_server(hooks))
+    }
+
+    /// Opens the data directory like [`Self::open`], but continues with the readable data of a corrupted database.
+    /// Also returns a description of the corruption and of what is missing, or `None` if the database is intact.
+    ///
+    /// Only for a recovery: the node may have lost votes and log entries, so it must never rejoin its former cluster.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError`] if the directory can't be used, or nothing in it is readable.
+    pub fn open_for_recovery(path: &Path) -> Result<(Self, Option<String>), OpenError> {
+        let environment = DiskEnvironment::of_server(Arc::new(NoopDiskHooks));
+        Self::open_with(path, environment, OnDataLoss::Continue)
     }
 
     /// Opens the data directory like [`Self::open`], but with the given engine and executor instead of sled and
@@ -133,54 +151,37 @@ impl Storage {
     ///
     /// [`OpenError`] if the directory can't be used.
     pub fn open_in(path: &Path, environment: DiskEnvironment) -> Result<Self, OpenError> {
+        Ok(Self::open_with(path, environment, OnDataLoss::Refuse)?.0)
+    }
+
+    fn open_with(
+        path: &Path,
+        environment: DiskEnvironment,
+        on_loss: OnDataLoss,
+    ) -> Result<(Self, Option<String>), OpenError> {
         let DiskEnvironment {
             hooks,
             engine,
             executor,
         } = environment;
         let dir = DataDir::open(path)?;
-        let has_other = working_copy::has_renewal_database(&dir);
-        if has_other {
-            tracing::warn!(
-                other = %path.join(working_copy::COPY_DIR).display(),
-                "a renewal of the database was interrupted: the other one is removed as soon as this one has been read"
-            );
-        } else if let Err(error) = working_copy::remove_leftover(&dir) {
-            // Only warn: the leftover files may be owned by root, in which case this process can't remove them.
-            tracing::warn!("{error}; delete this leftover of a recovery to free disk space");
-        }
         let node_id = dir.node_id();
-        let witness = WitnessFile::open(&dir.witness())?;
-        let db = DurableDb::open(engine, dir)?;
-        let refused = |error: DbError| OpenError::from_read_error(path, &error);
-        let history = LogHistory::default();
-        let read = catch_panic(READ_ACTION, || {
-            let stored = state_table::read(db.tables())?;
-            let applied = stored.last_applied();
-            let heads = log_table::load(db.tables(), applied, &witness, &history)?;
-            Ok((stored, heads))
-        });
-        let (stored, heads) = read.map_err(refused)?;
-        // Reopen to free memory: sled keeps every page that it has read, regardless of its cache size.
-        let db = db.reopen()?;
-        let loaded = catch_panic(READ_ACTION, || {
-            stored.load_up_to(heads.committed, db.tables())
-        });
-        let loaded = loaded.map_err(refused)?;
-        if has_other {
-            // An interrupted database rewrite may have left a copy behind. It is safe to remove now that the current
-            // database is verified and durable.
-            working_copy::remove_leftover(db.dir())?;
-        }
+        let OpenedDb {
+            db,
+            witness,
+            mirror,
+            heads,
+            history,
+            loaded,
+            damage,
+        } = startup::open(engine, dir, hooks.boot_id().as_deref(), on_loss)?;
         let applied = loaded.applied.last_applied;
         let images = RaftSnapshotStore::open(db.dir(), Arc::clone(&hooks), applied, heads.purged)?;
         let images = Arc::new(images);
-        let clean = DiskCleanupTracker::read(db.tables(), path).map_err(refused)?;
-        let disk = Disk::start(db, hooks, BlockingJobs(executor));
-        let disk = disk.map_err(|error| OpenError::Io {
-            path: path.display().to_string(),
-            reason: error.to_string(),
-        })?;
+        let clean = DiskCleanupTracker::read(db.tables(), path);
+        let clean = clean.map_err(|error| OpenError::from_read_error(path, &error))?;
+        let disk = Disk::start(db, mirror, hooks, BlockingJobs(executor));
+        let disk = disk.map_err(|error| OpenError::io(path, &error))?;
         let traced = TracedProposals::default();
         let state = StateStore::new(disk.clone(), Arc::clone(&images), loaded, traced.clone());
         let watch = state.watch();
@@ -209,7 +210,7 @@ impl Storage {
             traced,
             clean,
         );
-        Ok(Self { log, state, handle })
+        Ok((Self { log, state, handle }, damage))
     }
 }
 

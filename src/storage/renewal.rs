@@ -27,10 +27,10 @@ use super::error::{DbError, catch_panic};
 use super::executor::JobKind;
 use super::hooks::Step;
 use super::log_store::oldest_epoch;
-use super::log_table::{PURGED, get, next_index, parse_entry};
+use super::log_table::{PURGED, VOTE, entries_after, get, next_index, parse_entry};
 use super::state_table::{change_record, position, put_position};
 use super::state_writer::LastWrittenStateInfo;
-use super::table::{Batch, Table};
+use super::table::Batch;
 use super::types::LogId;
 use super::working_copy::{COPY_DIR, REPLACED_DIR, check_exchange, remove_leftover};
 use crate::base::limits::{DB_BATCH_BYTES, DISK_FREE_BYTES_MIN};
@@ -263,6 +263,10 @@ impl Renewal {
                 return Err(incomplete_copy_error());
             }
             storage.clean.set(mark);
+            // The mirror was in the directory of the old database.
+            let vote = get(&db.tables().meta, VOTE, "the vote")?;
+            let log = db.tables().log.scan_all();
+            storage.disk.mirror().rewrite(vote, log);
         }
         Ok((db, replaced.map(|()| None).map_err(Into::into)))
     }
@@ -285,7 +289,7 @@ impl Renewal {
         }
         let (mut log, mut log_bytes) = (Vec::new(), 0);
         // Skip purged entries, which may not have been deleted yet.
-        for stored in tables.log.scan(&next_index(purged).to_be_bytes())? {
+        for stored in entries_after(tables, purged)? {
             let (key, value) = stored?;
             let oldest = oldest_epoch(&parse_entry(&key, &value)?);
             log_bytes += value.len();
@@ -423,8 +427,8 @@ impl StateCopy {
         let copy = self.write(rest.changes)?;
         let (generation, tally) = (copy.generation, copy.tally);
         let last = rest.log.last().map(|(index, _)| index.clone());
-        write_table(&copy.db.tables().log, &rest.log)?;
-        write_table(&copy.db.tables().meta, &rest.meta)?;
+        copy.db.tables().log.put_all(&rest.log)?;
+        copy.db.tables().meta.put_all(&rest.meta)?;
         write_mark(copy.db.tables(), &rest.mark)?;
         write_position(copy.db.tables(), generation, &rest.applied, tally)?;
         // This is the last check before the new database replaces the old one.
@@ -440,17 +444,6 @@ impl StateCopy {
 
 fn incomplete_copy_error() -> DbError {
     DbError::Damaged("the new copy of the database is incomplete".to_owned())
-}
-
-fn write_table(table: &Table, content: &[(Vec<u8>, Vec<u8>)]) -> Result<(), DbError> {
-    let mut batch = Batch::default();
-    for (key, value) in content {
-        batch.put(table, key, value)?;
-        if batch.bytes() >= DB_BATCH_BYTES {
-            table.apply(std::mem::take(&mut batch))?;
-        }
-    }
-    table.apply(batch)
 }
 
 fn write_position(

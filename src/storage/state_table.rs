@@ -8,7 +8,7 @@ use super::applied::AppliedState;
 use super::checksum::StateChecksum;
 use super::db::Tables;
 use super::error::DbError;
-use super::log_table::{encode, get, next_index, parse_entry};
+use super::log_table::{encode, entries_after, get, next_index, parse_entry};
 use super::packed_records::PackedRecords;
 use super::table::{Batch, Table, required_part_count};
 use super::types::{LogId, StoredMembership};
@@ -44,14 +44,9 @@ pub(super) struct UndecodedState {
     records: PackedRecords,
 }
 
-/// Reads the active state table and checks that it is complete. Removes all other state tables.
+/// Reads the active state table and checks that it is complete.
 pub(super) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
     let generation = get(&tables.meta, GENERATION, "the generation of the state")?.unwrap_or(0);
-    for other in tables.state_generations() {
-        if other != generation {
-            tables.drop_state(other)?;
-        }
-    }
     let mut position = Position::default();
     let mut records = PackedRecords::default();
     let mut tally = StateChecksum::default();
@@ -89,6 +84,19 @@ impl UndecodedState {
         self.position.last_applied
     }
 
+    /// Returns whether the active state table of `tables` has the same log position and checksum as this state.
+    pub(super) fn is_position_of(&self, tables: &Tables) -> Result<bool, DbError> {
+        Ok(position(&tables.state(self.generation)?)? == self.position)
+    }
+
+    /// Removes the state tables that an interrupted installation of a Raft snapshot has left.
+    pub(super) fn remove_other_tables(&self, tables: &Tables) -> Result<(), DbError> {
+        let mut others = tables.state_generations();
+        others.retain(|other| *other != self.generation);
+        let mut others = others.into_iter();
+        others.try_for_each(|other| tables.drop_state(other))
+    }
+
     /// Decodes the stored state and replays the log up to `committed`.
     ///
     /// The stored state can lag behind the log after a crash. Replaying ensures that it is current even before Raft
@@ -100,8 +108,7 @@ impl UndecodedState {
     ) -> Result<LoadedState, DbError> {
         let mut loaded = self.load()?;
         let table = tables.state(loaded.generation)?;
-        let next = next_index(loaded.applied.last_applied);
-        for stored in tables.log.scan(&next.to_be_bytes())? {
+        for stored in entries_after(tables, loaded.applied.last_applied)? {
             let (key, value) = stored?;
             let entry = parse_entry(&key, &value)?;
             let is_newer = matches!(entry.payload, EntryPayload::Normal(LoggedCommand::Newer(_)));

@@ -10,11 +10,12 @@
 //!
 //! Keys of equal length sort like the user's keys, and the parts of a value are adjacent.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 
 use super::engine::{KeyValuePair, Tree, TreeChange, TreeRange};
 use super::error::DbError;
-use crate::base::limits::{DB_VALUE_BYTES_MAX, ENCODED_BYTES_MAX};
+use crate::base::limits::{DB_BATCH_BYTES, DB_VALUE_BYTES_MAX, ENCODED_BYTES_MAX};
 
 /// Size of the header before the content of each part.
 const PART_HEADER_BYTES: usize = 2;
@@ -95,6 +96,22 @@ impl Table {
     pub(super) fn apply_non_atomically(&self, batch: Batch) -> Result<(), DbError> {
         let mut changes = batch.changes.into_iter();
         changes.try_for_each(|change| self.tree.apply(change))
+    }
+
+    /// Sets many values, in batches of a limited size. A crash may leave only some of them.
+    pub(super) fn put_all(
+        &self,
+        pairs: impl IntoIterator<Item = impl Borrow<KeyValuePair>>,
+    ) -> Result<(), DbError> {
+        let mut batch = Batch::default();
+        for pair in pairs {
+            let (key, value) = pair.borrow();
+            batch.put(self, key, value)?;
+            if batch.bytes() >= DB_BATCH_BYTES {
+                self.apply(std::mem::take(&mut batch))?;
+            }
+        }
+        self.apply(batch)
     }
 
     /// Returns how many parts the value for `key` is split into, or 0 if the key doesn't exist.

@@ -1,5 +1,6 @@
 //! Helpers shared by the storage tests, and tests of what survives a restart.
 
+mod corruption;
 mod crash;
 mod failure;
 mod golden;

@@ -82,6 +82,17 @@ impl WitnessFile {
         })
     }
 
+    /// Returns the vote and the last log ID that the database must have when it is opened.
+    pub(super) fn record(&self) -> WitnessRecord {
+        self.seen
+    }
+
+    /// Durably lowers the requirement to `rest`, so that a database that has lost log entries can be opened.
+    pub(super) fn accept_loss(&mut self, rest: WitnessRecord) -> Result<(), DbError> {
+        self.seen = rest;
+        self.rewind(&rest)
+    }
+
     /// Checks that the database has not lost data. Its vote and last log ID must be at least as new as those in the
     /// witness file.
     pub(super) fn check(&self, found: &WitnessRecord) -> Result<(), DbError> {

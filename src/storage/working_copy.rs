@@ -3,23 +3,24 @@
 //!
 //! ```text
 //! <dir>/recovery/           the copy, a data directory of its own
-//! <dir>/before-recovery/    the database that it has replaced
+//! <dir>/before-recovery/    the database that it, or `storage::rebuild`, has replaced
 //! ```
 //!
 //! While a node runs, `<dir>/recovery/` holds the new database of `storage::renewal`, and after the swap the old one.
-//! If a crash has left such a database, the working copy is in `<dir>/recovery/copy/`.
+//! If a crash has left such a database, the working copy is in `<dir>/recovery/copy/`. A start makes its temporary
+//! copies below `<dir>/recovery/` too, because every release removes that directory.
 
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use rustix::fs::{CWD, RenameFlags};
 
 use super::dir::{
-    DATABASE, DataDir, DirError, IDENTITY, SNAPSHOTS, VERSION, WITNESS, create_directory,
-    replace_file, sync_directory, to_dir_error,
+    self, DATABASE, DataDir, DirError, DirectoryLock, IDENTITY, SNAPSHOTS, VERSION, WITNESS,
+    create_directory, replace_file, sync_directory, to_dir_error,
 };
 
 pub(super) const COPY_DIR: &str = "recovery";
@@ -28,7 +29,8 @@ pub(super) const REPLACED_DIR: &str = "before-recovery";
 
 /// A copy of a data directory. The original stays locked while the copy exists.
 pub struct DataDirCopy {
-    original: DataDir,
+    original: PathBuf,
+    _lock: DirectoryLock,
     path: PathBuf,
     /// Time of the last write to the original database.
     written: Option<SystemTime>,
@@ -42,22 +44,54 @@ impl DataDirCopy {
     /// [`DirError`] if the directory is in use or can't be copied. If `path` is not a data directory, nothing is
     /// created.
     pub fn create(path: &Path) -> Result<Self, DirError> {
+        Self::create_if(path, || DataDir::check(path))
+    }
+
+    /// Copies the data directory like [`Self::create`], even if its `VERSION` or `node.json` is corrupted. The copy
+    /// then gets new files, and must be discarded after its data was read. Also returns the error of the corrupted
+    /// file.
+    ///
+    /// # Errors
+    ///
+    /// [`DirError`] if the directory is in use or can't be copied.
+    pub fn create_for_reading(path: &Path) -> Result<(Self, Option<DirError>), DirError> {
+        let mut damage = None;
+        let copy = Self::create_if(path, || match DataDir::check(path) {
+            Err(error @ (DirError::UnknownVersion { .. } | DirError::IdentityDamaged { .. })) => {
+                damage = Some(error);
+                Ok(())
+            }
+            checked => checked,
+        })?;
+        if damage.is_some() {
+            dir::replace_unreadable_files(&copy.path)?;
+        }
+        Ok((copy, damage))
+    }
+
+    /// Locks the data directory at `path`, and copies it if `check` succeeds.
+    fn create_if(
+        path: &Path,
+        check: impl FnOnce() -> Result<(), DirError>,
+    ) -> Result<Self, DirError> {
         let identity = path.join(IDENTITY);
         std::fs::metadata(&identity).map_err(to_dir_error("read", &identity))?;
-        let original = DataDir::open(path)?;
-        let copy = match has_renewal_database(&original) {
+        let lock = dir::lock(path)?;
+        check()?;
+        let copy = match has_renewal_database(path) {
             true => path.join(COPY_DIR).join(NESTED_COPY_DIR),
             false => path.join(COPY_DIR),
         };
         remove_directory(&copy)?;
-        let written = latest_modified_time(&original.database());
+        let written = latest_modified_time(&path.join(DATABASE));
         if let Err(error) = copy_data(path, &copy) {
             // Remove the partial copy: it may have filled the disk, and the node needs space to start.
             let _ = remove_directory(&copy);
             return Err(error);
         }
         Ok(Self {
-            original,
+            original: path.to_owned(),
+            _lock: lock,
             path: copy,
             written,
         })
@@ -71,7 +105,7 @@ impl DataDirCopy {
     /// Returns the path of a second database that an interrupted renewal (database rewrite) has left, or `None` if
     /// there is none. The second database may be intact if the current one is corrupted.
     pub fn renewal_database(&self) -> Option<PathBuf> {
-        has_renewal_database(&self.original).then(|| self.original.path().join(COPY_DIR))
+        has_renewal_database(&self.original).then(|| self.original.join(COPY_DIR))
     }
 
     /// Returns the modification time of the original database, if the file system reports one.
@@ -95,28 +129,64 @@ impl DataDirCopy {
     ///
     /// [`DirError::Io`] if a file operation fails.
     pub fn replace_original(self) -> Result<PathBuf, DirError> {
-        let place = self.original.path();
+        let place = &self.original;
         // Use the owner of `node.json`, because the directory itself may be a mount point owned by root.
         chown_like(&place.join(IDENTITY), &self.path)?;
         // Replace `VERSION` first, because the new database may be too new for older programs.
         move_small_file(&self.path.join(VERSION), &place.join(VERSION))?;
-        let mut kept = place.join(REPLACED_DIR);
-        let mut number = 1;
-        while kept.exists() {
-            number += 1;
-            kept = place.join(format!("{REPLACED_DIR}-{number}"));
-        }
-        let new = self.path.join(DATABASE);
-        std::fs::rename(&new, &kept).map_err(to_dir_error("move", &new))?;
-        // Neither database is in the working copy's directory now, so a retry can't delete them.
-        exchange(&kept, &self.original.database())?;
-        sync_directory(place)?;
+        let kept = replace_database(place, &self.path.join(DATABASE))?;
         // Replace the witness file last. This is safe because the new database also satisfies the old witness file.
-        move_small_file(&self.path.join(WITNESS), &self.original.witness())?;
+        move_small_file(&self.path.join(WITNESS), &place.join(WITNESS))?;
         remove_directory(&self.path)?;
         sync_directory(place)?;
         Ok(kept)
     }
+}
+
+/// An empty directory below `<dir>/recovery/`, which is removed with its content when this value is dropped.
+pub(super) struct ScratchDir(PathBuf);
+
+impl ScratchDir {
+    /// Creates the directory `name`, and removes what an earlier process has left in it.
+    pub(super) fn create(dir: &DataDir, name: &str) -> Result<Self, DirError> {
+        let path = dir.path().join(COPY_DIR).join(name);
+        remove_directory(&path)?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
+        created.map_err(to_dir_error("create directory", &path))?;
+        Ok(Self(path))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for ScratchDir {
+    fn drop(&mut self) {
+        // Ignore the errors: the parent may have other content, and the next start removes leftovers.
+        let _ = remove_directory(&self.0);
+        let _ = std::fs::remove_dir(dir::parent_of(&self.0));
+    }
+}
+
+/// Durably replaces the database of the data directory `place` with the closed database in the directory `new`. Returns
+/// the new path of the replaced database. A crash at any point leaves one of the two intact and in place.
+pub(super) fn replace_database(place: &Path, new: &Path) -> Result<PathBuf, DirError> {
+    let mut kept = place.join(REPLACED_DIR);
+    let mut number = 1;
+    while kept.exists() {
+        number += 1;
+        kept = place.join(format!("{REPLACED_DIR}-{number}"));
+    }
+    std::fs::rename(new, &kept).map_err(to_dir_error("move", new))?;
+    // Neither database is below `recovery/` now, so a retry can't delete them.
+    if let Err(error) = exchange(&kept, &place.join(DATABASE)) {
+        // Ignore the error: `kept` is still the new database, and only takes up space.
+        let _ = remove_directory(&kept);
+        return Err(error);
+    }
+    sync_directory(place)?;
+    Ok(kept)
 }
 
 /// Removes the leftovers of an interrupted recovery or renewal, which are as large as the database.
@@ -126,9 +196,9 @@ pub(super) fn remove_leftover(dir: &DataDir) -> Result<(), DirError> {
 
 /// Returns whether `recovery/` contains a database left by an interrupted renewal (database rewrite), as opposed to a
 /// recovery. That database may be the only intact copy.
-pub(super) fn has_renewal_database(dir: &DataDir) -> bool {
+pub(super) fn has_renewal_database(place: &Path) -> bool {
     // `db` is a file in a sled database, but a directory in a data directory.
-    dir.path().join(COPY_DIR).join(DATABASE).is_file()
+    place.join(COPY_DIR).join(DATABASE).is_file()
 }
 
 /// Swaps two directories atomically. They should have the same parent, so that one fsync makes the swap durable.

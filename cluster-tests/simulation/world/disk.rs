@@ -44,6 +44,8 @@ pub(crate) struct DiskFaults {
 pub(crate) struct Disk {
     pub(super) rng: Rng,
     files: Files,
+    /// Number of times that the machine has lost its page cache.
+    boots: u64,
     usual_fsync: Range<Millis>,
     pub(crate) faults: DiskFaults,
     /// Whether an operation has failed since the node's last start.
@@ -70,6 +72,7 @@ pub(crate) fn create(node: usize, usual_fsync: Range<Millis>, rng: Rng) {
     let disk = Disk {
         rng,
         files: Files::create(root_of(node), &DiskImage::EMPTY),
+        boots: 0,
         usual_fsync,
         faults: DiskFaults::default(),
         has_failed: false,
@@ -87,6 +90,7 @@ pub(crate) fn with<T>(node: usize, work: impl FnOnce(&mut Disk) -> T) -> T {
 pub(crate) fn replace_content(node: usize, image: &DiskImage) {
     with(node, |disk| {
         disk.files = Files::create(root_of(node), image);
+        disk.boots += 1;
     });
 }
 
@@ -205,6 +209,10 @@ impl DiskHooks for DiskAccess {
                 1 << 40
             }
         })
+    }
+
+    fn boot_id(&self) -> Option<String> {
+        Some(with(self.0.node, |disk| disk.boots).to_string())
     }
 
     fn reached(&self, step: Step) {

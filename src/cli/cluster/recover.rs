@@ -30,6 +30,9 @@ struct Report<'a> {
     /// Path of the node's previous database, if this command has made the node the only member.
     #[serde(skip_serializing_if = "Option::is_none")]
     former_database: Option<&'a Path>,
+    /// Descriptions of the corrupted files and of what is missing because of them.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    damage: &'a [String],
 }
 
 /// A node's last Raft log entry. The node with the highest term, and then the highest index, is the most up to date.
@@ -66,7 +69,10 @@ fn print_report(node: &RecoveryPreview) -> Result<(), Failure> {
         false => json_text(&output, &report(node))?,
     };
     output.print(&text)?;
-    if node.replaced.is_some() {
+    for damage in &node.damage {
+        print_labeled_error("WARNING:", damage);
+    }
+    if node.replaced.is_some() && !node.remains.others.is_empty() {
         let others = names(node).join(", ");
         print_labeled_error(
             "WARNING:",
@@ -102,6 +108,7 @@ fn report(node: &RecoveryPreview) -> Report<'_> {
         identities: counts.identities,
         other_members: names(node),
         former_database: node.replaced.as_deref(),
+        damage: &node.damage,
     }
 }
 

@@ -1,5 +1,5 @@
-//! A second database that is filled while the node runs and then replaces the node's database. Used by
-//! `storage::renewal`.
+//! A second database that is filled and then replaces the node's database. Used by `storage::renewal` and
+//! `storage::rebuild`.
 
 use std::fs::File;
 use std::io;
@@ -104,8 +104,7 @@ impl DurableDb {
             let synced = dir::sync_directory(dir.path()).map_err(io::Error::other);
             synced.map_err(DbError::io(action))?;
         }
-        let opened =
-            Self::open_durable(engine, dir).map_err(|error| io::Error::other(error.to_string()));
+        let opened = Self::open(engine, dir).map_err(|error| io::Error::other(error.to_string()));
         let outcome = outcome.map_err(|error| DbError::io(action)(io::Error::other(error)));
         Ok((opened.map_err(DbError::io(action))?, outcome))
     }

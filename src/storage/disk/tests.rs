@@ -8,6 +8,7 @@ use super::super::log_table::put;
 use super::*;
 use crate::base::task;
 use crate::storage::db::SledEngine;
+use crate::storage::db::make_files_durable;
 
 /// Disk hooks that announce each fsync and block it until the test releases it.
 struct FsyncGateHooks {
@@ -38,8 +39,10 @@ fn start_gated_disk() -> GatedDisk {
         begun: begun_sender,
         released: Mutex::new(released),
     };
+    make_files_durable(&dir).expect("a directory");
+    let mirror = LogMirror::new(dir.database(), None);
     let db = DurableDb::open(Arc::new(SledEngine), dir).expect("db");
-    let disk = Disk::start(db, Arc::new(gate), BlockingJobs::default()).expect("disk");
+    let disk = Disk::start(db, mirror, Arc::new(gate), BlockingJobs::default()).expect("disk");
     GatedDisk {
         _folder: folder,
         disk,

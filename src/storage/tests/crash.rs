@@ -87,6 +87,11 @@ struct CrashHooks {
 }
 
 impl DiskHooks for CrashHooks {
+    /// Returns no ID, so that a rebuild of the database can't hide what a copy has lost.
+    fn boot_id(&self) -> Option<String> {
+        None
+    }
+
     fn reached(&self, step: Step) {
         let mut copies = self.copies.lock().expect("lock");
         let path = self.to.join(format!("{}-{step:?}", copies.len()));

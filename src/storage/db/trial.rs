@@ -1,0 +1,74 @@
+//! Opens a copy of the database, so that the original stays unchanged if it turns out to be corrupted. While sled opens
+//! a file, it overwrites everything after the first place that it can't read.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::{Tables, each_file, open_or_repair, wait_until_unlocked};
+use crate::base::free_space::free_bytes;
+use crate::storage::dir::{self, DataDir};
+use crate::storage::engine::Engine;
+use crate::storage::error::{OpenError, catch_panic};
+use crate::storage::log_mirror::is_mirror_file;
+use crate::storage::working_copy::ScratchDir;
+
+/// Free space that the copy must leave, because sled adds to a database while it opens it.
+const SPARE_BYTES: u64 = 8 << 20;
+
+/// Opens a temporary copy of the database of `dir`, and calls `read` with its tables. Opens the original instead if no
+/// copy can be made, because a node must also start on a nearly full disk. Blocks.
+///
+/// # Errors
+///
+/// [`OpenError`] if the database can't be opened, or the error of `read`.
+pub(in crate::storage) fn read_copy<T>(
+    engine: &dyn Engine,
+    dir: &DataDir,
+    read: impl FnOnce(&Tables) -> Result<T, OpenError>,
+) -> Result<T, OpenError> {
+    let copy = copy_database(dir).inspect_err(|error| {
+        tracing::warn!(
+            %error,
+            "failed to make a temporary copy of the database; checking the original instead, which can destroy more \
+             of it if it is corrupted"
+        );
+    });
+    let (path, opened) = match &copy {
+        Ok(copy) => {
+            let remove = |files: &[PathBuf], _: &str| {
+                let removed = files.iter().try_for_each(std::fs::remove_file);
+                removed.map_err(|error| OpenError::io(dir.path(), &error))
+            };
+            let path = copy.path().to_owned();
+            let opened = open_or_repair(engine, dir, &path, remove);
+            (path, opened)
+        }
+        Err(_) => (dir.database(), super::open_original(engine, dir)),
+    };
+    let result = opened.and_then(|db| {
+        let tables = catch_panic("open the tables", || Tables::open(db));
+        read(&tables.map_err(|error| OpenError::from_read_error(dir.path(), &error))?)
+    });
+    // Wait for sled's threads only if it has worked: after a panic, they may never release the file.
+    if result.is_ok() {
+        wait_until_unlocked(&path).map_err(|error| OpenError::io(dir.path(), &error))?;
+    }
+    result
+}
+
+fn copy_database(dir: &DataDir) -> io::Result<ScratchDir> {
+    let copy = ScratchDir::create(dir, "trial").map_err(io::Error::other)?;
+    each_file(&dir.database(), |file| match file.file_name() {
+        Some(name) if !is_mirror_file(file) => copy_file(file, &copy.path().join(name)),
+        _ => Ok(()),
+    })?;
+    Ok(copy)
+}
+
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    let free = free_bytes(&rustix::fs::statvfs(dir::parent_of(to))?);
+    if free < from.metadata()?.len().saturating_add(SPARE_BYTES) {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    std::fs::copy(from, to).map(drop)
+}

@@ -1,0 +1,254 @@
+//! The log mirror: a second copy of the Raft log and the vote, in files that don't depend on the database engine.
+//!
+//! One corrupted byte can make sled drop hundreds of log entries, or return wrong ones. At startup, the database's log
+//! is therefore compared with the mirror, and `storage::rebuild` replaces a corrupted database from a Raft snapshot and
+//! the mirror.
+//!
+//! A change is added to the mirror after it is durable in the database, and before it is acknowledged. The mirror is
+//! only synced when the storage is closed, so a power cut can remove its end. Each start writes a new mirror.
+//!
+//! The files are `<dir>/db/mirror-<number>`. They are in the database's directory, so that every release removes them
+//! when it replaces the database to erase old records. A file is a sequence of records:
+//!
+//! ```text
+//! kind (1) ‖ length of the content (4, big endian) ‖ content ‖ first 16 bytes of the SHA-256 of all before
+//! ```
+
+mod content;
+mod record;
+
+use std::collections::VecDeque;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::dir::sync_directory;
+use super::engine::KeyValuePair;
+use super::error::DbError;
+use super::log_table::parse_index;
+use super::types::Vote;
+use crate::base::limits::DB_BATCH_BYTES;
+pub(super) use content::MirrorContent;
+pub(super) use record::MirrorRecords;
+
+/// Name prefix of the mirror's files. Their number is appended to it.
+const FILE_PREFIX: &str = "mirror-";
+
+/// Writes the mirror. A failed write doesn't stop the node: the mirror is then removed until the next start.
+pub(super) struct LogMirror {
+    /// Directory of the database.
+    directory: PathBuf,
+    boot_id: Option<String>,
+    /// The open files, or `None` if the mirror isn't being written.
+    files: Mutex<Option<MirrorFiles>>,
+}
+
+struct MirrorFiles {
+    /// Earlier files that still have entries of the log, oldest first.
+    earlier: VecDeque<MirrorFile>,
+    current: MirrorFile,
+    /// The latest vote, which each new file repeats.
+    vote: Option<Vote>,
+}
+
+struct MirrorFile {
+    number: u64,
+    file: File,
+    /// One more than the highest log index in the file.
+    end: u64,
+}
+
+impl LogMirror {
+    /// Creates a mirror for the database in `directory`. It writes nothing until [`Self::rewrite`] is called.
+    pub(super) fn new(directory: PathBuf, boot_id: Option<String>) -> Self {
+        Self {
+            directory,
+            boot_id,
+            files: Mutex::new(None),
+        }
+    }
+
+    /// Replaces the mirror with `vote` and the entries of `log`, which are keys and values of the log table. Blocks.
+    pub(super) fn rewrite(
+        &self,
+        vote: Option<Vote>,
+        log: impl Iterator<Item = Result<KeyValuePair, DbError>>,
+    ) {
+        let mut files = self.files();
+        *files = None;
+        match self.write_first_file(vote, log) {
+            Ok(current) => {
+                *files = Some(MirrorFiles {
+                    earlier: VecDeque::new(),
+                    current,
+                    vote,
+                });
+            }
+            Err(error) => self.discard(&error),
+        }
+    }
+
+    fn write_first_file(
+        &self,
+        vote: Option<Vote>,
+        log: impl Iterator<Item = Result<KeyValuePair, DbError>>,
+    ) -> io::Result<MirrorFile> {
+        self.remove_files()?;
+        let mut file = self.create_file(0)?;
+        let mut records = MirrorRecords::default();
+        for stored in log {
+            let (key, value) = stored.map_err(io::Error::other)?;
+            records.push_entry(parse_index(&key).map_err(io::Error::other)?, &value);
+            if records.bytes().len() >= DB_BATCH_BYTES {
+                file.append(&std::mem::take(&mut records))?;
+            }
+        }
+        self.push_vote_and_boot(&mut records, vote)?;
+        file.append(&records)?;
+        Ok(file)
+    }
+
+    /// Adds log entries that are durable in the database. Blocks.
+    pub(super) fn append(&self, entries: &MirrorRecords) {
+        self.change(|files| files.current.append(entries));
+    }
+
+    /// Adds a vote that is durable in the database. Blocks.
+    pub(super) fn record_vote(&self, vote: Vote) {
+        self.change(|files| {
+            files.vote = Some(vote);
+            let mut records = MirrorRecords::default();
+            records.push_vote(vote)?;
+            files.current.append(&records)
+        });
+    }
+
+    /// Records that the entries from index `start` on are about to be removed. Blocks.
+    pub(super) fn truncate_from(&self, start: u64) {
+        let mut records = MirrorRecords::default();
+        records.push_truncation(start);
+        self.append(&records);
+    }
+
+    /// Begins a new file, and removes the files that have no entries after index `end`. Blocks.
+    pub(super) fn purge_up_to(&self, end: u64) {
+        self.change(|files| {
+            let mut next = self.create_file(files.current.number + 1)?;
+            let mut records = MirrorRecords::default();
+            self.push_vote_and_boot(&mut records, files.vote)?;
+            next.append(&records)?;
+            files.current.append(&MirrorRecords::continued())?;
+            let finished = std::mem::replace(&mut files.current, next);
+            files.earlier.push_back(finished);
+            while let Some(oldest) = files
+                .earlier
+                .pop_front_if(|oldest| oldest.end <= end.saturating_add(1))
+            {
+                std::fs::remove_file(file_path(&self.directory, oldest.number))?;
+            }
+            Ok(())
+        });
+    }
+
+    /// Makes the mirror durable, and marks it as complete even after a reboot. Later changes are ignored. Blocks.
+    pub(super) fn close(&self) {
+        self.change(|files| {
+            for earlier in &files.earlier {
+                earlier.file.sync_data()?;
+            }
+            if files.current.number > 0 {
+                sync_directory(&self.directory).map_err(io::Error::other)?;
+            }
+            files.current.append(&MirrorRecords::closed())?;
+            files.current.file.sync_data()
+        });
+        *self.files() = None;
+    }
+
+    fn change(&self, work: impl FnOnce(&mut MirrorFiles) -> io::Result<()>) {
+        let mut files = self.files();
+        if let Some(Err(error)) = files.as_mut().map(work) {
+            *files = None;
+            self.discard(&error);
+        }
+    }
+
+    /// Removes the files after a failure, so that a later start doesn't take them for complete.
+    fn discard(&self, error: &io::Error) {
+        tracing::warn!(
+            %error,
+            "failed to write the second copy of the log; until this node is restarted, it can't rebuild a corrupted \
+             database"
+        );
+        // Ignore the error: the witness file also shows that the mirror lacks later changes.
+        let _ = self.remove_files();
+    }
+
+    fn push_vote_and_boot(
+        &self,
+        records: &mut MirrorRecords,
+        vote: Option<Vote>,
+    ) -> io::Result<()> {
+        vote.map_or(Ok(()), |vote| records.push_vote(vote))?;
+        if let Some(boot_id) = &self.boot_id {
+            records.push_boot(boot_id);
+        }
+        Ok(())
+    }
+
+    fn create_file(&self, number: u64) -> io::Result<MirrorFile> {
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(file_path(&self.directory, number))?;
+        Ok(MirrorFile {
+            number,
+            file,
+            end: 0,
+        })
+    }
+
+    fn remove_files(&self) -> io::Result<()> {
+        let mut numbers = file_numbers(&self.directory)?.into_iter();
+        numbers.try_for_each(|number| std::fs::remove_file(file_path(&self.directory, number)))
+    }
+
+    fn files(&self) -> MutexGuard<'_, Option<MirrorFiles>> {
+        // Ignore poisoning: a reader detects an incomplete record.
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl MirrorFile {
+    fn append(&mut self, records: &MirrorRecords) -> io::Result<()> {
+        self.end = self.end.max(records.end());
+        self.file.write_all(records.bytes())
+    }
+}
+
+/// Returns whether `path` is a file of a mirror.
+pub(super) fn is_mirror_file(path: &Path) -> bool {
+    file_number(path).is_some()
+}
+
+fn file_number(path: &Path) -> Option<u64> {
+    let name = path.file_name()?.to_str()?;
+    name.strip_prefix(FILE_PREFIX)?.parse().ok()
+}
+
+fn file_path(directory: &Path, number: u64) -> PathBuf {
+    directory.join(format!("{FILE_PREFIX}{number}"))
+}
+
+/// Returns the numbers of the mirror's files in ascending order.
+fn file_numbers(directory: &Path) -> io::Result<Vec<u64>> {
+    let mut numbers = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        numbers.extend(file_number(&entry?.path()));
+    }
+    numbers.sort_unstable();
+    Ok(numbers)
+}

@@ -1,0 +1,103 @@
+//! Reads the log mirror, and compares the database's log with it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::record::{self, Record};
+use super::{file_numbers, file_path};
+use crate::storage::error::DbError;
+use crate::storage::log_table::{parse_entry, parse_index};
+use crate::storage::table::Scan;
+use crate::storage::types::Vote;
+
+/// The log and the vote of a mirror, up to its first unreadable record. The node had this log at some time.
+#[derive(Default)]
+pub(in crate::storage) struct MirrorContent {
+    pub(in crate::storage) vote: Option<Vote>,
+    /// Log entries by index, encoded as in the database.
+    pub(in crate::storage) entries: BTreeMap<u64, Vec<u8>>,
+    /// Why the mirror may lack the node's latest changes, or `None` if it has all of them.
+    pub(in crate::storage) doubt: Option<&'static str>,
+}
+
+/// What the last record of a file says about the rest of the mirror.
+#[derive(PartialEq, Eq)]
+enum FileEnd {
+    Open,
+    Continued,
+    Closed,
+}
+
+impl MirrorContent {
+    /// Reads the mirror of the database in `directory`. `boot_id` identifies the machine's current boot. Blocks.
+    pub(in crate::storage) fn read(directory: &Path, boot_id: Option<&str>) -> Self {
+        let mut content = Self::default();
+        content.doubt = content.read_files(directory, boot_id).err();
+        content
+    }
+
+    fn read_files(&mut self, directory: &Path, boot_id: Option<&str>) -> Result<(), &'static str> {
+        let corrupted = "the second copy of the log is incomplete or corrupted";
+        let numbers = file_numbers(directory).unwrap_or_default();
+        let (Some(first), Some(last)) = (numbers.first(), numbers.last()) else {
+            return Err("there is no second copy of the log");
+        };
+        let (mut end, mut is_same_boot) = (FileEnd::Continued, false);
+        for number in *first..=*last {
+            let bytes = std::fs::read(file_path(directory, number)).ok();
+            let bytes = bytes
+                .filter(|_| end == FileEnd::Continued)
+                .ok_or(corrupted)?;
+            let mut rest = bytes.as_slice();
+            end = FileEnd::Open;
+            while !rest.is_empty() {
+                let (record, later) = record::split_first(rest).ok_or(corrupted)?;
+                rest = later;
+                match record {
+                    Record::Entry(index, encoded) => {
+                        self.entries.split_off(&index);
+                        self.entries.insert(index, encoded.to_vec());
+                    }
+                    Record::Truncation(start) => drop(self.entries.split_off(&start)),
+                    Record::Vote(vote) => self.vote = Some(vote),
+                    Record::Boot(id) => is_same_boot = boot_id.map(str::as_bytes) == Some(id),
+                    Record::Continued => end = FileEnd::Continued,
+                    Record::Closed => end = FileEnd::Closed,
+                }
+            }
+        }
+        match end {
+            FileEnd::Continued => Err(corrupted),
+            FileEnd::Open if !is_same_boot => {
+                Err("the machine was restarted without an orderly stop of this node")
+            }
+            FileEnd::Open | FileEnd::Closed => Ok(()),
+        }
+    }
+
+    /// Checks the entries that both the database's `log` and the mirror have. An entry with another log ID is fine if
+    /// it has replaced the mirror's entry, but then all later entries must differ too.
+    pub(in crate::storage) fn check(&self, log: Scan) -> Result<(), DbError> {
+        let mut replaced = None;
+        for stored in log {
+            let (key, value) = stored?;
+            let Some(mirrored) = self.entries.get(&parse_index(&key)?) else {
+                continue;
+            };
+            let wrong = if *mirrored == value {
+                replaced
+            } else {
+                let log_id = parse_entry(&key, &value)?.log_id;
+                replaced.get_or_insert(log_id);
+                (parse_entry(&key, mirrored)?.log_id == log_id).then_some(log_id)
+            };
+            if let Some(wrong) = wrong {
+                return Err(DbError::Damaged(format!(
+                    "log entry {} differs from its second copy",
+                    wrong.index
+                )));
+            }
+        }
+        Ok(())
+    }
+}

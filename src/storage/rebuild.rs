@@ -1,0 +1,184 @@
+//! Replaces a corrupted database with a new one, built from a Raft snapshot and the log mirror (`storage::log_mirror`).
+//!
+//! A node does this by itself only if it provably loses nothing. With a vote or an acknowledged entry missing, it could
+//! vote twice or help to elect a leader that lacks a committed change. `kes cluster recover` accepts such a loss, and
+//! also uses what is still readable in the database.
+//!
+//! The log ends at the first missing entry. Applying later entries could give a name to another key than the one that
+//! clients have used.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::applied::AppliedState;
+use super::db::{ReplacementDb, Tables, read_copy};
+use super::dir::DataDir;
+use super::engine::{Engine, KeyValuePair};
+use super::error::{DbError, OpenError, catch_panic};
+use super::log_mirror::MirrorContent;
+use super::log_table::{self, PURGED, VOTE, encode, follows, next_index, parse_entry, put};
+use super::types::{LogId, Vote};
+use super::witness::{WitnessFile, WitnessRecord};
+use super::working_copy::{ScratchDir, replace_database};
+use super::{image_store, state_table};
+
+/// The intact data of a node whose database is corrupted.
+pub(super) struct IntactData {
+    vote: Option<Vote>,
+    /// The newest state that is stored completely.
+    base: AppliedState,
+    /// Log entries by index, encoded as in the database.
+    entries: BTreeMap<u64, (LogId, Vec<u8>)>,
+    /// The latest vote and log ID that the node is known to have acknowledged.
+    required: WitnessRecord,
+    /// Why the node may have acknowledged more than that, or `None` if it hasn't.
+    doubt: Option<&'static str>,
+}
+
+impl IntactData {
+    /// Collects the data that is stored outside the database. Blocks.
+    pub(super) fn collect(dir: &DataDir, witness: &WitnessFile, boot_id: Option<&str>) -> Self {
+        let mirror = MirrorContent::read(&dir.database(), boot_id);
+        let mut data = Self {
+            // The witness file is never ahead of the database, so its vote is one that the node has cast.
+            vote: latest_vote(mirror.vote, witness.record().vote),
+            base: image_store::newest_intact_state(dir).unwrap_or_default(),
+            entries: BTreeMap::new(),
+            required: witness.record(),
+            doubt: mirror.doubt,
+        };
+        if mirror.vote < data.required.vote {
+            data.doubt
+                .get_or_insert("the second copy of the log is outdated");
+        }
+        let mut entries = mirror.entries;
+        for (index, encoded) in entries.split_off(&next_index(data.base.last_applied)) {
+            data.add_entry(index, encoded);
+        }
+        data
+    }
+
+    /// Adds what is readable in the corrupted database. Blocks.
+    pub(super) fn add_from_database(&mut self, engine: &dyn Engine, dir: &DataDir) {
+        // Ignore the error: a database that can't be opened adds nothing.
+        let _ = read_copy(engine, dir, |tables| {
+            self.add_from_tables(tables);
+            Ok(())
+        });
+    }
+
+    fn add_from_tables(&mut self, tables: &Tables) {
+        let vote = readable(|| log_table::get(&tables.meta, VOTE, "the vote"));
+        self.vote = latest_vote(self.vote, vote.flatten());
+        let state = readable(|| state_table::read(tables)?.load());
+        if let Some(state) = state
+            && next_index(state.applied.last_applied) > next_index(self.base.last_applied)
+        {
+            self.base = state.applied;
+        }
+        let newest = readable(|| log_table::newest_entry(&tables.log));
+        self.required.last = self.required.last.max(newest.flatten());
+        // Read each entry separately, because a scan ends at the first unreadable page.
+        for index in next_index(self.base.last_applied).. {
+            match readable(|| tables.log.get(&index.to_be_bytes())).flatten() {
+                Some(encoded) => self.add_entry(index, encoded),
+                None if self.entries.contains_key(&index) => {}
+                None => break,
+            }
+        }
+    }
+
+    /// Adds an entry, unless it is undecodable, or the same entry or one of a later leader is known at that index.
+    fn add_entry(&mut self, index: u64, encoded: Vec<u8>) {
+        let Ok(entry) = parse_entry(&index.to_be_bytes(), &encoded) else {
+            return;
+        };
+        let known = self.entries.get(&index);
+        if known.is_none_or(|(known, _)| *known < entry.log_id) {
+            self.required.last = self.required.last.max(Some(entry.log_id));
+            self.entries.insert(index, (entry.log_id, encoded));
+        }
+    }
+
+    /// Returns the entries that follow the base state without a gap.
+    fn log(&self) -> impl Iterator<Item = &(LogId, Vec<u8>)> {
+        let mut last = self.base.last_applied;
+        (next_index(last)..).map_while(move |index| {
+            let entry = self.entries.get(&index)?;
+            follows(last.replace(entry.0), entry.0).then_some(entry)
+        })
+    }
+
+    /// Returns the ID of the last usable log entry, or `None` if nothing is usable.
+    pub(super) fn last(&self) -> Option<LogId> {
+        let last = self.log().last().map(|(log_id, _)| *log_id);
+        last.or(self.base.last_applied)
+    }
+
+    /// Describes what is or may be missing, or returns `None` if the data has everything that the node acknowledged.
+    pub(super) fn missing(&self) -> Option<String> {
+        let (last, required) = (self.last(), self.required.last);
+        let first = next_index(last);
+        let gap = required.filter(|_| last < required).map(|required| {
+            let end = required.index.max(first);
+            format!("log entries {first} to {end} are missing")
+        });
+        match (gap, self.doubt) {
+            (Some(gap), Some(doubt)) => Some(format!("{gap}, and {doubt}")),
+            (None, Some(doubt)) => Some(format!(
+                "the latest vote and the latest changes may be missing, because {doubt}"
+            )),
+            (gap, None) => gap,
+        }
+    }
+
+    /// Writes a new database, and durably replaces the database of `dir` with it. Returns the new path of the corrupted
+    /// database. A crash leaves one of the two in place. Blocks.
+    pub(super) fn rebuild(
+        &self,
+        engine: Arc<dyn Engine>,
+        dir: &DataDir,
+        witness: &mut WitnessFile,
+    ) -> Result<PathBuf, OpenError> {
+        let failed = |error: DbError| OpenError::io(dir.path(), &error);
+        let new = ScratchDir::create(dir, "rebuilt")?;
+        let db = ReplacementDb::open(engine, new.path().to_owned()).map_err(failed)?;
+        self.write(db.tables()).map_err(failed)?;
+        db.close().map_err(failed)?;
+        let replaced = replace_database(dir.path(), new.path())?;
+        if self.last() < witness.record().last {
+            let (vote, last) = (self.vote, self.last());
+            let lowered = witness.accept_loss(WitnessRecord { vote, last });
+            lowered.map_err(failed)?;
+        }
+        Ok(replaced)
+    }
+
+    fn write(&self, tables: &Tables) -> Result<(), DbError> {
+        if let Some(vote) = &self.vote {
+            put(&tables.meta, VOTE, &encode("the vote", vote)?)?;
+        }
+        if let Some(purged) = &self.base.last_applied {
+            put(
+                &tables.meta,
+                PURGED,
+                &encode("the purged position", purged)?,
+            )?;
+        }
+        state_table::store_all(&tables.state(0)?, &self.base)?;
+        let stored = |(log_id, encoded): &(LogId, Vec<u8>)| -> KeyValuePair {
+            (log_id.index.to_be_bytes().to_vec(), encoded.clone())
+        };
+        tables.log.put_all(self.log().map(stored))
+    }
+}
+
+fn latest_vote(one: Option<Vote>, other: Option<Vote>) -> Option<Vote> {
+    if one < other { other } else { one }
+}
+
+/// Returns the result of `read`, or `None` if the database is too corrupted for it.
+fn readable<T>(read: impl FnOnce() -> Result<T, DbError>) -> Option<T> {
+    catch_panic("read a corrupted database", read).ok()
+}

@@ -1,0 +1,184 @@
+//! Opens the database at startup. It is verified before anything is written to it, and rebuilt if it is corrupted.
+
+use std::sync::Arc;
+
+use super::db::{self, DurableDb, Tables};
+use super::dir::DataDir;
+use super::engine::Engine;
+use super::error::{DbError, OpenError, catch_panic};
+use super::history::LogHistory;
+use super::log_mirror::{LogMirror, MirrorContent};
+use super::log_table::{self, LogPositions};
+use super::rebuild::IntactData;
+use super::state_table::{self, LoadedState, UndecodedState};
+use super::witness::WitnessFile;
+use super::working_copy;
+
+/// Describes the failed operation in error messages about reading the data at startup.
+const READ_ACTION: &str = "read the stored data";
+
+/// What to do if the database is corrupted and can't be rebuilt completely.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnDataLoss {
+    Refuse,
+    /// Continue with the data that is readable. The node must never rejoin its former cluster afterwards.
+    Continue,
+}
+
+/// An open database with its verified content.
+pub(super) struct OpenedDb {
+    pub(super) db: DurableDb,
+    pub(super) witness: WitnessFile,
+    pub(super) mirror: LogMirror,
+    pub(super) heads: LogPositions,
+    pub(super) history: LogHistory,
+    pub(super) loaded: LoadedState,
+    /// Description of the corruption and of its effect, or `None` if the database was intact.
+    pub(super) damage: Option<String>,
+}
+
+/// The verified content of a database.
+struct Verified {
+    stored: UndecodedState,
+    heads: LogPositions,
+    history: LogHistory,
+    mirror: LogMirror,
+}
+
+/// Opens the database of `dir`. `boot_id` identifies the machine's current boot. Blocks.
+pub(super) fn open(
+    engine: Arc<dyn Engine>,
+    dir: DataDir,
+    boot_id: Option<&str>,
+    on_loss: OnDataLoss,
+) -> Result<OpenedDb, OpenError> {
+    let path = dir.path().to_owned();
+    let has_other = working_copy::has_renewal_database(&path);
+    if has_other {
+        tracing::warn!(
+            other = %path.join(working_copy::COPY_DIR).display(),
+            "a renewal of the database was interrupted: the other one is removed as soon as this one has been read"
+        );
+    } else if let Err(error) = working_copy::remove_leftover(&dir) {
+        // Only warn: the leftover files may be owned by root, in which case this process can't remove them.
+        tracing::warn!("{error}; delete this leftover of a recovery to free disk space");
+    }
+    let mut witness = WitnessFile::open(&dir.witness())?;
+    db::make_files_durable(&dir)?;
+    let (verified, damage) = match verify(&*engine, &dir, &witness, boot_id) {
+        Ok(verified) => (verified, None),
+        Err(error) => {
+            let damage = rebuild(error, &engine, &dir, &mut witness, boot_id, on_loss)?;
+            (verify(&*engine, &dir, &witness, boot_id)?, Some(damage))
+        }
+    };
+    let Verified {
+        stored,
+        heads,
+        history,
+        mirror,
+    } = verified;
+    let db = DurableDb::open(engine, dir)?;
+    let loaded = catch_panic(READ_ACTION, || {
+        check_same_content(db.tables(), &stored, heads)?;
+        stored.remove_other_tables(db.tables())?;
+        log_table::finish_purge(db.tables(), heads, &witness)?;
+        stored.load_up_to(heads.committed, db.tables())
+    });
+    let loaded = loaded.map_err(|error| OpenError::from_read_error(&path, &error))?;
+    if has_other {
+        // An interrupted database rewrite may have left a copy behind. It is safe to remove now that the current
+        // database is verified and durable.
+        working_copy::remove_leftover(db.dir())?;
+    }
+    Ok(OpenedDb {
+        db,
+        witness,
+        mirror,
+        heads,
+        history,
+        loaded,
+        damage,
+    })
+}
+
+/// Reads and verifies a copy of the database. If it is intact, writes a new log mirror.
+fn verify(
+    engine: &dyn Engine,
+    dir: &DataDir,
+    witness: &WitnessFile,
+    boot_id: Option<&str>,
+) -> Result<Verified, OpenError> {
+    db::read_copy(engine, dir, |tables| {
+        let read = catch_panic(READ_ACTION, || {
+            let (stored, history) = (state_table::read(tables)?, LogHistory::default());
+            let heads = log_table::load(tables, stored.last_applied(), witness, &history)?;
+            let entries = || log_table::entries_after(tables, heads.purged);
+            MirrorContent::read(&dir.database(), boot_id).check(entries()?)?;
+            let mirror = LogMirror::new(dir.database(), boot_id.map(str::to_owned));
+            mirror.rewrite(heads.vote, entries()?);
+            Ok(Verified {
+                stored,
+                heads,
+                history,
+                mirror,
+            })
+        });
+        read.map_err(|error| OpenError::from_read_error(dir.path(), &error))
+    })
+}
+
+/// Rebuilds the database if `error` reports corruption, and returns a description of what happened.
+fn rebuild(
+    mut error: OpenError,
+    engine: &Arc<dyn Engine>,
+    dir: &DataDir,
+    witness: &mut WitnessFile,
+    boot_id: Option<&str>,
+    on_loss: OnDataLoss,
+) -> Result<String, OpenError> {
+    let (OpenError::Unusable { reason, .. } | OpenError::Untrustworthy { reason, .. }) = &mut error
+    else {
+        return Err(error);
+    };
+    let mut data = IntactData::collect(dir, witness, boot_id);
+    if on_loss == OnDataLoss::Continue && data.missing().is_some() {
+        data.add_from_database(&**engine, dir);
+    }
+    let effect = match data.missing() {
+        None => "nothing is lost".to_owned(),
+        Some(missing) if on_loss == OnDataLoss::Continue && data.last().is_some() => missing,
+        Some(missing) => {
+            *reason = format!("{reason}; it can't be rebuilt: {missing}");
+            return Err(error);
+        }
+    };
+    let replaced = data.rebuild(Arc::clone(engine), dir, witness);
+    let replaced = replaced.map_err(|failure| {
+        let reason = format!("{reason}; rebuilding the database failed: {failure}");
+        OpenError::io(dir.path(), &reason)
+    })?;
+    let damage = format!("the database is corrupted ({reason}); {effect}");
+    tracing::error!(
+        corrupted = %replaced.display(),
+        "{damage}. This node has rebuilt the database; check the disk, and then delete the corrupted database"
+    );
+    Ok(damage)
+}
+
+/// Checks that the database ends like its verified copy. It doesn't if the disk returns other bytes at each read.
+fn check_same_content(
+    tables: &Tables,
+    stored: &UndecodedState,
+    heads: LogPositions,
+) -> Result<(), DbError> {
+    let vote = log_table::get(&tables.meta, log_table::VOTE, "the vote")?;
+    let newest = log_table::newest_entry(&tables.log)?;
+    let has_last = heads.last == heads.purged || newest == heads.last;
+    match has_last && vote == heads.vote && stored.is_position_of(tables)? {
+        true => Ok(()),
+        false => Err(DbError::Damaged(
+            "the database differs from the copy that was just verified".to_owned(),
+        )),
+    }
+}
