@@ -16,6 +16,7 @@ use crate::harness::http::{ClientSettings, Connection, Request, Response};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::single_node::{generate_root_key, single_node_config};
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::root_rotation::install_root_keys;
 
 /// Key material that is imported and later searched for in the snapshot file.
 const CANARY: &str = "Q2FuYXJ5IGtleSBieXRlcywgZWFzeSB0byBmaW5kISE=";
@@ -644,16 +645,26 @@ async fn a_backup_is_restored_into_several_nodes() {
     for node in &cluster.nodes {
         node.until_ready().await;
     }
-    let old = SingleNodeCluster::new(Some(&cluster.root_key));
+    let old = SingleNodeCluster::new(None);
     old.import_canary().await;
     old.create_many("many", 300).await;
     let hmac = old.hmac("canary").await;
     let (path, _) = old.save();
 
     let leader = cluster.leader().await;
-    let follower = &cluster.nodes[(leader + 1) % 3];
-    let restored = follower.kes(&["cluster", "snapshot", "restore", text(&path), "-k"]);
-    assert_eq!(json_of(&restored)["keys"], 301);
+    let (follower, last) = ((leader + 1) % 3, (leader + 2) % 3);
+    let restore = ["cluster", "snapshot", "restore", text(&path), "-k"];
+    let both_keys = format!("{}{}", cluster.root_key, old.root_key());
+    for index in [leader, follower] {
+        install_root_keys([&mut cluster.nodes[index]], &both_keys);
+    }
+    let refused = cluster.nodes[follower].kes(&restore);
+    let expected = format!("not configured on: {};", cluster.nodes[last].name);
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert!(message.contains(&expected), "{refused:?}");
+    install_root_keys([&mut cluster.nodes[last]], &both_keys);
+    let follower = &cluster.nodes[follower];
+    assert_eq!(json_of(&follower.kes(&restore))["keys"], 301);
     for node in &cluster.nodes {
         let list = node.call("GET", "/v1/key/list/many-29*").await;
         assert_eq!(list.json()["names"].as_array().map(Vec::len), Some(11));

@@ -11,7 +11,7 @@ use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Connection, Request};
 use crate::harness::server::{Server, TestDirectory, free_port};
 use crate::harness::single_node::single_node_config;
-use crate::harness::volume::copy_directory;
+use crate::harness::volume::{UnmountedVolume, copy_directory};
 use crate::harness::wait::{WAIT_TIMEOUT, pace, poll};
 
 async fn create(connection: &mut Connection, name: &str) -> Result<u16, String> {
@@ -102,6 +102,29 @@ pub(crate) async fn create_on(node: &Node, names: impl Iterator<Item = String>) 
 pub(crate) async fn hmac(node: &Node, name: &str) -> (u16, Value) {
     let answer = node.call("PUT", &format!("/v1/key/hmac/{name}")).await;
     (answer.status, answer.json()["hmac"].clone())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_a_cluster_id_waits_for_its_volume() {
+    let mut cluster = Cluster::start(1).await;
+    let status = cluster.nodes[0].status().await.expect("a status");
+    let id = status["cluster_id"].as_str().expect("an id");
+    cluster.add_cluster_setting(&format!("id: {id}"));
+    let node = &mut cluster.nodes[0];
+    node.server()
+        .until_logged(&[&format!("the id of the new cluster is {id}")]);
+    create_on(node, ["app".to_owned()].into_iter()).await;
+    let before = hmac(node, "app").await;
+    node.stop();
+    let volume = UnmountedVolume::unmount(node.run.path("data"), true);
+    node.start();
+    node.server().until_logged(&["mount the volumes"]);
+    assert_eq!(node.call("PUT", "/v1/key/create/app").await.status, 503);
+    node.stop();
+    volume.remount();
+    node.start();
+    node.until_ready().await;
+    assert_eq!(hmac(node, "app").await, before);
 }
 
 /// A node whose disk is rolled back can't know that it lost acknowledged entries. The leader detects and logs the loss,

@@ -97,6 +97,7 @@ async fn an_idle_cluster_logs_nothing_beyond_its_start() {
         for record in &records {
             let text = record["msg"].as_str().unwrap_or_default();
             let is_start = text == "cluster bootstrapped"
+                || text.starts_with("the id of the new cluster is ")
                 || text == "feature level of the cluster raised"
                 || text.contains("will retry")
                 || text.contains("waiting for")

@@ -269,6 +269,12 @@ async fn the_last_current_disk_survives_two_old_ones() {
     for _ in 0..2 {
         cluster.nodes[2].start();
         assert_refuses(&mut cluster.nodes[2], &[&old[..1], &new[..3]].concat()).await;
+        let status = cluster.nodes[0].kes(&["cluster", "status", "-k"]);
+        let status = String::from_utf8_lossy(&status.stdout);
+        assert!(status.contains("Keep disk  node3 "), "{status}");
+        let removed = cluster.nodes[0].kes(&["cluster", "remove", "-k", "node3"]);
+        let message = String::from_utf8_lossy(&removed.stderr);
+        assert!(message.contains("keep its disk"), "{removed:?}");
         cluster.nodes[2].stop();
     }
     // The other two nodes keep working.

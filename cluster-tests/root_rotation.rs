@@ -12,7 +12,7 @@ use crate::harness::single_node::generate_root_key;
 const ROTATE: [&str; 4] = ["cluster", "root-key", "rotate", "-k"];
 
 /// Writes `keys` to the root key file of each node and reloads the node.
-fn install_root_keys<'a>(nodes: impl IntoIterator<Item = &'a mut Node>, keys: &str) {
+pub(crate) fn install_root_keys<'a>(nodes: impl IntoIterator<Item = &'a mut Node>, keys: &str) {
     for node in nodes {
         node.run.write("root.key", keys);
         node.reload();

@@ -294,6 +294,19 @@ async fn a_held_feature_level_is_raised_only_by_the_upgrade_command() {
     until_level(&cluster, OWN).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgrade_can_be_reverted_after_a_recovery() {
+    let mut cluster = start(2, OWN - 1).await;
+    until_level(&cluster, OWN - 1).await;
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    let node = &mut cluster.nodes[0];
+    // The command supports the level `OWN`, whatever the server does.
+    let recovered = node.kes(&["cluster", "recover", "--config", "server.yml", "--alone"]);
+    assert!(recovered.status.success(), "{recovered:?}");
+    node.start();
+    node.until_ready().await;
+}
+
 /// Older releases can't read rotated keys, so rotation waits for the feature level. Keys that were never rotated stay
 /// readable for them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -159,6 +159,7 @@ impl Node {
             election_timeout: Duration::from_millis(600),
             stale_reads_max: Duration::from_millis(setup.stale_reads),
             level_age: Duration::from_millis(timeline::now() - self.installed_at),
+            cluster_id: None,
             raise_level_after: Some(Duration::from_millis(setup.raise_level_after)),
         }
     }

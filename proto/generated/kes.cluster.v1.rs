@@ -741,6 +741,16 @@ pub struct DescribeResponse {
     /// ID of the cluster whose log entries the node has applied, if those entries don't list the node as a member.
     #[prost(bytes = "bytes", tag = "16")]
     pub unlisted_cluster_id: ::prost::bytes::Bytes,
+    /// Whether the node's configuration names a cluster, so that no new cluster may be founded with it.
+    #[prost(bool, tag = "17")]
+    pub expects_cluster: bool,
+    /// Whether the node rejects the leader, because it has committed log entries that the leader lacks.
+    #[prost(bool, tag = "18")]
+    pub rejects_leader: bool,
+    /// How long all members must support a feature level before this node agrees to raise it automatically. The maximum
+    /// value means never.
+    #[prost(uint64, tag = "19")]
+    pub raise_level_after_seconds: u64,
 }
 /// Nested message and enum types in `DescribeResponse`.
 pub mod describe_response {

@@ -311,6 +311,10 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
         reachable,
         error: failure.map_or_else(String::new, |(_, reason)| reason.clone()),
         disk_full,
+        rejects_leader: match is_own {
+            true => overview.rejects_leader,
+            false => asked.is_some_and(|member| member.rejects_leader),
+        },
         version: if is_own {
             VERSION.to_owned()
         } else {

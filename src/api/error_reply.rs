@@ -266,6 +266,7 @@ fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
         | RestoreError::KeysElsewhere(_)
         | RestoreError::NoKeysHere
         | RestoreError::LevelTooLow(_)
+        | RestoreError::RootKeyMissing { .. }
         | RestoreError::Busy
         | RestoreError::Replaced => 409,
         RestoreError::Upload(error) => match error {

@@ -88,6 +88,8 @@ pub struct ClusterStatusView {
     pub unreachable: Vec<(NodeId, String)>,
     /// Whether the disk of this node is nearly full.
     pub is_disk_full: bool,
+    /// Whether this node rejects the leader, because it has committed log entries that the leader lacks.
+    pub rejects_leader: bool,
     /// This node's phase, which indicates whether it can serve keys. `None` if not yet known.
     pub phase: Option<Phase>,
     /// The cluster's feature level, which determines the data formats it may write.
@@ -235,6 +237,7 @@ impl ClusterAdmin {
             reachable,
             unreachable,
             is_disk_full,
+            rejects_leader: self.raft.refuses_leader(),
             phase,
             level,
             problem,
@@ -419,6 +422,7 @@ mod tests {
             phase: String::new(),
             level: 0,
             clean_epoch,
+            rejects_leader: false,
         };
         // Node 5 doesn't respond, and node 4 runs an older release.
         let reachable = [answer(2, Some(3)), answer(3, Some(2)), answer(4, None)];

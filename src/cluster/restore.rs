@@ -24,6 +24,7 @@ use super::opened_backup::{OpenBackupError, OpenedBackup, first_rejection};
 use super::seals::RecordSealer;
 use crate::base::limits::FORWARD_RETRY_PAUSE;
 use crate::base::task;
+use crate::crypto::at_rest::RootKeyId;
 use crate::machine::level::KEY_VERSIONS_LEVEL;
 use crate::machine::{Level, Outcome, Proposal, RecordCounts, Rejection, RestoreId, State};
 use crate::raft::{ClusterError, ProposeError, RaftHandle, new_proposals, request_id};
@@ -62,6 +63,18 @@ pub enum RestoreError {
          {0}; update all members, run 'kes cluster upgrade', and try again"
     )]
     LevelTooLow(Level),
+    /// Some members lack a root key of the snapshot. They could neither serve keys nor start after the restore.
+    #[error(
+        "the snapshot is encrypted with root key {key_id}, which is not configured on: {}; add the key to \
+         `cluster.root_key` there, reload these nodes, and try again",
+        nodes.join(", ")
+    )]
+    RootKeyMissing {
+        /// The root key of the snapshot.
+        key_id: RootKeyId,
+        /// Names of the members that lack the key.
+        nodes: Vec<String>,
+    },
     /// Another restore or merge is in progress.
     #[error("a snapshot is already being restored")]
     Busy,
@@ -187,6 +200,7 @@ impl RestoreCoordinator {
             return Err(RestoreError::KeysElsewhere(counts.keys));
         }
         self.check_level(backup.state())?;
+        self.check_root_keys(backup.state()).await?;
         tracing::info!(
             keys = counts.keys,
             policies = counts.policies,
@@ -236,6 +250,21 @@ impl RestoreCoordinator {
                 false => Err(RestoreError::NotEmpty(counts)),
             }
         })
+    }
+
+    /// Checks that no member reports that it lacks a root key of the snapshot. Older releases report no keys.
+    async fn check_root_keys(&self, backup: &State) -> Result<(), RestoreError> {
+        let members = self.raft.root_keys_of_members().await;
+        for key_id in backup.roots().iter().map(|root| RootKeyId(root.key_id)) {
+            let lacks = |loaded: &Vec<RootKeyId>| !loaded.is_empty() && !loaded.contains(&key_id);
+            let lacking = members.iter();
+            let lacking = lacking.filter(|member| member.loaded.as_ref().is_some_and(lacks));
+            let nodes: Vec<_> = lacking.map(|member| member.name.clone()).collect();
+            if !nodes.is_empty() {
+                return Err(RestoreError::RootKeyMissing { key_id, nodes });
+            }
+        }
+        Ok(())
     }
 
     /// Checks that the cluster's feature level supports everything in the snapshot.

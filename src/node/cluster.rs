@@ -109,7 +109,7 @@ impl RunningCluster {
         let data = path.clone();
         let opened = task::spawn_blocking(move || {
             let storage = Storage::open(&data, Arc::new(NoopDiskHooks))?;
-            let level_age = level_age::read(&data);
+            let level_age = level_age::read(&data, storage.handle.was_used_by_older_release());
             Ok::<_, OpenError>((storage, level_age))
         });
         let (storage, level_age) = match opened.await {
@@ -133,6 +133,7 @@ impl RunningCluster {
         };
         let seals = Arc::new(RecordSealer::new(keyring));
         seals.check(&state).map_err(root_key_error)?;
+        let awaits_volume = settings.cluster_id.is_some() && state.cluster_id().is_none();
         let keys_elsewhere = external.is_some();
         check_key_location(&state, keys_elsewhere, can_migrate)?;
         let founder = Arc::clone(&seals);
@@ -152,7 +153,7 @@ impl RunningCluster {
         let node = ClusterNode::start(parts, &Handle::current(), watch)
             .await
             .map_err(|error| NodeError::Cluster(error.to_string()))?;
-        if is_alone {
+        if is_alone && !awaits_volume {
             node.until_founded().await;
         }
         let running = Self {

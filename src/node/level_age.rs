@@ -12,19 +12,20 @@ use crate::machine::level::supported;
 const FILE: &str = "supports";
 
 /// Returns how long this node has supported its feature level. Returns zero if the file that tracks this is missing or
-/// can't be written. Performs blocking I/O.
-pub(super) fn read(data: &Path) -> Duration {
+/// can't be written, or if the node was downgraded since its last start. Performs blocking I/O.
+pub(super) fn read(data: &Path, was_downgraded: bool) -> Duration {
     let path = data.join(FILE);
-    read_at(&path, SystemTime::now()).unwrap_or_else(|error| {
+    read_at(&path, SystemTime::now(), was_downgraded).unwrap_or_else(|error| {
         tracing::warn!(%error, "failed to record when this node first supported its feature level: {}", path.display());
         Duration::ZERO
     })
 }
 
-fn read_at(path: &Path, now: SystemTime) -> io::Result<Duration> {
+fn read_at(path: &Path, now: SystemTime, was_downgraded: bool) -> io::Result<Duration> {
     let own = format!("level {}\n", supported());
     if let Ok(known) = std::fs::read_to_string(path)
         && known == own
+        && !was_downgraded
     {
         let since = path.metadata()?.modified()?;
         // A modification time in the future only delays raising the level.
@@ -43,14 +44,15 @@ mod tests {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join(FILE);
         let later = SystemTime::now() + Duration::from_secs(3600);
-        let age = |path: &Path| read_at(path, later).expect("an age").as_secs();
+        let age = |path: &Path| read_at(path, later, false).expect("an age").as_secs();
         assert_eq!(age(&path), 0);
         assert!(age(&path) >= 3599);
         assert!(age(&path) >= 3599);
         std::fs::write(&path, "level 0\n").expect("written");
         assert_eq!(age(&path), 0);
         assert!(age(&path) >= 3599);
-        assert_eq!(read(folder.path()).as_secs(), 0);
-        assert!(read_at(&folder.path().join("none/file"), later).is_err());
+        assert_eq!(read(folder.path(), false).as_secs(), 0);
+        assert_eq!(read_at(&path, later, true).expect("an age"), Duration::ZERO);
+        assert!(read_at(&folder.path().join("none/file"), later, false).is_err());
     }
 }

@@ -4,7 +4,8 @@
 //! without data) queries all founders, the initial members in the configuration. If *all* of them respond and are
 //! fresh, the founder with the smallest name bootstraps the cluster with their node IDs. A single founder that has data
 //! or doesn't respond prevents this, because it may hold an existing cluster. A second cluster can thus only arise
-//! after all founders have lost their disks, when nothing is left to conflict with.
+//! after all founders have lost their disks, when nothing is left to conflict with. Volumes that are not mounted look
+//! the same, so a founder whose configuration has `cluster.id` prevents a new cluster too.
 //!
 //! If a founder crashes during the bootstrap, it either has not written the membership and starts over, or has written
 //! it and continues like any member.
@@ -70,6 +71,13 @@ pub(super) enum BootstrapWaitReason {
         /// This node's cluster address.
         address: String,
     },
+    /// All data directories seem to be empty, but the named member's configuration shows that there was a cluster.
+    #[error(
+        "the data directory of this node is empty, but `cluster.id` of {0} shows that there is a cluster already; \
+         mount the volumes, and restart the nodes. Only if the data of all nodes is lost: remove `cluster.id` on all \
+         nodes and restart them, which founds an empty cluster, and then run `kes cluster snapshot restore FILE`"
+    )]
+    ClusterExpected(String),
     /// This node is waiting for the named member to bootstrap the cluster.
     #[error("waiting for {0} to bootstrap the cluster")]
     ForFounder(String),
@@ -222,6 +230,8 @@ async fn query_founders(
                 clean_epoch: None,
                 renews_database: false,
                 duplicates: Vec::new(),
+                expects_cluster: settings.cluster_id.is_some(),
+                rejects_leader: false,
             };
             return (name.clone(), address.clone(), Ok(own));
         }
@@ -251,6 +261,12 @@ fn decide(settings: &Settings, own_id: NodeId, answers: &[FounderResponse]) -> S
     }
     if !answers.iter().any(|(founder, _, _)| *founder == name) {
         return Step::Wait(BootstrapWaitReason::NotAFounder { name, address });
+    }
+    let expects = answers
+        .iter()
+        .find(|(_, _, answer)| answer.as_ref().is_ok_and(|answer| answer.expects_cluster));
+    if let Some((member, _, _)) = expects {
+        return Step::Wait(BootstrapWaitReason::ClusterExpected(member.clone()));
     }
     let missing = answers.iter().filter_map(|(name, _, answer)| {
         let reason = answer.as_ref().err()?;
@@ -330,6 +346,7 @@ mod tests {
             election_timeout: Duration::from_millis(600),
             stale_reads_max: Duration::from_secs(300),
             level_age: Duration::ZERO,
+            cluster_id: None,
             raise_level_after: None,
         }
     }
@@ -355,6 +372,8 @@ mod tests {
             clean_epoch: None,
             renews_database: false,
             duplicates: Vec::new(),
+            expects_cluster: false,
+            rejects_leader: false,
         };
         (name.to_owned(), format!("{name}:1"), Ok(description))
     }
@@ -390,6 +409,18 @@ mod tests {
         assert_eq!(step(&[2]), other);
         assert!(matches!(step(&[2, 1]), Step::Found(_)));
         assert!(matches!(step(&[]), Step::Found(_)), "an older release");
+    }
+
+    #[test]
+    fn one_founder_with_a_cluster_id_prevents_a_new_cluster() {
+        let mut all = [
+            founder_response("a", 7, true),
+            founder_response("b", 8, true),
+            founder_response("c", 9, true),
+        ];
+        all[2].2.as_mut().expect("a response").expects_cluster = true;
+        let expected = BootstrapWaitReason::ClusterExpected("c".to_owned());
+        assert_eq!(decide(&settings("a"), 7, &all), Step::Wait(expected));
     }
 
     #[test]

@@ -130,6 +130,7 @@ impl RaftHandle {
                     phase: answer.phase,
                     level: answer.support.level,
                     clean_epoch: answer.clean_epoch,
+                    rejects_leader: answer.rejects_leader,
                 }),
                 Err(reason) => unreachable.push((member.id, reason)),
             }
@@ -181,6 +182,15 @@ impl RaftHandle {
         let own = (!**self.shared.can_migrate.load()).then(|| self.settings().name.clone());
         let others = others.map(|(member, _)| member.member.name);
         own.into_iter().chain(others).collect()
+    }
+
+    /// Waits until this node's applied state would survive a power cut.
+    ///
+    /// # Errors
+    ///
+    /// [`DbError`] if the storage has failed or is closed.
+    pub async fn make_state_durable(&self) -> Result<(), DbError> {
+        self.shared.storage.make_state_durable().await
     }
 
     /// Returns the index of the last log entry that this node has applied, or 0 if there is none.

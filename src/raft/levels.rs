@@ -21,6 +21,9 @@ const LEVEL_INTERVAL: Duration = Duration::from_secs(30);
 /// Shorter interval between feature level checks right after startup, so that a new cluster doesn't have to wait.
 const LEVEL_INTERVAL_AT_FIRST: Duration = Duration::from_millis(200);
 
+/// The delay that a node reports if only an operator may raise the level.
+const NEVER: Duration = Duration::from_secs(u64::MAX);
+
 /// The feature level that a node's release supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct LevelSupport {
@@ -28,6 +31,8 @@ pub(super) struct LevelSupport {
     pub(super) level: Level,
     /// How long the node has supported this level.
     pub(super) age: Duration,
+    /// The node's `cluster.raise_level_after`, or [`NEVER`]. Zero if the node doesn't report it.
+    pub(super) delay: Duration,
 }
 
 /// The current and the next feature level of a cluster.
@@ -79,6 +84,7 @@ impl FeatureLevelTracker {
         LevelSupport {
             level: supported(),
             age: self.age_at_start + self.since.elapsed(),
+            delay: self.after.unwrap_or(NEVER),
         }
     }
 
@@ -87,12 +93,26 @@ impl FeatureLevelTracker {
         self.is_new.store(true, Ordering::Relaxed);
     }
 
-    fn raise_delay(&self) -> Option<Duration> {
-        match self.is_new.load(Ordering::Relaxed) {
-            true => self.after.map(|_| Duration::ZERO),
-            false => self.after,
+    /// Returns the longest delay that this node or one of the `others` demands, or `None` if one of them allows only an
+    /// operator to raise the level. A new cluster has no delay.
+    fn raise_delay(&self, others: &[(String, Option<LevelSupport>)]) -> Option<Duration> {
+        let delays = others.iter().filter_map(|(_, support)| *support);
+        let delays = delays.map(|support| support.delay);
+        match delays.fold(self.after?, Duration::max) {
+            NEVER => None,
+            _ if self.is_new.load(Ordering::Relaxed) => Some(Duration::ZERO),
+            longest => Some(longest),
         }
     }
+}
+
+/// What causes the feature level to be raised.
+#[derive(Clone, Copy)]
+enum RaiseTrigger {
+    /// The configured delays have passed.
+    Time,
+    /// An operator's command, which doesn't wait.
+    Command,
 }
 
 /// Returns the next feature level and the reason to wait for it. The reason is `None` if the level can be raised now.
@@ -145,8 +165,7 @@ impl RaftHandle {
     /// Returns the current feature level, and why the next one is not active yet. Queries the other members if this
     /// node supports a higher level.
     pub async fn level_view(&self) -> FeatureLevelStatus {
-        let levels = &self.shared.levels;
-        let (level, next) = self.next_level(levels.raise_delay()).await;
+        let (level, next) = self.next_level(RaiseTrigger::Time).await;
         // If the level is about to be raised, report a remaining time of zero.
         let next = next.map(|(next, waiting)| {
             (
@@ -159,7 +178,7 @@ impl RaftHandle {
 
     async fn next_level(
         &self,
-        after: Option<Duration>,
+        trigger: RaiseTrigger,
     ) -> (Level, Option<(Level, Option<LevelWaitReason>)>) {
         let level = self.with_state(|state| state.level());
         let own = self.shared.levels.support();
@@ -167,6 +186,10 @@ impl RaftHandle {
             return (level, None);
         }
         let others = supported_levels(&self.query_members().await);
+        let after = match trigger {
+            RaiseTrigger::Time => self.shared.levels.raise_delay(&others),
+            RaiseTrigger::Command => Some(Duration::ZERO),
+        };
         (level, next_level(level, own, &others, after))
     }
 
@@ -178,7 +201,7 @@ impl RaftHandle {
     /// [`ProposeError`] if the read barrier or [`Self::propose`] fails.
     pub async fn raise_level(&self) -> Result<(Level, Vec<String>), ProposeError> {
         self.read_barrier().await?;
-        match self.next_level(Some(Duration::ZERO)).await {
+        match self.next_level(RaiseTrigger::Command).await {
             (level, Some((_, Some(LevelWaitReason::Members(lacking))))) => Ok((level, lacking)),
             (_, Some((next, _))) => {
                 self.propose(Op::RaiseLevel { level: next }).await?;
@@ -194,8 +217,7 @@ impl RaftHandle {
         if !self.view().is_leader() || self.with_state(|state| state.cluster_id().is_none()) {
             return;
         }
-        let after = self.shared.levels.raise_delay();
-        if let (_, Some((_, None))) = self.next_level(after).await
+        if let (_, Some((_, None))) = self.next_level(RaiseTrigger::Time).await
             && let Err(error) = self.raise_level().await
         {
             tracing::warn!(%error, "failed to raise the feature level of the cluster; will retry");
@@ -250,6 +272,7 @@ mod tests {
         LevelSupport {
             level,
             age: HOUR * hours,
+            delay: Duration::ZERO,
         }
     }
 
@@ -293,13 +316,27 @@ mod tests {
     }
 
     #[test]
+    fn the_longest_delay_of_all_members_applies() {
+        let own = FeatureLevelTracker::new(Duration::ZERO, Some(HOUR));
+        let with_other = |after| {
+            let other = FeatureLevelTracker::new(Duration::ZERO, after);
+            own.raise_delay(&others(&[Some(other.support()), None]))
+        };
+        let settings = [Some(Duration::ZERO), Some(2 * HOUR), None];
+        assert_eq!(settings.map(with_other), [Some(HOUR), Some(2 * HOUR), None]);
+        own.record_founding();
+        let immediately = Some(Duration::ZERO);
+        assert_eq!(settings.map(with_other), [immediately, immediately, None]);
+    }
+
+    #[test]
     fn a_new_cluster_raises_its_level_immediately_unless_disabled() {
         let levels = FeatureLevelTracker::new(Duration::ZERO, Some(HOUR));
-        assert_eq!(levels.raise_delay(), Some(HOUR));
+        assert_eq!(levels.raise_delay(&[]), Some(HOUR));
         levels.record_founding();
-        assert_eq!(levels.raise_delay(), Some(Duration::ZERO));
+        assert_eq!(levels.raise_delay(&[]), Some(Duration::ZERO));
         let held = FeatureLevelTracker::new(Duration::ZERO, None);
         held.record_founding();
-        assert_eq!(held.raise_delay(), None);
+        assert_eq!(held.raise_delay(&[]), None);
     }
 }

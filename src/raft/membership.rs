@@ -53,7 +53,8 @@ pub(super) struct RemovalRequest {
     pub(super) name: String,
     /// If set, the member is removed only if it has this ID. Another node may have taken over the name.
     pub(super) id: Option<NodeId>,
-    /// Whether to remove the member even if no majority of the remaining voters is available.
+    /// Whether to remove the member even if no majority of the remaining voters is available, or if it rejects the
+    /// leader.
     pub(super) force: bool,
 }
 
@@ -109,8 +110,8 @@ impl RaftHandle {
         Ok(())
     }
 
-    /// Removes the member named `name`, whether or not it is running. `force` skips the check that a majority of the
-    /// remaining voters is available.
+    /// Removes the member named `name`, whether or not it is running. `force` skips the checks that a majority of the
+    /// remaining voters is available, and that the member has no changes that the leader lacks.
     ///
     /// # Errors
     ///
@@ -125,7 +126,7 @@ impl RaftHandle {
     }
 
     /// Removes this node from the cluster. Never removes another node that now has the same name. `force` skips the
-    /// majority check, as in [`Self::remove`].
+    /// same checks as in [`Self::remove`].
     ///
     /// # Errors
     ///
@@ -365,6 +366,7 @@ impl RaftHandle {
                 "this node is no longer a member: member '{name}' is another node"
             )));
         }
+        self.check_has_no_newer_data(&member, removal.force).await?;
         let ids = BTreeSet::from([member.id]);
         let mut voters = self.voters();
         if !voters.remove(&member.id) {
@@ -382,6 +384,28 @@ impl RaftHandle {
         let log_id = self.change(turn, removed, false).await?;
         warn_if_two_voters(&voters);
         Ok(log_id)
+    }
+
+    /// Checks that `member` doesn't report changes that this leader lacks. Succeeds if it doesn't respond, because lost
+    /// members must be removable, and if `force` is set.
+    async fn check_has_no_newer_data(
+        &self,
+        member: &MemberView,
+        force: bool,
+    ) -> Result<(), MembershipError> {
+        if force || member.id == self.shared.storage.node_id() {
+            return Ok(());
+        }
+        let peers = &self.shared.peers;
+        let described = peers.describe_member(member.id, &member.member, DESCRIBE_TIMEOUT);
+        match described.await {
+            Ok(described) if described.rejects_leader => Err(MembershipError::Conflict(format!(
+                "'{}' rejects the leader, and may have the only copy of the newest keys; keep its disk, and follow \
+                 'An old disk' in keys-at-risk.md",
+                member.member.name
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the IDs of the voters. During a membership change, returns the new voters.

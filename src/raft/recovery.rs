@@ -23,10 +23,9 @@ use super::transport::tls::{ClusterTls, TlsError};
 use super::view::QuorumContactTracker;
 use crate::base::limits::DESCRIBE_TIMEOUT;
 use crate::base::secret::Key256;
-use crate::machine::level::supported;
-use crate::machine::{Command, Op, Outcome, Proposal, State};
+use crate::machine::{Command, Level, Op, Outcome, Proposal, State};
 use crate::storage::{
-    DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageError, Vote,
+    DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageError, StorageHandle, Vote,
 };
 
 /// Number of attempts to reach another member before a recovery considers it lost.
@@ -34,6 +33,9 @@ const RECOVERY_ATTEMPTS: u32 = 4;
 
 /// Timeout for a recovered node to apply its whole log.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The lowest feature level at which members can be excluded.
+const EXCLUSION_LEVEL: Level = 1;
 
 /// Reason why recovering a node as a single-member cluster failed.
 #[derive(Debug, thiserror::Error)]
@@ -203,7 +205,7 @@ pub async fn recover_as_single_node(
     );
     let raft = Raft::new(node, Arc::new(config()), network, log, state).await;
     let raft = raft.map_err(recovery_error)?;
-    let led = lead_and_exclude_others(&raft, &remains, until);
+    let led = lead_and_exclude_others(&raft, &handle, &remains, until);
     let led = tokio::select! {
         led = led => led,
         () = handle.until_outdated() => {
@@ -261,6 +263,7 @@ fn config() -> openraft::Config {
 /// Makes this node the leader, applies all entries up to `until`, and excludes the other members.
 async fn lead_and_exclude_others(
     raft: &Raft,
+    storage: &StorageHandle,
     remains: &StoredClusterInfo,
     until: u64,
 ) -> Result<(), RecoveryError> {
@@ -268,8 +271,15 @@ async fn lead_and_exclude_others(
     let applied = raft.wait(Some(RECOVERY_TIMEOUT));
     let applied = applied.applied_index_at_least(Some(until + 1), "all log entries are applied");
     applied.await.map_err(recovery_error)?;
+    if remains.others.is_empty() {
+        return Ok(());
+    }
     let nodes = remains.others.iter().map(|(id, _, _)| *id).collect();
-    for op in [Op::RaiseLevel { level: supported() }, Op::Exclude { nodes }] {
+    // Raise the level no further than necessary, so that an upgrade in progress can still be rolled back.
+    let level = EXCLUSION_LEVEL;
+    let raise =
+        (storage.applied().load().state.level() < level).then_some(Op::RaiseLevel { level });
+    for op in raise.into_iter().chain([Op::Exclude { nodes }]) {
         let request_id = request_id().map_err(recovery_error)?;
         let proposals = vec![Proposal { request_id, op }];
         let written = raft.client_write(Command { proposals }.into());

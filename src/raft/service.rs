@@ -44,6 +44,8 @@ impl ControlRpc for RaftHandle {
                 clean_epoch: Some(self.clean_epoch()),
                 renews_database: self.shared.renews_database.load(Ordering::SeqCst),
                 duplicates: self.shared.duplicates.seen().into_iter().collect(),
+                expects_cluster: self.shared.settings.cluster_id.is_some(),
+                rejects_leader: self.refuses_leader(),
             }
         })
     }

@@ -7,6 +7,7 @@ use openraft::SnapshotPolicy;
 
 use super::elections::Timing;
 use crate::base::limits::{SNAPSHOT_LOG_ENTRIES, SNAPSHOT_SEND_TIMEOUT};
+use crate::crypto::at_rest::ClusterId;
 use crate::storage::Member;
 
 /// Maximum number of log entries per message. A follower catches up by at most this many entries per round trip.
@@ -21,6 +22,8 @@ pub struct Settings {
     pub cluster_address: String,
     /// URL at which clients reach this node. May be empty.
     pub api_address: String,
+    /// ID of the cluster that this node belongs to, if it is configured. No new cluster is then founded with this node.
+    pub cluster_id: Option<ClusterId>,
     /// Names and addresses of the cluster's initial members.
     pub founders: Vec<(String, String)>,
     /// Address overrides. Each pair maps a node's address to the address to dial instead.

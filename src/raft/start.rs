@@ -458,9 +458,20 @@ async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn, was_empt
         shared.elections.campaign().await;
     }
     loop {
-        if handle.with_state(|state| state.cluster_id().is_some()) {
+        if let Some(id) = handle.with_state(|state| state.cluster_id()) {
             if was_empty && is_initial_member(&shared.storage) {
                 shared.levels.record_founding();
+                tracing::info!(
+                    "the id of the new cluster is {id}; set `cluster.id` to it on all nodes, so that they never found \
+                     another cluster if their volumes are not mounted"
+                );
+            }
+            if let Some(configured) = settings.cluster_id.filter(|configured| *configured != id) {
+                // Only warn: restoring a snapshot file changes the ID, and must not prevent the next start.
+                tracing::warn!(
+                    "this node belongs to the cluster {id}, but `cluster.id` is {configured}; check that the right \
+                     volume is mounted, or correct the setting"
+                );
             }
             return;
         }

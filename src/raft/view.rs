@@ -78,6 +78,8 @@ pub struct ReportedMemberStatus {
     /// The current root key epoch if nothing on the member's disk is encrypted with an older root key, and 0 otherwise.
     /// `None` if not reported.
     pub clean_epoch: Option<Epoch>,
+    /// Whether the member rejects the leader, because it has committed log entries that the leader lacks.
+    pub rejects_leader: bool,
 }
 
 /// The cluster as this node sees it.

@@ -46,7 +46,7 @@ pub(super) struct LogMirror {
 }
 
 struct MirrorFiles {
-    /// Earlier files that still have entries of the log, oldest first.
+    /// The earlier files, oldest first.
     earlier: VecDeque<MirrorFile>,
     current: MirrorFile,
     /// The latest vote, which each new file repeats.
@@ -132,7 +132,9 @@ impl LogMirror {
         self.append(&records);
     }
 
-    /// Begins a new file, and removes the files that have no entries after index `end`. Blocks.
+    /// Begins a new file, and removes the files that have no entries after index `end`, except for the newest of them.
+    /// That file continues the previous Raft snapshot, which may be the only intact one, or the only one in a copy of
+    /// the data directory that is being made. Blocks.
     pub(super) fn purge_up_to(&self, end: u64) {
         self.change(|files| {
             let mut next = self.create_file(files.current.number + 1)?;
@@ -142,10 +144,9 @@ impl LogMirror {
             files.current.append(&MirrorRecords::continued())?;
             let finished = std::mem::replace(&mut files.current, next);
             files.earlier.push_back(finished);
-            while let Some(oldest) = files
-                .earlier
-                .pop_front_if(|oldest| oldest.end <= end.saturating_add(1))
-            {
+            let is_purged = |file: &&MirrorFile| file.end <= end.saturating_add(1);
+            let purged = files.earlier.iter().take_while(is_purged).count();
+            for oldest in files.earlier.drain(..purged.saturating_sub(1)) {
                 std::fs::remove_file(file_path(&self.directory, oldest.number))?;
             }
             Ok(())

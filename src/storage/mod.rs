@@ -31,6 +31,7 @@ mod raft_runtime;
 mod rebuild;
 mod recent_entries;
 mod renewal;
+mod snapshot_builder;
 mod snapshot_file;
 mod space;
 mod startup;
@@ -174,6 +175,7 @@ impl Storage {
             history,
             loaded,
             damage,
+            was_used_by_older_release,
         } = startup::open(engine, dir, hooks.boot_id().as_deref(), on_loss)?;
         let applied = loaded.applied.last_applied;
         let images = RaftSnapshotStore::open(db.dir(), Arc::clone(&hooks), applied, heads.purged)?;
@@ -197,6 +199,7 @@ impl Storage {
             clean: clean.clone(),
             writer: state.writer(),
             write_delay: WriteDelay::default(),
+            was_used_by_older_release,
         };
         // Measure the free space before the first write needs the value. Ignore the error: the measurement is repeated
         // later.
@@ -228,6 +231,7 @@ pub struct StorageHandle {
     clean: DiskCleanupTracker,
     writer: StateWriter,
     write_delay: WriteDelay,
+    was_used_by_older_release: bool,
 }
 
 impl StorageHandle {
@@ -249,6 +253,22 @@ impl StorageHandle {
     /// Returns the trace contexts of the proposals that are being traced.
     pub fn traced_proposals(&self) -> &TracedProposals {
         &self.traced
+    }
+
+    /// Returns whether a release without a log mirror has written to the data directory since this release last did.
+    /// Also true for a new or a rebuilt database.
+    pub fn was_used_by_older_release(&self) -> bool {
+        self.was_used_by_older_release
+    }
+
+    /// Waits until the state that [`Self::applied`] has now would survive a power cut.
+    ///
+    /// # Errors
+    ///
+    /// [`DbError`] if the storage has failed or is closed.
+    pub async fn make_state_durable(&self) -> Result<(), DbError> {
+        self.writer.store().await?;
+        self.disk.barrier().await
     }
 
     /// Returns the ID of this node.

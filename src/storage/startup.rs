@@ -35,6 +35,8 @@ pub(super) struct OpenedDb {
     pub(super) loaded: LoadedState,
     /// Description of the corruption and of its effect, or `None` if the database was intact.
     pub(super) damage: Option<String>,
+    /// Whether a release without a log mirror has used the directory last.
+    pub(super) was_used_by_older_release: bool,
 }
 
 /// The verified content of a database.
@@ -43,6 +45,7 @@ struct Verified {
     heads: LogPositions,
     history: LogHistory,
     mirror: LogMirror,
+    was_used_by_older_release: bool,
 }
 
 /// Opens the database of `dir`. `boot_id` identifies the machine's current boot. Blocks.
@@ -77,6 +80,7 @@ pub(super) fn open(
         heads,
         history,
         mirror,
+        was_used_by_older_release,
     } = verified;
     let db = DurableDb::open(engine, dir)?;
     let loaded = catch_panic(READ_ACTION, || {
@@ -99,6 +103,7 @@ pub(super) fn open(
         history,
         loaded,
         damage,
+        was_used_by_older_release,
     })
 }
 
@@ -114,7 +119,8 @@ fn verify(
             let (stored, history) = (state_table::read(tables)?, LogHistory::default());
             let heads = log_table::load(tables, stored.last_applied(), witness, &history)?;
             let entries = || log_table::entries_after(tables, heads.purged);
-            MirrorContent::read(&dir.database(), boot_id).check(entries()?)?;
+            let former = MirrorContent::read(&dir.database(), boot_id);
+            former.check(entries()?)?;
             let mirror = LogMirror::new(dir.database(), boot_id.map(str::to_owned));
             mirror.rewrite(heads.vote, entries()?);
             Ok(Verified {
@@ -122,6 +128,8 @@ fn verify(
                 heads,
                 history,
                 mirror,
+                was_used_by_older_release: former
+                    .shows_older_release(witness.record(), heads.purged),
             })
         });
         read.map_err(|error| OpenError::from_read_error(dir.path(), &error))

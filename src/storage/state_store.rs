@@ -4,18 +4,17 @@
 use std::sync::Arc;
 
 use openraft::storage::RaftStateMachine;
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
-use tokio::time::Instant;
 
 use super::applied::{AppliedState, RecordChanges};
 use super::disk::{Disk, FailureReason};
 use super::error::{DbError, RaftOperation};
-use super::executor::JobKind;
 use super::hooks::Step;
 use super::image_store::RaftSnapshotStore;
 use super::log_table::next_index;
+use super::snapshot_builder::SnapshotBuilder;
 use super::snapshot_file::SnapshotFile;
 use super::state_table::LoadedState;
 use super::state_writer::StateWriter;
@@ -292,6 +291,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
             disk: self.disk.clone(),
             images: Arc::clone(&self.images),
             applied: self.publisher.published.load_full(),
+            latest: self.published(),
         }
     }
 
@@ -317,34 +317,6 @@ impl RaftStateMachine<TypeConfig> for StateStore {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
         Ok(self.images.current())
-    }
-}
-
-/// Writes a Raft snapshot of the state as it was when the builder was created.
-pub struct SnapshotBuilder {
-    disk: Disk,
-    images: Arc<RaftSnapshotStore>,
-    applied: Arc<AppliedState>,
-}
-
-impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
-        let (images, applied) = (Arc::clone(&self.images), Arc::clone(&self.applied));
-        let healthy = self.disk.ensure_healthy();
-        let started = Instant::now();
-        let built = match healthy {
-            Ok(()) => {
-                let (jobs, build) = (self.disk.blocking(), move || images.build(&applied));
-                jobs.run_as(JobKind::LowPriority, "write a snapshot", build)
-                    .await
-            }
-            Err(error) => Err(error),
-        };
-        let times = self.disk.figures().snapshot_times();
-        built
-            .inspect(|_| times.observe_time(started.elapsed()))
-            .inspect_err(|error| self.disk.fail(error))
-            .map_err(RaftOperation::WriteSnapshot.error_mapper())
     }
 }
 

@@ -225,6 +225,9 @@ pub struct MemberStatus {
     pub error: String,
     /// Whether the member's disk is too full for writes.
     pub disk_full: bool,
+    /// Whether the member rejects the leader, because it has changes that the leader lacks; omitted if it doesn't.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub rejects_leader: bool,
     /// Program version of the member; empty if it doesn't respond.
     pub version: String,
     /// Highest feature level that the member supports; omitted if it doesn't respond.
@@ -508,6 +511,7 @@ mod tests {
                 reachable: true,
                 error: String::new(),
                 disk_full: false,
+                rejects_leader: false,
                 version: "v".to_owned(),
                 level: Some(3),
                 phase: "ready".to_owned(),

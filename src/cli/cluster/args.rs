@@ -195,7 +195,7 @@ pub(in crate::cli) struct PromoteArgs {
                   nothing could be changed until they return, and the removal could not be undone."
 )]
 pub(in crate::cli) struct RemoveArgs {
-    /// Remove the member even if too few of the remaining voters are reachable for a quorum
+    /// Remove the member even if too few of the remaining voters are reachable for a quorum, or it rejects the leader
     #[arg(long)]
     pub(in crate::cli) force: bool,
     /// Ignore names that do not match any member

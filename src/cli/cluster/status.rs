@@ -87,6 +87,12 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             rows.push(("Problem", status.problem.clone()));
         }
     }
+    let rejecting = status.members.iter().filter(|member| member.rejects_leader);
+    rows.extend(rejecting.map(|member| {
+        let advice =
+            "may have the only copy of the newest keys; see 'An old disk' in keys-at-risk.md";
+        ("Keep disk", format!("{} {advice}", member.name))
+    }));
     let unreachable = status.members.iter();
     let unreachable = unreachable.filter(|member| !member.error.is_empty());
     rows.extend(unreachable.map(|member| {
@@ -217,6 +223,7 @@ fn cells(member: &MemberStatus) -> [String; 8] {
     };
     let health = match (member.reachable, member.disk_full, member.phase.as_str()) {
         (false, _, _) => "unreachable",
+        _ if member.rejects_leader => "rejects the leader",
         (true, true, _) => "disk full",
         // Members that run an older release don't report their readiness, so the phase is empty.
         (true, false, "" | "ready") => OK,

@@ -404,6 +404,8 @@ async fn leave_requires_exactly_one_server() {
 
 #[tokio::test]
 async fn results_are_printed_as_rows_or_as_json() {
+    const KEEP_FORMER_KEY: &str = "Keep the former root key in the nodes' files until 'kes cluster status' names no \
+                                   members with older records.\n";
     let server = Server::start(|_, request| match request.line.as_str() {
         "POST /v1/cluster/root-key/rotate" => {
             json(200, "{\"epoch\":2,\"key_id\":\"ab\",\"resealed\":9}\n")
@@ -430,15 +432,16 @@ async fn results_are_printed_as_rows_or_as_json() {
     for (line, for_people, for_programs) in [
         (
             "kes cluster root-key rotate",
-            "  Root key     ab\n  Epoch        2\n  Re-encrypted 9\n\nOlder snapshots still need the former root key. \
-             Save a new one with 'kes cluster snapshot save'.\n"
-                .to_owned(),
+            format!(
+                "  Root key     ab\n  Epoch        2\n  Re-encrypted 9\n\nOlder snapshots still need the former root \
+                 key. Save a new one with 'kes cluster snapshot save'.\n{KEEP_FORMER_KEY}"
+            ),
             "{\"epoch\":2,\"key_id\":\"ab\",\"resealed\":9}\n",
         ),
         (
             &rotate,
             format!(
-                "  Root key     ab\n  Epoch        2\n  Re-encrypted 9\n\nSaved 6.0B to '{file}'\n"
+                "  Root key     ab\n  Epoch        2\n  Re-encrypted 9\n\nSaved 6.0B to '{file}'\n{KEEP_FORMER_KEY}"
             ),
             "{\"epoch\":2,\"key_id\":\"ab\",\"resealed\":9}\n",
         ),

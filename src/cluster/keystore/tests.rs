@@ -40,6 +40,7 @@ fn settings() -> Settings {
         election_timeout: Duration::from_millis(600),
         stale_reads_max: Duration::from_secs(300),
         level_age: Duration::ZERO,
+        cluster_id: None,
         raise_level_after: Some(Duration::ZERO),
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::base::secret::SecretString;
 use crate::config::keystore::WrappingKeyConfig;
+use crate::crypto::at_rest::ClusterId;
 
 pub(super) use file::RawClusterConfig;
 
@@ -44,6 +45,8 @@ pub struct ClusterConfig {
     pub election: Duration,
     /// How long a node keeps serving keys after losing contact with a quorum. Zero disables stale reads.
     pub stale_reads: Duration,
+    /// ID of the existing cluster, or `None` if a new cluster may be founded.
+    pub id: Option<ClusterId>,
     /// Whether keys may migrate between the cluster and the configured external keystore.
     pub migrate: bool,
     /// Delay before the feature level is raised automatically, counted from when all members support the new level. If

@@ -13,6 +13,7 @@ use crate::config::cluster::{
 use crate::config::duration::GoDuration;
 use crate::config::error::ConfigError;
 use crate::config::keystore::{RawWrappingKeyConfig, WrappingKeyConfig};
+use crate::crypto::at_rest::ClusterId;
 
 const ADDRESS_DEFAULT: &str = "0.0.0.0:7374";
 const HEARTBEAT_DEFAULT: GoDuration = GoDuration::from_nanos(100_000_000);
@@ -86,6 +87,7 @@ impl RawClusterConfig {
                 "cluster.stale_reads",
                 self.stale_reads.unwrap_or(STALE_READS_DEFAULT),
             )?,
+            id: resolve_id(&self.id)?,
             migrate: self.migrate,
             raise_level_after: resolve_level(&self.raise_level_after)?,
             keep_deleted_hours: hours(
@@ -103,6 +105,19 @@ fn hours(key: &str, time: GoDuration) -> Result<u32, ConfigError> {
     let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
     // The conversion can't overflow: a `GoDuration` is at most 2.6 million hours.
     Ok(u32::try_from(seconds.div_ceil(3600)).unwrap_or(u32::MAX))
+}
+
+fn resolve_id(id: &str) -> Result<Option<ClusterId>, ConfigError> {
+    let is_hex = id.len() == 32 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+    match u128::from_str_radix(id, 16) {
+        _ if id.is_empty() => Ok(None),
+        Ok(number) if is_hex => Ok(Some(ClusterId(number.to_be_bytes()))),
+        _ => Err(invalid_value(
+            "cluster.id",
+            id,
+            "is not the 32 hexadecimal digits that 'kes cluster status' shows",
+        )),
+    }
 }
 
 fn resolve_level(after: &str) -> Result<Option<Duration>, ConfigError> {

@@ -26,6 +26,7 @@ const FULL: &str = "cluster:
     heartbeat: 200ms
     election: 1s
   stale_reads: 0s
+  id: 00000000000000000000000000000e10
 ";
 
 /// The settings that every `cluster` section requires.
@@ -80,6 +81,7 @@ fn the_documented_section_is_read_in_full() {
     assert_eq!(cluster.heartbeat, Duration::from_millis(200));
     assert_eq!(cluster.election, Duration::from_secs(1));
     assert_eq!(cluster.stale_reads, Duration::ZERO);
+    assert_eq!(cluster.id.map(|id| u128::from_be_bytes(id.0)), Some(0xe10));
 }
 
 #[test]
@@ -223,6 +225,10 @@ fn invalid_settings_are_reported() {
             "cluster.api: 'http://h:7373' is not of the form https://HOST[:PORT]",
         ),
         (
+            "advertise: 'h:1', id: 3ddb",
+            "cluster.id: '3ddb' is not the 32 hexadecimal digits that 'kes cluster status' shows",
+        ),
+        (
             "advertise: 'h:1', stale_reads: -1s",
             "cluster.stale_reads: '-1s' is negative",
         ),
@@ -293,8 +299,8 @@ fn type_errors_and_unknown_keys_are_reported_with_line_numbers() {
     assert_eq!(
         parsed(&format!("{HEAD}{section}")).warnings,
         [
-            "line 26: unknown key 'cluster.Path' ignored; did you mean 'path'?",
-            "line 27: unknown key 'cluster.data' ignored",
+            "line 27: unknown key 'cluster.Path' ignored; did you mean 'path'?",
+            "line 28: unknown key 'cluster.data' ignored",
         ]
     );
     assert_eq!(

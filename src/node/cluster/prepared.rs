@@ -125,6 +125,7 @@ fn settings(cluster: &ClusterConfig) -> Settings {
         name: cluster.name.clone(),
         cluster_address: cluster.advertise.clone(),
         api_address: cluster.api.clone().unwrap_or_default(),
+        cluster_id: cluster.id,
         founders: cluster.members.clone(),
         routes: cluster.routes.clone(),
         heartbeat: cluster.heartbeat,

@@ -48,6 +48,14 @@ impl RunningCluster {
             let _ = raft.read_barrier().await;
         }
         raft.with_state(fits)?;
+        if ids(&known)
+            .iter()
+            .any(|id| next.keyring().get(*id).is_none())
+        {
+            // A start checks the root keys against the stored state, which may still use the key that is removed.
+            let stored = raft.make_state_durable().await;
+            stored.map_err(|error| NodeError::Cluster(error.to_string()))?;
+        }
         let external = match prepared.external {
             Some(external) => Some(self.prepare_replacement_keystore(external).await?),
             None => None,

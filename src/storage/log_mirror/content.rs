@@ -8,7 +8,10 @@ use super::{file_numbers, file_path};
 use crate::storage::error::DbError;
 use crate::storage::log_table::{parse_entry, parse_index};
 use crate::storage::table::Scan;
-use crate::storage::types::Vote;
+use crate::storage::types::{LogId, Vote};
+use crate::storage::witness::WitnessRecord;
+
+const NO_MIRROR: &str = "there is no second copy of the log";
 
 /// The log and the vote of a mirror, up to its first unreadable record. The node had this log at some time.
 #[derive(Default)]
@@ -40,7 +43,7 @@ impl MirrorContent {
         let corrupted = "the second copy of the log is incomplete or corrupted";
         let numbers = file_numbers(directory).unwrap_or_default();
         let (Some(first), Some(last)) = (numbers.first(), numbers.last()) else {
-            return Err("there is no second copy of the log");
+            return Err(NO_MIRROR);
         };
         let (mut end, mut is_same_boot) = (FileEnd::Continued, false);
         for number in *first..=*last {
@@ -72,6 +75,21 @@ impl MirrorContent {
                 Err("the machine was restarted without an orderly stop of this node")
             }
             FileEnd::Open | FileEnd::Closed => Ok(()),
+        }
+    }
+
+    /// Returns whether a release that writes no mirror has used the directory. Such a release leaves no mirror, or one
+    /// that lacks what the `witness` file records. `purged` is the last entry before the log.
+    pub(in crate::storage) fn shows_older_release(
+        &self,
+        witness: WitnessRecord,
+        purged: Option<LogId>,
+    ) -> bool {
+        let last = witness.last.filter(|_| witness.last > purged);
+        let lacks_last = last.is_some_and(|last| !self.entries.contains_key(&last.index));
+        match self.doubt {
+            None => lacks_last || self.vote < witness.vote,
+            Some(doubt) => doubt == NO_MIRROR,
         }
     }
 

@@ -254,7 +254,11 @@ async fn an_outdated_or_corrupted_mirror_is_replaced() {
     for (bytes, file) in outdated {
         std::fs::write(file, bytes).expect("written");
     }
-    assert_complete(open(path), &before).await;
+    for is_outdated in [true, false] {
+        let storage = open(path);
+        assert_eq!(storage.handle.was_used_by_older_release(), is_outdated);
+        assert_complete(storage, &before).await;
+    }
     invert_byte(&mirror_files(path)[0], 0, 1);
     assert_complete(open(path), &before).await;
     assert!(!path.join("before-recovery").exists());
@@ -273,7 +277,7 @@ async fn the_mirror_shrinks_with_the_log_and_survives_a_renewal() {
         build_snapshot(&mut storage).await;
         let purged = storage.log.purge(log_id(2, start + 5)).await;
         purged.expect("purge");
-        assert_eq!(mirror_files(path).len(), 2);
+        assert_eq!(mirror_files(path).len(), 3);
     }
     assert!(renewal.finish().await.expect("renewed").is_none());
     commit(&mut storage, entries(2, 250..260)).await;

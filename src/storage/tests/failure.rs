@@ -15,12 +15,20 @@ use crate::base::limits::ENCODED_BYTES_MAX;
 struct FailingDisk {
     write: Mutex<Option<(DiskFile, io::ErrorKind)>>,
     fsync: Mutex<Option<(DiskFile, io::ErrorKind)>>,
+    has_failed: tokio::sync::Notify,
 }
 
 impl FailingDisk {
-    fn fails(at: &Mutex<Option<(DiskFile, io::ErrorKind)>>, file: DiskFile) -> io::Result<()> {
+    fn fails(
+        &self,
+        at: &Mutex<Option<(DiskFile, io::ErrorKind)>>,
+        file: DiskFile,
+    ) -> io::Result<()> {
         match *at.lock().expect("lock") {
-            Some((broken, kind)) if broken == file => Err(kind.into()),
+            Some((broken, kind)) if broken == file => {
+                self.has_failed.notify_one();
+                Err(kind.into())
+            }
             _ => Ok(()),
         }
     }
@@ -28,11 +36,11 @@ impl FailingDisk {
 
 impl DiskHooks for FailingDisk {
     fn before_write(&self, file: DiskFile) -> io::Result<()> {
-        Self::fails(&self.write, file)
+        self.fails(&self.write, file)
     }
 
     fn before_fsync(&self, file: DiskFile) -> io::Result<()> {
-        Self::fails(&self.fsync, file)
+        self.fails(&self.fsync, file)
     }
 }
 
@@ -136,7 +144,7 @@ async fn a_vote_is_not_given_if_it_is_not_durable() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_cannot_be_written_stops_the_storage_and_leaves_the_old_one() {
+async fn a_snapshot_that_cannot_be_written_is_retried_while_the_storage_keeps_working() {
     for fsync in [false, true] {
         let folder = tempfile::tempdir().expect("folder");
         let broken = Arc::new(FailingDisk::default());
@@ -147,11 +155,16 @@ async fn a_snapshot_that_cannot_be_written_stops_the_storage_and_leaves_the_old_
         let failing = if fsync { &broken.fsync } else { &broken.write };
         *failing.lock().expect("lock") = Some((DiskFile::Snapshot, io::ErrorKind::StorageFull));
         let mut builder = storage.state.get_snapshot_builder().await;
-        let failed = openraft::RaftSnapshotBuilder::build_snapshot(&mut builder).await;
-        failed.map(drop).expect_err("snapshot");
-        storage.handle.wait_for_failure().await;
-        let _ = storage.handle.close().await;
-        assert_eq!(content(&mut open(folder.path())).await.snapshot, Some(old));
+        let building = task::spawn(async move {
+            openraft::RaftSnapshotBuilder::build_snapshot(&mut builder).await
+        });
+        broken.has_failed.notified().await;
+        commit(&mut storage, entries(1, 9..10)).await;
+        assert_eq!(content(&mut storage).await.snapshot, Some(old));
+        *failing.lock().expect("lock") = None;
+        let built = building.await.expect("a task").expect("a snapshot");
+        assert_eq!(built.meta.last_log_id, Some(log_id(1, 9)));
+        reopen_and_compare(folder.path(), storage).await;
     }
 }
 

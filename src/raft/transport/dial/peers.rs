@@ -254,6 +254,7 @@ fn description(
             support: LevelSupport {
                 level: answer.level,
                 age: Duration::from_secs(answer.level_age_seconds),
+                delay: Duration::from_secs(answer.raise_level_after_seconds),
             },
             is_fresh,
             has_empty_log: answer.has_empty_log,
@@ -268,6 +269,8 @@ fn description(
             clean_epoch,
             renews_database,
             duplicates,
+            expects_cluster: answer.expects_cluster,
+            rejects_leader: answer.rejects_leader,
         }),
         false => Err(garbled(
             "the node that answered is not the one named in its certificate",
@@ -302,17 +305,21 @@ mod tests {
             clean_epoch: Some(5),
             renews_database: true,
             duplicates: Vec::new(),
+            expects_cluster: true,
+            rejects_leader: true,
+            raise_level_after_seconds: 6,
         };
         let described = description(answer(7), 7).expect("a description");
         assert!(described.id == 7 && !described.is_fresh && described.is_disk_full);
         assert!(described.can_join(Some(ClusterId([6; 16]))));
         assert!(!described.can_join(Some(ClusterId([7; 16]))) && !described.can_join(None));
-        assert!(described.can_migrate);
+        assert!(described.can_migrate && described.expects_cluster && described.rejects_leader);
         assert_eq!((described.applied, &*described.version), (Some(9), "v"));
         assert_eq!(described.phase, "sealed");
         assert!(described.clean_epoch == Some(5) && described.renews_database);
         let age = Duration::from_secs(4);
-        assert_eq!(described.support, LevelSupport { level: 3, age });
+        let (level, delay) = (3, Duration::from_secs(6));
+        assert_eq!(described.support, LevelSupport { level, age, delay });
         assert_eq!(described.root_keys, [RootKeyId([1; 8])]);
         assert_eq!(described.used_root_keys, [RootKeyId([3; 8])]);
         assert!(description(answer(8), 7).is_err());

@@ -56,6 +56,9 @@ impl ControlService for NodeServer {
             clean_epoch: description.clean_epoch,
             renews_database: description.renews_database,
             duplicates: description.duplicates,
+            expects_cluster: description.expects_cluster,
+            rejects_leader: description.rejects_leader,
+            raise_level_after_seconds: description.support.delay.as_secs(),
         }))
     }
 

@@ -128,6 +128,7 @@ fn default_timing() -> Arc<openraft::Config> {
         election_timeout: Duration::from_millis(600),
         stale_reads_max: Duration::from_secs(300),
         level_age: Duration::ZERO,
+        cluster_id: None,
         raise_level_after: None,
     };
     settings.openraft_config().expect("a configuration")

@@ -119,6 +119,8 @@ impl ControlRpc for StubControlService {
                 clean_epoch: None,
                 renews_database: false,
                 duplicates: Vec::new(),
+                expects_cluster: false,
+                rejects_leader: false,
             }
         })
     }

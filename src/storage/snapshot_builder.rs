@@ -1,0 +1,77 @@
+//! Writes Raft snapshots for openraft, and retries until one is written.
+//!
+//! openraft stops after an error of the builder. All nodes make a snapshot at the same log entry, so a common cause such
+//! as wrong permissions would stop the whole cluster. A node doesn't need the snapshot to serve: its log only grows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::RaftSnapshotBuilder;
+use tokio::time::Instant;
+
+use super::applied::AppliedState;
+use super::disk::Disk;
+use super::error::{DbError, RaftOperation};
+use super::executor::JobKind;
+use super::image_store::RaftSnapshotStore;
+use super::types::{Snapshot, StorageError, TypeConfig};
+use crate::base::backoff::exponential_backoff;
+use crate::base::published::Published;
+
+const ACTION: &str = "write a snapshot";
+
+const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Writes one Raft snapshot.
+pub struct SnapshotBuilder {
+    pub(super) disk: Disk,
+    pub(super) images: Arc<RaftSnapshotStore>,
+    /// The state to write, at first as it was when the builder was created.
+    pub(super) applied: Arc<AppliedState>,
+    pub(super) latest: Published<AppliedState>,
+}
+
+impl SnapshotBuilder {
+    async fn build_with_retries(&mut self) -> Result<Snapshot, DbError> {
+        let mut failures = 0;
+        loop {
+            self.disk.ensure_healthy()?;
+            self.disk.with_db(ACTION, |_| Ok(()))?;
+            match self.build().await {
+                Ok(snapshot) if failures == 0 => return Ok(snapshot),
+                Ok(snapshot) => {
+                    tracing::info!("Raft snapshots can be written again");
+                    return Ok(snapshot);
+                }
+                Err(DbError::Closed) => return Err(DbError::Closed),
+                Err(error) => tracing::error!(
+                    %error,
+                    "failed to write a Raft snapshot; will retry. Until then, the log of this node keeps growing"
+                ),
+            }
+            let pause = exponential_backoff(FIRST_RETRY_PAUSE, failures, RETRY_PAUSE_MAX);
+            tokio::time::sleep(pause).await;
+            failures = failures.saturating_add(1);
+            // Use the latest state, because the older one may have keys that were purged in the meantime.
+            self.applied = self.latest.load_full();
+        }
+    }
+
+    async fn build(&self) -> Result<Snapshot, DbError> {
+        let (images, applied) = (Arc::clone(&self.images), Arc::clone(&self.applied));
+        let (jobs, started) = (self.disk.blocking(), Instant::now());
+        let built = jobs.run_as(JobKind::LowPriority, ACTION, move || images.build(&applied));
+        let built = built.await?;
+        let times = self.disk.figures().snapshot_times();
+        times.observe_time(started.elapsed());
+        Ok(built)
+    }
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
+        let built = self.build_with_retries().await;
+        built.map_err(RaftOperation::WriteSnapshot.error_mapper())
+    }
+}
