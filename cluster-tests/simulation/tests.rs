@@ -20,7 +20,12 @@ const PAST_FAILURES: &[(&str, u64)] = &[
     ("a_removed_leader_rejects_membership_changes", 27),
     ("a_higher_vote_does_not_stop_a_leader", 103),
     ("a_snapshot_does_not_shorten_a_pending_purge", 137),
+    ("a_half_removed_leader_rejects_membership_changes", 192),
     ("a_late_copy_of_a_rejected_request_has_no_effect", 285),
+    (
+        "a_node_that_is_paused_at_its_start_serves_no_deleted_key",
+        789,
+    ),
 ];
 
 pub(crate) fn all() -> Vec<Trial> {

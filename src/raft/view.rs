@@ -182,6 +182,8 @@ fn role(state: ServerState) -> Role {
 /// Hot path: a read costs one atomic load and one clock read.
 pub(super) struct QuorumContactTracker<C = Arc<dyn Clock>> {
     clock: C,
+    /// Time on `clock` at which this tracker was created. No message that the node receives is older.
+    started: Duration,
     /// When this node last heard from a quorum, in milliseconds on `clock`, plus one. Zero means never.
     last: AtomicU64,
     /// Whether this node must catch up with the leader before it counts as up to date. Set when a message arrives after
@@ -198,6 +200,7 @@ impl QuorumContactTracker {
 impl<C: Clock> QuorumContactTracker<C> {
     pub(super) fn with_clock(clock: C) -> Self {
         Self {
+            started: clock.elapsed(),
             clock,
             last: AtomicU64::new(0),
             needs_barrier: AtomicBool::new(false),
@@ -221,6 +224,16 @@ impl<C: Clock> QuorumContactTracker<C> {
     /// After a long gap, the message is not trusted, and a read barrier is requested instead. The process may have been
     /// suspended while the message waited in a socket.
     pub(super) fn record_message(&self, ago: Duration) {
+        if self.age().is_none() {
+            // The first message may have waited too, but at most since the start.
+            let running = self.now().saturating_sub(self.started);
+            let waited = if running > CONTACT_GAP_MAX {
+                running
+            } else {
+                Duration::ZERO
+            };
+            self.record_confirmed(ago.max(waited));
+        }
         match self.is_continuous() {
             true => self.record_confirmed(ago),
             false => self.needs_barrier.store(true, Ordering::Relaxed),
@@ -259,9 +272,18 @@ mod tests {
         let contact = QuorumContactTracker::with_clock(ManualClock::default());
         assert_eq!(contact.age(), None);
         contact.clock.advance(100 * SECOND);
-        contact.record_message(Duration::ZERO);
+        contact.record_confirmed(Duration::ZERO);
         contact.record_message(50 * SECOND);
         assert_eq!(contact.age(), Some(Duration::ZERO));
+    }
+
+    #[test]
+    fn a_late_first_message_proves_only_a_contact_at_the_start() {
+        let contact = QuorumContactTracker::with_clock(ManualClock::default());
+        contact.clock.advance(100 * SECOND);
+        contact.record_message(Duration::ZERO);
+        assert_eq!(contact.age(), Some(100 * SECOND));
+        assert!(contact.take_needs_barrier());
     }
 
     /// A message that arrives after a long gap may have been sent before the process was suspended.
