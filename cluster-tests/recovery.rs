@@ -64,6 +64,8 @@ async fn until_excluded(node: &mut Node) {
         "{}",
         ready.text()
     );
+    let status = node.status().await.expect("a status").to_string();
+    assert!(!status.contains("rejects_leader"), "{status}");
     let create = node.call("PUT", "/v1/key/create/foreign").await;
     assert_eq!(create.status, 503, "{}", create.text());
 }

@@ -237,7 +237,7 @@ impl ClusterAdmin {
             reachable,
             unreachable,
             is_disk_full,
-            rejects_leader: self.raft.refuses_leader(),
+            rejects_leader: self.raft.conflicts_with_leader(),
             phase,
             level,
             problem,

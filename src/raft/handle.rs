@@ -304,6 +304,11 @@ impl RaftHandle {
         self.shared.refused.is_refused()
     }
 
+    /// Returns whether this node rejects the leader because their logs conflict, and not because it was excluded.
+    pub fn conflicts_with_leader(&self) -> bool {
+        self.refuses_leader() && !self.is_excluded()
+    }
+
     /// Checks that this node accepts the current leader.
     ///
     /// # Errors

@@ -45,7 +45,7 @@ impl ControlRpc for RaftHandle {
                 renews_database: self.shared.renews_database.load(Ordering::SeqCst),
                 duplicates: self.shared.duplicates.seen().into_iter().collect(),
                 expects_cluster: self.shared.settings.cluster_id.is_some(),
-                rejects_leader: self.refuses_leader(),
+                rejects_leader: self.conflicts_with_leader(),
             }
         })
     }
