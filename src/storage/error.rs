@@ -118,7 +118,7 @@ pub enum OpenError {
     #[error(
         "the database in '{path}' has data that version {VERSION} of this program cannot read \
          ({reason}); if a newer version has used this directory, start that version again and keep \
-         the directory. Only if none has: {RECOVERY_ADVICE}"
+         the directory. Only if none has: {RECOVERY_ADVICE}. {LAST_COPY_ADVICE}"
     )]
     Unknown {
         /// Path of the data directory.

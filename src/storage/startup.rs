@@ -136,7 +136,10 @@ fn verify(
     })
 }
 
-/// Rebuilds the database if `error` reports corruption, and returns a description of what happened.
+/// Rebuilds the database if `error` may be caused by corruption, and returns a description of what happened.
+///
+/// A corrupted database can return bytes that look like data of a newer release. Real data of such a release is in the
+/// log mirror or the Raft snapshot too, where it counts as missing. Such a database is only rebuilt without any loss.
 fn rebuild(
     mut error: OpenError,
     engine: &Arc<dyn Engine>,
@@ -145,9 +148,12 @@ fn rebuild(
     boot_id: Option<&str>,
     on_loss: OnDataLoss,
 ) -> Result<String, OpenError> {
-    let (OpenError::Unusable { reason, .. } | OpenError::Untrustworthy { reason, .. }) = &mut error
-    else {
-        return Err(error);
+    let (reason, may_be_newer) = match &mut error {
+        OpenError::Unusable { reason, .. }
+        | OpenError::Untrustworthy { reason, .. }
+        | OpenError::Unknown { reason, .. } => (reason, false),
+        OpenError::Newer { reason, .. } => (reason, true),
+        OpenError::Dir(_) | OpenError::Io { .. } => return Err(error),
     };
     let mut data = IntactData::collect(dir, witness, boot_id);
     if on_loss == OnDataLoss::Continue && data.missing().is_some() {
@@ -155,6 +161,7 @@ fn rebuild(
     }
     let effect = match data.missing() {
         None => "nothing is lost".to_owned(),
+        Some(_) if may_be_newer => return Err(error),
         Some(missing) if on_loss == OnDataLoss::Continue && data.last().is_some() => missing,
         Some(missing) => {
             *reason = format!("{reason}; it can't be rebuilt: {missing}");

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::crash::copy_directory;
 use super::*;
+use crate::storage::db::Tables;
 use crate::storage::log_mirror::is_mirror_file;
 use crate::storage::log_table::{encode_entry, put};
 
@@ -61,7 +62,7 @@ fn mirror_files(path: &Path) -> Vec<PathBuf> {
 }
 
 /// Removes the log mirror, which older releases don't write.
-fn remove_mirror(path: &Path) {
+pub(super) fn remove_mirror(path: &Path) {
     for file in mirror_files(path) {
         std::fs::remove_file(file).expect("removed");
     }
@@ -126,11 +127,14 @@ async fn a_database_that_cannot_be_rebuilt_is_left_unchanged() {
         let corrupted = files();
         let storage = Storage::open(&path, Arc::new(NoopDiskHooks)).unwrap_or_else(|error| {
             let text = error.to_string();
-            assert!(
-                text.contains("log entries 120 to 199 are missing"),
-                "{text}"
-            );
-            assert!(text.contains("--save FILE"), "{text}");
+            // Wrong bytes from sled can look like the data of a newer release.
+            if !matches!(error, OpenError::Newer { .. }) {
+                assert!(
+                    text.contains("log entries 120 to 199 are missing"),
+                    "{text}"
+                );
+                assert!(text.contains("--save FILE"), "{text}");
+            }
             assert!(files() == corrupted, "{number}: the files have changed");
             refused += 1;
             invert_byte(&path.join("db/db"), number, 8);
@@ -231,6 +235,22 @@ async fn a_log_entry_with_wrong_content_is_detected_and_replaced() {
             put(&tables.log, &key, &encode_entry(&wrong)?)
         });
         damaged.await.expect("written");
+        storage.handle.close().await.expect("close");
+        assert_complete(open(folder.path()), &before).await;
+    }
+}
+
+#[tokio::test]
+async fn an_undecodable_log_entry_is_replaced_whatever_release_it_seems_to_be_from() {
+    let unknown_payload = [1, 2, 1, 150, 200];
+    let newer_encoding = [99; 5];
+    for wrong in [unknown_payload, newer_encoding] {
+        let folder = tempfile::tempdir().expect("folder");
+        let mut storage = filled_storage(folder.path()).await;
+        let before = content(&mut storage).await;
+        let write = move |tables: &Tables| put(&tables.log, &150_u64.to_be_bytes(), &wrong);
+        let written = storage.handle.disk.write_durably(write).await;
+        written.expect("written");
         storage.handle.close().await.expect("close");
         assert_complete(open(folder.path()), &before).await;
     }

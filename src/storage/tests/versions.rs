@@ -12,8 +12,10 @@ use crate::storage::table::{Batch, Table};
 
 const NEWER: u8 = 99;
 
-/// Modifies the database directly, bypassing the storage.
+/// Modifies the database directly, bypassing the storage. Removes the log mirror, from which a start would undo the
+/// change.
 fn edit(path: &Path, change: impl FnOnce(&Tables) -> Result<(), DbError>) {
+    corruption::remove_mirror(path);
     let dir = DataDir::open(path).expect("directory");
     let db = DurableDb::open(Arc::new(SledEngine), dir).expect("database");
     change(db.tables()).expect("change");
