@@ -302,7 +302,7 @@ fn interrupted_join(cluster: &mut Cluster, operator: &Operator, joiner: usize, r
 }
 
 /// Kills the leader between the two steps that remove the member `removed`. The next leader, which may be that member,
-/// is told to remove the former leader before it has completed the first removal.
+/// receives a request to remove the former leader before it has completed the first removal.
 fn interrupted_removal(cluster: &mut Cluster, operator: &Operator, removed: usize, rng: &mut Rng) {
     quiesce(cluster);
     let is_suitable = |first: &usize| *first != removed && cluster.nodes.len() >= 4;
