@@ -22,6 +22,7 @@ mod auto_unseal;
 mod aws_deletion;
 mod aws_kms;
 mod backup;
+mod blocked_responses;
 mod canary;
 mod central;
 mod cluster;

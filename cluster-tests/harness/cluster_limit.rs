@@ -2,25 +2,30 @@
 //!
 //! Most tests wait most of the time, so more tests run than there are processors. But a cluster is three processes, and
 //! too many clusters delay each other's elections. Beyond [`CLUSTERS_WHEN_BUSY`], a cluster therefore starts only if
-//! processor time was left over during the last second.
+//! processor time was left over during the last [`SAMPLE_PERIOD`]. Tests are admitted in the order of their arrival, so
+//! that no long test is left to run alone at the end.
 
+use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 const CLUSTERS_WHEN_BUSY: usize = 3;
-const CLUSTERS_MAX: usize = 6;
-const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
+const CLUSTERS_MAX: usize = 8;
+const SAMPLE_PERIOD: Duration = Duration::from_millis(400);
 
 static CLUSTERS: Mutex<RunningClusterTracker> = Mutex::new(RunningClusterTracker {
     tests: Vec::new(),
+    waiting: VecDeque::new(),
     idle_sample: None,
 });
-static PERMIT_RELEASED: Condvar = Condvar::new();
+static CHANGED: Condvar = Condvar::new();
 
 struct RunningClusterTracker {
     /// Test thread of each running cluster.
     tests: Vec<ThreadId>,
+    /// Test threads that wait for a permit, oldest first.
+    waiting: VecDeque<ThreadId>,
     /// Time and result of the latest call to [`idle_time`].
     idle_sample: Option<(Instant, Duration)>,
 }
@@ -29,8 +34,11 @@ impl RunningClusterTracker {
     /// Returns whether `test` may start a cluster. A test that already has a cluster never waits, because other tests
     /// may be waiting for that cluster to stop.
     fn admits(&mut self, test: ThreadId) -> bool {
+        self.tests.contains(&test) || self.waiting.front() == Some(&test) && self.has_room()
+    }
+
+    fn has_room(&mut self) -> bool {
         self.tests.len() < CLUSTERS_WHEN_BUSY
-            || self.tests.contains(&test)
             || self.tests.len() < CLUSTERS_MAX && self.had_idle_time()
     }
 
@@ -65,11 +73,14 @@ impl ClusterPermit {
     pub(crate) fn acquire() -> Self {
         let test = thread::current().id();
         let mut clusters = clusters();
+        clusters.waiting.push_back(test);
         while !clusters.admits(test) {
-            let woken = PERMIT_RELEASED.wait_timeout(clusters, SAMPLE_PERIOD);
+            let woken = CHANGED.wait_timeout(clusters, SAMPLE_PERIOD);
             clusters = woken.expect("clusters").0;
         }
+        clusters.waiting.retain(|waiting| *waiting != test);
         clusters.tests.push(test);
+        CHANGED.notify_all();
         Self(test)
     }
 }
@@ -80,7 +91,7 @@ impl Drop for ClusterPermit {
         if let Some(at) = tests.iter().position(|test| *test == self.0) {
             tests.swap_remove(at);
         }
-        PERMIT_RELEASED.notify_all();
+        CHANGED.notify_all();
     }
 }
 

@@ -15,26 +15,26 @@ use crate::world::timeline::Millis;
 pub(crate) struct Search {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
-    pub(crate) from: u64,
+    from: u64,
     /// The number of seeds.
     #[arg(long, default_value_t = 200)]
-    pub(crate) count: u64,
+    count: u64,
     /// Start no further run after this many seconds.
     #[arg(long)]
-    pub(crate) seconds: Option<u64>,
+    seconds: Option<u64>,
     /// The number of runs at a time [default: the number of processors].
     #[arg(long)]
-    pub(crate) jobs: Option<NonZero<usize>>,
+    jobs: Option<NonZero<usize>>,
     /// Add a line "SEED MILLISECONDS DIGEST" to this file for each run that passes, and skip the seeds that it has.
     #[arg(long)]
-    pub(crate) progress: Option<PathBuf>,
+    progress: Option<PathBuf>,
     /// What to do when a run fails.
     #[arg(long, value_enum, default_value_t = OnFailure::Shrink)]
-    pub(crate) on_failure: OnFailure,
+    on_failure: OnFailure,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
-pub(crate) enum OnFailure {
+enum OnFailure {
     /// Stop, and search for a shorter run that fails in the same way.
     Shrink,
     /// Print the seed and stop.

@@ -1,16 +1,10 @@
-//! The runs that `cargo test` plays.
-
-use std::num::NonZero;
+//! The runs that `cargo test` plays. `.ci/run` also searches fixed and new seeds for a minute.
 
 use libtest_mimic::{Failed, Trial};
 
 use crate::harness::rng::Rng;
 use crate::launch::Run;
-use crate::search::{OnFailure, Search};
 use crate::shrink::explain;
-
-/// Time after which the two searches start no further seed. They run at the same time, and end after about a minute.
-const SEARCH_SECONDS: u64 = 50;
 
 /// Seeds that have found faults of the product.
 const PAST_FAILURES: &[(&str, u64)] = &[
@@ -30,9 +24,8 @@ const PAST_FAILURES: &[(&str, u64)] = &[
 
 pub(crate) fn all() -> Vec<Trial> {
     let mut trials = vec![
-        Trial::test("fixed_seeds_violate_no_invariant", || search_from(0)),
-        Trial::test("new_seeds_violate_no_invariant", || {
-            search_from(Rng::random_seed() >> 16)
+        Trial::test("a_new_seed_violates_no_invariant", || {
+            passes(Run::of(new_seed()))
         }),
         Trial::test(
             "a_seed_always_produces_the_same_trace",
@@ -47,21 +40,9 @@ pub(crate) fn all() -> Vec<Trial> {
     trials
 }
 
-fn search_from(from: u64) -> Result<(), Failed> {
-    let search = Search {
-        from,
-        count: 200,
-        seconds: Some(SEARCH_SECONDS),
-        jobs: NonZero::new(1),
-        progress: None,
-        on_failure: OnFailure::Shrink,
-    };
-    let summary = search.run()?;
-    println!(
-        "from seed {from} on, {}",
-        summary.lines().last().unwrap_or_default()
-    );
-    Ok(())
+/// Returns a random seed that is short enough to type.
+fn new_seed() -> u64 {
+    Rng::random_seed() >> 16
 }
 
 fn passes(run: Run) -> Result<(), Failed> {
@@ -74,7 +55,7 @@ fn passes(run: Run) -> Result<(), Failed> {
 fn a_seed_always_produces_the_same_trace() -> Result<(), Failed> {
     let run = Run {
         steps: Some((0..12).collect()),
-        ..Run::of(Rng::random_seed() >> 16)
+        ..Run::of(new_seed())
     };
     let other = Run {
         seed: run.seed + 1,
