@@ -14,10 +14,12 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::audit::{config_at, requests_in};
+use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::isolation::assert_isolated;
+use crate::shared_keystore::request_with_retries;
 
 /// Reruns the test `name` in its own user and mount namespace, and asserts that it passes. Returns `false` without
 /// doing so if the process is already root.
@@ -46,16 +48,23 @@ fn rerun_in_namespace(name: &str) -> bool {
     true
 }
 
-/// A tmpfs mount that is unmounted on drop.
+/// A mount that is unmounted on drop.
 struct Mount(PathBuf);
 
 impl Mount {
-    fn new(at: &Path, options: &str) -> Self {
+    fn tmpfs(at: &Path, options: &str) -> Self {
+        Self::new(&["-t", "tmpfs", "-o", options, "tmpfs"], at)
+    }
+
+    /// Makes the directory `at` read-only, with its content.
+    fn read_only(at: &Path) -> Self {
+        Self::new(&["--bind", "-o", "ro", at.to_str().expect("a path")], at)
+    }
+
+    fn new(arguments: &[&str], at: &Path) -> Self {
         assert_isolated();
         let mut command = Command::new("mount");
-        command
-            .args(["-t", "tmpfs", "-o", options, "tmpfs"])
-            .arg(at);
+        command.args(arguments).arg(at);
         let output = output_within(&mut command, WAIT_TIMEOUT);
         assert!(
             output.status.success(),
@@ -195,7 +204,7 @@ async fn a_full_disk_loses_no_record_and_recovers_when_space_is_freed() {
     let disk = run.path("disk");
     std::fs::create_dir(&disk).expect("directory");
     // The server preallocates 24 MiB, and another 24 MiB when half of that is used.
-    let _mount = Mount::new(&disk, "size=52m");
+    let _mount = Mount::tmpfs(&disk, "size=52m");
     std::fs::write(disk.join("ballast"), vec![0; 20 << 20]).expect("ballast");
     let text = config_at("required", "{RUN}/disk/audit.jsonl");
     let server = Server::with_config(&run, "server.yml", &text);
@@ -234,11 +243,56 @@ async fn a_moved_file_or_a_read_only_disk_loses_no_record() {
     wait_for("a new file", WAIT_TIMEOUT, || log.exists().then_some(()));
     // Mount a read-only file system on top, because the kernel refuses to remount one with open files.
     std::fs::rename(&log, disk.join("audit.jsonl.0-before")).expect("moved");
-    let read_only = Mount::new(&disk, "ro");
+    let read_only = Mount::tmpfs(&disk, "ro");
     load.until_refused("read-only").await;
     drop(read_only);
     load.until_served("writable again").await;
     let seen = load.end().await;
     assert_all_recorded(&disk, &seen);
     eprintln!("{} successes, each with its record", seen.len());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_a_read_only_disk_restarts_and_votes() {
+    if rerun_in_namespace("audit_disk::a_node_with_a_read_only_disk_restarts_and_votes") {
+        return;
+    }
+    let mut cluster = Cluster::prepare(2);
+    cluster.append_config_section("audit:\n  file:\n    path: {RUN}/disk/audit.jsonl\n");
+    for node in &cluster.nodes {
+        std::fs::create_dir(node.run.path("disk")).expect("directory");
+    }
+    cluster.start_all();
+    cluster.until_all_ready().await;
+    let [healthy, node] = &mut cluster.nodes[..] else {
+        panic!("two nodes");
+    };
+    // The log of a killed node is not closed, so the next start must append to it.
+    node.kill();
+    let disk = node.run.path("disk");
+    let read_only = Mount::read_only(&disk);
+
+    // A stop doesn't wait for the disk.
+    node.start();
+    node.server()
+        .until_logged(&["failed to open the audit log", "ead-only"]);
+    node.stop();
+    node.start();
+    // Two members have a quorum only together.
+    let create = Request::new("PUT", "/v1/key/create/k");
+    let (status, answer, was_retried) = request_with_retries(&healthy.dial(), &create).await;
+    assert!(status == 200 || status == 400 && was_retried, "{answer}");
+    assert_eq!(node.call("PUT", "/v1/key/generate/k").await.status, 503);
+    let metrics = assert_unwritable_is_reported(node.port).await;
+    assert!(metrics.contains("kes_audit_writable 0"), "{metrics}");
+
+    drop(read_only);
+    node.until_ready().await;
+    assert_eq!(node.call("PUT", "/v1/key/generate/k").await.status, 200);
+    node.server()
+        .until_logged(&["audit log opened", "audit log is writable again"]);
+    node.stop();
+    assert_all_recorded(&disk, &["/v1/key/generate/k".to_owned()]);
+    let verified = node.kes(&["audit", "verify", "disk/audit.jsonl"]);
+    assert!(verified.status.success(), "{verified:?}");
 }

@@ -67,7 +67,7 @@ pub(crate) async fn run(args: &Args) -> Result<(), Failure> {
     };
     let watch = ActorExitGuard::new("audit log", |_| {});
     let began = Instant::now();
-    let trail = writer::start(settings, Arc::new(metrics.register_audit_metrics()?), watch)?.trail;
+    let trail = writer::start(settings, Arc::new(metrics.register_audit_metrics()?), watch)?;
     for number in 0..args.records {
         let written = match (number + 1) % RECORDS_PER_BATCH {
             0 => trail.submit_change(&record(number)),

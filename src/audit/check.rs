@@ -12,7 +12,7 @@ use super::settings::AuditLogSettings;
 ///
 /// # Errors
 ///
-/// The [`AuditLogError`] that would make startup fail.
+/// The [`AuditLogError`] that would make startup fail or, if it is transient, keep the audit log unwritable.
 pub fn check(settings: &AuditLogSettings) -> Result<(), AuditLogError> {
     let log = &settings.file.path;
     let Some((_, key)) = key::find(&settings.key, log)? else {

@@ -81,19 +81,9 @@ impl LogFile {
         settings: FileSettings,
         key: SigningKey,
         node: &str,
-        syslog: Option<Syslog>,
         archive: RotatedFileArchiver,
     ) -> Result<Self, AuditLogError> {
         let found = recovery::inspect_log(&settings.path, &key.public_key())?;
-        if found.file.is_some()
-            && settings.sync != SyncPolicy::Never
-            && let Err(error) = unwritten::rewrite_lost_pages(&settings.path)
-        {
-            tracing::warn!(
-                file = %settings.path.display(),
-                "failed to check whether all records in the audit log are on the disk: {error}"
-            );
-        }
         let id = match found.chain {
             Some(id) => id,
             None => random::array()?,
@@ -111,12 +101,26 @@ impl LogFile {
             is_dirty: false,
             aside: None,
             moved: None,
-            syslog,
+            syslog: None,
             archive,
         };
         log.resume_existing(&found)
             .map_err(|source| AuditLogError::io("open", &log.settings.path, source))?;
+        if found.file.is_some()
+            && log.settings.sync != SyncPolicy::Never
+            && let Err(error) = unwritten::rewrite_lost_pages(&log.settings.path)
+        {
+            tracing::warn!(
+                file = %log.settings.path.display(),
+                "failed to check whether all records in the audit log are on the disk: {error}"
+            );
+        }
         Ok(log)
+    }
+
+    /// Exchanges the connection to the syslog server, which gets a copy of each line.
+    pub(super) fn swap_syslog(&mut self, other: &mut Option<Syslog>) {
+        std::mem::swap(&mut self.syslog, other);
     }
 
     fn resume_existing(&mut self, found: &ExistingLog) -> io::Result<()> {

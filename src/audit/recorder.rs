@@ -54,11 +54,11 @@ impl CapturingAuditSink {
         let settings = audit_log_settings(dir.path(), Mode::Required);
         let figures = Arc::new(metrics.register_audit_metrics().expect("figures"));
         let watch = ActorExitGuard::new("audit log", |_| {});
-        let started = writer::start(settings, figures, watch).expect("a log");
+        let trail = writer::start(settings, figures, watch).expect("a log");
         let (queue, events) = mpsc::channel(room);
         Self {
             dir,
-            trail: started.trail,
+            trail,
             queue,
             events,
         }

@@ -79,7 +79,7 @@ impl TestLog {
     pub(super) fn open(&self) -> LogFile {
         let (_, key) = KeyFile::open(&self.key(), self.path()).expect("a key");
         let archive = RotatedFileArchiver::new(&self.settings);
-        LogFile::open(self.settings.clone(), key, "node1", None, archive).expect("a log")
+        LogFile::open(self.settings.clone(), key, "node1", archive).expect("a log")
     }
 
     pub(super) fn audit_log_settings(&self, mode: Mode) -> AuditLogSettings {
@@ -538,7 +538,7 @@ pub(super) fn audit_metrics() -> (Metrics, Arc<AuditMetrics>) {
 }
 
 /// Starts the writer thread for `log`, and returns it with the metrics.
-fn start_writer(log: &TestLog, mode: Mode) -> (writer::StartedAuditLog, Metrics) {
+fn start_writer(log: &TestLog, mode: Mode) -> (AuditLog, Metrics) {
     let (metrics, figures) = audit_metrics();
     let settings = log.audit_log_settings(mode);
     let watch = ActorExitGuard::new("audit log", |_| {});
@@ -551,8 +551,7 @@ fn start_writer(log: &TestLog, mode: Mode) -> (writer::StartedAuditLog, Metrics)
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn records_of_many_threads_are_each_written_once() {
     let log = TestLog::new();
-    let (started, _metrics) = start_writer(&log, Mode::Required);
-    let trail = started.trail;
+    let (trail, _metrics) = start_writer(&log, Mode::Required);
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..500 {
         let trail = trail.clone();
@@ -576,7 +575,6 @@ async fn records_of_many_threads_are_each_written_once() {
     trail.close(Duration::from_secs(10)).await;
     let report = log.verify();
     assert_eq!((report.finding, report.requests), (None, 500));
-    assert_eq!(report.public_key, started.public_key);
     for number in 0..500 {
         let key = format!("\"key\":\"key-{number}\"");
         let text = String::from_utf8(log.text()).expect("UTF-8");
@@ -594,8 +592,7 @@ pub(super) async fn write_one(trail: &AuditLog, number: usize) -> Result<(), Aud
 #[tokio::test]
 async fn an_unwritable_log_rejects_requests_until_it_recovers() {
     let log = TestLog::new();
-    let (started, _metrics) = start_writer(&log, Mode::Required);
-    let trail = started.trail;
+    let (trail, _metrics) = start_writer(&log, Mode::Required);
     write_one(&trail, 0).await.expect("written");
     let away = log.dir.path().join("audit.jsonl.0-moved");
     std::fs::rename(log.path(), &away).expect("moved");
@@ -624,8 +621,7 @@ async fn an_unwritable_log_rejects_requests_until_it_recovers() {
 #[tokio::test]
 async fn records_of_unknown_clients_are_rate_limited_and_counted() {
     let log = TestLog::new();
-    let (started, _metrics) = start_writer(&log, Mode::Required);
-    let trail = started.trail;
+    let (trail, _metrics) = start_writer(&log, Mode::Required);
     for number in 0..3000 {
         if trail.should_record_unknown_client(RequestOutcome::Denied) {
             trail.submit(&record(number));
@@ -651,8 +647,7 @@ async fn records_of_unknown_clients_are_rate_limited_and_counted() {
 #[tokio::test]
 async fn a_key_that_is_removed_is_written_again() {
     let log = TestLog::new();
-    let (started, _metrics) = start_writer(&log, Mode::Required);
-    let trail = started.trail;
+    let (trail, _metrics) = start_writer(&log, Mode::Required);
     write_one(&trail, 0).await.expect("written");
     let key = std::fs::read(log.key()).expect("a key");
     std::fs::remove_file(log.key()).expect("removed");

@@ -41,64 +41,93 @@ const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the writer thread sleeps if nothing is due.
 const IDLE_SLEEP: Duration = Duration::from_secs(3600);
 
-/// An open audit log whose writer thread is running.
-pub struct StartedAuditLog {
-    /// Handle for submitting records.
-    pub trail: AuditLog,
-    /// Public key that verifies the log's signatures, in hexadecimal.
-    pub public_key: String,
-}
+/// How many times longer than a failed attempt to open the audit log the following pause is. Each attempt may read the
+/// whole log file.
+const OPEN_PAUSE_FACTOR: u32 = 10;
 
-/// Opens the audit log and starts its writer thread. A full or read-only disk is not an error here: the thread retries
-/// until it is writable.
+/// Opens the audit log and starts its writer thread. A full, read-only or failing disk is not an error here: the thread
+/// retries until it is writable, so that the node can take part in its cluster in the meantime.
 ///
 /// # Errors
 ///
-/// [`AuditLogError`] if the key or the file is permanently unusable, or the thread can't be started.
+/// [`AuditLogError`] if the key or the file is permanently unusable, or the thread can't be started. Also fails if the
+/// key can't be created, because a disk that was never writable suggests a wrong setting.
 pub fn start(
     settings: AuditLogSettings,
     figures: Arc<AuditMetrics>,
-    watch: ActorExitGuard,
-) -> Result<StartedAuditLog, AuditLogError> {
-    let (writer, started) = open(settings, figures)?;
-    std::thread::Builder::new()
-        .name("audit-writer".to_owned())
-        .spawn(move || writer.run(watch))
-        .map_err(AuditLogError::Thread)?;
-    Ok(started)
-}
-
-/// Opens the audit log. Submitted records are not written until the returned writer runs.
-fn open(
-    settings: AuditLogSettings,
-    figures: Arc<AuditMetrics>,
-) -> Result<(Writer, StartedAuditLog), AuditLogError> {
-    let (key_file, key) = KeyFile::open(&settings.key, &settings.file.path)?;
-    let syslog = match settings.syslog {
+    mut watch: ActorExitGuard,
+) -> Result<AuditLog, AuditLogError> {
+    let mut syslog = match settings.syslog.clone() {
         Some(syslog) => Some(Syslog::start(syslog, &settings.node, Arc::clone(&figures))?),
         None => None,
     };
-    let archive = RotatedFileArchiver::new(&settings.file);
-    let path = settings.file.path.clone();
-    let sync = settings.file.sync;
-    let mut log = LogFile::open(settings.file, key, &settings.node, syslog, archive)?;
-    let mut public_key = Vec::new();
-    line::hex(&mut public_key, &log.public_key());
     let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, figures));
-    // Write the header and any `recovered` line before the first record.
-    let opened = log.write(|_, _| {}).and_then(|()| log.sync());
-    let failure = match opened.map_err(|source| AuditLogError::io("write", &path, source)) {
-        Ok(()) => None,
-        Err(error) if error.is_transient() => Some(error),
+    let opened = match open(&settings, &shared, &mut syslog) {
+        Ok(writer) => Some(writer),
+        Err(error) if error.is_transient() && settings.key.try_exists().unwrap_or(true) => {
+            report_open_failure(&shared, &error);
+            None
+        }
         Err(error) => return Err(error),
     };
+    let audit_log = AuditLog::new(Arc::clone(&shared));
+    let run = move || {
+        shared.intake.register_writer();
+        match opened.map_or_else(|| retry_open(&settings, &shared, syslog), Ok) {
+            Ok(writer) => writer.run(watch),
+            Err(request) => {
+                watch.disarm();
+                if let StopRequest::Close(closed) = request {
+                    tracing::error!(
+                        "the audit log was never opened, so its buffered records are lost"
+                    );
+                    let _ = closed.send(());
+                }
+            }
+        }
+    };
+    let thread = std::thread::Builder::new().name("audit-writer".to_owned());
+    thread.spawn(run).map_err(AuditLogError::Thread)?;
+    Ok(audit_log)
+}
+
+/// Opens the audit log, logs the public key that verifies its signatures, and takes `syslog`. Submitted records are not
+/// written until the returned writer runs.
+fn open(
+    settings: &AuditLogSettings,
+    shared: &Arc<AuditLogState>,
+    syslog: &mut Option<Syslog>,
+) -> Result<Writer, AuditLogError> {
+    let path = &settings.file.path;
+    let (key_file, key) = KeyFile::open(&settings.key, path)?;
+    let archive = RotatedFileArchiver::new(&settings.file);
+    let mut log = LogFile::open(settings.file.clone(), key, &settings.node, archive)?;
+    log.swap_syslog(syslog);
+    // Write the header and any `recovered` line before the first record.
+    let opened = log.write(|_, _| {}).and_then(|()| log.sync());
+    let failure = match opened.map_err(|source| AuditLogError::io("write", path, source)) {
+        Ok(()) => None,
+        Err(error) if error.is_transient() => Some(error),
+        Err(error) => {
+            log.swap_syslog(syslog);
+            return Err(error);
+        }
+    };
+    let mut public_key = Vec::new();
+    line::hex(&mut public_key, &log.public_key());
+    let (file, public_key) = (
+        path.display().to_string(),
+        String::from_utf8_lossy(&public_key),
+    );
+    // Log filters that were written for released versions expect this record in the module `node`.
+    tracing::info!(target: "keswick::node", file, public_key = &*public_key, "audit log opened");
     let mut writer = Writer {
         log,
         key_file,
-        shared: Arc::clone(&shared),
+        shared: Arc::clone(shared),
         group: RecordBatch::default(),
         failure: None,
-        sync,
+        sync: settings.file.sync,
         sync_due: None,
         lost_since: Instant::now(),
         denials_reported_at: None,
@@ -106,11 +135,52 @@ fn open(
     if let Some(error) = failure {
         writer.failed(&error.to_string(), false);
     }
-    let started = StartedAuditLog {
-        trail: AuditLog::new(shared),
-        public_key: String::from_utf8_lossy(&public_key).into_owned(),
-    };
-    Ok((writer, started))
+    Ok(writer)
+}
+
+/// Tries to open the audit log until that succeeds. Returns the request to stop if one arrives first.
+fn retry_open(
+    settings: &AuditLogSettings,
+    shared: &Arc<AuditLogState>,
+    mut syslog: Option<Syslog>,
+) -> Result<Writer, StopRequest> {
+    let failed_at = Instant::now();
+    let (mut retry_at, mut logged_at) = (failed_at + AUDIT_RETRY_INTERVAL, failed_at);
+    loop {
+        shared.intake.fail_waiters();
+        if let Some(request) = shared.take_stop_request() {
+            return Err(request);
+        }
+        let began = Instant::now();
+        if began < retry_at {
+            std::thread::park_timeout(retry_at - began);
+            continue;
+        }
+        match open(settings, shared, &mut syslog) {
+            Ok(mut writer) => {
+                writer.lost_since = failed_at;
+                // Continue as after any failure: write what is buffered, and then accept requests again.
+                writer.failure.get_or_insert(Failure {
+                    is_ahead: false,
+                    retry_at,
+                    logged_at,
+                });
+                return Ok(writer);
+            }
+            Err(error) if logged_at.elapsed() >= ERROR_LOG_INTERVAL => {
+                report_open_failure(shared, &error);
+                logged_at = began;
+            }
+            Err(_) => {}
+        }
+        retry_at = Instant::now() + AUDIT_RETRY_INTERVAL.max(began.elapsed() * OPEN_PAUSE_FACTOR);
+    }
+}
+
+fn report_open_failure(shared: &AuditLogState, error: &AuditLogError) {
+    shared.set_writable(false);
+    let effect = shared.mode.failure_consequence(false);
+    tracing::error!("failed to open the audit log: {error}; {effect}");
 }
 
 struct Writer {
@@ -137,7 +207,6 @@ struct Failure {
 
 impl Writer {
     fn run(mut self, mut watch: ActorExitGuard) {
-        self.shared.intake.register_writer();
         loop {
             // Read the stop request first, so that the final iteration sees every record submitted before the stop.
             let end = self.shared.take_stop_request();
@@ -413,14 +482,18 @@ mod tests {
     use crate::audit::tests::{TestLog, audit_metrics, record};
     use crate::base::limits::AUDIT_WRITE_TIMEOUT;
 
+    fn open_writer(settings: &AuditLogSettings) -> (Writer, AuditLog) {
+        let (_metrics, figures) = audit_metrics();
+        let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, figures));
+        let writer = open(settings, &shared, &mut None).expect("a log");
+        (writer, AuditLog::new(shared))
+    }
+
     /// Simulates a writer thread that is blocked for longer than the write timeout.
     #[tokio::test(start_paused = true)]
     async fn requests_time_out_on_a_hung_writer_and_are_recorded_as_withheld() {
         let log = TestLog::new();
-        let (_metrics, figures) = audit_metrics();
-        let (writer, started) =
-            open(log.audit_log_settings(Mode::Required), figures).expect("a log");
-        let trail = started.trail;
+        let (writer, trail) = open_writer(&log.audit_log_settings(Mode::Required));
         let shared = Arc::clone(&writer.shared);
         let calling = shared.begin_disk_operation();
         let before = tokio::time::Instant::now();
@@ -440,7 +513,10 @@ mod tests {
         drop(calling);
         assert!(trail.check(later).is_ok());
         let watch = ActorExitGuard::new("audit log", |_| {});
-        let thread = std::thread::spawn(move || writer.run(watch));
+        let thread = std::thread::spawn(move || {
+            writer.shared.intake.register_writer();
+            writer.run(watch);
+        });
         trail.submit(&record(2));
         // Tokio's paused clock skips ahead instead of waiting for the writer thread, so join the thread.
         trail.close(Duration::ZERO).await;
@@ -467,13 +543,12 @@ mod tests {
     fn writer_with_neighbor(neighbor: &TempDir, log: &TestLog) -> (Writer, AuditLog) {
         let mut settings = log.audit_log_settings(Mode::BestEffort);
         settings.file.neighbor = Some(neighbor.path().to_owned());
-        let (_metrics, figures) = audit_metrics();
-        let (mut writer, started) = open(settings, figures).expect("a log");
+        let (mut writer, trail) = open_writer(&settings);
         for number in 1..3 {
-            started.trail.submit(&record(number));
+            trail.submit(&record(number));
             assert!(!writer.run_once(true), "the neighbor needs the room");
         }
-        (writer, started.trail)
+        (writer, trail)
     }
 
     #[test]
@@ -495,9 +570,7 @@ mod tests {
     #[test]
     fn records_may_fill_the_disk_without_cluster_storage() {
         let log = TestLog::new();
-        let (_metrics, figures) = audit_metrics();
-        let settings = log.audit_log_settings(Mode::BestEffort);
-        let (mut writer, _started) = open(settings, figures).expect("a log");
+        let (mut writer, _trail) = open_writer(&log.audit_log_settings(Mode::BestEffort));
         // Larger than any disk.
         writer.log.check_free_space(1 << 43).expect("no neighbor");
     }

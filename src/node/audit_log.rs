@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::error::NodeError;
 use super::writable::{check_directory, parent_of};
 use crate::audit::actor::{AuditActor, AuditConsoleSettings};
-use crate::audit::{self, AuditLog, AuditLogError, AuditLogSettings, AuditSink, writer};
+use crate::audit::{self, AuditLogError, AuditLogSettings, AuditSink, writer};
 use crate::base::exit::ActorExitGuard;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::config::Config;
@@ -65,7 +65,10 @@ pub(super) fn check(
     settings: &AuditLogSettings,
     created: &[PathBuf],
 ) -> Result<Option<AuditLogError>, NodeError> {
-    audit::check(settings)?;
+    match audit::check(settings) {
+        Err(error) if error.is_transient() => return Ok(Some(error)),
+        checked => checked?,
+    }
     let can_create = |operation, path: &Path| {
         let directory = parent_of(path);
         // Creating a directory also creates its parents.
@@ -101,22 +104,13 @@ pub(super) fn start(
 ) -> Result<AuditSink, NodeError> {
     let sink = AuditActor::start_with(console, shown, Arc::clone(metrics), watch("audit"));
     let trail = match trail {
-        Some(settings) => Some(open(settings, metrics, watch("audit log"))?),
+        Some(settings) => {
+            let figures = Arc::new(metrics.register_audit_metrics()?);
+            Some(writer::start(settings, figures, watch("audit log"))?)
+        }
         None => None,
     };
     Ok(sink.with_audit_log(trail))
-}
-
-/// Opens the audit log, and logs the public key that verifies its signatures.
-fn open(
-    settings: AuditLogSettings,
-    metrics: &Metrics,
-    watch: ActorExitGuard,
-) -> Result<AuditLog, NodeError> {
-    let file = settings.file.path.display().to_string();
-    let started = writer::start(settings, Arc::new(metrics.register_audit_metrics()?), watch)?;
-    tracing::info!(file, public_key = started.public_key, "audit log opened");
-    Ok(started.trail)
 }
 
 /// Waits a limited time for changes in flight to finish and be recorded, then closes the audit log.

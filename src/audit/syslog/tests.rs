@@ -124,11 +124,11 @@ async fn assert_copied(target: SyslogTarget, mut receive: impl FnMut() -> Vec<u8
     let mut trail_settings = log.audit_log_settings(Mode::Required);
     trail_settings.syslog = Some(settings(target));
     let watch = ActorExitGuard::new("audit log", |_| {});
-    let started = writer::start(trail_settings, figures, watch).expect("started");
+    let trail = writer::start(trail_settings, figures, watch).expect("started");
     for number in 0..50 {
-        write_one(&started.trail, number).await.expect("written");
+        write_one(&trail, number).await.expect("written");
     }
-    started.trail.close(LIMIT).await;
+    trail.close(LIMIT).await;
     let file = String::from_utf8(log.text()).expect("UTF-8");
     assert!(file.lines().count() >= 52, "{file}");
     for line in file.lines() {
