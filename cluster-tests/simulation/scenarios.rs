@@ -296,7 +296,14 @@ fn interrupted_join(cluster: &mut Cluster, operator: &Operator, joiner: usize, r
         let leader = cluster.leader().ok_or("there is no leader")?;
         match cluster.call(leader, STEP_LIMIT, admit) {
             Some(Ok(())) => Ok(()),
-            other => Err(format!("node{joiner} can't join: {other:?}")),
+            other => {
+                let problem = format!("node{joiner} can't join: {other:?}");
+                // The cluster may have raised its feature level once the old release was no longer a member.
+                if problem.contains("update the node") {
+                    operator.upgrade(cluster, joiner);
+                }
+                Err(problem)
+            }
         }
     });
 }

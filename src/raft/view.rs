@@ -182,7 +182,7 @@ fn role(state: ServerState) -> Role {
 /// Hot path: a read costs one atomic load and one clock read.
 pub(super) struct QuorumContactTracker<C = Arc<dyn Clock>> {
     clock: C,
-    /// Time on `clock` at which this tracker was created. No message that the node receives is older.
+    /// Time on `clock` at which this tracker was created.
     started: Duration,
     /// When this node last heard from a quorum, in milliseconds on `clock`, plus one. Zero means never.
     last: AtomicU64,
