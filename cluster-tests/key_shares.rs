@@ -20,6 +20,7 @@ use crate::harness::single_node::generate_root_key;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::join_secrets::{new_secret, use_join_secret};
 use crate::rotation::{assert_decrypts, decrypt, encrypt, send_ok};
+use crate::shared_keystore::request_with_retries;
 
 /// Runs `kes` with `args` and without an API key, passing `input` on standard input.
 fn kes(run: &TestDirectory, args: &[&str], input: &str) -> Output {
@@ -311,6 +312,60 @@ async fn running_nodes_accept_shares_of_the_next_root_key() {
     for user in users {
         assert!(user.await.expect("no failed request") > 0);
     }
+    for dial in &dials {
+        assert_decrypts(dial, "k", &ciphertext).await;
+    }
+}
+
+/// Two nodes lack the shares of the new root key, as after a restart, when all nodes are told to prefer that key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_lack_the_new_shares_are_named_and_not_cut_off() {
+    let (mut cluster, dials, ciphertext) = cluster_with_key().await;
+    let people = TestDirectory::new();
+    let (new, shares) = split(&people, &[]);
+    let old = cluster.root_key.clone();
+    for node in &mut cluster.nodes {
+        node.run.write("root.key", format!("{old}{new}"));
+        node.server().signal(Signal::HUP);
+        node.server().until_logged(&["needs 3 of its 5 key shares"]);
+    }
+    for share in &shares[..3] {
+        unseal(&people, &dials[..1], share).expect("a share");
+    }
+    for node in &mut cluster.nodes {
+        node.run.write("root.key", format!("{new}{old}"));
+    }
+    let first = &mut cluster.nodes[0];
+    first.reload();
+    first
+        .server()
+        .until_logged(&["is not loaded on: node", "keeps authenticating"]);
+    send_ok(&dials[0], "PUT", "/v1/key/create/l", &Value::Null).await;
+    let rotate = ["cluster", "root-key", "rotate", "-k"];
+    let refused = String::from_utf8(first.kes(&rotate).stderr).expect("text");
+    for text in [
+        "not configured on: ",
+        "node2",
+        "node3",
+        "enter its key shares",
+    ] {
+        assert!(refused.contains(text), "{refused}");
+    }
+
+    // The first node switches to the new key without another reload, so the others can drop the old one.
+    for share in &shares[..3] {
+        unseal(&people, &dials[1..], share).expect("a share");
+    }
+    cluster.nodes[1..].iter_mut().for_each(Node::reload);
+    let rotated = cluster.nodes[0].kes(&rotate);
+    assert!(rotated.status.success(), "{rotated:?}");
+    for node in &mut cluster.nodes[1..] {
+        node.run.write("root.key", &new);
+        node.reload();
+    }
+    let create = Request::new("PUT", "/v1/key/create/m");
+    let (status, answer, was_retried) = request_with_retries(&dials[0], &create).await;
+    assert!(status == 200 || status == 400 && was_retried, "{answer}");
     for dial in &dials {
         assert_decrypts(dial, "k", &ciphertext).await;
     }

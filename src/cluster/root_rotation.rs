@@ -49,7 +49,8 @@ pub enum RotationError {
     /// Some members lack the new root key, and could not decrypt records encrypted with it.
     #[error(
         "root key {key_id} not configured on: {}; add the key below the current one in `cluster.root_key` there, \
-         reload these nodes (step 2 of 'Rotate the root key' in the documentation), and try again",
+         enter its key shares if it has any, reload these nodes (step 2 of 'Rotate the root key' in the \
+         documentation), and try again",
         nodes.join(", ")
     )]
     NotEverywhere {

@@ -1,6 +1,7 @@
 //! Starts and stops the cluster components of this node.
 
 mod cache;
+mod certificate_issuer;
 mod key_shares;
 mod keystore;
 mod prepared;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use actix::Addr;
 use tokio::runtime::Handle;
 
+use self::certificate_issuer::CertificateIssuer;
 use self::key_shares::fetch_root_keys_from_members;
 use self::keystore::check_key_location;
 pub(super) use self::prepared::{ClusterStartupSettings, ExternalKeystore, PreparedCluster};
@@ -57,6 +59,7 @@ pub(super) struct RunningCluster {
     /// The data directory.
     path: PathBuf,
     node: ClusterNode,
+    issuer: Arc<CertificateIssuer>,
     seals: Arc<RecordSealer>,
     /// IDs of the root keys that this node has loaded.
     root_keys: Published<Vec<RootKeyId>>,
@@ -141,11 +144,13 @@ impl RunningCluster {
         let root_keys = Published::new(ids(&seals.keyring()));
         let can_migrate_seen = Published::new(can_migrate);
         start_listening(&listener, listen)?;
+        let authority_seeds = join_secrets.authority_seeds(&seals.keyring());
+        let issuer_seed = authority_seeds.first().cloned();
         let parts = RaftNodeParts {
             storage,
             settings,
             environment: NodeEnvironment::of_server(listener),
-            authority_seeds: join_secrets.authority_seeds(&seals.keyring()),
+            authority_seeds,
             root_keys: root_keys.clone(),
             can_migrate: can_migrate_seen.clone(),
             found,
@@ -158,6 +163,11 @@ impl RunningCluster {
         }
         let running = Self {
             path,
+            issuer: CertificateIssuer::new(
+                node.handle().clone(),
+                node.tls_authorities(),
+                issuer_seed,
+            ),
             node,
             seals,
             root_keys,

@@ -54,6 +54,11 @@ impl JoinSecrets {
         seeds.collect()
     }
 
+    /// Returns whether the first certificate authority is derived from a root key.
+    pub(super) fn prefers_root_key(&self) -> bool {
+        matches!(self.0.first(), Some(Entry::RootKeys))
+    }
+
     /// Returns the seeds for the cluster's certificate authorities (CAs). The first CA issues this node's certificate.
     pub(super) fn authority_seeds(&self, keyring: &Keyring) -> Vec<Key256> {
         let mut seeds = Vec::new();

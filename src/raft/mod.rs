@@ -52,6 +52,6 @@ pub use propose::{new_proposals, request_id};
 pub use recovery::{RecoveryObjection, StoredClusterInfo, recover_as_single_node};
 pub use root_key_request::{KeyShareRequestHandler, RootKeyRequest, SealedNodePeerClient};
 pub use settings::Settings;
-pub use start::{ClusterNode, NodeEnvironment, RaftNodeParts};
+pub use start::{ClusterNode, NodeAuthorities, NodeEnvironment, RaftNodeParts, StartError};
 pub use used_root_keys::MemberRootKeys;
 pub use view::{ClusterView, MemberView, ReportedMemberStatus, Role};

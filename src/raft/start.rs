@@ -86,6 +86,20 @@ pub struct ClusterNode {
     failure: JoinHandle<()>,
 }
 
+/// The certificate authorities (CAs) that a running node uses for TLS between nodes.
+pub struct NodeAuthorities(ClusterTls);
+
+impl NodeAuthorities {
+    /// Replaces the CAs. The CA derived from the first seed issues this node's certificate.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError::Tls`] if a certificate can't be created. Nothing is changed in that case.
+    pub fn replace(&self, seeds: &[Key256]) -> Result<(), StartError> {
+        Ok(self.0.replace_authorities(authorities(seeds)?)?)
+    }
+}
+
 /// The components through which a node reaches the network and reads the time since boot.
 pub struct NodeEnvironment {
     /// Accepts the calls of other nodes.
@@ -310,14 +324,9 @@ impl ClusterNode {
         })
     }
 
-    /// Replaces the certificate authorities (CAs) for TLS between nodes. The CA derived from the first seed issues this
-    /// node's certificate.
-    ///
-    /// # Errors
-    ///
-    /// [`StartError::Tls`] if a certificate can't be created. Nothing is changed in that case.
-    pub fn replace_authorities(&self, seeds: &[Key256]) -> Result<(), StartError> {
-        Ok(self.tls.replace_authorities(authorities(seeds)?)?)
+    /// Returns the handle that replaces the certificate authorities for TLS between nodes.
+    pub fn tls_authorities(&self) -> NodeAuthorities {
+        NodeAuthorities(self.tls.clone())
     }
 
     /// Waits until the cluster has an ID and an up-to-date leader, for at most [`PROPOSE_TIMEOUT`]. A single-node

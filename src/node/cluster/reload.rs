@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use super::certificate_issuer::AuthorityPlan;
 use super::keystore::check_key_location;
 use super::{ExternalKeystore, PreparedCluster, RunningCluster, ids};
-use crate::base::secret::Key256;
 use crate::cluster::{NotShared, RecordSealer, SealError, SharedKeyStore};
 use crate::keystore::KeyStore;
 use crate::keystore::replacement::ensure_can_replace;
@@ -68,12 +68,13 @@ impl RunningCluster {
         self.can_migrate.publish(prepared.can_migrate);
         self.external.publish(external.clone());
         let store = self.store(external, prepared.can_migrate);
-        let authority_seeds = prepared.join_secrets.authority_seeds(&next.keyring());
+        let keyring = next.keyring();
+        let authorities = self.issuer.plan(&prepared.join_secrets, &keyring).await;
         Ok((
             store,
             ReloadedClusterSecrets {
                 seals: next,
-                authority_seeds,
+                authorities: Arc::new(authorities),
             },
         ))
     }
@@ -127,8 +128,8 @@ impl RunningCluster {
         &self,
         next: &ReloadedClusterSecrets,
     ) -> Result<(), NodeError> {
-        self.node
-            .replace_authorities(&next.authority_seeds)
+        self.issuer
+            .apply(&next.authorities)
             .map_err(|error| NodeError::Cluster(error.to_string()))?;
         self.seals.replace(&next.seals);
         let ids = ids(&next.seals.keyring());
@@ -141,6 +142,6 @@ impl RunningCluster {
 /// Root keys and join secrets that a reload installs.
 pub(in crate::node) struct ReloadedClusterSecrets {
     seals: RecordSealer,
-    /// Seeds for the certificate authorities that nodes use to authenticate each other.
-    authority_seeds: Vec<Key256>,
+    /// The certificate authorities that nodes use to authenticate each other.
+    authorities: Arc<AuthorityPlan>,
 }

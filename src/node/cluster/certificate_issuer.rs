@@ -1,0 +1,166 @@
+//! Selects the certificate authority (CA) that issues this node's certificate for the other nodes, after a reload.
+//!
+//! Without a join secret, the CA is derived from the first root key. A member that lacks this key would reject the
+//! certificate, so the node keeps its previous CA until those members have loaded the key.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::base::secret::Key256;
+use crate::base::task;
+use crate::crypto::at_rest::{Keyring, RootKeyId};
+use crate::machine::State;
+use crate::node::join_secrets::JoinSecrets;
+use crate::raft::{MemberRootKeys, NodeAuthorities, RaftHandle, StartError};
+
+/// How often the members that lack the first root key are asked again.
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The CAs of a new configuration.
+pub(super) struct AuthorityPlan {
+    /// Seeds of the CAs, with the preferred one first.
+    seeds: Vec<Key256>,
+    /// The first root key.
+    root_key: RootKeyId,
+    /// Names of the members that would reject the preferred CA, because they lack `root_key`.
+    lacking: Vec<String>,
+}
+
+/// Replaces the CAs of a running node.
+pub(super) struct CertificateIssuer {
+    raft: RaftHandle,
+    authorities: NodeAuthorities,
+    current: Mutex<Current>,
+}
+
+struct Current {
+    /// Seed of the CA that has issued this node's certificate.
+    seed: Option<Key256>,
+    /// The plan whose preferred CA is not used yet.
+    postponed: Option<Arc<AuthorityPlan>>,
+}
+
+impl CertificateIssuer {
+    /// Creates the issuer for a node that was started with the CA of `seed`.
+    pub(super) fn new(
+        raft: RaftHandle,
+        authorities: NodeAuthorities,
+        seed: Option<Key256>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            raft,
+            authorities,
+            current: Mutex::new(Current {
+                seed,
+                postponed: None,
+            }),
+        })
+    }
+
+    /// Returns the CAs for these secrets. Asks the members for their root keys if the first root key has changed.
+    pub(super) async fn plan(
+        &self,
+        join_secrets: &JoinSecrets,
+        keyring: &Keyring,
+    ) -> AuthorityPlan {
+        let (seeds, root_key) = (
+            join_secrets.authority_seeds(keyring),
+            keyring.preferred().id(),
+        );
+        let is_changed = self.current().seed.as_ref() != seeds.first();
+        let lacking = match is_changed && join_secrets.prefers_root_key() {
+            true => self.members_without(root_key, &[]).await,
+            false => Vec::new(),
+        };
+        AuthorityPlan {
+            seeds,
+            root_key,
+            lacking,
+        }
+    }
+
+    /// Trusts the CAs of `plan`. Uses its preferred CA now, or as soon as all members accept it.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError::Tls`] if a certificate can't be created. Nothing is changed in that case.
+    pub(super) fn apply(self: &Arc<Self>, plan: &Arc<AuthorityPlan>) -> Result<(), StartError> {
+        let mut current = self.current();
+        let mut seeds = plan.seeds.clone();
+        let position = seeds
+            .iter()
+            .position(|seed| Some(seed) == current.seed.as_ref());
+        let Some(position) = position.filter(|position| *position > 0 && !plan.lacking.is_empty())
+        else {
+            return self.use_preferred(&mut current, plan);
+        };
+        seeds.swap(0, position);
+        self.authorities.replace(&seeds)?;
+        tracing::warn!(
+            "root key {} is not loaded on: {}; this node keeps authenticating with its previous key until it is. Add \
+             the key there, enter its key shares if it has any, and reload these nodes",
+            plan.root_key,
+            plan.lacking.join(", ")
+        );
+        current.postponed = Some(Arc::clone(plan));
+        drop(task::spawn(Arc::clone(self).finish(Arc::clone(plan))));
+        Ok(())
+    }
+
+    /// Switches to the preferred CA of `plan` once all members have its root key. Ends early after another reload.
+    async fn finish(self: Arc<Self>, plan: Arc<AuthorityPlan>) {
+        let is_active = |state: &State| {
+            state
+                .current_root()
+                .is_some_and(|root| root.key_id == plan.root_key.0)
+        };
+        let mut lacking = plan.lacking.clone();
+        loop {
+            tokio::time::sleep(QUERY_INTERVAL).await;
+            // A rotation begins only if all members have the key.
+            lacking = match self.raft.with_state(is_active) {
+                true => Vec::new(),
+                false => self.members_without(plan.root_key, &lacking).await,
+            };
+            let mut current = self.current();
+            if !current
+                .postponed
+                .as_ref()
+                .is_some_and(|postponed| Arc::ptr_eq(postponed, &plan))
+            {
+                return;
+            }
+            if lacking.is_empty()
+                && let Err(error) = self.use_preferred(&mut current, &plan)
+            {
+                return tracing::error!("{error}; reload this node");
+            }
+        }
+    }
+
+    fn use_preferred(&self, current: &mut Current, plan: &AuthorityPlan) -> Result<(), StartError> {
+        self.authorities.replace(&plan.seeds)?;
+        *current = Current {
+            seed: plan.seeds.first().cloned(),
+            postponed: None,
+        };
+        Ok(())
+    }
+
+    /// Returns the names of the other members that lack `root_key`.
+    ///
+    /// A member that doesn't respond counts only if it is in `known`. The others may be rejecting this node's current
+    /// certificate, in which case only the new one helps.
+    async fn members_without(&self, root_key: RootKeyId, known: &[String]) -> Vec<String> {
+        let lacks = |member: &MemberRootKeys| match &member.loaded {
+            Some(loaded) => !loaded.contains(&root_key),
+            None => known.contains(&member.name),
+        };
+        let others = self.raft.root_keys_of_members().await.into_iter().skip(1);
+        others.filter(lacks).map(|member| member.name).collect()
+    }
+
+    fn current(&self) -> MutexGuard<'_, Current> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
