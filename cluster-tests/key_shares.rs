@@ -317,7 +317,7 @@ async fn running_nodes_accept_shares_of_the_next_root_key() {
     }
 }
 
-/// Two nodes lack the shares of the new root key, as after a restart, when all nodes are told to prefer that key.
+/// One node is reloaded with the new root key first, while two nodes lack its shares, as they do after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_lack_the_new_shares_are_named_and_not_cut_off() {
     let (mut cluster, dials, ciphertext) = cluster_with_key().await;
