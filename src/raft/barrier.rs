@@ -118,8 +118,8 @@ impl BarrierParts {
         Ok(())
     }
 
-    /// Records that this node is in touch with the leader again after an interruption. The node now has everything that
-    /// was committed at time `began`.
+    /// Records that this node is in touch with the leader after its start or an interruption. The node now has
+    /// everything that was committed at time `began`.
     ///
     /// This is recorded only once the key cache and the policies have caught up. Otherwise the node would count as up
     /// to date while it still served a deleted key.
@@ -142,7 +142,7 @@ impl BarrierParts {
     /// Waits until the leader is known to have all entries that this node has committed. This takes a few messages
     /// after startup. Until then, the local state may have diverged from the cluster's history.
     async fn until_confirmed(&self, deadline: Instant) -> Result<(), ClusterError> {
-        while !self.view.borrow().is_leader() && self.contact.age().is_none() {
+        while !self.view.borrow().is_leader() && !self.contact.has_matched_leader() {
             if Instant::now() + CONFIRM_PAUSE > deadline {
                 return Err(ClusterError::TimedOut);
             }

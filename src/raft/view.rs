@@ -186,8 +186,10 @@ pub(super) struct QuorumContactTracker<C = Arc<dyn Clock>> {
     started: Duration,
     /// When this node last heard from a quorum, in milliseconds on `clock`, plus one. Zero means never.
     last: AtomicU64,
-    /// Whether this node must catch up with the leader before it counts as up to date. Set when a message arrives after
-    /// a long gap.
+    /// Whether [`Self::record_message`] was called.
+    has_message: AtomicBool,
+    /// Whether this node must catch up with the leader before it counts as up to date. Set when a message is the first
+    /// one, or arrives after a long gap.
     needs_barrier: AtomicBool,
 }
 
@@ -203,6 +205,7 @@ impl<C: Clock> QuorumContactTracker<C> {
             started: clock.elapsed(),
             clock,
             last: AtomicU64::new(0),
+            has_message: AtomicBool::new(false),
             needs_barrier: AtomicBool::new(false),
         }
     }
@@ -221,11 +224,22 @@ impl<C: Clock> QuorumContactTracker<C> {
 
     /// Records a message which shows that a quorum was reachable. `ago` is the time elapsed since then.
     ///
-    /// After a long gap, the message is not trusted, and a read barrier is requested instead. The process may have been
-    /// suspended while the message waited in a socket.
+    /// The first message and a message after a long gap are not trusted, and a read barrier is requested instead. The
+    /// sender or this process may have been suspended while the message waited for a connection or in a socket.
     pub(super) fn record_message(&self, ago: Duration) {
+        self.has_message.store(true, Ordering::Relaxed);
+        match self.is_continuous() {
+            true => self.record_confirmed(ago),
+            false => self.needs_barrier.store(true, Ordering::Relaxed),
+        }
+    }
+
+    /// Records that a quorum has responded to this node as its leader. `ago` is the time elapsed since then.
+    ///
+    /// Unlike a message from a leader, a response can't be older than this process. The first response therefore proves
+    /// a contact at the start, at least.
+    pub(super) fn record_quorum_response(&self, ago: Duration) {
         if self.age().is_none() {
-            // The first message may have waited too, but at most since the start.
             let running = self.now().saturating_sub(self.started);
             let waited = if running > CONTACT_GAP_MAX {
                 running
@@ -234,16 +248,18 @@ impl<C: Clock> QuorumContactTracker<C> {
             };
             self.record_confirmed(ago.max(waited));
         }
-        match self.is_continuous() {
-            true => self.record_confirmed(ago),
-            false => self.needs_barrier.store(true, Ordering::Relaxed),
-        }
+        self.record_message(ago);
     }
 
-    /// Returns whether this node has heard from a quorum within `CONTACT_GAP_MAX`. Also true if it has never heard from
-    /// one.
+    /// Returns whether this node has heard from a quorum within `CONTACT_GAP_MAX`.
     pub(super) fn is_continuous(&self) -> bool {
-        self.age().is_none_or(|age| age <= CONTACT_GAP_MAX)
+        self.age().is_some_and(|age| age <= CONTACT_GAP_MAX)
+    }
+
+    /// Returns whether this node has matched its log with a leader's since startup, even if it is unknown how long ago
+    /// that leader had a quorum.
+    pub(super) fn has_matched_leader(&self) -> bool {
+        self.has_message.load(Ordering::Relaxed) || self.age().is_some()
     }
 
     /// Returns whether a read barrier was requested to confirm that this node is up to date, and clears the request.
@@ -278,19 +294,29 @@ mod tests {
     }
 
     #[test]
-    fn a_late_first_message_proves_only_a_contact_at_the_start() {
+    fn a_late_first_response_proves_only_a_contact_at_the_start() {
         let contact = QuorumContactTracker::with_clock(ManualClock::default());
         contact.clock.advance(100 * SECOND);
-        contact.record_message(Duration::ZERO);
+        contact.record_quorum_response(Duration::ZERO);
         assert_eq!(contact.age(), Some(100 * SECOND));
         assert!(contact.take_needs_barrier());
+    }
+
+    /// A suspended leader may have prepared the message long before this node started.
+    #[test]
+    fn the_first_message_does_not_count_as_contact() {
+        let contact = QuorumContactTracker::with_clock(ManualClock::default());
+        assert!(!contact.has_matched_leader());
+        contact.record_message(Duration::ZERO);
+        assert_eq!(contact.age(), None);
+        assert!(contact.has_matched_leader() && contact.take_needs_barrier());
     }
 
     /// A message that arrives after a long gap may have been sent before the process was suspended.
     #[test]
     fn a_message_after_a_long_gap_does_not_count_as_contact() {
         let contact = QuorumContactTracker::with_clock(ManualClock::default());
-        contact.record_message(Duration::ZERO);
+        contact.record_confirmed(Duration::ZERO);
         contact.clock.advance(CONTACT_GAP_MAX);
         contact.record_message(Duration::ZERO);
         assert!(contact.age() == Some(Duration::ZERO) && !contact.take_needs_barrier());

@@ -49,7 +49,8 @@ pub(super) async fn follow_metrics(
             match acknowledged {
                 _ if is_only_voter => contact.record_confirmed(Duration::ZERO),
                 Some(millis) => {
-                    contact.record_message(Duration::from_millis(millis) + logged_at.elapsed());
+                    let ago = Duration::from_millis(millis) + logged_at.elapsed();
+                    contact.record_quorum_response(ago);
                 }
                 None => {}
             }

@@ -69,7 +69,7 @@ impl VoteResponseTracker {
         unconfirmed: bool,
         deadline: Instant,
     ) -> bool {
-        if !unconfirmed && self.contact.age().is_some() {
+        if !unconfirmed && self.contact.has_matched_leader() {
             let answers = *self.answers.borrow();
             return answers.vote != vote || !answers.is_overruled;
         }

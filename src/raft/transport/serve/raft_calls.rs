@@ -64,7 +64,7 @@ impl RaftApi {
     /// Waits until a node that has just started has applied the entry `committed`. Returns false if it never will.
     /// After a power cut, the node's state can be older than the state from which it has already responded to clients.
     async fn has_caught_up_since_start(&self, committed: LogId) -> bool {
-        self.node.contact.age().is_some()
+        self.node.contact.has_matched_leader()
             || self
                 .node
                 .storage
@@ -105,7 +105,7 @@ impl RaftService for RaftApi {
                 true => None,
                 false => self.node.storage.history().last_committed(),
             };
-            let unconfirmed = self.node.contact.age().is_none();
+            let unconfirmed = !self.node.contact.has_matched_leader();
             Ok(convert::vote_response_to(&response, committed, unconfirmed))
         };
         with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await

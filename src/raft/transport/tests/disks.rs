@@ -68,6 +68,8 @@ async fn a_follower_with_a_full_disk_stays_a_follower() {
         .await
         .expect("applied");
     let term = nodes[0].raft.metrics().borrow().current_term;
+    // These nodes run no read barriers, so record the contact that the first barrier would confirm.
+    nodes[2].contact.record_confirmed(Duration::ZERO);
     disks[2].fill(&nodes[2], true);
     let mut last = 0;
     for number in 1..20 {
