@@ -289,8 +289,14 @@ async fn a_node_with_a_read_only_disk_restarts_and_votes() {
     drop(read_only);
     node.until_ready().await;
     assert_eq!(node.call("PUT", "/v1/key/generate/k").await.status, 200);
-    node.server()
-        .until_logged(&["audit log opened", "audit log is writable again"]);
+    let public_key = node.kes(&["audit", "key", "disk/audit.jsonl.key"]);
+    assert!(public_key.status.success(), "{public_key:?}");
+    let public_key = String::from_utf8_lossy(&public_key.stdout);
+    node.server().until_logged(&[
+        "audit log opened",
+        public_key.trim(),
+        "audit log is writable again",
+    ]);
     node.stop();
     assert_all_recorded(&disk, &["/v1/key/generate/k".to_owned()]);
     let verified = node.kes(&["audit", "verify", "disk/audit.jsonl"]);
