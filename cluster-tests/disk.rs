@@ -105,7 +105,7 @@ pub(crate) async fn hmac(node: &Node, name: &str) -> (u16, Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_cluster_id_waits_for_its_volume() {
+async fn a_node_with_a_cluster_id_waits_for_its_volume_or_the_bootstrap_command() {
     let mut cluster = Cluster::start(1).await;
     let status = cluster.nodes[0].status().await.expect("a status");
     let id = status["cluster_id"].as_str().expect("an id");
@@ -120,6 +120,11 @@ async fn a_node_with_a_cluster_id_waits_for_its_volume() {
     node.start();
     node.server().until_logged(&["mount the volumes"]);
     assert_eq!(node.call("PUT", "/v1/key/create/app").await.status, 503);
+    let founded = node.kes(&["cluster", "bootstrap", "-k"]);
+    assert!(founded.status.success(), "{founded:?}");
+    assert_eq!(hmac(node, "app").await.0, 404);
+    let repeated = node.call("POST", "/v1/cluster/bootstrap").await;
+    assert_eq!(repeated.status, 409, "{}", repeated.text());
     node.stop();
     volume.remount();
     node.start();

@@ -266,15 +266,37 @@ async fn the_last_current_disk_survives_two_old_ones() {
     copies.restore_and_start_first_two(&mut cluster).await;
     // Create a different key under a name that the third node also has.
     create(&cluster.nodes[0], &new[..1]).await;
+    // Only a cluster with a raised feature level keeps deleted keys.
+    assert_eq!(
+        cluster.nodes[0]
+            .call("POST", "/v1/cluster/upgrade")
+            .await
+            .status,
+        200
+    );
+    assert_eq!(
+        cluster.nodes[0]
+            .call("DELETE", "/v1/key/delete/old-4")
+            .await
+            .status,
+        200
+    );
     for _ in 0..2 {
         cluster.nodes[2].start();
         assert_refuses(&mut cluster.nodes[2], &[&old[..1], &new[..3]].concat()).await;
         let status = cluster.nodes[0].kes(&["cluster", "status", "-k"]);
         let status = String::from_utf8_lossy(&status.stdout);
         assert!(status.contains("Keep disk  node3 "), "{status}");
-        let removed = cluster.nodes[0].kes(&["cluster", "remove", "-k", "node3"]);
-        let message = String::from_utf8_lossy(&removed.stderr);
-        assert!(message.contains("keep its disk"), "{removed:?}");
+        for irreversible in [
+            &["cluster", "remove", "-k", "node3"][..],
+            &["cluster", "remove", "-k", "node2"],
+            &["cluster", "root-key", "rotate", "-k"],
+            &["key", "purge", "-k", "old-4"],
+        ] {
+            let refused = cluster.nodes[0].kes(irreversible);
+            let message = String::from_utf8_lossy(&refused.stderr);
+            assert!(message.contains("keep its disk"), "{refused:?}");
+        }
         cluster.nodes[2].stop();
     }
     // The other two nodes keep working.

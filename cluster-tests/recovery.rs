@@ -380,13 +380,27 @@ async fn a_learner_is_not_recovered_while_a_majority_of_voters_responds() {
 }
 
 /// Only one node may be recovered as a single-node cluster: a second one would lack the keys that the first has created
-/// since.
+/// since. It must be the node with the newest data, and repeating its recovery changes nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_one_node_of_a_cluster_can_be_recovered() {
     let mut cluster = Cluster::start(3).await;
+    cluster.nodes[1].kill();
     create_on(&cluster.nodes[0], names("key", 3).into_iter()).await;
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes[2].kill();
+    // The second node lacks the keys, and the first one is still running.
+    let refused = recover(&cluster.nodes[1], &["--alone"]);
+    let complaint = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        complaint.contains("node1 is responding and has newer data"),
+        "{refused:?}"
+    );
+
+    cluster.nodes[0].kill();
     report(&recover(&cluster.nodes[0], &["--alone"]));
+    let repeated = recover(&cluster.nodes[0], &["--alone"]);
+    assert_eq!(report(&repeated)["former_database"], Value::Null);
+    let warning = String::from_utf8_lossy(&repeated.stderr);
+    assert!(warning.contains("nothing was changed"), "{repeated:?}");
     cluster.nodes[0].start();
     cluster.nodes[0].until_ready().await;
     let refused = recover(&cluster.nodes[1], &["--alone"]);

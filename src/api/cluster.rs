@@ -78,6 +78,14 @@ pub(super) async fn migrate(api: &Api, request: &RoutedRequest<'_>) -> Result<Re
     .await
 }
 
+pub(super) async fn bootstrap(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let name = "a new cluster".to_owned();
+    run_membership_change(api, request, "bootstrap", name, |cluster, _| {
+        Box::pin(cluster.bootstrap())
+    })
+    .await
+}
+
 pub(super) async fn join(
     api: &Api,
     request: &RoutedRequest<'_>,

@@ -192,6 +192,7 @@ fn rotation_error(error: &RotationError) -> (u16, Cow<'static, str>) {
         | RotationError::NotEverywhere { .. }
         | RotationError::DifferentFirst(_)
         | RotationError::Former { .. }
+        | RotationError::Objection(_)
         | RotationError::Busy => 409,
         RotationError::Propose(_) | RotationError::Unfinished => 503,
         RotationError::Seal(_) => 500,
@@ -267,6 +268,7 @@ fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
         | RestoreError::NoKeysHere
         | RestoreError::LevelTooLow(_)
         | RestoreError::RootKeyMissing { .. }
+        | RestoreError::Objection(_)
         | RestoreError::Busy
         | RestoreError::Replaced => 409,
         RestoreError::Upload(error) => match error {

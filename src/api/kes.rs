@@ -171,6 +171,7 @@ impl FrontEndOperation for Operation {
             Self::CompareMerge => Box::pin(backup::compare_merge(api, request)).await,
             Self::CommitMerge => Box::pin(backup::commit_merge(api, request)).await,
             Self::RotateRootKey => Box::pin(cluster::rotate_root_key(api, request)).await,
+            Self::BootstrapCluster => Box::pin(cluster::bootstrap(api, request)).await,
             Self::RaiseLevel => Box::pin(cluster::raise_level(api, request)).await,
             Self::Migrate => Box::pin(cluster::migrate(api, request)).await,
             Self::Unseal => Box::pin(unseal::enter_share(api, request, body)).await,

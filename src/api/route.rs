@@ -45,6 +45,7 @@ pub(super) enum Operation {
     AuditLog,
     LogLevel,
     ClusterStatus,
+    BootstrapCluster,
     JoinCluster,
     PromoteMember,
     RemoveMember,
@@ -196,7 +197,7 @@ const fn policy_route(
 }
 
 /// All routes. The most frequently called ones come first.
-pub(super) static ROUTES: [Route; 55] = [
+pub(super) static ROUTES: [Route; 56] = [
     key_route(keys::Operation::Decrypt, "PUT", BODY_BYTES_MAX),
     key_route(keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
     key_route(keys::Operation::Encrypt, "PUT", BODY_BYTES_MAX),
@@ -255,6 +256,12 @@ pub(super) static ROUTES: [Route; 55] = [
         ..server_route(Operation::LogLevel, "/v1/log/level", 15, false)
     },
     cluster_route(Operation::ClusterStatus, "GET", "/v1/cluster/status", 15),
+    cluster_route(
+        Operation::BootstrapCluster,
+        "POST",
+        "/v1/cluster/bootstrap",
+        60,
+    ),
     member_route(Operation::JoinCluster, "/v1/cluster/join"),
     member_route(Operation::PromoteMember, "/v1/cluster/promote/"),
     member_route(Operation::RemoveMember, "/v1/cluster/remove/"),

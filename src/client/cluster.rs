@@ -30,6 +30,12 @@ impl Client {
             .await
     }
 
+    /// `POST /v1/cluster/bootstrap`: founds an empty cluster on nodes that wait because of `cluster.id`.
+    pub async fn bootstrap_cluster(&self) -> Result<(), ClientError> {
+        self.send_expecting_success(membership_call("/v1/cluster/bootstrap"))
+            .await
+    }
+
     /// `POST /v1/cluster/join`: adds a node that doesn't belong to a cluster yet.
     pub async fn join_member(&self, request: &JoinRequest) -> Result<(), ClientError> {
         let mut call = membership_call("/v1/cluster/join").with_body(cluster::join(request));

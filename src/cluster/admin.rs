@@ -17,10 +17,10 @@ use crate::base::published::Published;
 use crate::base::task;
 use crate::crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH, RootKeyId};
 use crate::machine::level::Level;
-use crate::machine::{KeyLocation, MinimumRelease, RecordCounts};
+use crate::machine::{KeyLocation, RecordCounts};
 use crate::migration::CopyState;
 use crate::raft::{
-    ClusterError, ClusterView, FeatureLevelStatus, MembershipError, ProposeError, RaftHandle,
+    ClusterError, ClusterView, FeatureLevelStatus, MembershipError, RaftHandle,
     ReportedMemberStatus,
 };
 use crate::storage::NodeId;
@@ -244,6 +244,15 @@ impl ClusterAdmin {
         }
     }
 
+    /// Founds an empty cluster, even if `cluster.id` shows that there was a cluster before.
+    ///
+    /// # Errors
+    ///
+    /// [`MembershipError`] unless all initial members respond and have no data.
+    pub async fn bootstrap(&self) -> Result<(), MembershipError> {
+        self.raft.bootstrap().await
+    }
+
     /// Adds the new node at `address` to the cluster, under the given `name`.
     ///
     /// # Errors
@@ -290,22 +299,9 @@ impl ClusterAdmin {
     ///
     /// # Errors
     ///
-    /// [`MembershipError::Conflict`] if unreachable or outdated members prevent a higher level.
+    /// [`MembershipError::Conflict`] if a member is unreachable, is outdated or objects.
     pub async fn raise_level(&self) -> Result<Level, MembershipError> {
-        match self.raft.raise_level().await {
-            Ok((level, lacking)) if lacking.is_empty() => Ok(level),
-            Ok((level, lacking)) => {
-                let next = MinimumRelease::of(level + 1);
-                let next = next.map_or_else(String::new, |required| required.to_string());
-                let lacking = lacking.join(", ");
-                Err(MembershipError::Conflict(format!(
-                    "feature level stays at {level} until these members are reachable and run \
-                     {next}: {lacking}"
-                )))
-            }
-            Err(ProposeError::Cluster(error)) => Err(error.into()),
-            Err(error) => Err(ClusterError::Stopped(error.to_string()).into()),
-        }
+        self.raft.raise_level().await
     }
 
     /// Rotates to the root key that all members list first in their configuration. The rotation continues even if the

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::admin::members_with_old_records;
 use crate::base::limits::{WIPE_POLL_INTERVAL, WIPE_TIMEOUT};
 use crate::machine::{Op, Outcome, Proposal, RequestId, State};
-use crate::raft::{ClusterError, ProposeError, RaftHandle};
+use crate::raft::{ClusterError, MemberObjection, ProposeError, RaftHandle};
 
 /// One node's copy of the replicated state. Implemented by [`RaftHandle`] and by in-memory substitutes.
 pub trait Replica: Send + Sync + 'static {
@@ -55,6 +55,11 @@ pub trait Replica: Send + Sync + 'static {
     /// Returns the names of members that may be lagging behind this node. See [`RaftHandle::members_behind`].
     fn members_behind(&self) -> impl Future<Output = Vec<String>> + Send {
         std::future::ready(Vec::new())
+    }
+
+    /// Asks every member whether it objects to a step that can't be undone. See [`RaftHandle::check_objections`].
+    fn check_objections(&self) -> impl Future<Output = Result<(), MemberObjection>> + Send {
+        std::future::ready(Ok(()))
     }
 
     /// Returns how long a member keeps serving cached keys after losing contact with a quorum.
@@ -132,6 +137,10 @@ impl Replica for RaftHandle {
 
     async fn members_behind(&self) -> Vec<String> {
         Self::members_behind(self).await
+    }
+
+    async fn check_objections(&self) -> Result<(), MemberObjection> {
+        Self::check_objections(self).await
     }
 
     fn stale_reads_max(&self) -> Duration {

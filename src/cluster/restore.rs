@@ -27,7 +27,9 @@ use crate::base::task;
 use crate::crypto::at_rest::RootKeyId;
 use crate::machine::level::KEY_VERSIONS_LEVEL;
 use crate::machine::{Level, Outcome, Proposal, RecordCounts, Rejection, RestoreId, State};
-use crate::raft::{ClusterError, ProposeError, RaftHandle, new_proposals, request_id};
+use crate::raft::{
+    ClusterError, MemberObjection, ProposeError, RaftHandle, new_proposals, request_id,
+};
 use crate::storage::DbError;
 
 /// Time without new data after which an upload is discarded.
@@ -75,6 +77,9 @@ pub enum RestoreError {
         /// Names of the members that lack the key.
         nodes: Vec<String>,
     },
+    /// A member objects to any step that can't be undone.
+    #[error(transparent)]
+    Objection(#[from] MemberObjection),
     /// Another restore or merge is in progress.
     #[error("a snapshot is already being restored")]
     Busy,
@@ -200,6 +205,7 @@ impl RestoreCoordinator {
             return Err(RestoreError::KeysElsewhere(counts.keys));
         }
         self.check_level(backup.state())?;
+        self.raft.check_objections().await?;
         self.check_root_keys(backup.state()).await?;
         tracing::info!(
             keys = counts.keys,

@@ -15,7 +15,7 @@ use crate::crypto::at_rest::{Epoch, RootKeyId};
 use crate::machine::{
     Op, Outcome, Rejection, Sealed, State, deleted_id, deleted_version_id, version_id,
 };
-use crate::raft::{MemberRootKeys, ProposeError, RaftHandle};
+use crate::raft::{MemberObjection, MemberRootKeys, ProposeError, RaftHandle};
 
 /// Maximum number of passes over all records. Each pass picks up the records created during the previous one.
 const RESEAL_ROUNDS_MAX: usize = 16;
@@ -77,6 +77,9 @@ pub enum RotationError {
         /// The active root key.
         active: RootKeyId,
     },
+    /// A member objects to any step that can't be undone.
+    #[error(transparent)]
+    Objection(#[from] MemberObjection),
     /// Another rotation is in progress.
     #[error("a root key rotation is already in progress")]
     Busy,
@@ -144,7 +147,8 @@ pub(super) async fn rotate(
     // First add the active root key to the list of used keys. A cluster that is only seconds old may not have done so
     // yet.
     raft.record_root_keys().await;
-    let members = raft.root_keys_of_members().await;
+    let (objection, members) = tokio::join!(raft.check_objections(), raft.root_keys_of_members());
+    objection?;
     let active = |state: &State| state.current_root().map(|root| RootKeyId(root.key_id));
     check_members(&members, key_id, raft.with_state(active))?;
     raft.read_barrier().await.map_err(ProposeError::from)?;

@@ -279,14 +279,16 @@ impl<R: Replica> RaftKeyStore<R> {
     ///
     /// # Errors
     ///
-    /// [`StoreError::Refused`] if a member has not confirmed the removal.
+    /// [`StoreError::Refused`] if a member has not confirmed the removal, or objects to the purge.
     pub(super) async fn check_members(&self, check: PurgePrecondition) -> Result<(), StoreError> {
         if check == PurgePrecondition::Skipped {
             return Ok(());
         }
         // Catch up with the leader first, because this node may not know of a member that has just joined.
         self.raft.read_barrier().await.map_err(unavailable)?;
-        let behind = self.raft.members_behind().await;
+        let (objection, behind) =
+            tokio::join!(self.raft.check_objections(), self.raft.members_behind());
+        objection.map_err(|objection| StoreError::Refused(objection.to_string()))?;
         if behind.is_empty() {
             return Ok(());
         }

@@ -15,7 +15,7 @@ use crate::cluster::{KeyShareCollector, write_backup};
 use crate::config;
 use crate::crypto::at_rest::Keyring;
 use crate::machine::State;
-use crate::raft::{RecoveryObjection, StoredClusterInfo, recover_as_single_node};
+use crate::raft::{MemberObjection, RecoveryObjection, StoredClusterInfo, recover_as_single_node};
 use crate::storage::{DataDirCopy, OpenError, Storage};
 
 /// What to do with a stopped node.
@@ -24,7 +24,8 @@ pub enum RecoveryMode {
     /// Inspect the node without changing it.
     Inspect,
     /// Make the node the only member of its cluster. Fails if a majority of the cluster still responds, or if a
-    /// responding member has excluded this node.
+    /// responding member has newer data or objects. Does nothing if the node is already the result of a recovery, and
+    /// has no other members.
     SingleNode,
     /// Make the node the only member, even if other members respond.
     ForceSingleNode,
@@ -42,6 +43,8 @@ pub struct RecoveryPreview {
     pub written: Option<Timestamp>,
     /// Path of the replaced database, if the node was made the only member.
     pub replaced: Option<PathBuf>,
+    /// Whether the node was left unchanged, because an earlier recovery has already made it the only member.
+    pub is_repeated: bool,
     /// Descriptions of the corrupted files and of what is missing because of them.
     pub damage: Vec<String>,
     keyring: Keyring,
@@ -134,7 +137,12 @@ pub async fn recover(
     let other_database = copy.renewal_database().filter(|_| !damage.is_empty());
     damage.extend(other_database.as_deref().map(describe_other_database));
     let written = copy.original_modified_time().map(Timestamp::from);
-    let is_final = recovered.is_ok() && recovery != RecoveryMode::Inspect;
+    let is_repeated = recovery == RecoveryMode::SingleNode
+        && damage.is_empty()
+        && recovered
+            .as_ref()
+            .is_ok_and(|(_, remains, state)| remains.others.is_empty() && state.excludes_any());
+    let is_final = recovered.is_ok() && recovery != RecoveryMode::Inspect && !is_repeated;
     let ended = blocking(move || match is_final {
         true => copy.replace_original().map(Some).map_err(recovery_error),
         false => copy.discard().map(|()| None).map_err(recovery_error),
@@ -147,6 +155,7 @@ pub async fn recover(
         state,
         written,
         replaced: ended?,
+        is_repeated,
         damage,
         keyring,
     })
@@ -160,11 +169,16 @@ fn explain(objection: &RecoveryObjection, name: &str) -> String {
              them. With '--force' it becomes the only member anyway, and the others must be stopped",
             names.join(", ")
         ),
-        RecoveryObjection::Excluded(member) => format!(
+        RecoveryObjection::NewerData(member) => format!(
+            "{member} is responding and has newer data than {name}; stop all nodes, and continue with the one that has \
+             the highest last entry. With '--force', {name} becomes the only member anyway, without the newer keys"
+        ),
+        RecoveryObjection::Member(MemberObjection::Excludes(member)) => format!(
             "{member} is responding: the cluster was recovered without {name} and continues there. Save the data of \
              this node with '--save FILE' instead of '--alone', start it with an empty data directory, and add it with \
              'kes cluster join'. 'kes cluster snapshot merge FILE' adds the keys that only this node has"
         ),
+        RecoveryObjection::Member(objection) => objection.to_string(),
     }
 }
 

@@ -5,7 +5,8 @@
 //! fresh, the founder with the smallest name bootstraps the cluster with their node IDs. A single founder that has data
 //! or doesn't respond prevents this, because it may hold an existing cluster. A second cluster can thus only arise
 //! after all founders have lost their disks, when nothing is left to conflict with. Volumes that are not mounted look
-//! the same, so a founder whose configuration has `cluster.id` prevents a new cluster too.
+//! the same, so a founder whose configuration has `cluster.id` prevents a new cluster too. Only
+//! `kes cluster bootstrap` founds one then.
 //!
 //! If a founder crashes during the bootstrap, it either has not written the membership and starts over, or has written
 //! it and continues like any member.
@@ -18,11 +19,13 @@ use std::time::Duration;
 use openraft::error::{InitializeError, RaftError};
 
 use super::error::ClusterError;
-use super::handle::Raft;
+use super::handle::{Raft, RaftHandle};
 use super::levels::LevelSupport;
+use super::membership::MembershipError;
 use super::peers::{NodeDescription, PeerClient};
+use super::retry::until_view_changes;
 use super::settings::Settings;
-use crate::base::limits::DESCRIBE_TIMEOUT;
+use crate::base::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::base::published::Published;
 use crate::crypto::at_rest::RootKeyId;
 use crate::storage::{Member, NodeId};
@@ -74,8 +77,8 @@ pub(super) enum BootstrapWaitReason {
     /// All data directories seem to be empty, but the named member's configuration shows that there was a cluster.
     #[error(
         "the data directory of this node is empty, but `cluster.id` of {0} shows that there is a cluster already; \
-         mount the volumes, and restart the nodes. Only if the data of all nodes is lost: remove `cluster.id` on all \
-         nodes and restart them, which founds an empty cluster, and then run `kes cluster snapshot restore FILE`"
+         mount the volumes, and restart the nodes. Only if the data of all nodes is lost: found an empty cluster with \
+         `kes cluster bootstrap`, as described in 'Restore a snapshot' in snapshots.md"
     )]
     ClusterExpected(String),
     /// This node is waiting for the named member to bootstrap the cluster.
@@ -150,6 +153,59 @@ enum Step {
     Wait(BootstrapWaitReason),
 }
 
+/// What starts an attempt to bootstrap the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BootstrapTrigger {
+    /// The start of a node without data. Only the founder with the smallest name bootstraps the cluster.
+    Start,
+    /// An operator's command to any founder. It overrides `cluster.id`.
+    Command,
+}
+
+impl RaftHandle {
+    /// Founds an empty cluster, even if `cluster.id` shows that there was a cluster before. Returns when the new
+    /// cluster has an ID.
+    ///
+    /// # Errors
+    ///
+    /// [`MembershipError`] unless all initial members respond and have no data.
+    pub async fn bootstrap(&self) -> Result<(), MembershipError> {
+        let (shared, settings) = (&self.shared, self.settings());
+        let exists = || {
+            let reason = "this node already belongs to a cluster; nothing was changed";
+            MembershipError::Conflict(reason.to_owned())
+        };
+        if is_initialized(&shared.raft).await? {
+            return Err(exists());
+        }
+        let own = (shared.storage.node_id(), &settings.member());
+        let answers = query_founders(settings, own, &shared.root_keys, &shared.peers).await;
+        let members = match decide(settings, own.0, &answers, BootstrapTrigger::Command) {
+            Step::Found(members) => members,
+            Step::Wait(reason @ BootstrapWaitReason::ForFounders(_)) => {
+                return Err(MembershipError::Unreachable(reason.to_string()));
+            }
+            Step::Wait(reason) => return Err(MembershipError::Conflict(reason.to_string())),
+        };
+        match shared.raft.initialize(members).await {
+            Ok(()) => {}
+            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Err(exists()),
+            Err(error) => return Err(ClusterError::Stopped(error.to_string()).into()),
+        }
+        let founded = async {
+            while self.with_state(|state| state.cluster_id().is_none()) {
+                until_view_changes(&shared.view, VIEW_INTERVAL).await;
+            }
+        };
+        let founded = tokio::time::timeout(PROPOSE_TIMEOUT, founded).await;
+        founded.map_err(|_| ClusterError::TimedOut)?;
+        // Raise the level now, because the snapshot file that the operator restores next may need it.
+        shared.levels.record_founding();
+        self.raise_level_if_due().await;
+        Ok(())
+    }
+}
+
 /// Bootstraps the cluster, or waits until this node has become a member. If the wait lasts several rounds, each reason
 /// for it is reported once through `tell`.
 ///
@@ -168,7 +224,7 @@ pub(super) async fn until_member(
     let mut rounds = 0;
     while !is_initialized(raft).await? {
         let answers = query_founders(settings, own, root_keys, peers).await;
-        match decide(settings, own.0, &answers) {
+        match decide(settings, own.0, &answers, BootstrapTrigger::Start) {
             Step::Found(members) => match raft.initialize(members).await {
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Ok(()),
                 Err(error) => return Err(ClusterError::Stopped(error.to_string())),
@@ -246,7 +302,12 @@ async fn query_founders(
     futures_util::future::join_all(asked).await
 }
 
-fn decide(settings: &Settings, own_id: NodeId, answers: &[FounderResponse]) -> Step {
+fn decide(
+    settings: &Settings,
+    own_id: NodeId,
+    answers: &[FounderResponse],
+    trigger: BootstrapTrigger,
+) -> Step {
     let (name, address) = (settings.name.clone(), settings.cluster_address.clone());
     // An existing cluster takes precedence, even if other initial members don't respond.
     let exists = answers
@@ -265,7 +326,7 @@ fn decide(settings: &Settings, own_id: NodeId, answers: &[FounderResponse]) -> S
     let expects = answers
         .iter()
         .find(|(_, _, answer)| answer.as_ref().is_ok_and(|answer| answer.expects_cluster));
-    if let Some((member, _, _)) = expects {
+    if let Some((member, _, _)) = expects.filter(|_| trigger == BootstrapTrigger::Start) {
         return Step::Wait(BootstrapWaitReason::ClusterExpected(member.clone()));
     }
     let missing = answers.iter().filter_map(|(name, _, answer)| {
@@ -303,7 +364,9 @@ fn decide(settings: &Settings, own_id: NodeId, answers: &[FounderResponse]) -> S
         return Step::Wait(waiting);
     }
     match answers.iter().map(|(founder, _, _)| founder).min() {
-        Some(first) if *first == name => Step::Found(members),
+        Some(first) if *first == name || trigger == BootstrapTrigger::Command => {
+            Step::Found(members)
+        }
         Some(first) => Step::Wait(BootstrapWaitReason::ForFounder(first.clone())),
         None => Step::Wait(BootstrapWaitReason::NotAFounder { name, address }),
     }
@@ -378,6 +441,10 @@ mod tests {
         (name.to_owned(), format!("{name}:1"), Ok(description))
     }
 
+    fn decide_at_start(settings: &Settings, own_id: NodeId, answers: &[FounderResponse]) -> Step {
+        decide(settings, own_id, answers, BootstrapTrigger::Start)
+    }
+
     fn silent(name: &str) -> FounderResponse {
         let reason = "it has another root key".to_owned();
         (name.to_owned(), format!("{name}:1"), Err(reason))
@@ -400,7 +467,7 @@ mod tests {
                 with("b", 8, of_b),
                 with("c", 9, &[1]),
             ];
-            decide(&settings("a"), 7, &all)
+            decide_at_start(&settings("a"), 7, &all)
         };
         let other = Step::Wait(BootstrapWaitReason::OtherRootKey {
             node: "b".to_owned(),
@@ -412,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn one_founder_with_a_cluster_id_prevents_a_new_cluster() {
+    fn one_founder_with_a_cluster_id_prevents_a_new_cluster_without_the_command() {
         let mut all = [
             founder_response("a", 7, true),
             founder_response("b", 8, true),
@@ -420,7 +487,21 @@ mod tests {
         ];
         all[2].2.as_mut().expect("a response").expects_cluster = true;
         let expected = BootstrapWaitReason::ClusterExpected("c".to_owned());
-        assert_eq!(decide(&settings("a"), 7, &all), Step::Wait(expected));
+        assert_eq!(
+            decide_at_start(&settings("a"), 7, &all),
+            Step::Wait(expected)
+        );
+
+        // The command overrides the setting on any founder, but not a founder that has data or doesn't respond.
+        let is_founded_by_command = |all: &[FounderResponse]| {
+            let step = decide(&settings("b"), 8, all, BootstrapTrigger::Command);
+            matches!(step, Step::Found(_))
+        };
+        assert!(is_founded_by_command(&all));
+        for first in [founder_response("a", 7, false), silent("a")] {
+            all[0] = first;
+            assert!(!is_founded_by_command(&all));
+        }
     }
 
     #[test]
@@ -430,12 +511,12 @@ mod tests {
             founder_response("b", 8, true),
             founder_response("c", 9, true),
         ];
-        let Step::Found(members) = decide(&settings("a"), 7, &all) else {
+        let Step::Found(members) = decide_at_start(&settings("a"), 7, &all) else {
             panic!("the cluster can be founded");
         };
         assert_eq!(members.into_keys().collect::<Vec<_>>(), [7, 8, 9]);
         let waiting = Step::Wait(BootstrapWaitReason::ForFounder("a".to_owned()));
-        assert_eq!(decide(&settings("b"), 8, &all), waiting);
+        assert_eq!(decide_at_start(&settings("b"), 8, &all), waiting);
     }
 
     #[test]
@@ -455,7 +536,7 @@ mod tests {
             } else {
                 all
             };
-            let step = decide(&settings(own), 7, &all);
+            let step = decide_at_start(&settings(own), 7, &all);
             let Step::Wait(waiting @ BootstrapWaitReason::ForFounders(_)) = step else {
                 panic!("{own}: {step:?}");
             };
@@ -466,7 +547,7 @@ mod tests {
                 silent("b"),
                 founder_response("c", 9, own == "b"),
             ];
-            let step = decide(&settings(own), 7, &all);
+            let step = decide_at_start(&settings(own), 7, &all);
             let Step::Wait(waiting @ BootstrapWaitReason::ClusterExists { .. }) = step else {
                 panic!("{own}: {step:?}");
             };
@@ -487,7 +568,7 @@ mod tests {
         ];
         let mut wrong = wrong;
         "c".clone_into(&mut wrong[2].0);
-        let step = decide(&settings("a"), 7, &wrong);
+        let step = decide_at_start(&settings("a"), 7, &wrong);
         assert!(
             matches!(step, Step::Wait(BootstrapWaitReason::WrongName { .. })),
             "{step:?}"
@@ -497,7 +578,7 @@ mod tests {
             founder_response("b", 8, true),
             founder_response("c", 8, true),
         ];
-        let step = decide(&settings("a"), 7, &twice);
+        let step = decide_at_start(&settings("a"), 7, &twice);
         assert!(
             matches!(step, Step::Wait(BootstrapWaitReason::ForFounders(_))),
             "{step:?}"
@@ -508,7 +589,7 @@ mod tests {
             founder_response("b", 8, true),
             founder_response("c", 9, true),
         ];
-        let step = decide(&stranger, 10, &all);
+        let step = decide_at_start(&stranger, 10, &all);
         assert!(
             matches!(step, Step::Wait(BootstrapWaitReason::NotAFounder { .. })),
             "{step:?}"

@@ -26,8 +26,8 @@ use super::stats::RaftStats;
 use super::transport::dial::Dialer;
 use super::transport::tls::ClusterTls;
 use super::used_root_keys::UsedRootKeys;
-use super::view::{ClusterView, MemberView, QuorumContactTracker, ReportedMemberStatus};
-use crate::base::limits::{BARRIER_TIMEOUT, DESCRIBE_TIMEOUT};
+use super::view::{ClusterView, QuorumContactTracker, ReportedMemberStatus};
+use crate::base::limits::BARRIER_TIMEOUT;
 use crate::base::phase::Phase;
 use crate::base::published::Published;
 use crate::crypto::at_rest::RootKeyId;
@@ -120,8 +120,8 @@ impl RaftHandle {
     /// doesn't.
     pub async fn member_reports(&self) -> (Vec<ReportedMemberStatus>, Vec<(NodeId, String)>) {
         let (mut reachable, mut unreachable) = (Vec::new(), Vec::new());
-        for (member, answer) in self.describe_members().await {
-            match answer {
+        for (member, answer) in self.survey_members().await.responses {
+            match answer.into_status() {
                 Ok(answer) => reachable.push(ReportedMemberStatus {
                     id: member.id,
                     is_disk_full: answer.is_disk_full,
@@ -136,40 +136,6 @@ impl RaftHandle {
             }
         }
         (reachable, unreachable)
-    }
-
-    /// Queries the status of all other members concurrently. A member's status is `None` if it doesn't respond, or if a
-    /// different node responds at its address.
-    pub(super) async fn query_members(&self) -> Vec<(MemberView, Option<NodeDescription>)> {
-        let asked = self.describe_members().await.into_iter();
-        asked
-            .map(|(member, answer)| (member, answer.ok()))
-            .collect()
-    }
-
-    /// Queries the status of all other members concurrently. An error says why a member's status is unknown.
-    async fn describe_members(&self) -> Vec<(MemberView, Result<NodeDescription, String>)> {
-        let view = self.view();
-        let others = view
-            .members
-            .iter()
-            .filter(|member| member.id != view.node_id);
-        let asked = others.map(|member| async move {
-            let address = &member.member.cluster_address;
-            let answer = match self.shared.peers.describe(address, DESCRIBE_TIMEOUT).await {
-                Ok(answer) if answer.id == member.id => Ok(answer),
-                Ok(_) => Err(format!(
-                    "the node at {address} has another data directory than this member"
-                )),
-                Err(ClusterError::LeaderUnreachable(reason)) => Err(reason),
-                Err(ClusterError::TimedOut) => {
-                    Err(format!("no response within {DESCRIBE_TIMEOUT:?}"))
-                }
-                Err(error) => Err(error.to_string()),
-            };
-            (member.clone(), answer)
-        });
-        futures_util::future::join_all(asked).await
     }
 
     /// Returns the names of the members that don't respond, or can't take part in a key migration.

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::error::ProposeError;
+use super::error::{ClusterError, ProposeError};
 use super::handle::RaftHandle;
+use super::membership::MembershipError;
 use super::peers::NodeDescription;
 use super::view::MemberView;
-use crate::machine::Op;
 use crate::machine::level::{Level, supported};
+use crate::machine::{MinimumRelease, Op};
 
 /// How often a leader checks whether the feature level can be raised.
 const LEVEL_INTERVAL: Duration = Duration::from_secs(30);
@@ -161,6 +162,16 @@ fn supported_levels(
         .collect()
 }
 
+/// Returns the error for a cluster that must stay at `level` because of the members `lacking`.
+fn lacking_members_error(level: Level, lacking: &[String]) -> MembershipError {
+    let next = MinimumRelease::of(level + 1);
+    let next = next.map_or_else(String::new, |required| required.to_string());
+    MembershipError::Conflict(format!(
+        "feature level stays at {level} until these members are reachable and run {next}: {}",
+        lacking.join(", ")
+    ))
+}
+
 impl RaftHandle {
     /// Returns the current feature level, and why the next one is not active yet. Queries the other members if this
     /// node supports a higher level.
@@ -193,27 +204,32 @@ impl RaftHandle {
         (level, next_level(level, own, &others, after))
     }
 
-    /// Immediately raises the feature level to the highest one that all members support. Returns the resulting level,
-    /// and the members that prevented raising it.
+    /// Immediately raises the feature level to the highest one that all members support, and returns that level.
     ///
     /// # Errors
     ///
-    /// [`ProposeError`] if the read barrier or [`Self::propose`] fails.
-    pub async fn raise_level(&self) -> Result<(Level, Vec<String>), ProposeError> {
+    /// [`MembershipError::Conflict`] if a member is unreachable, is outdated or objects, and
+    /// [`MembershipError::Cluster`] if the cluster is unavailable.
+    pub async fn raise_level(&self) -> Result<Level, MembershipError> {
         self.read_barrier().await?;
-        match self.next_level(RaiseTrigger::Command).await {
-            (level, Some((_, Some(LevelWaitReason::Members(lacking))))) => Ok((level, lacking)),
-            (_, Some((next, _))) => {
-                self.propose(Op::RaiseLevel { level: next }).await?;
-                tracing::info!(level = next, "feature level of the cluster raised");
-                Ok((next, Vec::new()))
+        let next = match self.next_level(RaiseTrigger::Command).await {
+            (level, Some((_, Some(LevelWaitReason::Members(lacking))))) => {
+                return Err(lacking_members_error(level, &lacking));
             }
-            (level, None) => Ok((level, Vec::new())),
+            (_, Some((next, _))) => next,
+            (level, None) => return Ok(level),
+        };
+        self.check_objections().await?;
+        match self.propose(Op::RaiseLevel { level: next }).await {
+            Ok(_) => tracing::info!(level = next, "feature level of the cluster raised"),
+            Err(ProposeError::Cluster(error)) => return Err(error.into()),
+            Err(error) => return Err(ClusterError::Stopped(error.to_string()).into()),
         }
+        Ok(next)
     }
 
     /// Raises the feature level if this node is the leader and the next level is due.
-    async fn raise_level_if_due(&self) {
+    pub(super) async fn raise_level_if_due(&self) {
         if !self.view().is_leader() || self.with_state(|state| state.cluster_id().is_none()) {
             return;
         }

@@ -16,6 +16,7 @@ use super::error::ClusterError;
 use super::handle::RaftHandle;
 use super::leadership_loss::until_leadership_lost;
 use super::majority::VoterChange;
+use super::member_survey::MemberObjection;
 use super::peers::NodeDescription;
 use super::retry;
 use super::view::MemberView;
@@ -47,14 +48,20 @@ pub enum MembershipError {
     Unreachable(String),
 }
 
+impl From<MemberObjection> for MembershipError {
+    fn from(objection: MemberObjection) -> Self {
+        Self::Conflict(objection.to_string())
+    }
+}
+
 /// Request to remove a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RemovalRequest {
     pub(super) name: String,
     /// If set, the member is removed only if it has this ID. Another node may have taken over the name.
     pub(super) id: Option<NodeId>,
-    /// Whether to remove the member even if no majority of the remaining voters is available, or if it rejects the
-    /// leader.
+    /// Whether to remove the member even if no majority of the remaining voters is available, or if a member has a
+    /// [`MemberObjection`].
     pub(super) force: bool,
 }
 
@@ -111,7 +118,7 @@ impl RaftHandle {
     }
 
     /// Removes the member named `name`, whether or not it is running. `force` skips the checks that a majority of the
-    /// remaining voters is available, and that the member has no changes that the leader lacks.
+    /// remaining voters is available, and that no member has a [`MemberObjection`].
     ///
     /// # Errors
     ///
@@ -366,7 +373,9 @@ impl RaftHandle {
                 "this node is no longer a member: member '{name}' is another node"
             )));
         }
-        self.check_has_no_newer_data(&member, removal.force).await?;
+        if !removal.force {
+            self.check_objections().await?;
+        }
         let ids = BTreeSet::from([member.id]);
         let mut voters = self.voters();
         if !voters.remove(&member.id) {
@@ -384,28 +393,6 @@ impl RaftHandle {
         let log_id = self.change(turn, removed, false).await?;
         warn_if_two_voters(&voters);
         Ok(log_id)
-    }
-
-    /// Checks that `member` doesn't report changes that this leader lacks. Succeeds if it doesn't respond, because lost
-    /// members must be removable, and if `force` is set.
-    async fn check_has_no_newer_data(
-        &self,
-        member: &MemberView,
-        force: bool,
-    ) -> Result<(), MembershipError> {
-        if force || member.id == self.shared.storage.node_id() {
-            return Ok(());
-        }
-        let peers = &self.shared.peers;
-        let described = peers.describe_member(member.id, &member.member, DESCRIBE_TIMEOUT);
-        match described.await {
-            Ok(described) if described.rejects_leader => Err(MembershipError::Conflict(format!(
-                "'{}' rejects the leader, and may have the only copy of the newest keys; keep its disk, and follow \
-                 'An old disk' in keys-at-risk.md",
-                member.member.name
-            ))),
-            _ => Ok(()),
-        }
     }
 
     /// Returns the IDs of the voters. During a membership change, returns the new voters.

@@ -12,23 +12,22 @@ use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader as _};
 use tokio::runtime::Handle;
 
-use super::error::ClusterError;
 use super::handle::Raft;
-use super::peers::PeerClient as _;
+use super::member_survey::{MemberObjection, MemberSurvey};
 use super::propose::request_id;
 use super::start::authorities;
 use super::transport::dial::{DialAddressOverrides, Dialer};
 use super::transport::network::Network;
 use super::transport::tls::{ClusterTls, TlsError};
-use super::view::QuorumContactTracker;
-use crate::base::limits::DESCRIBE_TIMEOUT;
+use super::view::{MemberView, QuorumContactTracker};
 use crate::base::secret::Key256;
 use crate::machine::{Command, Level, Op, Outcome, Proposal, State};
 use crate::storage::{
     DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageError, StorageHandle, Vote,
 };
 
-/// Number of attempts to reach another member before a recovery considers it lost.
+/// Number of attempts to reach another member before a recovery considers it lost. A busy member may fail
+/// the first ones.
 const RECOVERY_ATTEMPTS: u32 = 4;
 
 /// Timeout for a recovered node to apply its whole log.
@@ -78,15 +77,10 @@ pub struct StoredClusterInfo {
 pub enum RecoveryObjection {
     /// These voters respond, and form a majority without the node.
     Majority(Vec<String>),
-    /// The named member reports that the cluster was already recovered without this node.
-    Excluded(String),
-}
-
-/// Result of contacting another member before a disaster recovery.
-enum MemberResponse {
-    Present,
-    Excludes,
-    Absent,
+    /// The named member has applied log entries that the node lacks.
+    NewerData(String),
+    /// A member objects to any step that can't be undone.
+    Member(MemberObjection),
 }
 
 impl StoredClusterInfo {
@@ -103,37 +97,25 @@ impl StoredClusterInfo {
         routes: &[(String, String)],
     ) -> Result<Option<RecoveryObjection>, RecoveryError> {
         let dialer = dialer(node, authority_seeds, routes)?;
-        let asked = self.others.iter().map(|(id, member, is_voter)| {
-            let dialer = dialer.clone();
-            async move { (member, *is_voter, query_member(&dialer, *id, member).await) }
+        let others = self.others.iter().map(|(id, member, is_voter)| MemberView {
+            id: *id,
+            member: member.clone(),
+            is_voter: *is_voter,
+            matched: None,
         });
-        let mut present = Vec::new();
-        for (member, is_voter, answer) in futures_util::future::join_all(asked).await {
-            match answer {
-                MemberResponse::Excludes => {
-                    return Ok(Some(RecoveryObjection::Excluded(member.name.clone())));
-                }
-                MemberResponse::Present if is_voter => present.push(member.name.clone()),
-                MemberResponse::Present | MemberResponse::Absent => {}
-            }
+        let survey = MemberSurvey::run(&dialer, others.collect(), RECOVERY_ATTEMPTS).await;
+        if let Some(objection) = survey.objection() {
+            return Ok(Some(RecoveryObjection::Member(objection)));
         }
-        Ok((2 * present.len() > self.voters).then_some(RecoveryObjection::Majority(present)))
-    }
-}
-
-async fn query_member(dialer: &Dialer, id: NodeId, member: &Member) -> MemberResponse {
-    // Retry, so that a busy member is not mistaken for a lost one.
-    for _ in 0..RECOVERY_ATTEMPTS {
-        let answer = dialer.describe(&member.cluster_address, DESCRIBE_TIMEOUT);
-        match answer.await {
-            Ok(answer) if answer.id == id => return MemberResponse::Present,
-            // A node whose disk was replaced has a different ID.
-            Ok(_) => return MemberResponse::Absent,
-            Err(ClusterError::Excluded) => return MemberResponse::Excludes,
-            Err(_) => {}
+        let voters = survey.present().filter(|(member, _)| member.is_voter);
+        let voters: Vec<_> = voters.map(|(voter, _)| voter.member.name.clone()).collect();
+        if 2 * voters.len() > self.voters {
+            return Ok(Some(RecoveryObjection::Majority(voters)));
         }
+        let mut present = survey.present();
+        let newer = present.find(|(_, status)| status.applied > Some(self.last.index));
+        Ok(newer.map(|(newer, _)| RecoveryObjection::NewerData(newer.member.name.clone())))
     }
-    MemberResponse::Absent
 }
 
 fn dialer(

@@ -10,6 +10,7 @@ use crate::cli::args::{ColorFlag, EnclaveFlag, InsecureFlag, WatchFlag};
 #[derive(Subcommand)]
 pub(in crate::cli) enum ClusterCommand {
     Status(StatusArgs),
+    Bootstrap(BootstrapArgs),
     Join(JoinArgs),
     Promote(PromoteArgs),
     Remove(RemoveArgs),
@@ -156,6 +157,19 @@ pub(in crate::cli) struct StatusArgs {
     pub(in crate::cli) call: ServerCommandArgs,
 }
 
+/// Found an empty cluster after the data of all nodes was lost
+#[derive(Args)]
+#[command(
+    override_usage = "kes cluster bootstrap [options]",
+    after_help = "Nodes that have 'cluster.id' in their configuration and empty data directories wait for their volumes.\n\
+                  This command ends that wait, so that you can restore a snapshot. It is rejected unless all nodes in\n\
+                  'cluster.members' respond and have no data. Nodes without 'cluster.id' do not need it."
+)]
+pub(in crate::cli) struct BootstrapArgs {
+    #[command(flatten)]
+    pub(in crate::cli) call: ServerCommandArgs,
+}
+
 /// Add a member to the cluster
 #[derive(Args)]
 #[command(
@@ -195,7 +209,7 @@ pub(in crate::cli) struct PromoteArgs {
                   nothing could be changed until they return, and the removal could not be undone."
 )]
 pub(in crate::cli) struct RemoveArgs {
-    /// Remove the member even if too few of the remaining voters are reachable for a quorum, or it rejects the leader
+    /// Remove the member even if too few of the remaining voters are reachable for a quorum, or a member rejects the leader
     #[arg(long)]
     pub(in crate::cli) force: bool,
     /// Ignore names that do not match any member
@@ -272,7 +286,7 @@ pub(in crate::cli) struct RecoverArgs {
     /// Make the node the only member of its cluster
     #[arg(long)]
     pub(in crate::cli) alone: bool,
-    /// Apply '--alone' even if a majority responds without this node
+    /// Apply '--alone' even if a majority responds without this node, or a member has newer data
     #[arg(long)]
     pub(in crate::cli) force: bool,
     #[arg(hide = true, num_args = 0..)]

@@ -98,6 +98,7 @@ enum Plan<'a> {
 /// A request that `kes cluster` sends to a server.
 enum Request<'a> {
     Status(&'a StatusArgs),
+    Bootstrap,
     Join(JoinRequest),
     Promote(&'a str, bool),
     Remove(MemberRemovalArgs<'a>),
@@ -123,6 +124,9 @@ impl<'a> Plan<'a> {
         match command {
             ClusterCommand::Status(args) => {
                 Self::server_request("status", &args.call, |_| Ok(Request::Status(args)))
+            }
+            ClusterCommand::Bootstrap(args) => {
+                Self::server_request("bootstrap", &args.call, |_| Ok(Request::Bootstrap))
             }
             ClusterCommand::Join(args) => {
                 Self::server_request("join", &args.call, |rest| join_request(args, rest))
@@ -263,6 +267,10 @@ impl Request<'_> {
             Self::Remove(removal) => {
                 remove(client, removal).await?;
                 Ok(warn_if_two_voters(client).await)
+            }
+            Self::Bootstrap => {
+                let founded = client.bootstrap_cluster().await;
+                without_output(founded.or_failure("failed to bootstrap the cluster: "))
             }
             Self::Leave(force) => leave(client, *force).await,
             Self::Reset(directory, if_removed) => {

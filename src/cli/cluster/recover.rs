@@ -72,6 +72,12 @@ fn print_report(node: &RecoveryPreview) -> Result<(), Failure> {
     for damage in &node.damage {
         print_labeled_error("WARNING:", damage);
     }
+    if node.is_repeated {
+        print_labeled_error(
+            "WARNING:",
+            "this node was recovered before, and is still the only member of its cluster; nothing was changed",
+        );
+    }
     if node.replaced.is_some() && !node.remains.others.is_empty() {
         let others = names(node).join(", ");
         print_labeled_error(
@@ -134,6 +140,9 @@ fn report_text(output: &Output, node: &RecoveryPreview) -> String {
             values.push(("Former data", path.display().to_string()));
             "This node is now the only member of its cluster. Start it, start the others with empty data\n\
              directories, and add each with 'kes cluster join'.\n"
+        }
+        None if node.is_repeated => {
+            "Start this node, start the others with empty data directories, and add each with 'kes cluster join'.\n"
         }
         None => {
             "Run this on each node that still has data. The one with the highest last entry has the latest data;\n\

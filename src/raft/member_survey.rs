@@ -1,0 +1,158 @@
+//! Queries the status of all members, and finds their objections to a step that can't be undone.
+//!
+//! The node that receives a command knows only its own history of the cluster. Another member may know a different
+//! one, and the step could then destroy the last copy of a key. These steps therefore ask every member first: a removal,
+//! a root key rotation, a restore, a purge, raising the feature level, and a disaster recovery. Each step decides by
+//! itself what a member's silence means.
+
+use futures_util::future::join_all;
+
+use super::error::ClusterError;
+use super::handle::RaftHandle;
+use super::peers::{NodeDescription, PeerClient};
+use super::view::MemberView;
+use crate::base::limits::DESCRIBE_TIMEOUT;
+
+/// A member's reason against any step that can't be undone. The messages tell the operator what to do.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum MemberObjection {
+    /// The named member has committed log entries that the leader lacks.
+    #[error(
+        "'{0}' rejects the leader, and may have the only copy of the newest keys; keep its disk, and follow 'An old \
+         disk' in keys-at-risk.md"
+    )]
+    RejectsLeader(String),
+    /// The named member belongs to a cluster that a disaster recovery has continued without this node.
+    #[error(
+        "the cluster was recovered without this node, and continues on '{0}'; see 'A lost majority' in keys-at-risk.md"
+    )]
+    Excludes(String),
+    /// A member has found that the named nodes form a second cluster with the same ID.
+    #[error("{}", ClusterError::Duplicated(.0.clone()))]
+    Duplicated(String),
+}
+
+/// Result of querying one member.
+pub(super) enum MemberResponse {
+    /// The member has reported its status.
+    Present(Box<NodeDescription>),
+    /// The member has excluded this node from the cluster.
+    Excludes,
+    /// The member's status is unknown, for the given reason.
+    Absent(String),
+}
+
+impl MemberResponse {
+    /// Queries `member`, and repeats failed calls until there have been `attempts` calls.
+    async fn query(peers: &dyn PeerClient, member: &MemberView, attempts: u32) -> Self {
+        let address = &member.member.cluster_address;
+        let mut reason = String::new();
+        for _ in 0..attempts {
+            reason = match peers.describe(address, DESCRIBE_TIMEOUT).await {
+                Ok(status) if status.id == member.id => return Self::Present(Box::new(status)),
+                Ok(_) => {
+                    return Self::Absent(format!(
+                        "the node at {address} has another data directory than this member"
+                    ));
+                }
+                Err(ClusterError::Excluded) => return Self::Excludes,
+                Err(ClusterError::LeaderUnreachable(reason)) => reason,
+                Err(ClusterError::TimedOut) => format!("no response within {DESCRIBE_TIMEOUT:?}"),
+                Err(error) => error.to_string(),
+            };
+        }
+        Self::Absent(reason)
+    }
+
+    /// Returns the member's status, or the reason why it is unknown.
+    pub(super) fn into_status(self) -> Result<NodeDescription, String> {
+        match self {
+            Self::Present(status) => Ok(*status),
+            Self::Excludes => Err(ClusterError::Excluded.to_string()),
+            Self::Absent(reason) => Err(reason),
+        }
+    }
+
+    /// Returns the objection of the member called `name`, or `None` if it has none or doesn't respond.
+    fn objection(&self, name: &str) -> Option<MemberObjection> {
+        match self {
+            Self::Excludes => Some(MemberObjection::Excludes(name.to_owned())),
+            Self::Present(status) if status.rejects_leader => {
+                Some(MemberObjection::RejectsLeader(name.to_owned()))
+            }
+            Self::Present(status) if !status.duplicates.is_empty() => {
+                Some(MemberObjection::Duplicated(status.duplicates.join(", ")))
+            }
+            Self::Present(_) | Self::Absent(_) => None,
+        }
+    }
+}
+
+/// The responses of a cluster's members, except this node.
+pub(super) struct MemberSurvey {
+    pub(super) responses: Vec<(MemberView, MemberResponse)>,
+}
+
+impl MemberSurvey {
+    /// Queries `members` concurrently, each up to `attempts` times.
+    pub(super) async fn run(
+        peers: &dyn PeerClient,
+        members: Vec<MemberView>,
+        attempts: u32,
+    ) -> Self {
+        let queries = members.into_iter().map(|member| async move {
+            let response = MemberResponse::query(peers, &member, attempts).await;
+            (member, response)
+        });
+        Self {
+            responses: join_all(queries).await,
+        }
+    }
+
+    /// Returns the objection of the first member that has one.
+    pub(super) fn objection(&self) -> Option<MemberObjection> {
+        let mut responses = self.responses.iter();
+        responses.find_map(|(member, response)| response.objection(&member.member.name))
+    }
+
+    /// Returns the members that have reported their status.
+    pub(super) fn present(&self) -> impl Iterator<Item = (&MemberView, &NodeDescription)> {
+        let responses = self.responses.iter();
+        responses.filter_map(|(member, response)| match response {
+            MemberResponse::Present(status) => Some((member, &**status)),
+            MemberResponse::Excludes | MemberResponse::Absent(_) => None,
+        })
+    }
+}
+
+impl RaftHandle {
+    /// Asks every member whether it objects to a step that can't be undone. A member that doesn't respond has no
+    /// objection, because lost members must be removable.
+    ///
+    /// # Errors
+    ///
+    /// The [`MemberObjection`] of this node or of another member.
+    pub async fn check_objections(&self) -> Result<(), MemberObjection> {
+        if let Some(ClusterError::Duplicated(names)) = self.duplicate_cluster_error() {
+            return Err(MemberObjection::Duplicated(names));
+        }
+        self.survey_members().await.objection().map_or(Ok(()), Err)
+    }
+
+    /// Queries the status of all other members concurrently. A member's status is `None` if it doesn't respond, or if a
+    /// different node responds at its address.
+    pub(super) async fn query_members(&self) -> Vec<(MemberView, Option<NodeDescription>)> {
+        let responses = self.survey_members().await.responses.into_iter();
+        responses
+            .map(|(member, response)| (member, response.into_status().ok()))
+            .collect()
+    }
+
+    /// Queries all other members concurrently, each once.
+    pub(super) async fn survey_members(&self) -> MemberSurvey {
+        let view = self.view();
+        let mut others = view.members.clone();
+        others.retain(|member| member.id != view.node_id);
+        MemberSurvey::run(&*self.shared.peers, others, 1).await
+    }
+}
