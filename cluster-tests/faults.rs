@@ -17,7 +17,7 @@ mod test_cluster;
 use processes::ProcessCluster;
 
 /// Number of rounds in a normal `cargo test`, which has to finish within a minute.
-const ROUNDS: u64 = 6;
+const ROUNDS: u64 = 4;
 
 /// Reads a number from the environment variable `name`. Returns `None` if the variable is not set.
 pub(crate) fn number_from_env(name: &str) -> Option<u64> {

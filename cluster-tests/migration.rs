@@ -18,10 +18,10 @@ use crate::harness::http::{ClientSettings, Request};
 use crate::harness::http_access::NodeHttpConnections;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
-/// Returns the number of keys to create before the migration: `KES_MIGRATION_KEYS`, or 200.
+/// Returns the number of keys to create before the migration: `KES_MIGRATION_KEYS`, or 100.
 fn initial_key_count() -> usize {
     let asked = std::env::var("KES_MIGRATION_KEYS").ok();
-    asked.and_then(|text| text.parse().ok()).unwrap_or(200)
+    asked.and_then(|text| text.parse().ok()).unwrap_or(100)
 }
 
 /// Delay between two rounds of a client. It keeps the load continuous but leaves processor time for the nodes.
@@ -229,11 +229,13 @@ impl Load {
                 &format!("k{}", (number * 131 + round * 7) % initial_key_count()),
             )
             .await;
-            if round % 4 == 0 {
+            // The clients take turns, so that keys are created at all times. Each new key makes the migration longer.
+            let turn = round + number;
+            if turn.is_multiple_of(8) {
                 self.create(&mut nodes, first, &own).await;
                 self.generate(&mut nodes, first + 1, &own).await;
             }
-            if round % 16 == 0 {
+            if turn % 16 == 4 {
                 let doomed = format!("c{number}-{round}-doomed");
                 self.create(&mut nodes, first, &doomed).await;
                 self.delete(&mut nodes, first + 1, &doomed).await;

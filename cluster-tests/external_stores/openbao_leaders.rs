@@ -30,6 +30,8 @@ const USERS: usize = 3;
 const CREATES: usize = 5;
 /// Pause before a client retries while the keystore is unavailable.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Pause between two keys of a user. Each key makes all later listings and the final check longer.
+const USER_PAUSE: Duration = Duration::from_millis(250);
 
 /// Standalone servers. Unlike cluster nodes, they also report an unavailable keystore with 502, and can't write
 /// policies.
@@ -184,7 +186,7 @@ impl User {
                 self.decrypt(rng.below(self.data_keys.len())).await;
             }
             self.list().await;
-            pace(PAUSE).await;
+            pace(USER_PAUSE).await;
         }
         self
     }
