@@ -14,12 +14,14 @@ const PAST_FAILURES: &[(&str, u64)] = &[
     ("a_removed_leader_rejects_membership_changes", 27),
     ("a_higher_vote_does_not_stop_a_leader", 103),
     ("a_snapshot_does_not_shorten_a_pending_purge", 137),
-    ("a_half_removed_leader_rejects_membership_changes", 192),
+    ("a_half_removed_leader_rejects_membership_changes", 23),
     ("a_late_copy_of_a_rejected_request_has_no_effect", 285),
     (
         "a_node_that_is_paused_at_its_start_serves_no_deleted_key",
         789,
     ),
+    ("a_node_does_not_trust_its_first_message", 9583),
+    ("a_new_leader_does_not_resend_committed_entries", 10747),
 ];
 
 pub(crate) fn all() -> Vec<Trial> {

@@ -4,6 +4,7 @@
 //! failure except a timeout is reported as `Unreachable`, which makes openraft back off. A node that rejects a request
 //! or sends an invalid response would do the same on an immediate retry.
 
+mod committed_entries;
 mod responses;
 mod silence;
 
@@ -41,6 +42,7 @@ use crate::storage::{
     AppliedState, BlockingJobs, LeaderHistory, LogHistory, LogId, Member, NodeId, Snapshot,
     StorageHandle, TracedProposals, TypeConfig, Vote, WriteDelay,
 };
+use committed_entries::without_committed_entries;
 use responses::{is_higher_vote_too_early, validate_append_response};
 use silence::{SilenceEvent, SilenceTracker};
 
@@ -126,6 +128,8 @@ struct PeerReplicationStatus {
     refusal: Option<String>,
     /// This leader's vote, and the time of its first call to the peer.
     first_call: Option<(Vote, Instant)>,
+    /// The vote of this leader under which the peer was found to lack committed entries.
+    lagging_under: Option<Vote>,
     /// Each call of a read barrier holds a clone of this token.
     barrier_token: Arc<()>,
 }
@@ -190,8 +194,6 @@ type Failure = RPCError<NodeId, Member, RaftError<NodeId, Infallible>>;
 type SnapshotFailure = StreamingError<TypeConfig, Fatal<NodeId>>;
 
 impl RaftNetwork<TypeConfig> for NodeClient {
-    /// Sends as many entries as fit into one message. If the follower accepts them and more remain, reports a partial
-    /// success, so that openraft sends the rest next.
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -200,49 +202,16 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let _barrier_token = self
             .count_barrier_call(&request)
             .map_err(RPCError::Unreachable)?;
-        // Count the member as silent until it responds, because openraft may cancel this future first.
-        self.record_silence(request.vote, true);
-        let known = self.peer_state().last_acknowledged(&request.vote);
-        let before = request.prev_log_id;
-        let marks = before.map_or_else(Vec::new, |before| self.history.fingerprints_up_to(before));
-        let message = convert::append_request_to(&request, marks, APPEND_BYTES_MAX);
-        let mut message = message.map_err(invalid_response_error)?;
-        message.quorum_age_ms = self.overdue_quorum_age_ms(request.vote);
-        let sent = message.entries.len();
-        let mut message = request_with_timeout(message, call_timeout(&option));
-        let entries = request.entries.get(..sent).unwrap_or_default();
-        let traced = self.traced.contexts_of(entries);
-        let spans = ReplicationSpans::begin(traced, &self.name, self.links.address());
-        spans.inject_trace_contexts(message.metadata_mut());
-        let call = self.call(RPCTypes::AppendEntries, &option, |mut client| async move {
-            client.append_entries(message).await
-        });
-        let started = Instant::now();
-        let called = call.await;
-        drop(spans);
-        if called.is_ok() {
-            self.record_silence(request.vote, false);
-            if sent > 0 {
-                self.write_delay.record(started.elapsed());
+        let is_lagging = self.peer_state().lagging_under == Some(request.vote);
+        if !is_lagging && let Some(shorter) = without_committed_entries(&request) {
+            match self.send_entries(&shorter, &option).await? {
+                AppendEntriesResponse::Conflict => {
+                    self.peer_state().lagging_under = Some(request.vote);
+                }
+                answer => return Ok(answer),
             }
         }
-        let answer =
-            validate_append_response(&request, sent, called?).map_err(invalid_response_error)?;
-        let answer = self.replace_own_vote_in_response(answer);
-        let answer = match self.record_acknowledgement(&request, &answer, known) {
-            Ok(()) => answer,
-            Err(_) if self.needs_members_with_log_loss() => {
-                // Force a new term, in which the leader has no record of this member's log and brings it up to date.
-                let later = request.vote.leader_id.term + 1;
-                let later = Vote::new(later, self.links.node);
-                AppendEntriesResponse::HigherVote(later)
-            }
-            Err(forgotten) => return Err(RPCError::Unreachable(Unreachable::new(&forgotten))),
-        };
-        match is_higher_vote_too_early(&request, &answer) {
-            true => Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError))),
-            false => Ok(answer),
-        }
+        self.send_entries(&request, &option).await
     }
 
     async fn vote(
@@ -346,6 +315,58 @@ impl NodeClient {
     fn peer_state(&self) -> MutexGuard<'_, PeerReplicationStatus> {
         // Ignore poisoning: no operation leaves the value half-updated.
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends as many entries as fit into one message. If the follower accepts them and more remain, reports a partial
+    /// success, so that openraft sends the rest next.
+    async fn send_entries(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        option: &RPCOption,
+    ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
+        // Count the member as silent until it responds, because openraft may cancel this future first.
+        self.record_silence(request.vote, true);
+        let known = self.peer_state().last_acknowledged(&request.vote);
+        let before = request.prev_log_id;
+        let marks = before.map_or_else(Vec::new, |before| self.history.fingerprints_up_to(before));
+        let message = convert::append_request_to(request, marks, APPEND_BYTES_MAX);
+        let mut message = message.map_err(invalid_response_error)?;
+        message.quorum_age_ms = self.overdue_quorum_age_ms(request.vote);
+        let sent = message.entries.len();
+        let mut message = request_with_timeout(message, call_timeout(option));
+        let entries = request.entries.get(..sent).unwrap_or_default();
+        let traced = self.traced.contexts_of(entries);
+        let spans = ReplicationSpans::begin(traced, &self.name, self.links.address());
+        spans.inject_trace_contexts(message.metadata_mut());
+        let call = self.call(RPCTypes::AppendEntries, option, |mut client| async move {
+            client.append_entries(message).await
+        });
+        let started = Instant::now();
+        let called = call.await;
+        drop(spans);
+        if called.is_ok() {
+            self.record_silence(request.vote, false);
+            if sent > 0 {
+                self.write_delay.record(started.elapsed());
+            }
+        }
+        let answer =
+            validate_append_response(request, sent, called?).map_err(invalid_response_error)?;
+        let answer = self.replace_own_vote_in_response(answer);
+        let answer = match self.record_acknowledgement(request, &answer, known) {
+            Ok(()) => answer,
+            Err(_) if self.needs_members_with_log_loss() => {
+                // Force a new term, in which the leader has no record of this member's log and brings it up to date.
+                let later = request.vote.leader_id.term + 1;
+                let later = Vote::new(later, self.links.node);
+                AppendEntriesResponse::HigherVote(later)
+            }
+            Err(forgotten) => return Err(RPCError::Unreachable(Unreachable::new(&forgotten))),
+        };
+        match is_higher_vote_too_early(request, &answer) {
+            true => Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError))),
+            false => Ok(answer),
+        }
     }
 
     /// Returns a token that counts `request` as the call of a read barrier, or `None` if it is another call. Fails if

@@ -1,0 +1,91 @@
+//! Leaves out the entries that a member probably has when a new leader first contacts it.
+//!
+//! A new leader doesn't know how much of its log a member has. openraft finds out with a binary search, in which it sends
+//! the second half of the log again. Nothing is committed meanwhile, so on a slow link each election would take seconds
+//! longer. A member that accepts the entries after an entry also has all entries up to that one.
+
+use openraft::raft::AppendEntriesRequest;
+
+use crate::base::limits::APPEND_BYTES_MAX;
+use crate::raft::transport::convert;
+use crate::storage::TypeConfig;
+
+/// Returns `request` without the committed entries at its beginning, but with at least one entry.
+///
+/// Returns `None` if the request begins with an entry of the current leader, or fits into one call. The shorter request
+/// costs an additional round trip if the member lacks committed entries.
+pub(super) fn without_committed_entries(
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> Option<AppendEntriesRequest<TypeConfig>> {
+    let (_, all_but_last) = request.entries.split_last()?;
+    if all_but_last.first()?.log_id.leader_id == request.vote.leader_id {
+        return None;
+    }
+    let committed =
+        all_but_last.partition_point(|entry| Some(entry.log_id) <= request.leader_commit);
+    let last_committed = all_but_last[..committed].last()?;
+    let one_call = convert::append_request_to(request, Vec::new(), APPEND_BYTES_MAX).ok()?;
+    (one_call.entries.len() < request.entries.len()).then(|| AppendEntriesRequest {
+        vote: request.vote,
+        prev_log_id: Some(last_committed.log_id),
+        entries: request.entries[committed..].to_vec(),
+        leader_commit: request.leader_commit,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::{CommittedLeaderId, Entry, EntryPayload};
+
+    use super::*;
+    use crate::machine::{Command, Op, Proposal};
+    use crate::storage::{LogId, Vote};
+
+    fn log_id(index: u64) -> LogId {
+        LogId::new(CommittedLeaderId::new(3, 1), index)
+    }
+
+    /// Returns a request of the leader of `term` with the entries 11 to 20 of term 3, each with `bytes` bytes.
+    fn request(term: u64, bytes: usize, committed: u64) -> AppendEntriesRequest<TypeConfig> {
+        let entries = (11..=20).map(|index| {
+            let name = "k".repeat(bytes);
+            let proposals = vec![Proposal {
+                request_id: u128::from(index),
+                op: Op::DeleteKey { name },
+            }];
+            Entry {
+                log_id: log_id(index),
+                payload: EntryPayload::Normal(Command { proposals }.into()),
+            }
+        });
+        AppendEntriesRequest {
+            vote: Vote::new_committed(term, 1),
+            prev_log_id: Some(log_id(10)),
+            entries: entries.collect(),
+            leader_commit: Some(log_id(committed)),
+        }
+    }
+
+    #[test]
+    fn a_new_leader_leaves_out_committed_entries_that_need_several_calls() {
+        for (committed, previous) in [(11, 11), (17, 17), (20, 19), (30, 19)] {
+            let request = request(4, APPEND_BYTES_MAX / 4, committed);
+            let shorter = without_committed_entries(&request).expect("a shorter request");
+            assert_eq!(shorter.prev_log_id, Some(log_id(previous)));
+            let indexes = shorter.entries.iter().map(|entry| entry.log_id.index);
+            assert!(indexes.eq(previous + 1..=20), "{committed}");
+        }
+    }
+
+    #[test]
+    fn small_requests_own_entries_and_uncommitted_entries_are_sent_whole() {
+        let large = APPEND_BYTES_MAX / 4;
+        for request in [
+            request(4, 100, 17),
+            request(3, large, 17),
+            request(4, large, 10),
+        ] {
+            assert!(without_committed_entries(&request).is_none());
+        }
+    }
+}
