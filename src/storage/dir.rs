@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use self::version::VersionError;
+use self::version::{VersionError, VersionFile};
 use super::types::NodeId;
 use crate::crypto::random;
 use crate::machine::MinimumRelease;
@@ -57,7 +57,7 @@ pub(super) const RECOVERY_ADVICE: &str = "move the data directory away and start
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
     /// A file system operation failed.
-    #[error("failed to {action} '{}': {source}", path.display())]
+    #[error("failed to {action} '{}': {source}{}", path.display(), advice_for(source))]
     Io {
         /// Operation that failed.
         action: &'static str,
@@ -67,7 +67,7 @@ pub enum DirError {
         source: io::Error,
     },
     /// The directory is already locked, by another process or by this one.
-    #[error("data directory '{}' is in use by another process", path.display())]
+    #[error("data directory '{}' is in use by another process; stop the server that uses it", path.display())]
     InUse {
         /// Path of the data directory.
         path: PathBuf,
@@ -138,6 +138,15 @@ pub enum DirError {
     Random(#[from] random::RandomError),
 }
 
+fn advice_for(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            "; the user of the server must own the directory and its files"
+        }
+        _ => "",
+    }
+}
+
 /// An open data directory, locked until this value is dropped.
 #[derive(Debug)]
 pub struct DataDir {
@@ -145,6 +154,7 @@ pub struct DataDir {
     node_id: NodeId,
     /// Feature level that a program must support to read the directory.
     level: AtomicU32,
+    version_file: VersionFile,
     _lock: DirectoryLock,
 }
 
@@ -172,6 +182,7 @@ impl DataDir {
             path: path.to_owned(),
             node_id,
             level: AtomicU32::new(level),
+            version_file: VersionFile::open(path.join(VERSION)),
             _lock: lock,
         })
     }
@@ -212,10 +223,7 @@ impl DataDir {
     /// Blocks.
     pub(super) fn raise_level(&self, required: &MinimumRelease) -> Result<(), DirError> {
         if self.is_below_level(required) {
-            replace_file(
-                &self.path.join(VERSION),
-                version::file_content(required).as_bytes(),
-            )?;
+            self.version_file.write(required)?;
             self.level.fetch_max(required.level, Ordering::AcqRel);
         }
         Ok(())
@@ -331,9 +339,7 @@ pub(super) fn sync_directory(path: &Path) -> Result<(), DirError> {
 ///
 /// [`DirError::Io`] if writing fails. The file then has either its old or its complete new content.
 pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), DirError> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".tmp");
-    let temporary = PathBuf::from(temporary);
+    let temporary = temporary_path(path);
     let written = OpenOptions::new()
         .write(true)
         .create(true)
@@ -347,6 +353,13 @@ pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), DirError> {
     written.map_err(to_dir_error("write", &temporary))?;
     std::fs::rename(&temporary, path).map_err(to_dir_error("create", path))?;
     sync_directory(parent_of(path))
+}
+
+/// Returns the path at which [`replace_file`] prepares the new content of `path`.
+fn temporary_path(path: &Path) -> PathBuf {
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".tmp");
+    PathBuf::from(temporary)
 }
 
 pub(super) fn to_dir_error(

@@ -144,6 +144,21 @@ fn damaged_identities_and_other_versions_are_refused() {
 }
 
 #[test]
+fn the_feature_level_is_recorded_although_no_file_can_be_created() {
+    let folder = folder();
+    let (path, moved) = (folder.path().join("data"), folder.path().join("moved"));
+    let dir = DataDir::open(&path).expect("new");
+    let levels = [1, supported()].map(|level| MinimumRelease::of(level).expect("a release"));
+    dir.raise_level(&levels[0]).expect("written");
+    // Move the directory, because permissions would not affect root.
+    std::fs::rename(&path, &moved).expect("moved");
+    dir.raise_level(&levels[1]).expect("written");
+    drop(dir);
+    let dir = DataDir::open(&moved).expect("a valid directory");
+    assert!(!dir.is_below_level(&levels[1]));
+}
+
+#[test]
 fn older_programs_reject_a_directory_with_a_higher_feature_level() {
     let folder = folder();
     let dir = DataDir::open(folder.path()).expect("new");

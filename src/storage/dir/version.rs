@@ -9,6 +9,13 @@
 //! When the first release is started on newer data, it prints the first line of the file. That line therefore names the
 //! required release.
 
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use super::{DirError, replace_file, temporary_path};
 use crate::machine::level::{Level, MinimumRelease, supported};
 
 /// Content of `VERSION` at feature level 0.
@@ -17,8 +24,58 @@ pub(super) const LEVEL_0_CONTENT: &str = "keswick data 1\n";
 /// Text that precedes the feature level in `VERSION`.
 const LEVEL_PREFIX: &str = "keswick data 1, level ";
 
+/// The `VERSION` file of an open data directory.
+///
+/// The file is kept open, so that it can be written even if no file can be created, because the inodes are used up or
+/// the directory has another owner. All members write it at the same log entry, so a failure would stop the cluster.
+#[derive(Debug)]
+pub(super) struct VersionFile {
+    path: PathBuf,
+    /// `None` if the file can't be opened for writing.
+    file: Mutex<Option<File>>,
+}
+
+impl VersionFile {
+    pub(super) fn open(path: PathBuf) -> Self {
+        let file = Mutex::new(open_for_writing(&path));
+        Self { path, file }
+    }
+
+    /// Durably records that the data needs the feature level `required`. The change is atomic, unless no file can be
+    /// created.
+    pub(super) fn write(&self, required: &MinimumRelease) -> Result<(), DirError> {
+        let content = file_content(required);
+        // Ignore poisoning: no operation leaves the value half-updated.
+        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        match (replace_file(&self.path, content.as_bytes()), &*file) {
+            (Ok(()), _) => {
+                *file = open_for_writing(&self.path);
+                Ok(())
+            }
+            (Err(error), Some(file)) if !temporary_path(&self.path).exists() => {
+                overwrite(file, content.as_bytes()).map_err(|_| error)
+            }
+            (Err(error), _) => Err(error),
+        }
+    }
+}
+
+fn open_for_writing(path: &Path) -> Option<File> {
+    OpenOptions::new().write(true).open(path).ok()
+}
+
+/// Durably overwrites the content of `file`. Fails if the file has been replaced or removed.
+fn overwrite(file: &File, content: &[u8]) -> io::Result<()> {
+    if file.metadata()?.nlink() == 0 {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    file.write_all_at(content, 0)?;
+    file.set_len(content.len() as u64)?;
+    file.sync_all()
+}
+
 /// Returns the content of `VERSION` for data that needs the feature level `required`.
-pub(super) fn file_content(required: &MinimumRelease) -> String {
+fn file_content(required: &MinimumRelease) -> String {
     let MinimumRelease { level, release } = required;
     format!("keswick {release} or newer\n{LEVEL_PREFIX}{level}\n")
 }
