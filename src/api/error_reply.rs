@@ -286,7 +286,7 @@ fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
             | OpenBackupError::Rejected(_) => 400,
         },
         RestoreError::Storage(_) => 500,
-        RestoreError::Propose(_) | RestoreError::Cluster(_) => 503,
+        RestoreError::NoCluster | RestoreError::Propose(_) | RestoreError::Cluster(_) => 503,
     };
     (status, error.to_string().into())
 }

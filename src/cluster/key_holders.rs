@@ -94,7 +94,7 @@ impl std::fmt::Display for MissingRootKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let ids: Vec<_> = self.0.iter().map(ToString::to_string).collect();
         match ids.is_empty() {
-            true => Ok(()),
+            true => f.write_str("; add the key to `cluster.root_key` and reload the node first"),
             false => write!(f, "; it needs shares of root key {}", ids.join(" or ")),
         }
     }

@@ -44,10 +44,17 @@ pub enum RestoreError {
     /// The cluster is not empty, so restoring would mix the snapshot with existing data.
     #[error(
         "the cluster is not empty (keys: {}, removed keys: {}, policies: {}, identities: {}); restore the snapshot \
-         into a new cluster, without `keys` and `aws_kms` in its configuration, or purge its removed keys",
+         into a new cluster, without `keys` and `aws_kms` in its configuration, or purge its removed keys. To add only \
+         the keys that this cluster lacks, use 'kes cluster snapshot merge'",
         .0.keys, .0.deleted, .0.policies, .0.identities
     )]
     NotEmpty(RecordCounts),
+    /// This node has no cluster into which the snapshot could be restored.
+    #[error(
+        "{}; start all nodes of the new cluster. If they wait because of `cluster.id`, run 'kes cluster bootstrap'",
+        ClusterError::NotMember
+    )]
+    NoCluster,
     /// The snapshot contains keys, but the cluster reads keys only from its external keystore.
     #[error(
         "the snapshot contains {0} keys, but this cluster stores its keys in an external keystore; \
@@ -245,7 +252,10 @@ impl RestoreCoordinator {
 
     /// Checks that the cluster is empty, apart from the data of an unfinished restore.
     async fn check_empty(&self) -> Result<(), RestoreError> {
-        self.raft.read_barrier().await?;
+        match self.raft.read_barrier().await {
+            Err(ClusterError::NotMember) => return Err(RestoreError::NoCluster),
+            barrier => barrier?,
+        };
         self.raft.with_state(|state| {
             if state.cluster_id().is_none() {
                 return Err(ClusterError::NotMember.into());

@@ -112,6 +112,7 @@ impl RunningCluster {
         let data = path.clone();
         let opened = task::spawn_blocking(move || {
             let storage = Storage::open(&data, Arc::new(NoopDiskHooks))?;
+            super::former_directory::warn_if_present(&data);
             let level_age = level_age::read(&data, storage.handle.was_used_by_older_release());
             Ok::<_, OpenError>((storage, level_age))
         });

@@ -10,6 +10,7 @@ mod cluster;
 mod dev;
 mod error;
 mod export;
+mod former_directory;
 mod hardening;
 mod join_secrets;
 mod keystore;

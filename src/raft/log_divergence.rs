@@ -39,7 +39,7 @@ impl Refusal {
     fn error(&self) -> ClusterError {
         ClusterError::Contradicted(format!(
             "the log of the leader {} diverges from the log of this node from entry {} on: the \
-             data directory of one of the two nodes is an older copy",
+             data directory of one of the two nodes is an older copy; see 'An old disk' in keys-at-risk.md",
             self.leader, self.found.own.index
         ))
     }

@@ -479,7 +479,8 @@ async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn, was_empt
                 // Only warn: restoring a snapshot file changes the ID, and must not prevent the next start.
                 tracing::warn!(
                     "this node belongs to the cluster {id}, but `cluster.id` is {configured}; check that the right \
-                     volume is mounted, or correct the setting"
+                     volume is mounted. If this cluster replaces a lost one, add the keys with \
+                     `kes cluster snapshot restore`. Otherwise correct the setting"
                 );
             }
             return;

@@ -112,7 +112,8 @@ impl RunningCluster {
         let is_known = self.seals.check(state).is_ok();
         NodeError::Cluster(match error {
             SealError::UnknownRootKey { .. } if is_known => format!(
-                "{error}. If that key is lost, do not restart this node, which still has it; write \
+                "{error}. To replace that key, run 'kes cluster root-key rotate' before you remove it. \
+                 If that key is lost, do not restart this node, which still has it; write \
                  '{IN_MEMORY}' in place of the key, and rotate to the new one"
             ),
             error => error.to_string(),
