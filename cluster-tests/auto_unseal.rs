@@ -25,21 +25,25 @@ pub(crate) const PLAIN_ROOT_KEY: &str = "    file: {RUN}/root.key\n";
 fn services(services: &[(&str, &Server)]) -> String {
     let mut settings = format!("{PLAIN_ROOT_KEY}    unseal:\n");
     for (name, server) in services {
-        let ca = server.run.path("server.crt");
-        settings.push_str(&format!(
-            "      {name}:
+        settings.push_str(&service_settings(name, server));
+    }
+    settings
+}
+
+/// Returns the entry of `cluster.root_key.unseal` that names `server` as the service `name`.
+pub(crate) fn service_settings(name: &str, server: &Server) -> String {
+    format!(
+        "      {name}:
         kes:
           endpoint: https://127.0.0.1:{}
           key: predefined-key
           credentials: {{ key: \"{}\" }}
           tls: {{ ca: {} }}
 ",
-            server.port,
-            api_key(EDGE),
-            ca.display()
-        ));
-    }
-    settings
+        server.port,
+        api_key(EDGE),
+        server.run.path("server.crt").display()
+    )
 }
 
 /// Returns whether `content` contains the root key `key`, as text or as raw bytes.

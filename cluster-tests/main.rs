@@ -56,6 +56,7 @@ mod migration;
 mod old_disks;
 mod outage;
 mod policies;
+mod procedures;
 mod prometheus;
 mod quickstart;
 mod race;

@@ -3,7 +3,7 @@
 #
 #     scripts/random-rounds.sh [SUITE]...
 #
-# Suites (default: all): faults mishaps crashes races leaders migrations protocol power-cuts
+# Suites (default: all): faults mishaps crashes races leaders migrations protocol procedures power-cuts
 # A failure prints the command that reproduces it. Set KES_FAULT_SEED to run the rounds of a specific seed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -23,12 +23,13 @@ run() {
     leaders) KES_MISHAP_ROUNDS=50 play openbao_leaders ;;
     migrations) KES_MIGRATION_KEYS=800 play migration:: ;;
     protocol) PROPTEST_CASES=6000 scripts/test-filter.sh lib every_order_of_calls ;;
+    procedures) KES_PROCEDURES=/ play procedures:: ;;
     power-cuts) bash scripts/crash/power-cut.sh 1000 "${KES_FAULT_SEED:-$RANDOM}" ;;
     *) echo "no such suite: $1" >&2; exit 2 ;;
     esac
 }
 
-[ $# -gt 0 ] || set -- faults mishaps crashes races leaders migrations protocol power-cuts
+[ $# -gt 0 ] || set -- faults mishaps crashes races leaders migrations protocol procedures power-cuts
 for suite in "$@"; do
     printf '\n== %s\n' "$suite"
     run "$suite"

@@ -69,6 +69,11 @@ impl Node {
         Server::try_start(&self.run, self.port, &args)
     }
 
+    /// Writes `server.yml` without starting or reloading the node.
+    pub(crate) fn write_current_config(&self) {
+        self.write_config(&self.config);
+    }
+
     fn write_config(&self, config: &str) {
         self.run
             .write("server.yml", self.run.fill_placeholders(config, self.port));
