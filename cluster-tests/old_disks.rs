@@ -256,6 +256,14 @@ async fn copy_data_to_all_nodes(cluster: &mut Cluster, newest: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_current_disk_survives_two_old_ones() {
     let mut cluster = Cluster::start(3).await;
+    // Only a cluster with a raised feature level keeps deleted keys.
+    assert_eq!(
+        cluster.nodes[0]
+            .call("POST", "/v1/cluster/upgrade")
+            .await
+            .status,
+        200
+    );
     let old = names("old", 5);
     create(&cluster.nodes[0], &old).await;
     let copies = DiskCopies::copy_first_two(&mut cluster).await;
@@ -266,14 +274,6 @@ async fn the_last_current_disk_survives_two_old_ones() {
     copies.restore_and_start_first_two(&mut cluster).await;
     // Create a different key under a name that the third node also has.
     create(&cluster.nodes[0], &new[..1]).await;
-    // Only a cluster with a raised feature level keeps deleted keys.
-    assert_eq!(
-        cluster.nodes[0]
-            .call("POST", "/v1/cluster/upgrade")
-            .await
-            .status,
-        200
-    );
     assert_eq!(
         cluster.nodes[0]
             .call("DELETE", "/v1/key/delete/old-4")
