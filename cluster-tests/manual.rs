@@ -40,8 +40,8 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     ),
     (
         "keys-at-risk.md",
-        "mv -T /var/lib/kes",
-        "needs disks that were put back: `old_disks.rs`",
+        "cp -aT /mnt/node3/kes",
+        "needs disks that were put back: `procedures.rs`",
     ),
     (
         "keys-at-risk.md",
