@@ -290,12 +290,13 @@ impl RaftHandle {
         self.shared.refused.is_refused() || self.has_lost_contact()
     }
 
-    /// Returns whether this node has not heard from a quorum for longer than `cluster.stale_reads`.
+    /// Returns whether this node has not heard from a quorum for longer than `cluster.stale_reads`, or knows that it
+    /// was removed.
     ///
-    /// Hot path: one atomic load and one clock read.
+    /// Hot path: two atomic loads and one clock read.
     pub fn has_lost_contact(&self) -> bool {
         let age = self.contact_age();
-        age.is_none_or(|age| age > self.shared.settings.stale_reads_max)
+        self.is_removed() || age.is_none_or(|age| age > self.shared.settings.stale_reads_max)
     }
 
     /// Waits until this node has applied every change that any node acknowledged before this call. Afterwards, a record

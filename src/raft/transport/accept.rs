@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
 use super::stream::NodeStream;
-use super::tls::{ClusterTls, PeerCertificateError, handshake_failure, speaks_h2};
+use super::tls::{AuthorityId, ClusterTls, PeerCertificateError, handshake_failure, speaks_h2};
 use crate::base::limits::{CLUSTER_HANDSHAKES_MAX, TLS_HANDSHAKE_TIMEOUT};
 
 /// Maximum number of connections from other nodes to the cluster port.
@@ -26,6 +26,12 @@ const CLUSTER_CONNECTIONS_MAX: usize = 256;
 
 /// Pause after `accept` fails, most likely because no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// How often a connection checks that the authority of its peer is still trusted.
+const TRUST_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a connection stays open after its authority has lost trust, so that calls in progress can finish.
+const DISTRUST_GRACE: Duration = Duration::from_secs(3);
 
 /// Minimum interval between log messages about rejected connections, so that an attacker can't flood the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -159,6 +165,22 @@ impl HandshakeContext {
         let peer = self.tls.peer_of(connection, false)?;
         let place = Arc::clone(&self.places).try_acquire_owned();
         let place = place.map_err(|_| AcceptError::TooMany)?;
-        Ok(NodeStream::new(stream, peer, place, self.is_cut))
+        let cut = self.until_cut(peer.authority);
+        Ok(NodeStream::new(stream, peer, place, cut))
+    }
+
+    /// Waits until the server stops, or `authority` is no longer trusted. Otherwise whoever has stolen a former secret
+    /// could keep all connection slots occupied.
+    async fn until_cut(mut self, authority: AuthorityId) {
+        let distrusted = async {
+            while self.tls.trusts(authority) {
+                tokio::time::sleep(TRUST_CHECK_INTERVAL).await;
+            }
+            tokio::time::sleep(DISTRUST_GRACE).await;
+        };
+        tokio::select! {
+            () = distrusted => {}
+            _ = self.is_cut.wait_for(|is_cut| *is_cut) => {}
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
@@ -26,20 +26,17 @@ pub(super) struct NodeStream {
 }
 
 impl NodeStream {
-    /// Wraps `tls` in a stream that fails as soon as `is_cut` becomes true or its sender is dropped.
+    /// Wraps `tls` in a stream that fails as soon as `cut` has completed.
     pub(super) fn new(
         tls: TlsStream<TcpStream>,
         peer: Peer,
         place: OwnedSemaphorePermit,
-        mut is_cut: watch::Receiver<bool>,
+        cut: impl Future<Output = ()> + Send + 'static,
     ) -> Self {
-        let cut: CloseSignal = Box::pin(async move {
-            let _ = is_cut.wait_for(|is_cut| *is_cut).await;
-        });
         Self {
             tls,
             peer,
-            cut: Some(cut),
+            cut: Some(Box::pin(cut)),
             _place: place,
         }
     }

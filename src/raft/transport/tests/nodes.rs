@@ -16,7 +16,7 @@ use crate::raft::error::{ClusterError, ProposeError};
 use crate::raft::membership::{MembershipError, RemovalRequest};
 use crate::raft::peers::PeerClient as _;
 use crate::raft::transport::dial::{DialAddressOverrides, Dialer};
-use crate::raft::transport::tls::ClusterTls;
+use crate::raft::transport::tls::{ClusterTls, placeholder_server_name};
 use crate::storage::{TypeConfig, Vote};
 
 const SHORT: Duration = Duration::from_secs(10);
@@ -251,6 +251,29 @@ async fn an_open_connection_is_rejected_once_its_root_key_is_untrusted() {
         .expect("replaced");
     assert!(matches!(ask().await, Err(ClusterError::NotLeader)));
     assert_eq!(one.map.dial_count(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_connection_is_closed_once_its_root_key_is_untrusted() {
+    let (one, two) = (Node::start("one").await, Node::start("two").await);
+    let (config, _) = one.tls.client_config(Some(two.id)).expect("settings");
+    let tcp = tokio::net::TcpStream::connect(&two.member.cluster_address).await;
+    let name = placeholder_server_name();
+    let stream = tokio_rustls::TlsConnector::from(config).connect(name, tcp.expect("a connection"));
+    let (mut client, connection) = h2::client::handshake(stream.await.expect("a handshake"))
+        .await
+        .expect("HTTP/2");
+    // The connection responds to the server's pings, so only the loss of trust can end it.
+    let connection = task::spawn(connection);
+    let request = http::Request::get("https://node/")
+        .body(())
+        .expect("a request");
+    let (response, _) = client.send_request(request, true).expect("sent");
+    response.await.expect("a response");
+    two.tls
+        .replace_authorities(authorities(&[8]))
+        .expect("replaced");
+    drop(within_test_timeout(connection).await);
 }
 
 /// The host names of nodes may not resolve at the moment when the certificates are renewed.
