@@ -15,6 +15,7 @@
     reason = "measurements are reported, and shown by the test runner on failure"
 )]
 
+mod access;
 mod audit;
 mod audit_disk;
 mod auto_unseal;

@@ -37,6 +37,7 @@ fn record(number: u32) -> RequestRecord<'static> {
         method: Cow::Borrowed("PUT"),
         path: path.into(),
         key_at: Some("/v1/key/decrypt/".len()),
+        details: Vec::new(),
         outcome: RequestOutcome::Allowed,
         status: 200,
         answer: ResponseDelivery::Sent,

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use super::caller::AuthenticationError;
 use super::denials::DenialLogDeduplicator;
 use super::request::{Failure, Request, RequestInfo};
-use crate::audit::{AuditLogUnwritable, AuditSink};
+use crate::audit::{AuditLogUnwritable, AuditSink, Detail};
 use crate::authz::{AccessDenied, Authorizer, Permit};
 use crate::base::identity::Identity;
 use crate::telemetry::metrics::Rejection;
@@ -214,6 +214,33 @@ impl Guard {
         Ok(())
     }
 
+    /// Checks a request again that has waited since it was allowed, because its right may have been revoked meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`Self::check_again`].
+    pub async fn check_after_delay(
+        &self,
+        request: &mut Request<'_>,
+        access: Access,
+    ) -> Result<(), Refusal> {
+        request.has_current_policies = false;
+        match self.check(request, access) {
+            Err(Refusal::Undecided) => self.check_again(request, access).await,
+            checked => checked,
+        }
+    }
+
+    /// Returns whether `identity` may still call `path`. A stream asks this before each item, because it outlives the
+    /// check of its request.
+    pub async fn still_allows(&self, identity: &Identity, path: &str) -> bool {
+        let decided = self.decide(identity, path);
+        match self.authorizer.needs_read_barrier(identity, &decided) {
+            true => self.authorizer.catch_up().await && self.decide(identity, path).is_ok(),
+            false => decided.is_ok(),
+        }
+    }
+
     /// Catches up with the leader's policies and checks the request again. Call this after [`Refusal::Undecided`].
     ///
     /// # Errors
@@ -314,6 +341,9 @@ impl Guard {
         operation: &str,
         key: &str,
     ) -> Result<(), Refusal> {
+        if request.trail.is_some() {
+            request.add_detail("other_key", Detail::text(key));
+        }
         if self.is_reserved(key) && !self.is_admin(&request.identity) {
             return Err(Refusal::NotAllowed);
         }

@@ -7,7 +7,7 @@
 //! Hot path: one comparison if the audit log is disabled, and no allocation if it is enabled.
 
 use std::borrow::Cow;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::time::Instant;
 
@@ -15,21 +15,28 @@ use tracing::{Instrument as _, Span};
 
 use super::caller::Peer;
 use crate::audit::{
-    AuditLog, AuditLogUnwritable, CLIENT_CLOSED_REQUEST, PendingWrite, RequestOutcome,
+    AuditLog, AuditLogUnwritable, CLIENT_CLOSED_REQUEST, Detail, PendingWrite, RequestOutcome,
     RequestRecord, ResponseDelivery,
 };
 use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
+use crate::base::printable::truncate;
 use crate::base::redaction::redact_keys;
 use crate::base::trace::RequestTrace;
 use crate::telemetry::traces::SPAN_TARGET;
+
+/// Maximum length of a path in the error log. Clients without any rights can send much longer paths.
+const LOGGED_PATH_BYTES_MAX: usize = 512;
+
+/// Maximum length of the reason for a denial in the error log. The reason may repeat the path.
+const LOGGED_REASON_BYTES_MAX: usize = 1024;
 
 /// Logs a message with the fields of a request. This is a macro because `tracing` needs the level at compile time.
 macro_rules! log {
     ($level:ident, $request:expr, $text:expr) => {
         tracing::$level!(
             req.method = $request.info.method,
-            req.path = &*redact_keys(&$request.info.path),
+            req.path = &*redact_keys(truncate(&$request.info.path, LOGGED_PATH_BYTES_MAX)),
             req.ip = %DisplayIp($request.info.peer),
             req.identity = %DisplayIdentity(&$request.identity),
             req.id = %$request.info.trace.request,
@@ -88,6 +95,8 @@ pub struct Request<'a> {
     pub(super) trail: Option<&'a AuditLog>,
     /// Whether the request's audit record still has to be written.
     pub(super) is_due: Cell<bool>,
+    /// Additional fields of the audit record.
+    details: RefCell<Vec<(&'static str, Detail)>>,
 }
 
 impl<'a> Request<'a> {
@@ -100,6 +109,7 @@ impl<'a> Request<'a> {
             is_unknown_client: false,
             trail,
             is_due: Cell::new(false),
+            details: RefCell::default(),
         }
     }
 
@@ -111,6 +121,13 @@ impl<'a> Request<'a> {
     /// Returns whether a policy allowed the request, or the client is the admin.
     pub fn is_authorized(&self) -> bool {
         self.is_authorized
+    }
+
+    /// Adds the field `name` to the audit record, or replaces it. Call this before the request's change begins.
+    pub fn add_detail(&self, name: &'static str, detail: Detail) {
+        let mut details = self.details.borrow_mut();
+        details.retain(|(known, _)| *known != name);
+        details.push((name, detail));
     }
 
     /// Takes over the job of writing this request's audit record, and returns the audit log. Returns `None` if auditing
@@ -134,6 +151,7 @@ impl<'a> Request<'a> {
             method: Cow::Borrowed(self.info.method),
             path: Cow::Borrowed(&*self.info.path),
             key_at: self.info.key_at,
+            details: self.details.borrow().clone(),
             outcome,
             status,
             answer,
@@ -212,8 +230,16 @@ impl<'a> Request<'a> {
     /// Logs why the request was rejected. Logs a warning if `is_news` is true, and a debug message otherwise.
     pub(super) fn log_denied(&self, reason: &dyn fmt::Display, is_news: bool) {
         match is_news {
-            true => log!(warn, self, reason),
-            false => log!(debug, self, reason),
+            true => log!(
+                warn,
+                self,
+                truncate(&reason.to_string(), LOGGED_REASON_BYTES_MAX)
+            ),
+            false => log!(
+                debug,
+                self,
+                truncate(&reason.to_string(), LOGGED_REASON_BYTES_MAX)
+            ),
         }
     }
 }

@@ -21,6 +21,9 @@ use crate::base::limits::REQUEST_BODY_TIMEOUT;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::request::for_request;
 
+/// Time after which a request that has waited for its body is authorized again.
+const PERMISSION_AGE_MAX: Duration = Duration::from_millis(100);
+
 /// An operation in the KES, Vault or AWS API.
 ///
 /// Each API maps its requests to a KES route and path, then calls [`dispatch`]. Policies, audit records, metrics and
@@ -52,10 +55,15 @@ pub(super) async fn dispatch(
     body: &mut impl BodyReceiver,
 ) -> Reply {
     let access = request.settings.access;
+    let mut checked_at = request.head.received;
     let checked = match api.guard().check(&mut request.common, access) {
         Err(Refusal::Undecided) => match api.seal_status() {
             Some(sealed) => return refuse(api, call, request, &ApiError::Sealed(sealed)),
-            None => Box::pin(api.guard().check_again(&mut request.common, access)).await,
+            None => {
+                let checked = Box::pin(api.guard().check_again(&mut request.common, access)).await;
+                checked_at = Instant::now();
+                checked
+            }
         },
         checked => checked,
     };
@@ -63,7 +71,7 @@ pub(super) async fn dispatch(
         return refuse(api, call, request, &refusal.into());
     }
     span::identify(&request.common);
-    let (request, timeout) = (&*request, request.settings.timeout);
+    let timeout = request.settings.timeout;
     let longest = call.body_bytes_max(request.route);
     let declared =
         usize::try_from(request.head.body_bytes.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
@@ -74,6 +82,15 @@ pub(super) async fn dispatch(
     let body = body.receive(declared.min(longest), body_timeout).await;
 
     let mut active = ActiveRequest::start(&api.metrics, request);
+    if active.started.duration_since(checked_at) > PERMISSION_AGE_MAX
+        && let Err(refusal) =
+            Box::pin(api.guard().check_after_delay(&mut request.common, access)).await
+    {
+        let reply = refuse(api, call, request, &refusal.into());
+        active.status = Some(reply.status);
+        return reply;
+    }
+    let request = &*request;
     let result = match (body, api.seal_status()) {
         (Body::TimedOut, _) => Err(ApiError::BodyTimedOut),
         (Body::Overloaded, _) => Err(ApiError::Overloaded),

@@ -30,6 +30,10 @@ pub enum ApiError {
     InvalidForwardedCertificate,
     /// A forwarded certificate is not trusted.
     UntrustedForwardedCertificate,
+    /// A reload has ended the trust in the certificate of an open connection. The client may have a newer one.
+    OutdatedConnection,
+    /// A request of the KES API has arrived at the port of another API.
+    WrongPort,
     /// The route doesn't accept this HTTP method.
     MethodNotAllowed {
         /// Method of the request.
@@ -111,7 +115,9 @@ impl ApiError {
             Self::NoForwardedCertificate
             | Self::SeveralForwardedCertificates
             | Self::InvalidForwardedCertificate
-            | Self::UntrustedForwardedCertificate => Rejection::Identity,
+            | Self::UntrustedForwardedCertificate
+            | Self::OutdatedConnection => Rejection::Identity,
+            Self::WrongPort => Rejection::Route,
             Self::MethodNotAllowed { .. } => Rejection::Method,
             Self::Overloaded => Rejection::Overload,
             Self::BodyTimedOut => Rejection::SlowBody,

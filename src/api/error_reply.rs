@@ -127,6 +127,14 @@ pub(super) fn status_and_message(error: &ApiError) -> StatusAndMessage {
         }
         ApiError::InvalidForwardedCertificate => fixed(400, "invalid client certificate"),
         ApiError::UntrustedForwardedCertificate => fixed(403, ""),
+        ApiError::OutdatedConnection => fixed(
+            503,
+            "the client certificate of this connection is no longer trusted; connect again",
+        ),
+        ApiError::WrongPort => fixed(
+            421,
+            "this port serves only Vault transit and AWS KMS; use the port of the KES API",
+        ),
         ApiError::MethodNotAllowed { received, expected } => (
             405,
             format!("received method '{received}' expected '{expected}'").into(),

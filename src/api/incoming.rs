@@ -53,18 +53,20 @@ pub trait Headers {
 pub struct Client<'a> {
     /// The other end of the connection, or the client whose certificate a trusted TLS proxy forwards.
     pub peer: &'a Peer,
-    /// Why the client behind a TLS proxy could not be identified. If set, `peer` is the proxy itself, and its
-    /// permissions must not be used.
-    pub proxy_error: Option<&'a ApiError>,
+    /// Why the client could not be identified, for example behind a TLS proxy. If set, the permissions of `peer` must
+    /// not be used.
+    pub peer_error: Option<&'a ApiError>,
+    /// Whether the client has connected to the port of the KES API.
+    pub is_on_main_port: bool,
     /// The last API key that was sent as a token on this connection.
     pub last_token: &'a TokenIdentityCache,
 }
 
 impl<'a> Client<'a> {
-    /// Returns the peer for routes that don't require a certificate. An unidentified client behind a TLS proxy is
+    /// Returns the peer for routes that don't require a certificate. A client that could not be identified is
     /// treated as anonymous.
     pub(super) fn peer_or_anonymous(&self) -> Cow<'a, Peer> {
-        match self.proxy_error {
+        match self.peer_error {
             None => Cow::Borrowed(self.peer),
             Some(_) => Cow::Owned(Peer {
                 ip: self.peer.ip,

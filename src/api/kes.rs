@@ -10,7 +10,7 @@ use super::error::ApiError;
 use super::error_reply::{error_reply, malformed_target, no_target, redirect, route_not_found};
 use super::incoming::{Body, BodyReceiver, Client, RequestHead};
 use super::reply::Reply;
-use super::route::{Operation, Route, RouteMatch, find};
+use super::route::{Operation, ROUTES, Route, RouteMatch, find};
 use super::routed_request::RoutedRequest;
 use super::{backup, cluster, identity, key, lifecycle, log, log_level, policy, status, unseal};
 use crate::access::Access;
@@ -30,7 +30,7 @@ pub(super) async fn respond(
     client: &Client<'_>,
     body: &mut impl BodyReceiver,
 ) -> Reply {
-    let (index, path) = match (find_route(api, head), client.proxy_error) {
+    let (index, path) = match (find_route(api, head), client.peer_error) {
         (Ok(found), _) => found,
         (Err(reply), None) => return reply,
         (Err(_), Some(error)) => {
@@ -38,7 +38,11 @@ pub(super) async fn respond(
             return error_reply(error);
         }
     };
-    let (peer, proxy_error) = match client.proxy_error {
+    if !client.is_on_main_port && !is_health_check(ROUTES[index].operation) {
+        api.metrics.count_rejection(Rejection::Route);
+        return error_reply(&ApiError::WrongPort);
+    }
+    let (peer, peer_error) = match client.peer_error {
         Some(_) if api.routes.load().settings(index).is_open() => {
             (client.peer_or_anonymous(), None)
         }
@@ -47,7 +51,7 @@ pub(super) async fn respond(
     let mut request = RoutedRequest::new(api, head, &peer, index, path);
     let (operation, expected) = (request.route.operation, request.route.method);
     let is_method_allowed = head.method == expected || (head.method == "POST" && expected == "PUT");
-    if let Some(error) = proxy_error {
+    if let Some(error) = peer_error {
         if is_method_allowed && request.settings.access != Access::Public {
             api.guard().mark_unidentified(&mut request.common);
         }
@@ -63,6 +67,14 @@ pub(super) async fn respond(
         );
     }
     dispatch(api, operation, &mut request, body).await
+}
+
+/// Returns whether load balancers use `operation` to check a port.
+fn is_health_check(operation: Operation) -> bool {
+    matches!(
+        operation,
+        Operation::Version | Operation::Live | Operation::Ready | Operation::Status
+    )
 }
 
 /// Returns whether the path or the method of a request is longer than any API accepts.
@@ -153,8 +165,8 @@ impl FrontEndOperation for Operation {
             Self::ListIdentities => Box::pin(identity::list(api, request)).await,
             Self::DeleteIdentity => Box::pin(identity::delete(api, request)).await,
             Self::DescribeSelf => Box::pin(identity::describe_self(api, request)).await,
-            Self::ErrorLog => log::errors(api),
-            Self::AuditLog => log::audit(api),
+            Self::ErrorLog => log::errors(api, request),
+            Self::AuditLog => log::audit(api, request),
             Self::LogLevel => log_level::change(api, &body),
             Self::ClusterStatus => Box::pin(cluster::status(api)).await,
             Self::JoinCluster => Box::pin(cluster::join(api, request, body)).await,

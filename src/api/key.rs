@@ -7,8 +7,10 @@ use super::error::ApiError;
 use super::incoming::Body;
 use super::reply::Reply;
 use super::routed_request::RoutedRequest;
+use crate::audit::Detail;
 use crate::base::secret::SecretBytes;
 use crate::crypto::cipher::Cipher;
+use crate::crypto::signing_secret::client_of;
 use crate::keys::{
     Create, Decrypt, Delete, Describe, Encrypt, Generate, Hmac, Import, List, Permission, Rewrap,
     Rotate, offload_if_large,
@@ -77,6 +79,13 @@ pub(super) async fn hmac(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
     let message = parse_body(body, parse_hmac).await?.message;
+    if let Some(client) = client_of(&message)
+        && api.guard().is_reserved(request.resource())
+    {
+        request
+            .common
+            .add_detail("aws_client", Detail::text(client.as_str()));
+    }
     let mac = api.keys().use_key(permission, Hmac { message }).await?;
     Ok(secret_reply(response::hmac(&mac.sum)))
 }

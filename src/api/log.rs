@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_core::Stream;
+use futures_util::StreamExt as _;
 use futures_util::stream;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
@@ -14,15 +15,16 @@ use super::context::Api;
 use super::drain::Draining;
 use super::error::ApiError;
 use super::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
+use super::routed_request::RoutedRequest;
 use crate::audit::AuditEvent;
 use crate::wire;
 
 /// Content type of the log streams.
 const STREAM_TYPE: &str = "application/x-ndjson";
 
-pub(super) fn errors(api: &Api) -> Result<Reply, ApiError> {
+pub(super) fn errors(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let lines = api.error_log.subscribe().ok_or(ApiError::Overloaded)?;
-    Ok(stream_reply(lines, api, |text: Arc<str>| {
+    Ok(stream_reply(lines, api, request, |text: Arc<str>| {
         wire::log::ErrorEvent {
             message: text.to_string(),
         }
@@ -30,31 +32,51 @@ pub(super) fn errors(api: &Api) -> Result<Reply, ApiError> {
     }))
 }
 
-pub(super) fn audit(api: &Api) -> Result<Reply, ApiError> {
+pub(super) fn audit(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let events = api.audit.subscribe().ok_or(ApiError::Overloaded)?;
-    Ok(stream_reply(events, api, |event: Arc<AuditEvent>| {
-        let event = wire::log::AuditEvent {
-            time: event.time.to_rfc3339_local(),
-            request: wire::log::AuditRequest {
-                ip: event.ip.map(|ip| ip.to_string()).unwrap_or_default(),
-                path: event.path.clone(),
-                identity: event.identity.to_string(),
-            },
-            response: wire::log::AuditResponse {
-                code: event.status,
-                time: u64::try_from(event.duration.as_nanos()).unwrap_or(u64::MAX),
-            },
-        };
-        event.to_line()
-    }))
+    Ok(stream_reply(
+        events,
+        api,
+        request,
+        |event: Arc<AuditEvent>| {
+            let event = wire::log::AuditEvent {
+                time: event.time.to_rfc3339_local(),
+                request: wire::log::AuditRequest {
+                    ip: event.ip.map(|ip| ip.to_string()).unwrap_or_default(),
+                    path: event.path.clone(),
+                    identity: event.identity.to_string(),
+                },
+                response: wire::log::AuditResponse {
+                    code: event.status,
+                    time: u64::try_from(event.duration.as_nanos()).unwrap_or(u64::MAX),
+                },
+            };
+            event.to_line()
+        },
+    ))
 }
 
+/// Streams `events` until the node shuts down, or the client has lost its right.
 fn stream_reply<T: Clone + Send + 'static>(
     events: Receiver<T>,
     api: &Api,
+    request: &RoutedRequest<'_>,
     to_line: impl Fn(T) -> Vec<u8> + Send + 'static,
 ) -> Reply {
     let chunks = until_drained(events, api.draining.clone(), to_line);
+    let (guard, path) = (api.guard().clone(), request.route.path);
+    // A route that `skip_auth` opens needs no right.
+    let client = Some(request.common.identity().clone());
+    let client = client.filter(|_| request.common.is_authorized());
+    let chunks = chunks.take_while(move |_| {
+        let (guard, client) = (guard.clone(), client.clone());
+        async move {
+            match client {
+                Some(client) => guard.still_allows(&client, path).await,
+                None => true,
+            }
+        }
+    });
     Reply {
         content_type: Some(STREAM_TYPE),
         body: ReplyBody::Stream(StreamBody::new(chunks)),

@@ -10,6 +10,7 @@ use super::incoming::Body;
 use super::ineffective_rules::ineffective_rules;
 use super::reply::Reply;
 use super::routed_request::RoutedRequest;
+use crate::audit::Detail;
 use crate::authz::pattern::Pattern;
 use crate::authz::policy::Policy;
 use crate::authz::policy_set::{Origin, PolicySet};
@@ -78,9 +79,14 @@ pub(super) async fn write(
         request.common.identity().clone(),
     );
     let message = format!("policy '{name}' written");
+    let allow: Vec<String> = rules.allow.0.into_iter().collect();
+    let deny: Vec<String> = rules.deny.0.into_iter().collect();
+    for (name, patterns) in [("allow", &allow), ("deny", &deny)] {
+        request
+            .common
+            .add_detail(name, Detail::List(patterns.clone()));
+    }
     let write = async move {
-        let allow: Vec<String> = rules.allow.0.into_iter().collect();
-        let deny: Vec<String> = rules.deny.0.into_iter().collect();
         let policy = Policy::new(allow.clone(), deny.clone());
         policies.write(&name, allow, deny, &by).await?;
         for right in implied_permissions(&policy) {
@@ -111,6 +117,9 @@ pub(super) async fn assign(
         request.common.identity().clone(),
     );
     let message = format!("policy '{name}' assigned to identity '{identity}'");
+    request
+        .common
+        .add_detail("assignee", Detail::text(identity.as_str()));
     let assign = async move { Ok(policies.assign(&name, &identity, &by).await?) };
     run_audited(api, request, message, assign).await
 }

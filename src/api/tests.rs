@@ -172,7 +172,8 @@ impl TestApi {
         };
         let client = Client {
             peer,
-            proxy_error: None,
+            peer_error: None,
+            is_on_main_port: true,
             last_token: &TokenIdentityCache::default(),
         };
         let mut body = Bytes::copy_from_slice(body.as_bytes());

@@ -6,9 +6,9 @@
 use std::io::Write as _;
 use std::net::IpAddr;
 
-use super::record::{RequestRecord, ResponseDelivery};
+use super::record::{Detail, RequestRecord, ResponseDelivery};
 use crate::base::clock::Timestamp;
-use crate::base::printable::is_deceptive;
+use crate::base::printable::{is_deceptive, truncate};
 use crate::base::redaction::redact_keys;
 
 /// A SHA-256 hash.
@@ -19,6 +19,9 @@ pub(super) const SIGNATURE_FIELD: &str = ",\"sig\":\"";
 
 /// Maximum path length in a record. A longer path is truncated, and the record includes its full length.
 const PATH_BYTES: usize = 512;
+
+/// Maximum number of items of a list in a record.
+const LIST_ITEMS_MAX: usize = 100;
 
 /// The type of an audit log line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,14 +94,17 @@ pub(super) fn request(
     out.extend_from_slice(b",\"method\":");
     string(out, &record.method);
     out.extend_from_slice(b",\"path\":");
-    string(out, &redact_keys(truncate_path(&record.path)));
+    client_text(out, &record.path);
     if record.path.len() > PATH_BYTES {
         out.extend_from_slice(b",\"path_bytes\":");
         number(out, as_u64(record.path.len()));
     }
     if let Some(key) = record.key_at.and_then(|at| record.path.get(at..)) {
         out.extend_from_slice(b",\"key\":");
-        string(out, &redact_keys(truncate_path(key)));
+        client_text(out, key);
+    }
+    for (name, detail) in &record.details {
+        detail_field(out, name, detail);
     }
     out.extend_from_slice(b",\"outcome\":\"");
     out.extend_from_slice(record.outcome.as_str().as_bytes());
@@ -128,13 +134,30 @@ pub(super) fn end_request(out: &mut Vec<u8>, answer: ResponseDelivery) {
     });
 }
 
-/// Truncates `text` to at most `PATH_BYTES`, at a character boundary.
-fn truncate_path(text: &str) -> &str {
-    let mut end = text.len().min(PATH_BYTES);
-    while !text.is_char_boundary(end) {
-        end -= 1;
+/// Appends a text that a client has chosen, truncated and without secrets.
+fn client_text(out: &mut Vec<u8>, text: &str) {
+    string(out, &redact_keys(truncate(text, PATH_BYTES)));
+}
+
+/// Appends the field `name`. A list that is too long is truncated, and followed by a field with its full length.
+fn detail_field(out: &mut Vec<u8>, name: &str, detail: &Detail) {
+    field(out, name);
+    match detail {
+        Detail::Text(text) => client_text(out, text),
+        Detail::List(texts) => {
+            out.push(b'[');
+            for (index, text) in texts.iter().take(LIST_ITEMS_MAX).enumerate() {
+                if index > 0 {
+                    out.push(b',');
+                }
+                client_text(out, text);
+            }
+            out.push(b']');
+            if texts.len() > LIST_ITEMS_MAX {
+                number_field(out, &format!("{name}_count"), as_u64(texts.len()));
+            }
+        }
     }
-    &text[..end]
 }
 
 /// Appends a string field.
@@ -308,6 +331,7 @@ mod tests {
             method: Cow::Borrowed("PUT"),
             path: path.into(),
             key_at: Some("/v1/key/create/".len()),
+            details: Vec::new(),
             outcome: RequestOutcome::Allowed,
             status: 200,
             answer: ResponseDelivery::Sent,
@@ -364,6 +388,24 @@ mod tests {
             assert_eq!(told.len(), path.len().min(512));
             assert_eq!(value.get("path_bytes").is_some(), path.len() > 512);
         }
+    }
+
+    #[test]
+    fn details_are_escaped_and_bounded() {
+        let mut record = record("/v1/policy/write/app");
+        record.details = vec![
+            ("assignee", Detail::text("\"\n")),
+            ("allow", Detail::List(vec!["x".repeat(600); 101])),
+            ("deny", Detail::List(Vec::new())),
+        ];
+        let value: serde_json::Value = serde_json::from_str(&line(&record)).expect("JSON");
+        assert_eq!(value["assignee"], "\"\n");
+        assert_eq!(
+            value["allow"],
+            serde_json::json!(vec!["x".repeat(512); 100])
+        );
+        assert_eq!(value["allow_count"], 101);
+        assert_eq!(value["deny"], serde_json::json!([]));
     }
 
     #[test]

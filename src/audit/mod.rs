@@ -40,7 +40,7 @@ pub use error::{AuditLogError, AuditLogUnwritable};
 pub use event::AuditEvent;
 pub use handle::{AuditSink, Overloaded};
 pub use key::load_key;
-pub use record::{CLIENT_CLOSED_REQUEST, RequestOutcome, RequestRecord, ResponseDelivery};
+pub use record::{CLIENT_CLOSED_REQUEST, Detail, RequestOutcome, RequestRecord, ResponseDelivery};
 pub use settings::{
     AuditLogSettings, FileSettings, Mode, SyncPolicy, SyslogSettings, SyslogTarget,
 };

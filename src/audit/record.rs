@@ -43,8 +43,24 @@ pub enum ResponseDelivery {
 /// Status recorded if the client disconnected before the response. nginx logs the same code.
 pub const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-/// Audit record for a request that reached the authentication step. It never contains the body, the query or key
-/// material.
+/// A fact about a request that its path doesn't show, such as the identity to which a policy is assigned.
+#[derive(Clone, Debug)]
+pub enum Detail {
+    /// One name or identity.
+    Text(String),
+    /// Several names or rules.
+    List(Vec<String>),
+}
+
+impl Detail {
+    /// Creates a [`Detail::Text`].
+    pub fn text(text: &str) -> Self {
+        Self::Text(text.to_owned())
+    }
+}
+
+/// Audit record for a request that reached the authentication step. It never contains the query, key material,
+/// plaintexts or ciphertexts.
 #[derive(Clone, Debug)]
 pub struct RequestRecord<'a> {
     /// When the request ended.
@@ -57,6 +73,8 @@ pub struct RequestRecord<'a> {
     pub path: Cow<'a, str>,
     /// Byte offset of the key name in `path`, or `None` if the path has no key name.
     pub key_at: Option<usize>,
+    /// Additional fields of the record, with their names. Empty for most requests.
+    pub details: Vec<(&'static str, Detail)>,
     /// Outcome of the request.
     pub outcome: RequestOutcome,
     /// HTTP status of the response, or [`CLIENT_CLOSED_REQUEST`] if there was no response.
@@ -80,6 +98,7 @@ impl RequestRecord<'_> {
             path: Cow::Owned(self.path.into_owned()),
             time: self.time,
             key_at: self.key_at,
+            details: self.details,
             outcome: self.outcome,
             status: self.status,
             answer: self.answer,

@@ -41,6 +41,7 @@ pub(super) fn record(number: usize) -> RequestRecord<'static> {
         method: Cow::Borrowed("PUT"),
         path: format!("/v1/key/decrypt/key-{number}").into(),
         key_at: Some("/v1/key/decrypt/".len()),
+        details: Vec::new(),
         outcome: RequestOutcome::Allowed,
         status: 200,
         answer: ResponseDelivery::Sent,

@@ -3,6 +3,11 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
+/// Returns the first `bytes_max` bytes of `text`, or fewer if that would split a character.
+pub fn truncate(text: &str, bytes_max: usize) -> &str {
+    &text[..text.floor_char_boundary(bytes_max)]
+}
+
 /// Returns whether `char` is a control character, changes the text direction, or is invisible.
 pub fn is_deceptive(char: char) -> bool {
     char.is_control()

@@ -57,6 +57,7 @@ pub(super) struct RawTlsConfig {
     pub(super) ca: String,
     pub(super) proxy_identities: Vec<String>,
     pub(super) proxy_cert_header: String,
+    pub(super) ignores_forwarded_for: bool,
 }
 
 pub(super) struct RawPolicyConfig {
@@ -194,6 +195,7 @@ fn read_tls(reader: &mut Reader<'_>, root: &mut Section) -> RawTlsConfig {
     file.ca = reader.string(&mut tls, "ca");
     if let Some(mut proxy) = reader.subsection(&mut tls, "proxy") {
         file.proxy_identities = reader.strings(&mut proxy, "identities");
+        file.ignores_forwarded_for = reader.boolean(&mut proxy, "ignore_forwarded_for");
         if let Some(mut header) = reader.subsection(&mut proxy, "header") {
             file.proxy_cert_header = reader.string(&mut header, "cert");
             reader.close(&header);

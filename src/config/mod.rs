@@ -122,6 +122,8 @@ pub struct TlsConfig {
     pub proxy_identities: Vec<Identity>,
     /// Header in which a proxy forwards its client's certificate.
     pub proxy_cert_header: Option<String>,
+    /// Whether a proxy's own address is recorded instead of the one in `X-Forwarded-For`.
+    pub ignores_forwarded_for: bool,
 }
 
 /// A policy from the `policy` section.

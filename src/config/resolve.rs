@@ -165,6 +165,7 @@ fn resolve_tls(
         ca: (!file.ca.is_empty()).then(|| file.ca.into()),
         proxy_identities: proxies,
         proxy_cert_header: (!file.proxy_cert_header.is_empty()).then_some(file.proxy_cert_header),
+        ignores_forwarded_for: file.ignores_forwarded_for,
     })
 }
 

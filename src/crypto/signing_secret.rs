@@ -11,6 +11,9 @@ use crate::base::secret::SecretString;
 /// can't collide with a client identity, which is a public key hash.
 pub const CLIENTS_KEY_CREATOR: &str = "aws-kms-clients";
 
+/// Text that precedes a client's identity in the HMAC input for its signing secret.
+const MESSAGE_PREFIX: &str = "aws-kms:";
+
 /// Returns whether a key was created by a server itself rather than for a client.
 ///
 /// Such a key has a non-empty creator that is not a public key hash. For example, a server without an admin records
@@ -22,7 +25,13 @@ pub fn is_created_by_server(created_by: &str) -> bool {
 
 /// Returns the HMAC input for deriving a client's signing secret.
 pub fn message_for(identity: &str) -> String {
-    format!("aws-kms:{identity}")
+    format!("{MESSAGE_PREFIX}{identity}")
+}
+
+/// Returns the client whose signing secret is the HMAC of `message`, or `None` if the message has another form.
+pub fn client_of(message: &[u8]) -> Option<Identity> {
+    let client = std::str::from_utf8(message.strip_prefix(MESSAGE_PREFIX.as_bytes())?).ok()?;
+    Some(Identity::from(client)).filter(Identity::is_key_hash)
 }
 
 /// Encodes an HMAC as an AWS secret access key.

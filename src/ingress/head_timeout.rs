@@ -66,7 +66,7 @@ mod tests {
     use std::task::Poll;
 
     use super::*;
-    use crate::ingress::connection::peer;
+    use crate::ingress::connection::{ClientChain, peer};
 
     async fn until_overdue(watch: &mut RequestHeadTimer, connection: &Connection) {
         let overdue = poll_fn(|context| match watch.is_overdue(connection, context) {
@@ -81,7 +81,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_head_times_out_even_without_a_check_since_the_previous_head() {
         for is_asked_between in [false, true] {
-            let connection = Connection::new(peer(None, &[]));
+            let connection = Connection::new(peer(None, &[]), ClientChain::default());
             let mut watch = RequestHeadTimer::default();
             watch.record_read(&connection);
             drop(connection.begin_request(Instant::now()));

@@ -81,7 +81,12 @@ async fn accept_requests(
     loop {
         tokio::select! {
             accepted = h2.accept() => match accepted {
-                Some(Ok((request, respond))) => {
+                Some(Ok((request, mut respond))) => {
+                    if !connection.chain.is_trusted_by(&exchange.tls.load()) {
+                        // The client repeats a refused request on a new connection, possibly with a newer certificate.
+                        respond.send_reset(Reason::REFUSED_STREAM);
+                        break;
+                    }
                     start(exchange, connection, activity, request, respond);
                 }
                 Some(Err(_)) | None => return,

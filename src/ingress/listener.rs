@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::body::BodyMemoryBudget;
-use super::connection::peer;
+use super::connection::{ClientChain, peer};
 use super::request_handler::{Connection, RequestHandler};
 use super::stream::IdentifiedStream;
 use super::tls::TlsState;
@@ -194,7 +194,8 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream) {
     let (_, session) = stream.get_ref();
     let certificates = session.peer_certificates().unwrap_or_default();
     let is_http2 = session.alpn_protocol() == Some(b"h2");
-    let connection = Rc::new(Connection::new(peer(address, certificates)));
+    let chain = ClientChain::new(certificates, &tls);
+    let connection = Rc::new(Connection::new(peer(address, certificates), chain));
     let stream = IdentifiedStream::new(stream, Rc::clone(&connection), !is_http2);
     if is_http2 {
         http2::serve(Rc::clone(&shared.exchange), connection, stream).await;

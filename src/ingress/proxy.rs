@@ -42,13 +42,14 @@ pub(super) fn forwarded_peer(
         [Some(_), Some(_)] => return Err(ApiError::SeveralForwardedCertificates),
         [Some(value), None] => parse_certificate(value)?,
     };
-    if let Some(verifier) = &tls.forwarded {
+    if let Some(verifier) = &tls.verifier {
         verifier
             .verify_client_cert(&certificate, &[], UnixTime::now())
             .map_err(|_| ApiError::UntrustedForwardedCertificate)?;
     }
     let mut client = peer(None, std::slice::from_ref(&certificate));
     let forwarded_for = headers.last("x-forwarded-for");
+    let forwarded_for = forwarded_for.filter(|_| !tls.proxy.ignores_forwarded_for);
     client.ip = forwarded_for.and_then(parse_address).or(proxy.ip);
     Ok(Some(client))
 }

@@ -7,10 +7,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 use super::body::{BodyMemoryBudget, BodySource, UnreadBody};
+use super::connection::ClientChain;
 use super::proxy::forwarded_peer;
 use super::tls::TlsState;
 use crate::access::Peer;
-use crate::api::{Api, BodyReceiver as _, Client, Reply, RequestHead, TokenIdentityCache};
+use crate::api::{
+    Api, ApiError, BodyReceiver as _, Client, Reply, RequestHead, TokenIdentityCache,
+};
 use crate::base::identity::Identity;
 use crate::base::limits::{KEEP_ALIVE, REQUEST_BODY_TIMEOUT};
 use crate::base::published::Published;
@@ -34,6 +37,8 @@ pub(super) struct RequestHandler {
 /// State shared by all requests of one connection.
 pub(super) struct Connection {
     pub(super) peer: Peer,
+    /// The certificates from which `peer` was derived.
+    pub(super) chain: ClientChain,
     /// The client's most recent authentication token, if it uses tokens.
     last_token: TokenIdentityCache,
     /// Signals that the connection must be closed after the response, because a request body was not fully read.
@@ -47,9 +52,10 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(peer: Peer) -> Self {
+    pub(super) fn new(peer: Peer, chain: ClientChain) -> Self {
         Self {
             peer,
+            chain,
             last_token: TokenIdentityCache::default(),
             ending: Notify::new(),
             active: Cell::new(0),
@@ -120,6 +126,19 @@ impl RequestHandler {
         }
     }
 
+    /// Returns the client for which a proxy has forwarded the request, or `None` if the peer itself is the client.
+    fn identify(
+        &self,
+        connection: &Connection,
+        head: &RequestHead<'_>,
+    ) -> Result<Option<Peer>, ApiError> {
+        let tls = self.tls.load();
+        match connection.chain.is_trusted_by(&tls) {
+            true => forwarded_peer(&tls, &connection.peer, head.headers),
+            false => Err(ApiError::OutdatedConnection),
+        }
+    }
+
     /// Handles one request. The body is always drained before the response is sent.
     pub(super) async fn handle_request(
         &self,
@@ -128,19 +147,21 @@ impl RequestHandler {
         source: &mut impl BodySource,
     ) -> HandledRequest {
         let _active = connection.begin_request(head.received);
-        let forwarded = forwarded_peer(&self.tls.load(), &connection.peer, head.headers);
-        let (peer, proxy_error) = match &forwarded {
+        let forwarded = self.identify(connection, head);
+        let (peer, peer_error) = match &forwarded {
             Ok(None) => (&connection.peer, None),
             Ok(Some(client)) => (client, None),
             Err(error) => (&connection.peer, Some(error)),
         };
         let client = Client {
             peer,
-            proxy_error,
+            peer_error,
+            is_on_main_port: !self.is_open_port,
             last_token: &connection.last_token,
         };
         let mut body = UnreadBody::new(source, &self.memory);
-        let reply = self.api.respond(head, &client, &mut body).await;
+        let mut reply = self.api.respond(head, &client, &mut body).await;
+        reply.close |= matches!(forwarded, Err(ApiError::OutdatedConnection));
         if body.is_finished.is_none() {
             body.receive(0, REQUEST_BODY_TIMEOUT).await;
         }

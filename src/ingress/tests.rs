@@ -221,7 +221,7 @@ fn forwarded_certificates_are_verified_if_chain_verification_is_on() {
             has_open_ports: false,
         };
         let tls = TlsState::load(&files, clients, ProxySettings::default()).expect("settings");
-        assert_eq!(tls.forwarded.is_some(), verified, "{clients:?}");
+        assert_eq!(tls.verifier.is_some(), verified, "{clients:?}");
     }
 }
 

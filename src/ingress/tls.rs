@@ -5,6 +5,7 @@ mod client_verifier;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
@@ -55,6 +56,8 @@ pub struct ProxySettings {
     pub identities: Vec<Identity>,
     /// Header in which proxies forward the client's certificate.
     pub certificate_header: String,
+    /// Whether the proxies pass on the `X-Forwarded-For` of their clients, which therefore can't be trusted.
+    pub ignores_forwarded_for: bool,
 }
 
 /// How many seconds in the future a new certificate's validity may start. The CA's clock may be ahead, and rejecting
@@ -93,6 +96,9 @@ impl Validity {
     }
 }
 
+/// Generation of the next [`TlsState`].
+static NEXT_GENERATION: AtomicU64 = AtomicU64::new(1);
+
 /// Everything a handshake needs. Replaced as a whole on reload.
 #[derive(Clone)]
 pub struct TlsState {
@@ -101,8 +107,11 @@ pub struct TlsState {
     open: Option<Arc<ServerConfig>>,
     pub(super) proxy: ProxySettings,
     validity: Validity,
-    /// Verifier for certificates that a proxy forwards. `None` if certificate chains are not verified.
-    pub(super) forwarded: Option<Arc<dyn ClientCertVerifier>>,
+    /// Verifier for certificates that a proxy forwards, or that older settings have accepted. `None` if certificate
+    /// chains are not verified.
+    pub(super) verifier: Option<Arc<dyn ClientCertVerifier>>,
+    /// Number that distinguishes these settings from all others of this process.
+    pub(super) generation: u64,
 }
 
 /// Error from setting up TLS.
@@ -222,13 +231,13 @@ impl TlsState {
             false => None,
         };
         let verifier = client_verifier(provider, roots, clients)?;
-        let forwarded = clients.verified.then(|| Arc::clone(&verifier));
         Ok(Self {
+            verifier: clients.verified.then(|| Arc::clone(&verifier)),
+            generation: NEXT_GENERATION.fetch_add(1, Ordering::Relaxed),
             config: Arc::new(server_config(provider, key, verifier)?),
             open,
             proxy,
             validity: Validity(validity),
-            forwarded,
         })
     }
 

@@ -37,6 +37,7 @@ pub(super) fn settings(config: &Config) -> Result<TlsState, NodeError> {
     let proxy = ProxySettings {
         identities: config.tls.proxy_identities.clone(),
         certificate_header: config.tls.proxy_cert_header.clone().unwrap_or_default(),
+        ignores_forwarded_for: config.tls.ignores_forwarded_for,
     };
     Ok(TlsState::load(&files, clients, proxy)?)
 }

@@ -70,7 +70,7 @@ pub(super) fn is_authentic(
     // AWS requires sorted header names. The check also rejects duplicates, which could make a small request expensive
     // to verify.
     let is_sorted = names().is_sorted_by(|name, next| name < next);
-    if !is_recent || !is_complete || !is_sorted || !date.starts_with(day(authorization.scope)) {
+    if !is_recent || !is_complete || !is_sorted || !is_kms_scope(authorization.scope, date) {
         return false;
     }
     signature_of(request, authorization, date, secret).is_some_and(|signature| {
@@ -161,6 +161,12 @@ pub(in crate::api) fn sign_request(
     headers
 }
 
+/// Returns whether `scope` names the day of `date` and the service KMS. Any region is accepted.
+fn is_kms_scope(scope: &str, date: &str) -> bool {
+    let parts: Vec<_> = scope.splitn(4, '/').collect();
+    matches!(parts[..], [day, _region, "kms", "aws4_request"] if date.get(..8) == Some(day))
+}
+
 fn day(scope: &str) -> &str {
     scope.split('/').next().unwrap_or_default()
 }
@@ -205,7 +211,7 @@ mod tests {
     const BODY: &[u8] = br#"{"KeyId":"k"}"#;
 
     /// Returns the headers of a request signed by the AWS library, including those that the library adds.
-    fn signed_headers(secret: &str) -> Vec<(String, String)> {
+    fn signed_headers(secret: &str, service: &str) -> Vec<(String, String)> {
         let mut headers = vec![
             ("host".to_owned(), "kms.example.org:7373".to_owned()),
             ("x-amz-target".to_owned(), "TrentService.Encrypt".to_owned()),
@@ -218,7 +224,7 @@ mod tests {
         let settings = v4::SigningParams::builder()
             .identity(&identity)
             .region("eu-central-1")
-            .name("kms")
+            .name(service)
             .time(UNIX_EPOCH + Duration::from_secs(NOW.unsigned_abs()))
             .settings(SigningSettings::default())
             .build()
@@ -264,7 +270,7 @@ mod tests {
 
     #[test]
     fn signatures_of_the_aws_library_are_accepted() {
-        let headers = signed_headers("secret");
+        let headers = signed_headers("secret", "kms");
         assert!(accepts(&headers, BODY, "secret", NOW + 299));
         assert!(!accepts(&headers, BODY, "other", NOW));
         assert!(!accepts(&headers, b"{}", "secret", NOW));
@@ -276,6 +282,21 @@ mod tests {
                 value.push('x');
             }
             assert!(!accepts(&changed, BODY, "secret", NOW), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_signature_for_another_service_is_rejected() {
+        let headers = signed_headers("secret", "s3");
+        assert!(!accepts(&headers, BODY, "secret", NOW));
+        let date = "20261222T002110Z";
+        assert!(is_kms_scope("20261222//kms/aws4_request", date));
+        for scope in [
+            "20261222/",
+            "/eu/kms/aws4_request",
+            "20261222/eu/kms/aws4_request/x",
+        ] {
+            assert!(!is_kms_scope(scope, date), "{scope}");
         }
     }
 

@@ -13,6 +13,7 @@ use crate::api::incoming::Body;
 use crate::api::key::parse_body;
 use crate::api::reply::Reply;
 use crate::api::routed_request::RoutedRequest;
+use crate::audit::Detail;
 use crate::base::clock::Timestamp;
 use crate::base::secret::SecretBytes;
 use crate::crypto::cipher::Cipher;
@@ -166,7 +167,11 @@ pub(super) async fn create(
     }
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     match api.keys().change(permission, Create).await {
-        Err(KeyError::Store(_, error)) if matches!(*error, StoreError::Exists) => {}
+        Err(KeyError::Store(_, error)) if matches!(*error, StoreError::Exists) => {
+            request
+                .common
+                .add_detail("unchanged", Detail::text("the key exists"));
+        }
         created => drop(created?),
     }
     let data = describe_after_change(api, describe).await;

@@ -21,15 +21,28 @@ const CERTIFICATE_TOKEN: &str = "kes-certificate";
 
 const INVALID_ROLE: &str = "invalid role or secret ID";
 
+pub(super) const NOT_REVOCABLE: &str = "this token can't be revoked, because it stands for an API key or a certificate; \
+    remove its identity from the policy in the configuration, or with 'kes identity rm IDENTITY'";
+
 /// Returns the request's Vault token. Returns `None` if the token is missing or is the placeholder for certificate
 /// authentication.
+///
+/// A token that is blank or not UTF-8 is returned as an empty text. Otherwise a client that has failed to read its token
+/// would act with the rights of its certificate.
 pub(super) fn api_key_token(headers: &dyn Headers) -> Option<&str> {
     // Some clients send an empty token header in addition to the real one, or use `Authorization: Bearer` instead.
-    let tokens = headers.values("x-vault-token").into_iter().flatten();
-    let mut tokens = tokens.filter_map(|token| std::str::from_utf8(token).ok());
+    let [first, second] = headers.values("x-vault-token");
+    let bearer = || {
+        let value = headers.last("authorization")?;
+        value
+            .strip_prefix(b"Bearer ")
+            .or((value == b"Bearer").then_some(b""))
+    };
+    let mut tokens = first.into_iter().chain(second);
     let token = tokens.find(|token| !token.is_empty());
-    let token = token.or_else(|| headers.text("authorization")?.strip_prefix("Bearer "));
-    token.filter(|token| *token != CERTIFICATE_TOKEN)
+    let token = token.or_else(bearer).or(first)?;
+    let token = std::str::from_utf8(token).unwrap_or_default();
+    (token != CERTIFICATE_TOKEN).then_some(token)
 }
 
 /// Handles an AppRole login. The role ID is the client's identity, and the secret ID is its API key.
@@ -54,8 +67,12 @@ pub(super) async fn approle_login(
 /// certificate.
 pub(super) async fn renew(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let identity = require_known_identity(api, request).await?;
-    let token = api_key_token(request.head.headers).unwrap_or(CERTIFICATE_TOKEN);
-    Ok(token_reply(request, token, identity))
+    let token = api_key_token(request.head.headers).filter(|token| !token.is_empty());
+    Ok(token_reply(
+        request,
+        token.unwrap_or(CERTIFICATE_TOKEN),
+        identity,
+    ))
 }
 
 /// Handles `auth/token/lookup-self`, which reports the client's identity.

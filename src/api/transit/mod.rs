@@ -50,7 +50,11 @@ pub(super) async fn respond(
     body: &mut impl BodyReceiver,
 ) -> Reply {
     let mut peer = client.peer_or_anonymous();
-    if let Some(token) = login::api_key_token(head.headers) {
+    // A client that logs in with its certificate has no token yet, and may send an empty one.
+    let logs_in =
+        found.as_ref().map(|found| found.call) == Some(TransitOperation::LogInByCertificate);
+    let token = login::api_key_token(head.headers);
+    if let Some(token) = token.filter(|token| !(logs_in && token.is_empty())) {
         let (ip, identity) = (peer.ip, client.last_token.identify(token));
         peer = Cow::Owned(Peer { ip, identity });
     }
@@ -105,7 +109,7 @@ impl FrontEndOperation for TransitOperation {
             Self::LogInByRole => login::approle_login(api, request, body).await,
             Self::LogInByCertificate | Self::RenewSelf => login::renew(api, request).await,
             Self::LookUpSelf => login::lookup_self(api, request).await,
-            Self::RevokeSelf => Ok(no_content()),
+            Self::RevokeSelf => Err(ApiError::Unusable(login::NOT_REVOCABLE.into())),
             Self::Unsupported => Err(ApiError::MethodNotAllowed {
                 received: request.common.info.method.to_owned(),
                 expected: "",

@@ -35,6 +35,17 @@ pub(super) enum TransitOperation {
     Unsupported,
 }
 
+/// The routes outside of the mount, with their paths below `/v1/`.
+const SERVER_ROUTES: [(&str, TransitOperation); 7] = [
+    ("sys/health", TransitOperation::Health),
+    ("sys/seal-status", TransitOperation::SealStatus),
+    ("auth/approle/login", TransitOperation::LogInByRole),
+    ("auth/cert/login", TransitOperation::LogInByCertificate),
+    ("auth/token/lookup-self", TransitOperation::LookUpSelf),
+    ("auth/token/renew-self", TransitOperation::RenewSelf),
+    ("auth/token/revoke-self", TransitOperation::RevokeSelf),
+];
+
 /// A Vault request, translated to the KES API.
 pub(in crate::api) struct TransitRoute<'a> {
     pub(super) call: TransitOperation,
@@ -107,17 +118,14 @@ impl TransitSettings {
             false => TransitOperation::Unsupported,
         };
         let Some(below) = self.strip_mount(path) else {
-            let reads = matches!(head.method, "GET" | "HEAD");
-            let call = match path {
-                "sys/health" => only_if(reads, TransitOperation::Health),
-                "sys/seal-status" => only_if(reads, TransitOperation::SealStatus),
-                "auth/approle/login" => only_if(writes, TransitOperation::LogInByRole),
-                "auth/cert/login" => only_if(writes, TransitOperation::LogInByCertificate),
-                "auth/token/lookup-self" => only_if(reads, TransitOperation::LookUpSelf),
-                "auth/token/renew-self" => only_if(writes, TransitOperation::RenewSelf),
-                "auth/token/revoke-self" => only_if(writes, TransitOperation::RevokeSelf),
-                _ => return None,
+            let &(_, call) = SERVER_ROUTES.iter().find(|(known, _)| *known == path)?;
+            let is_allowed = match call {
+                TransitOperation::Health
+                | TransitOperation::SealStatus
+                | TransitOperation::LookUpSelf => matches!(head.method, "GET" | "HEAD"),
+                _ => writes,
             };
+            let call = only_if(is_allowed, call);
             return Some(transit_route(call, ""));
         };
         let mut segments = below.split('/');
@@ -206,9 +214,11 @@ fn pattern(head: &RequestHead<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::time::Instant;
 
     use super::*;
+    use crate::api::route::ROUTES;
 
     fn find(method: &str, target: &str) -> Option<(TransitOperation, String)> {
         let (path, query) = match target.split_once('?') {
@@ -232,6 +242,27 @@ mod tests {
         assert!(settings.has(path), "{path}");
         let found = settings.find(&head)?;
         Some((found.call, found.path.into_owned()))
+    }
+
+    #[test]
+    fn the_manual_lists_the_paths_that_need_no_policy() {
+        let manual = include_str!("../../docs/security.md");
+        let (_, section) = manual.split_once("### Open paths").expect("a section");
+        let rows = section.lines().take_while(|line| !line.starts_with('#'));
+        let cells = rows.filter_map(|row| row.strip_prefix("| ")?.split(" | ").next());
+        let documented: BTreeSet<_> = cells
+            .flat_map(|cell| cell.split('`').skip(1).step_by(2))
+            .map(str::to_owned)
+            .collect();
+
+        let is_open = |access| matches!(access, Access::Public | Access::Identified);
+        let kes = ROUTES.iter().filter(|route| is_open(route.access));
+        let vault = SERVER_ROUTES
+            .iter()
+            .filter(|(_, call)| call.access().is_some_and(is_open));
+        let vault = vault.map(|(path, _)| format!("/v1/{path}"));
+        let open = kes.map(|route| route.path.to_owned()).chain(vault);
+        assert_eq!(documented, open.collect());
     }
 
     #[test]
