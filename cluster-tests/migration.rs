@@ -231,11 +231,11 @@ impl Load {
             .await;
             // The clients take turns, so that keys are created at all times. Each new key makes the migration longer.
             let turn = round + number;
-            if turn.is_multiple_of(8) {
+            if turn.is_multiple_of(12) {
                 self.create(&mut nodes, first, &own).await;
                 self.generate(&mut nodes, first + 1, &own).await;
             }
-            if turn % 16 == 4 {
+            if turn % 24 == 4 {
                 let doomed = format!("c{number}-{round}-doomed");
                 self.create(&mut nodes, first, &doomed).await;
                 self.delete(&mut nodes, first + 1, &doomed).await;

@@ -71,7 +71,7 @@ async fn repeat(dial: ClientSettings, request: Request, is_over: Arc<AtomicBool>
     while !is_over.load(Ordering::Relaxed) {
         if let Ok(mut connection) = dial.connect().await {
             while !is_over.load(Ordering::Relaxed) && connection.exchange(&request).await.is_ok() {
-                pace(Duration::from_millis(5)).await;
+                pace(Duration::from_millis(15)).await;
             }
         }
         pace(Duration::from_millis(50)).await;

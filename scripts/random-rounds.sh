@@ -8,6 +8,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/store-servers.sh
+# The tests run one at a time here, so their clients can be faster than in `cargo test`.
+export KES_CLIENT_PAUSE_MS=${KES_CLIENT_PAUSE_MS:-12}
 
 # play FILTER: runs the cluster tests whose names contain FILTER, one at a time.
 play() {

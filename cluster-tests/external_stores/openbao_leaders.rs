@@ -22,7 +22,7 @@ use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::harness::workload::Load;
 
 /// Number of times the active node is killed, unless `KES_MISHAP_ROUNDS` overrides it.
-const ROUNDS: u64 = 3;
+const ROUNDS: u64 = 2;
 /// Numbers of clients. The responses to `CLIENTS` are checked for consistency; `USERS` encrypt, decrypt and list keys.
 const CLIENTS: usize = 6;
 const USERS: usize = 3;

@@ -123,6 +123,8 @@ cluster_addr = "http://127.0.0.1:{cluster}"
                 "-config={}",
                 self.run.path(&format!("{}.hcl", self.node)).display()
             ))
+            // With more threads, Go's scheduler spends processor time on looking for work.
+            .env("GOMAXPROCS", "1")
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()

@@ -1,7 +1,7 @@
 //! Clients that create, import, delete and read keys on all nodes during faults, and record the responses.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -15,8 +15,12 @@ use super::wait::pace;
 
 /// Request timeout, after which a client moves on to another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Delay between two operations of a client.
-const PAUSE: Duration = Duration::from_millis(12);
+/// Delay between two operations of a client: `KES_CLIENT_PAUSE_MS`, or 40 ms. With shorter delays, the clients use all
+/// processor time of a small machine.
+static PAUSE: LazyLock<Duration> = LazyLock::new(|| {
+    let asked = std::env::var("KES_CLIENT_PAUSE_MS").ok();
+    Duration::from_millis(asked.map_or(40, |text| text.parse().expect("KES_CLIENT_PAUSE_MS")))
+});
 /// Number of key names that all clients change.
 const SHARED_NAMES: usize = 8;
 
@@ -112,7 +116,7 @@ impl<A: Access> Client<A> {
             if answer != CallResponse::Unknown || Instant::now() > deadline {
                 return answer;
             }
-            pace(PAUSE).await;
+            pace(*PAUSE).await;
         }
     }
 
@@ -131,7 +135,7 @@ impl<A: Access> Client<A> {
                 let text = format!("{name}: the nodes do not agree: {answers:?}");
                 return self.record_violation(text);
             }
-            pace(PAUSE).await;
+            pace(*PAUSE).await;
         }
     }
 }
@@ -243,7 +247,7 @@ impl Load {
         let deadline = Instant::now() + limit;
         while self.created_count() < wanted {
             assert!(Instant::now() < deadline, "no more keys are created");
-            pace(PAUSE).await;
+            pace(*PAUSE).await;
         }
     }
 
@@ -275,7 +279,7 @@ async fn run_client<A: Access>(
     let mut policy = PolicyUnderTest::new(format!("{}-{number}", job.prefix));
     while !job.stop.load(Ordering::Relaxed) {
         if job.rest.load(Ordering::Relaxed) {
-            pace(PAUSE).await;
+            pace(*PAUSE).await;
             continue;
         }
         let node = rng.below(nodes);
@@ -306,7 +310,7 @@ async fn run_client<A: Access>(
                 client.send_call(node, *rng.pick(&calls), &name).await;
             }
         }
-        pace(PAUSE).await;
+        pace(*PAUSE).await;
     }
     policy
 }
@@ -320,7 +324,7 @@ impl SharedLoadState {
             if self.stop.load(Ordering::Relaxed) {
                 return;
             }
-            pace(PAUSE).await;
+            pace(*PAUSE).await;
         }
         self.existing_keys().push(name.to_owned());
     }
