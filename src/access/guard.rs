@@ -214,7 +214,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Checks a request again that has waited since it was allowed, because its right may have been revoked meanwhile.
+    /// Authorizes a request again after a delay, because its permission may have been revoked in the meantime.
     ///
     /// # Errors
     ///

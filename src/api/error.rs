@@ -30,7 +30,7 @@ pub enum ApiError {
     InvalidForwardedCertificate,
     /// A forwarded certificate is not trusted.
     UntrustedForwardedCertificate,
-    /// A reload has ended the trust in the certificate of an open connection. The client may have a newer one.
+    /// The certificate of an open connection is no longer trusted after a reload. The client may have a newer one.
     OutdatedConnection,
     /// A request of the KES API has arrived at the port of another API.
     WrongPort,

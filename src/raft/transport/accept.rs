@@ -169,7 +169,7 @@ impl HandshakeContext {
         Ok(NodeStream::new(stream, peer, place, cut))
     }
 
-    /// Waits until the server stops, or `authority` is no longer trusted. Otherwise whoever has stolen a former secret
+    /// Waits until the server stops, or `authority` is no longer trusted. Otherwise an attacker with a former secret
     /// could keep all connection slots occupied.
     async fn until_cut(mut self, authority: AuthorityId) {
         let distrusted = async {

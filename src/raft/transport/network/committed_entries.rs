@@ -1,7 +1,7 @@
 //! Leaves out the entries that a member probably has when a new leader first contacts it.
 //!
-//! A new leader doesn't know how much of its log a member has. openraft finds out with a binary search, in which it sends
-//! the second half of the log again. Nothing is committed meanwhile, so on a slow link each election would take seconds
+//! A new leader doesn't know how much of its log a member has. openraft finds out with a binary search, in which it
+//! sends the second half of the log again. Nothing is committed meanwhile, so on a slow link each failover would take
 //! longer. A member that accepts the entries after an entry also has all entries up to that one.
 
 use openraft::raft::AppendEntriesRequest;
