@@ -13,10 +13,10 @@ use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
-use crate::rotation::send_ok;
+use crate::rotation::{rotate, send_ok};
 
-const AUDIT: &str = "\naudit:\n  file:\n    path: {RUN}/audit.jsonl\n";
-const OTHER_APIS: &str = "aws_kms:\n  enabled: true\ntransit:\n  enabled: true\n";
+pub(crate) const AUDIT: &str = "\naudit:\n  file:\n    path: {RUN}/audit.jsonl\n";
+pub(crate) const OTHER_APIS: &str = "aws_kms:\n  enabled: true\ntransit:\n  enabled: true\n";
 
 /// Starts a cluster of one node with all APIs and an audit log. Returns it with the settings of its admin.
 fn start(run: &Arc<TestDirectory>) -> (Server, ClientSettings) {
@@ -30,7 +30,7 @@ async fn status_of(dial: &ClientSettings, request: &Request) -> u16 {
     dial.request(request).await.expect("a response").status
 }
 
-async fn post(dial: &ClientSettings, path: &str, body: &Value) {
+pub(crate) async fn post(dial: &ClientSettings, path: &str, body: &Value) {
     let request = Request::new("POST", path).body(body.to_string());
     assert_eq!(status_of(dial, &request).await, 200, "{path}");
 }
@@ -48,7 +48,7 @@ async fn revoke(admin: &ClientSettings) {
 }
 
 /// Waits until the audit log has `count` records for `path`, and returns them.
-fn records_of(run: &TestDirectory, path: &str, count: usize) -> Vec<Value> {
+pub(crate) fn records_of(run: &TestDirectory, path: &str, count: usize) -> Vec<Value> {
     wait_for(path, WAIT_TIMEOUT, || {
         let log = run.read("audit.jsonl");
         let records = log.lines().flat_map(serde_json::from_str::<Value>);
@@ -98,7 +98,7 @@ async fn a_log_stream_ends_with_its_right() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_node_stops_serving_long_before_stale_reads_has_passed() {
+async fn a_removed_node_stops_serving_before_its_removal_is_acknowledged() {
     let mut cluster = Cluster::prepare(3);
     cluster.add_cluster_setting("stale_reads: 1h");
     cluster.start_all();
@@ -109,11 +109,7 @@ async fn a_removed_node_stops_serving_long_before_stale_reads_has_passed() {
     assert_eq!(status_of(&admin, &generate).await, 200);
     let removed = cluster.nodes[0].kes(&["cluster", "remove", "-k", "node3"]);
     assert!(removed.status.success(), "{removed:?}");
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while status_of(&admin, &generate).await != 503 {
-        assert!(Instant::now() < deadline, "the node still serves");
-        pace(Duration::from_millis(50)).await;
-    }
+    assert_eq!(status_of(&admin, &generate).await, 503);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -135,14 +131,87 @@ async fn a_reload_ends_connections_whose_certificate_is_no_longer_trusted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_port_of_another_api_serves_only_the_health_checks_of_the_kes_api() {
+async fn the_port_of_another_api_serves_only_that_api_and_the_health_checks() {
     let (run, port) = (TestDirectory::new(), free_port());
     let config = recorded_config("http.yml");
     let config = format!("{config}\n{OTHER_APIS}  address: 127.0.0.1:{port}\n");
     let _server = Server::with_config(&run, "server.yml", &config);
     let admin = ClientSettings::named(port, "admin");
-    for (path, status) in [("/v1/live", 200), ("/v1/key/list/*", 421)] {
+    for (path, status) in [
+        ("/v1/live", 200),
+        ("/v1/transit/keys/predefined-key", 200),
+        ("/v1/key/list/*", 421),
+    ] {
         assert_eq!(status_of(&admin, &Request::new("GET", path)).await, status);
+    }
+    let aws = Request::new("POST", "/").header("X-Amz-Target", "TrentService.ListKeys");
+    let response = admin.request(&aws.body("{}")).await.expect("a response");
+    assert!(
+        response.text().contains("does not serve this API"),
+        "{}",
+        response.text()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_counts_only_with_a_certificate_if_one_is_required() {
+    let config = recorded_config("http.yml");
+    let config = format!("{config}\n{OTHER_APIS}  require_certificate: true\n");
+    let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
+    let token = api_key("admin");
+    let read =
+        Request::new("GET", "/v1/transit/keys/predefined-key").header("X-Vault-Token", &token);
+    let login = json!({"role_id": identity("admin"), "secret_id": token});
+    let login = Request::new("PUT", "/v1/auth/approle/login").body(login.to_string());
+    let health = Request::new("GET", "/v1/sys/seal-status");
+    let (anonymous, known) = (
+        ClientSettings::anonymous(server.port),
+        ClientSettings::named(server.port, "unknown"),
+    );
+    for (request, status) in [(read, 403), (login, 403), (health, 200)] {
+        assert_eq!(
+            status_of(&anonymous, &request).await,
+            status,
+            "{}",
+            request.path
+        );
+        assert_eq!(status_of(&known, &request).await, 200, "{}", request.path);
+    }
+}
+
+/// `KES_TEST_HOUR_MS` shortens an hour to 200 ms.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_audit_log_shows_what_the_server_does_by_itself() {
+    let run = TestDirectory::new();
+    run.set_variable("KES_TEST_HOUR_MS", "200");
+    let config = format!("{}  keep_deleted: 1h{AUDIT}", single_node_config(&run));
+    let server = Server::with_config(&run, "server.yml", &config);
+    let admin = ClientSettings::named(server.port, "admin");
+    for name in ["rotated", "removed"] {
+        post(&admin, &format!("/v1/key/create/{name}"), &json!({})).await;
+    }
+    rotate(&admin, "rotated").await;
+    for (operation, body) in [
+        ("disable", json!({"version": 1})),
+        ("remove", json!({"version": 1})),
+        ("schedule", json!({"every_hours": 1})),
+    ] {
+        post(&admin, &format!("/v1/key/{operation}/rotated"), &body).await;
+    }
+    send_ok(&admin, "DELETE", "/v1/key/delete/removed", &Value::Null).await;
+    for (path, cause, version) in [
+        ("/v1/key/create/predefined-key", "configuration", None),
+        ("/v1/key/rotate/rotated", "schedule", Some("3")),
+        ("/v1/key/purge/rotated", "expiry", Some("1")),
+        ("/v1/key/purge/removed", "expiry", None),
+    ] {
+        let record = wait_for(path, WAIT_TIMEOUT, || {
+            let log = run.read("audit.jsonl");
+            let mut records = log.lines().flat_map(serde_json::from_str::<Value>);
+            records.find(|record| record["path"] == path && record["method"] == "SERVER")
+        });
+        let found = (record["cause"].as_str(), record["version"].as_str());
+        assert_eq!(found, (Some(cause), version), "{path}");
     }
 }
 

@@ -16,7 +16,7 @@ use crate::rotation::rotate;
 pub(crate) const ENABLED: &str = "aws_kms:\n  enabled: true\n";
 
 /// Returns the AWS credentials of the admin, as `KEY=value` lines.
-pub(crate) fn credentials(run: &TestDirectory, server: &Server) -> String {
+fn credentials(run: &TestDirectory, server: &Server) -> String {
     let args = ["identity", "aws", "-k", &identity("admin")];
     let credentials = run.kes(server.port, &api_key("admin"), &args);
     assert!(credentials.status.success(), "{credentials:?}");

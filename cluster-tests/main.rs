@@ -1,6 +1,7 @@
 //! Black-box tests of the whole product: they start the `kes` binary, talk to it over real TLS sockets and kill it. The
 //! assertions come from the documented contract and from the exchanges recorded in `data/`. They must not use the crate
-//! itself, which `scripts/tidy.rs` enforces. The folder `simulation` is a separate test program.
+//! itself, which `scripts/tidy.rs` enforces; only `access_matrix` reads its route tables. The folder `simulation` is a
+//! separate test program.
 //!
 //! Tests start in alphabetical order. Modules with long tests should sort early, so that they overlap with the other
 //! tests.
@@ -16,12 +17,16 @@
 )]
 
 mod access;
+#[cfg(feature = "aws")]
+mod access_matrix;
 mod audit;
 mod audit_disk;
 mod auto_unseal;
 #[cfg(feature = "aws")]
 mod aws_deletion;
 mod aws_kms;
+#[cfg(feature = "aws")]
+mod aws_secrets;
 mod backup;
 mod blocked_responses;
 mod canary;

@@ -640,6 +640,7 @@ async fn cluster_permissions_expire_on_a_removed_or_isolated_node() {
     cluster.share_directory();
     cluster.start_all();
     cluster.until_all_ready().await;
+    cluster.nodes[0].until_key_exists("predefined-key").await;
     let (assigned, stranger) = (UnconfiguredClient::new(), UnconfiguredClient::new());
     let mut client = cluster.nodes[0].dial().connect().await.expect("connect");
     let rules = json!({ "allow": ["/v1/key/describe/*"] });

@@ -175,7 +175,10 @@ const THREAD_EXCEPTIONS: &[&str] = &[
 
 /// Directory of the black-box tests. Only the paths in `WHITE_BOX` may use the crate.
 const BLACK_BOX: &str = "cluster-tests/";
-const WHITE_BOX: &[&str] = &["cluster-tests/simulation/"];
+const WHITE_BOX: &[&str] = &[
+    "cluster-tests/simulation/",
+    "cluster-tests/access_matrix.rs",
+];
 
 fn layer_of(module: &str) -> Option<usize> {
     LAYERS.iter().position(|row| row.contains(&module))

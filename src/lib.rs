@@ -53,6 +53,8 @@ pub use cli::run;
 /// compiler reports dead code.
 #[doc(hidden)]
 pub mod internals {
+    pub use crate::access::Access;
+    pub use crate::api::{FrontEnd, ListedRoute, all_routes};
     pub use crate::audit::{
         AuditLogSettings, FileSettings, Mode, RequestOutcome, RequestRecord, ResponseDelivery,
         SyncPolicy, writer,

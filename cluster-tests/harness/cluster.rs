@@ -191,6 +191,18 @@ impl Node {
         self.run.kes(self.port, &api_key("admin"), args)
     }
 
+    /// Waits until the key `name` exists. Nodes create predefined keys after they have become ready.
+    pub(crate) async fn until_key_exists(&self, name: &str) {
+        let (path, deadline) = (
+            format!("/v1/key/describe/{name}"),
+            Instant::now() + WAIT_TIMEOUT,
+        );
+        while self.call("GET", &path).await.status != 200 {
+            assert!(Instant::now() < deadline, "{name} does not exist");
+            pace(Duration::from_millis(20)).await;
+        }
+    }
+
     /// Waits until `/v1/ready` returns 200.
     pub(crate) async fn until_ready(&self) {
         let deadline = Instant::now() + WAIT_TIMEOUT;

@@ -1,6 +1,8 @@
 //! Test harness: processes, certificates, raw clients and waiting with timeouts.
 
 pub(crate) mod access;
+#[cfg(feature = "aws")]
+pub(crate) mod aws;
 pub(crate) mod bao;
 pub(crate) mod certs;
 pub(crate) mod cluster;

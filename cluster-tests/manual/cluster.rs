@@ -240,6 +240,8 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
     operator.follow("aws-kms.md", "kes key rm aws-kms-clients");
     let replaced = aws_secrets(operator);
     assert_ne!(replaced, secrets, "the secrets come from the former key");
+    operator.follow("aws-kms.md", "kes identity aws --replace");
+    assert_ne!(aws_secrets(operator), replaced, "no secret was replaced");
 }
 
 /// Returns the credentials for clients of the AWS KMS API.

@@ -194,6 +194,8 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             if let Status::Serving(server) = &*status.borrow() {
+                let proven = server.raft.prove_root_keys(&next.keyring());
+                proven.expect("a certificate");
                 server.seals.replace(&next);
                 server.root_key_ids.publish(ids);
             }
@@ -242,6 +244,7 @@ impl Program {
             settings: self.settings,
             environment: self.environment,
             authority_seeds: vec![Key256::new(JOIN_SECRET)],
+            keyring: seals.keyring(),
             root_keys: root_key_ids.clone(),
             can_migrate: Published::new(false),
             found: Arc::new(move || founder.founding_op(false)),

@@ -751,6 +751,15 @@ pub struct DescribeResponse {
     /// value means never.
     #[prost(uint64, tag = "19")]
     pub raise_level_after_seconds: u64,
+    /// The node's setting `cluster.stale_reads`. Older nodes omit this field.
+    #[prost(uint64, optional, tag = "20")]
+    pub stale_reads_ms: ::core::option::Option<u64>,
+    /// The node's setting `cluster.keep_deleted`. Older nodes omit this field.
+    #[prost(uint32, optional, tag = "21")]
+    pub keep_deleted_hours: ::core::option::Option<u32>,
+    /// The node's setting `cluster.rotate_every`, or 0 if it has none. Older nodes omit this field.
+    #[prost(uint32, optional, tag = "22")]
+    pub rotate_every_hours: ::core::option::Option<u32>,
 }
 /// Nested message and enum types in `DescribeResponse`.
 pub mod describe_response {
@@ -899,6 +908,12 @@ pub struct ForgetLeaderRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ForgetLeaderResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct NotifyRemovalRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct NotifyRemovalResponse {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ProbeKeystoreRequest {
@@ -1461,6 +1476,34 @@ pub mod control_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Makes the called node ask the voters whether it was removed. Sent by the leader that has removed it. Older nodes
+        /// don't implement this call.
+        pub async fn notify_removal(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NotifyRemovalRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NotifyRemovalResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/NotifyRemoval",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("kes.cluster.v1.ControlService", "NotifyRemoval"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1552,6 +1595,15 @@ pub mod control_service_server {
             request: tonic::Request<super::RequestRootKeyRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RequestRootKeyResponse>,
+            tonic::Status,
+        >;
+        /// Makes the called node ask the voters whether it was removed. Sent by the leader that has removed it. Older nodes
+        /// don't implement this call.
+        async fn notify_removal(
+            &self,
+            request: tonic::Request<super::NotifyRemovalRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NotifyRemovalResponse>,
             tonic::Status,
         >;
     }
@@ -2112,6 +2164,51 @@ pub mod control_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RequestRootKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kes.cluster.v1.ControlService/NotifyRemoval" => {
+                    #[allow(non_camel_case_types)]
+                    struct NotifyRemovalSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::NotifyRemovalRequest>
+                    for NotifyRemovalSvc<T> {
+                        type Response = super::NotifyRemovalResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::NotifyRemovalRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::notify_removal(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = NotifyRemovalSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -17,6 +17,8 @@ pub enum AuthenticationError {
     InvalidToken,
     /// The request is unsigned, or its signature doesn't match the claimed identity's secret.
     InvalidSignature,
+    /// The request is signed for a host that `aws_kms.hosts` doesn't list.
+    OtherHost,
     /// The request is signed as the admin, but the signature can't be trusted. All AWS secrets are derived from one
     /// key, and a non-admin client created that key.
     UntrustedSecret,

@@ -287,6 +287,9 @@ impl Guard {
                     AuthenticationError::InvalidSignature => {
                         "the AWS signature is missing or wrong: check access key, secret and clock of the client"
                     }
+                    AuthenticationError::OtherHost => {
+                        "the request is signed for a host that 'aws_kms.hosts' does not list"
+                    }
                     AuthenticationError::UntrustedSecret => {
                         "the admin cannot sign requests: a client may know the secret, because it was not the admin or a \
                          server that created the key 'aws_kms.clients_key'; replace the key (see aws-kms.md)"

@@ -160,8 +160,9 @@ pub(super) async fn commit_merge(
 ) -> Result<Reply, ApiError> {
     let id = parse(request.resource()).ok_or(ApiError::UnknownRestore)?;
     let restores = cluster(api)?.restores().clone();
+    let recorder = api.audit.own_changes().clone();
     let merged = async move {
-        let merged = restores.merge(id).await;
+        let merged = restores.merge(id, &recorder).await;
         Ok(merged.inspect_err(|error| tracing::warn!(%error, "failed to merge the snapshot"))?)
     };
     let message =

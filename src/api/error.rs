@@ -32,7 +32,7 @@ pub enum ApiError {
     UntrustedForwardedCertificate,
     /// The certificate of an open connection is no longer trusted after a reload. The client may have a newer one.
     OutdatedConnection,
-    /// A request of the KES API has arrived at the port of another API.
+    /// A request has arrived at the port of another API.
     WrongPort,
     /// The route doesn't accept this HTTP method.
     MethodNotAllowed {

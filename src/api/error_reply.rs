@@ -133,7 +133,7 @@ pub(super) fn status_and_message(error: &ApiError) -> StatusAndMessage {
         ),
         ApiError::WrongPort => fixed(
             421,
-            "this port serves only Vault transit and AWS KMS; use the port of the KES API",
+            "this port does not serve this API; use the port of the KES API",
         ),
         ApiError::MethodNotAllowed { received, expected } => (
             405,

@@ -6,6 +6,7 @@
 use super::context::Api;
 use super::incoming::{BodyReceiver, Client, RequestHead};
 use super::reply::Reply;
+use super::route_list::ListedRoute;
 use super::{aws, kes, transit};
 
 impl Api {
@@ -21,12 +22,48 @@ impl Api {
         // APIs are boxed to keep this future small.
         if !head.path.starts_with("/v1/key/") && !kes::is_oversized(head) {
             if let Some(found) = transit::find(self, head) {
+                if !client.port.transit {
+                    return transit::wrong_port(self);
+                }
                 return Box::pin(transit::respond(self, found, head, client, body)).await;
             }
             if aws::is_aws_request(self, head) {
+                if !client.port.aws {
+                    return aws::wrong_port(self);
+                }
                 return Box::pin(aws::respond(self, head, client, body)).await;
             }
         }
         kes::respond(self, head, client, body).await
+    }
+}
+
+/// Returns the routes of all APIs, with the default mount of the Vault transit API.
+pub fn all_routes() -> Vec<ListedRoute> {
+    let routes = kes::listed_routes().chain(transit::listed_routes());
+    routes.chain(aws::listed_routes()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::access::Access;
+
+    #[test]
+    fn the_manual_lists_the_paths_that_need_no_policy() {
+        let manual = include_str!("../docs/security.md");
+        let (_, section) = manual.split_once("### Open paths").expect("a section");
+        let rows = section.lines().take_while(|line| !line.starts_with('#'));
+        let cells = rows.filter_map(|row| row.strip_prefix("| ")?.split(" | ").next());
+        let documented: BTreeSet<_> = cells
+            .flat_map(|cell| cell.split('`').skip(1).step_by(2))
+            .map(str::to_owned)
+            .collect();
+        let routes = all_routes().into_iter();
+        let open =
+            routes.filter(|route| matches!(route.access, Access::Public | Access::Identified));
+        assert_eq!(documented, open.map(|route| route.target).collect());
     }
 }

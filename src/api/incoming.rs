@@ -8,6 +8,7 @@ use bytes::Bytes;
 use subtle::ConstantTimeEq as _;
 
 use super::error::ApiError;
+use super::settings::PortApis;
 use crate::access::{AuthenticationError, Peer};
 use crate::base::identity::Identity;
 use crate::base::secret::SecretBytes;
@@ -56,13 +57,18 @@ pub struct Client<'a> {
     /// Why the client could not be identified, for example behind a TLS proxy. If set, the permissions of `peer` must
     /// not be used.
     pub peer_error: Option<&'a ApiError>,
-    /// Whether the client has connected to the port of the KES API.
-    pub is_on_main_port: bool,
+    /// The APIs of the port to which the client has connected.
+    pub port: PortApis,
     /// The last API key that was sent as a token on this connection.
     pub last_token: &'a TokenIdentityCache,
 }
 
 impl<'a> Client<'a> {
+    /// Returns whether the client has presented a certificate that the TLS settings accept.
+    pub(super) fn has_certificate(&self) -> bool {
+        self.peer_error.is_none() && self.peer.identity.is_ok()
+    }
+
     /// Returns the peer for routes that don't require a certificate. A client that could not be identified is
     /// treated as anonymous.
     pub(super) fn peer_or_anonymous(&self) -> Cow<'a, Peer> {

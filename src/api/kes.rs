@@ -11,8 +11,11 @@ use super::error_reply::{error_reply, malformed_target, no_target, redirect, rou
 use super::incoming::{Body, BodyReceiver, Client, RequestHead};
 use super::reply::Reply;
 use super::route::{Operation, ROUTES, Route, RouteMatch, find};
+use super::route_list::{FrontEnd, ListedRoute};
 use super::routed_request::RoutedRequest;
-use super::{backup, cluster, identity, key, lifecycle, log, log_level, policy, status, unseal};
+use super::{
+    aws_secrets, backup, cluster, identity, key, lifecycle, log, log_level, policy, status, unseal,
+};
 use crate::access::Access;
 use crate::keys;
 use crate::telemetry::metrics::Rejection;
@@ -38,7 +41,7 @@ pub(super) async fn respond(
             return error_reply(error);
         }
     };
-    if !client.is_on_main_port && !is_health_check(ROUTES[index].operation) {
+    if !client.port.kes && !is_health_check(ROUTES[index].operation) {
         api.metrics.count_rejection(Rejection::Route);
         return error_reply(&ApiError::WrongPort);
     }
@@ -67,6 +70,20 @@ pub(super) async fn respond(
         );
     }
     dispatch(api, operation, &mut request, body).await
+}
+
+/// Describes all routes of the KES API.
+pub(super) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
+    ROUTES.iter().map(|route| ListedRoute {
+        front_end: FrontEnd::Kes,
+        method: route.method,
+        target: match route.path.ends_with('/') {
+            true => format!("{}NAME", route.path),
+            false => route.path.to_owned(),
+        },
+        policy_path: route.path,
+        access: route.access,
+    })
 }
 
 /// Returns whether load balancers use `operation` to check a port.
@@ -165,6 +182,7 @@ impl FrontEndOperation for Operation {
             Self::ListIdentities => Box::pin(identity::list(api, request)).await,
             Self::DeleteIdentity => Box::pin(identity::delete(api, request)).await,
             Self::DescribeSelf => Box::pin(identity::describe_self(api, request)).await,
+            Self::ChangeAwsSecrets => Box::pin(aws_secrets::change(api, request, body)).await,
             Self::ErrorLog => log::errors(api, request),
             Self::AuditLog => log::audit(api, request),
             Self::LogLevel => log_level::change(api, &body),

@@ -2,15 +2,15 @@
 //!
 //! Hot path: encrypt, decrypt, generate and HMAC never wait if the key is cached.
 
+use super::aws_secrets;
 use super::context::Api;
 use super::error::ApiError;
 use super::incoming::Body;
 use super::reply::Reply;
 use super::routed_request::RoutedRequest;
-use crate::audit::Detail;
 use crate::base::secret::SecretBytes;
 use crate::crypto::cipher::Cipher;
-use crate::crypto::signing_secret::client_of;
+use crate::crypto::signing_secret::requested_secret;
 use crate::keys::{
     Create, Decrypt, Delete, Describe, Encrypt, Generate, Hmac, Import, List, Permission, Rewrap,
     Rotate, offload_if_large,
@@ -78,13 +78,11 @@ pub(super) async fn hmac(
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
-    let message = parse_body(body, parse_hmac).await?.message;
-    if let Some(client) = client_of(&message)
+    let mut message = parse_body(body, parse_hmac).await?.message;
+    if let Some(requested) = requested_secret(&message)
         && api.guard().is_reserved(request.resource())
     {
-        request
-            .common
-            .add_detail("aws_client", Detail::text(client.as_str()));
+        message = Box::pin(aws_secrets::hmac_input(api, request, requested)).await?;
     }
     let mac = api.keys().use_key(permission, Hmac { message }).await?;
     Ok(secret_reply(response::hmac(&mac.sum)))

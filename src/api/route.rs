@@ -10,6 +10,7 @@ use crate::base::limits::{BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX};
 use crate::crypto::at_rest::BACKUP_HEAD_BYTES;
 use crate::keys;
 use crate::telemetry::metrics::MeasuredRoute;
+use crate::wire::aws_secrets::AWS_SECRETS_PATH;
 use crate::wire::cluster::RESTORE_CHUNK_BYTES_MAX;
 
 /// Maximum body size of a policy assignment.
@@ -41,6 +42,7 @@ pub(super) enum Operation {
     ListIdentities,
     DeleteIdentity,
     DescribeSelf,
+    ChangeAwsSecrets,
     ErrorLog,
     AuditLog,
     LogLevel,
@@ -197,7 +199,7 @@ const fn policy_route(
 }
 
 /// All routes. The most frequently called ones come first.
-pub(super) static ROUTES: [Route; 56] = [
+pub(super) static ROUTES: [Route; 57] = [
     key_route(keys::Operation::Decrypt, "PUT", BODY_BYTES_MAX),
     key_route(keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
     key_route(keys::Operation::Encrypt, "PUT", BODY_BYTES_MAX),
@@ -246,6 +248,12 @@ pub(super) static ROUTES: [Route; 56] = [
             "/v1/identity/self/describe",
             0,
         )
+    },
+    Route {
+        method: "POST",
+        access: Access::Admin,
+        body_bytes_max: CHANGE_BYTES_MAX,
+        ..server_route(Operation::ChangeAwsSecrets, AWS_SECRETS_PATH, 60, false)
     },
     server_route(Operation::ErrorLog, "/v1/log/error", 0, false),
     server_route(Operation::AuditLog, "/v1/log/audit", 0, false),
@@ -463,6 +471,11 @@ impl RouteSettingsTable {
     /// Returns the settings of the AWS KMS API, or `None` if it is disabled.
     pub(super) fn aws(&self) -> Option<&AwsSettings> {
         Some(&self.aws).filter(|aws| aws.is_enabled)
+    }
+
+    /// Returns the name of the key from which AWS client secrets are derived, even if the AWS KMS API is disabled.
+    pub(super) fn clients_key(&self) -> &str {
+        &self.aws.clients_key
     }
 
     /// Returns whether only the admin may use the named key. This is true for the key used to derive AWS client

@@ -5,6 +5,8 @@
 pub struct TransitSettings {
     /// Mount path below `/v1/`, without leading or trailing slashes.
     pub mount: String,
+    /// Whether a token counts only on a connection with a client certificate.
+    pub requires_certificate: bool,
 }
 
 /// Settings of the AWS KMS API.
@@ -14,6 +16,10 @@ pub struct AwsSettings {
     pub is_enabled: bool,
     /// Name of the key from which the secrets of AWS clients are derived.
     pub clients_key: String,
+    /// Whether a signature counts only on a connection with a client certificate.
+    pub requires_certificate: bool,
+    /// Hosts for which requests may be signed, each with or without a port. If empty, any host is accepted.
+    pub hosts: Vec<String>,
 }
 
 impl Default for AwsSettings {
@@ -21,6 +27,42 @@ impl Default for AwsSettings {
         Self {
             is_enabled: false,
             clients_key: "aws-kms-clients".to_owned(),
+            requires_certificate: false,
+            hosts: Vec::new(),
         }
     }
+}
+
+impl AwsSettings {
+    /// Returns whether requests may be signed for `host`, the value of a `Host` header.
+    pub(super) fn accepts_host(&self, host: &str) -> bool {
+        let without_port = match host.rsplit_once(':') {
+            Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+            _ => host,
+        };
+        let matches = |known: &String| {
+            known.eq_ignore_ascii_case(host) || known.eq_ignore_ascii_case(without_port)
+        };
+        self.hosts.is_empty() || self.hosts.iter().any(matches)
+    }
+}
+
+/// The APIs that a port serves, if they are enabled. Every port serves the health checks of the KES API.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PortApis {
+    /// Whether the port serves the KES API.
+    pub kes: bool,
+    /// Whether the port serves the Vault transit API.
+    pub transit: bool,
+    /// Whether the port serves the AWS KMS API.
+    pub aws: bool,
+}
+
+impl PortApis {
+    /// The APIs of the main port.
+    pub const ALL: Self = Self {
+        kes: true,
+        transit: true,
+        aws: true,
+    };
 }

@@ -165,7 +165,8 @@ fn is_listed(operation: Operation, has_cluster: bool) -> bool {
             | keys::Operation::Restore
             | keys::Operation::Purge
             | keys::Operation::ListDeleted,
-        ) => has_cluster,
+        )
+        | Operation::ChangeAwsSecrets => has_cluster,
         _ => true,
     }
 }

@@ -13,8 +13,9 @@ use tokio::runtime::Handle;
 
 use super::aws::sign_request;
 use super::{
-    Api, AwsSettings, Client, Context, DrainSignal, Headers, Reply, ReplyBody, RequestHead,
-    RouteSettingsTable, TokenIdentityCache, TransitSettings, drain_signal, measured_routes,
+    Api, AwsSettings, Client, Context, DrainSignal, Headers, PortApis, Reply, ReplyBody,
+    RequestHead, RouteSettingsTable, TokenIdentityCache, TransitSettings, drain_signal,
+    measured_routes,
 };
 use crate::access::{AuthenticationError, Peer};
 use crate::audit::recorder::CapturingAuditSink;
@@ -72,6 +73,7 @@ impl TestApi {
         let (drain, draining) = drain_signal();
         let transit = TransitSettings {
             mount: "transit".to_owned(),
+            requires_certificate: false,
         };
         let api = Api::new(Context {
             authorizer,
@@ -173,7 +175,7 @@ impl TestApi {
         let client = Client {
             peer,
             peer_error: None,
-            is_on_main_port: true,
+            port: PortApis::ALL,
             last_token: &TokenIdentityCache::default(),
         };
         let mut body = Bytes::copy_from_slice(body.as_bytes());

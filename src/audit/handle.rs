@@ -7,6 +7,7 @@ use tokio::sync::{broadcast, mpsc};
 
 use super::audit_log::AuditLog;
 use super::event::AuditEvent;
+use super::own_changes::OwnChangeRecorder;
 use crate::base::limits::LOG_SUBSCRIBERS_MAX;
 
 /// The audit event queue is full, so the audited operation must not run.
@@ -30,6 +31,7 @@ pub struct AuditSink {
     queue: mpsc::Sender<AuditEvent>,
     subscribers: broadcast::Sender<Arc<AuditEvent>>,
     trail: Option<AuditLog>,
+    own_changes: OwnChangeRecorder,
 }
 
 impl AuditSink {
@@ -37,16 +39,25 @@ impl AuditSink {
         queue: mpsc::Sender<AuditEvent>,
         subscribers: broadcast::Sender<Arc<AuditEvent>>,
     ) -> Self {
+        let own_changes = OwnChangeRecorder::default();
+        own_changes.connect(None);
         Self {
             queue,
             subscribers,
             trail: None,
+            own_changes,
         }
     }
 
     /// Sets the audit log, which records all requests.
     pub fn with_audit_log(self, trail: Option<AuditLog>) -> Self {
+        self.own_changes.connect(trail.as_ref());
         Self { trail, ..self }
+    }
+
+    /// Returns the recorder for changes that no request names.
+    pub fn own_changes(&self) -> &OwnChangeRecorder {
+        &self.own_changes
     }
 
     /// Returns the audit log, if one is configured.

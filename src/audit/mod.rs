@@ -20,6 +20,7 @@ mod intake;
 mod key;
 mod line;
 mod log_file;
+mod own_changes;
 mod preallocation;
 mod rate_limit;
 mod record;
@@ -40,6 +41,7 @@ pub use error::{AuditLogError, AuditLogUnwritable};
 pub use event::AuditEvent;
 pub use handle::{AuditSink, Overloaded};
 pub use key::load_key;
+pub use own_changes::{OwnChange, OwnChangeRecorder};
 pub use record::{CLIENT_CLOSED_REQUEST, Detail, RequestOutcome, RequestRecord, ResponseDelivery};
 pub use settings::{
     AuditLogSettings, FileSettings, Mode, SyncPolicy, SyslogSettings, SyslogTarget,

@@ -1,15 +1,24 @@
-//! `kes identity aws`: prints the credentials that an AWS KMS client uses to sign its requests.
+//! `kes identity aws`: prints the credentials that an AWS KMS client uses to sign its requests, or replaces the
+//! secrets of all clients.
 
 use super::args::IdentityAwsArgs;
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::identity::identity_of;
 use super::output::Output;
+use super::time;
 use crate::base::identity::Identity;
 use crate::crypto::signing_secret::{message_for, secret_of};
+use crate::wire::aws_secrets::AwsSecretsRequest;
+
+/// Time for which replaced secrets still work by default.
+const KEEP_OLD_SECONDS: u32 = 24 * 3600;
 
 /// Runs `kes identity aws`. Prints the environment variables that AWS clients read, in a form that a shell can source.
 pub(super) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
+    if args.replace || args.keep_old.is_some() {
+        return change_secrets(args).await;
+    }
     let [identity] = args.rest.as_slice() else {
         let message = match args.rest.is_empty() {
             true => "no identity specified",
@@ -29,4 +38,32 @@ pub(super) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
         "AWS_ACCESS_KEY_ID={identity}\nAWS_SECRET_ACCESS_KEY={}\n",
         secret_of(&secret).expose()
     ))
+}
+
+async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
+    let usage = |message| Failure::usage("kes identity aws", message);
+    if !args.rest.is_empty() {
+        return Err(usage(
+            "--replace and --keep-old concern all clients, and take no identity",
+        ));
+    }
+    let seconds = args.keep_old.map_or(Some(KEEP_OLD_SECONDS), |time| {
+        u32::try_from(time.to_std()?.as_secs()).ok()
+    });
+    let request = AwsSecretsRequest {
+        replace: args.replace,
+        keep_old_seconds: seconds.ok_or_else(|| usage("--keep-old is negative or too long"))?,
+    };
+    let client = connect::connect(args.insecure)?.client;
+    let changed = client.change_aws_secrets(&request).await;
+    let changed = changed.or_failure("failed to change the AWS secrets: ")?;
+    let new = match args.replace {
+        true => "All clients have new secrets; 'kes identity aws IDENTITY' prints them\n",
+        false => "",
+    };
+    let until = time::format_in_server_zone(&changed.old_secrets_until);
+    Output::detect().print(&match request.keep_old_seconds {
+        0 => format!("{new}The old secrets no longer work\n"),
+        _ => format!("{new}The old secrets work until {until}\n"),
+    })
 }

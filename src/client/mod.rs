@@ -16,6 +16,9 @@ use crate::base::clock::{Clock, SystemClock};
 use crate::base::redaction::has_key_prefix;
 use crate::base::secret::SecretBytes;
 use crate::crypto::api_key::ApiKey;
+use crate::wire::aws_secrets::{
+    AWS_SECRETS_PATH, AwsSecretsRequest, AwsSecretsResponse, parse_aws_secrets,
+};
 use crate::wire::go_json::to_go_json;
 use crate::wire::identity::{self, IdentityDescription, SelfDescription};
 use crate::wire::key::{
@@ -427,6 +430,17 @@ impl Client {
     /// event.
     pub async fn error_log(&self) -> Result<LogStream<ErrorEvent>, ClientError> {
         self.stream("/v1/log/error").await.map(LogStream::new)
+    }
+
+    /// `POST /v1/identity/aws-secrets`: replaces the secrets of all AWS KMS clients, or changes when the old ones end.
+    pub async fn change_aws_secrets(
+        &self,
+        change: &AwsSecretsRequest,
+    ) -> Result<AwsSecretsResponse, ClientError> {
+        let call = Call::new(Method::POST, AWS_SECRETS_PATH).with_body(to_go_json(change));
+        let call = call.with_timeout(Duration::from_secs(60));
+        self.send_and_parse(&call, RESPONSE_BYTES_MAX, parse_aws_secrets)
+            .await
     }
 
     /// `PUT /v1/log/level`: changes the error log levels and returns the resulting levels. An empty `change` only reads

@@ -17,7 +17,7 @@ use crate::base::published::Published;
 use crate::base::task;
 use crate::crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH, RootKeyId};
 use crate::machine::level::Level;
-use crate::machine::{KeyLocation, RecordCounts};
+use crate::machine::{KeyLocation, RecordCounts, State};
 use crate::migration::CopyState;
 use crate::raft::{
     ClusterError, ClusterView, FeatureLevelStatus, MembershipError, RaftHandle,
@@ -293,6 +293,16 @@ impl ClusterAdmin {
     /// [`MembershipError`] if the change is rejected or cannot be committed.
     pub async fn leave(&self, force: bool) -> Result<(), MembershipError> {
         self.raft.leave(force).await
+    }
+
+    /// Returns the cluster's current feature level.
+    ///
+    /// # Errors
+    ///
+    /// [`MembershipError::Cluster`] if this node can't catch up with the leader.
+    pub async fn feature_level(&self) -> Result<Level, MembershipError> {
+        self.raft.read_barrier().await?;
+        Ok(self.raft.with_state(State::level))
     }
 
     /// Raises the feature level to the highest one that all members support, and returns that level.

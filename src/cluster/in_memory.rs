@@ -11,6 +11,7 @@ use super::key_maintenance::{ClusterHourDuration, run_key_maintenance};
 use super::keystore::{KeyLifecycleSettings, RaftKeyStore};
 use super::replica::Replica;
 use super::seals::RecordSealer;
+use crate::audit::OwnChangeRecorder;
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::crypto::at_rest::{Keyring, RootKey, RootKeyError};
@@ -74,9 +75,16 @@ impl InMemoryKeyStore {
     pub fn run_key_maintenance<F: Fn(&str) + Send + Sync + 'static>(
         &self,
         uses: Arc<UnreportedKeyUses>,
+        recorder: OwnChangeRecorder,
         forget: F,
     ) -> impl Future<Output = ()> + Send + use<F> {
-        run_key_maintenance(self.0.clone(), ClusterHourDuration::default(), uses, forget)
+        run_key_maintenance(
+            self.0.clone(),
+            ClusterHourDuration::default(),
+            uses,
+            recorder,
+            forget,
+        )
     }
 }
 

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::error::failed;
 use super::keystore::RaftKeyStore;
 use super::replica::Replica;
+use crate::audit::{OwnChange, OwnChangeRecorder};
 use crate::base::limits::RESEAL_BATCH;
 use crate::crypto::key_version::KeyVersion;
 use crate::crypto::version_mark::FIRST_VERSION;
@@ -95,11 +96,13 @@ impl DueTasks {
 /// Runs key maintenance forever. Every node records when keys were last used. The leader also advances the cluster
 /// clock, and rotates and purges keys when due.
 ///
-/// Calls `forget` with the name of each rotated key, so that it can be dropped from the cache.
+/// Calls `forget` with the name of each rotated key, so that it can be dropped from the cache. Rotations and
+/// purges wait while `recorder` can't write their required audit records.
 pub async fn run_key_maintenance<R: Replica>(
     store: RaftKeyStore<R>,
     hour: ClusterHourDuration,
     uses: Arc<UnreportedKeyUses>,
+    recorder: OwnChangeRecorder,
     forget: impl Fn(&str) + Send + Sync,
 ) {
     let hour = hour.0;
@@ -120,9 +123,9 @@ pub async fn run_key_maintenance<R: Replica>(
             // Ignore the error: the next iteration tries again.
             let _ = store.propose_change(Op::PassHour { hour: began.0 }).await;
         }
-        if done != Some(now()) {
+        if done != Some(now()) && !recorder.must_wait() {
             let hours = now();
-            match store.run_due_tasks(&forget).await {
+            match store.run_due_tasks(&recorder, &forget).await {
                 Ok(()) => done = Some(hours),
                 Err(error) => {
                     tracing::warn!(%error, "failed to rotate or to purge keys that are due; will retry");
@@ -166,32 +169,42 @@ impl<R: Replica> RaftKeyStore<R> {
 
     pub(super) async fn run_due_tasks(
         &self,
+        recorder: &OwnChangeRecorder,
         forget: &(impl Fn(&str) + Sync),
     ) -> Result<(), StoreError> {
         let due = self.due_tasks().await;
         // Purge first, because rotations take longer and may fail.
         for (name, key) in due.deleted {
-            let wipes = false;
-            self.propose_ignoring_obsolete(Op::PurgeKey { name, key, wipes })
-                .await?;
+            let purge = Op::PurgeKey {
+                name: name.clone(),
+                key,
+                wipes: false,
+            };
+            if self.propose_unless_obsolete(purge).await? {
+                recorder.record(expiry(&name, None)).await;
+            }
         }
         for (name, key, number) in due.versions {
             let first = match number {
                 FIRST_VERSION => Some(self.erased_first_version(&name)?),
                 _ => None,
             };
-            self.propose_ignoring_obsolete(Op::EraseVersion {
-                name,
+            let erase = Op::EraseVersion {
+                name: name.clone(),
                 key,
                 number,
                 first,
                 wipes: false,
-            })
-            .await?;
+            };
+            if self.propose_unless_obsolete(erase).await? {
+                recorder.record(expiry(&name, Some(number))).await;
+            }
         }
         for names in due.rotations.chunks(RESEAL_BATCH) {
             // Rotate concurrently, so that the waits for lagging members overlap.
-            let rotated = names.iter().map(|name| self.rotate_if_due(name, forget));
+            let rotated = names
+                .iter()
+                .map(|name| self.rotate_if_due(name, recorder, forget));
             let rotated = join_all(rotated).await;
             rotated.into_iter().collect::<Result<(), StoreError>>()?;
         }
@@ -218,6 +231,7 @@ impl<R: Replica> RaftKeyStore<R> {
     async fn rotate_if_due(
         &self,
         name: &str,
+        recorder: &OwnChangeRecorder,
         forget: &(impl Fn(&str) + Sync),
     ) -> Result<(), StoreError> {
         let is_due = |state: &State| state.settings(name).is_rotation_due(state.hours());
@@ -229,6 +243,13 @@ impl<R: Replica> RaftKeyStore<R> {
             Ok(version) => {
                 forget(name);
                 tracing::info!(key = %name, version, "key rotated as scheduled");
+                let change = OwnChange {
+                    route: "/v1/key/rotate/",
+                    key: name,
+                    version: Some(version),
+                    cause: "schedule",
+                };
+                recorder.record(change).await;
                 Ok(())
             }
             // The key was deleted in the meantime.
@@ -242,11 +263,21 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    /// Proposes `op`. A rejection is ignored if it means that the change is obsolete.
-    async fn propose_ignoring_obsolete(&self, op: Op) -> Result<(), StoreError> {
+    /// Proposes `op`. Returns `false` if it is rejected because the change is obsolete.
+    async fn propose_unless_obsolete(&self, op: Op) -> Result<bool, StoreError> {
         match self.propose_change(op).await {
-            Err(StoreError::NotFound | StoreError::Refused(_)) => Ok(()),
-            settled => settled,
+            Err(StoreError::NotFound | StoreError::Refused(_)) => Ok(false),
+            settled => settled.map(|()| true),
         }
+    }
+}
+
+/// Describes the purge of a removed key or version whose retention period has ended, for the audit log.
+fn expiry(key: &str, version: Option<u32>) -> OwnChange<'_> {
+    OwnChange {
+        route: "/v1/key/purge/",
+        key,
+        version,
+        cause: "expiry",
     }
 }

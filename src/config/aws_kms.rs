@@ -16,6 +16,10 @@ pub struct AwsKmsConfig {
     pub clients_key: String,
     /// Separate listen address, or `None` to use the address of the KES API.
     pub address: Option<String>,
+    /// Whether clients need a certificate in addition to their signature.
+    pub requires_certificate: bool,
+    /// Hosts for which requests may be signed. If empty, any host is accepted.
+    pub hosts: Vec<String>,
 }
 
 /// Unvalidated values of the `aws_kms` section.
@@ -24,6 +28,8 @@ pub(super) struct RawAwsKmsConfig {
     enabled: bool,
     address: String,
     clients_key: String,
+    require_certificate: bool,
+    hosts: Vec<String>,
 }
 
 impl RawAwsKmsConfig {
@@ -34,6 +40,8 @@ impl RawAwsKmsConfig {
             file.enabled = reader.boolean(&mut aws_kms, "enabled");
             file.address = reader.string(&mut aws_kms, "address");
             file.clients_key = reader.string(&mut aws_kms, "clients_key");
+            file.require_certificate = reader.boolean(&mut aws_kms, "require_certificate");
+            file.hosts = reader.comma_separated(&mut aws_kms, "hosts");
             reader.close(&aws_kms);
         }
         file
@@ -45,11 +53,17 @@ impl RawAwsKmsConfig {
             true => CLIENTS_KEY_DEFAULT.to_owned(),
             false => self.clients_key,
         };
+        let is_invalid = |host: &&String| host.is_empty() || host.contains(['/', ' ', '*']);
+        if let Some(host) = self.hosts.iter().find(is_invalid) {
+            return Err(ConfigError::AwsHost(host.clone()));
+        }
         match is_valid_name(&clients_key) {
             true => Ok(AwsKmsConfig {
                 is_enabled: self.enabled,
                 clients_key,
                 address: (!self.address.is_empty()).then_some(self.address),
+                requires_certificate: self.require_certificate,
+                hosts: self.hosts,
             }),
             false => Err(ConfigError::AwsClientsKey(clients_key)),
         }

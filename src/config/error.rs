@@ -115,6 +115,11 @@ pub enum ConfigError {
     /// `aws_kms.clients_key` is not a valid key name.
     #[error("kesconf: invalid 'aws_kms.clients_key' '{0}': not a valid name for a key")]
     AwsClientsKey(String),
+    /// An entry of `aws_kms.hosts` is not a host.
+    #[error(
+        "kesconf: invalid 'aws_kms.hosts' '{0}': must be a host name or address, with or without a port"
+    )]
+    AwsHost(String),
     /// A cache expiry is negative.
     #[error("kesconf: invalid {what} '{value}'")]
     NegativeExpiry {

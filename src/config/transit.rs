@@ -18,6 +18,8 @@ pub struct TransitConfig {
     pub mount: String,
     /// Separate listen address, or `None` to share the address of the KES API.
     pub address: Option<String>,
+    /// Whether clients need a certificate even if they have a token.
+    pub requires_certificate: bool,
 }
 
 /// The `transit` section as written in the file.
@@ -26,6 +28,7 @@ pub(super) struct RawTransitConfig {
     enabled: bool,
     address: String,
     mount: String,
+    require_certificate: bool,
 }
 
 impl RawTransitConfig {
@@ -36,6 +39,7 @@ impl RawTransitConfig {
             file.enabled = reader.boolean(&mut transit, "enabled");
             file.address = reader.string(&mut transit, "address");
             file.mount = reader.string(&mut transit, "mount");
+            file.require_certificate = reader.boolean(&mut transit, "require_certificate");
             reader.close(&transit);
         }
         file
@@ -61,6 +65,7 @@ impl RawTransitConfig {
             true => Ok(self.enabled.then(|| TransitConfig {
                 mount: mount.to_owned(),
                 address: (!self.address.is_empty()).then_some(self.address),
+                requires_certificate: self.require_certificate,
             })),
             false => Err(ConfigError::TransitMount(self.mount)),
         }

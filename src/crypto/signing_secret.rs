@@ -1,7 +1,7 @@
 //! Derives the secrets that AWS KMS API clients use to sign their requests.
 //!
-//! Each secret is an HMAC computed with a key from the keystore, so nothing extra has to be stored. That key is as
-//! durable as any other, and its HMACs never change.
+//! Each secret is an HMAC computed with a key from the keystore, so nothing is stored for a client. That key is as
+//! durable as any other, and its HMACs never change. To replace all secrets, a new salt is added to the HMAC input.
 
 use crate::base::base64;
 use crate::base::identity::Identity;
@@ -14,6 +14,18 @@ pub const CLIENTS_KEY_CREATOR: &str = "aws-kms-clients";
 /// Text that precedes a client's identity in the HMAC input for its signing secret.
 const MESSAGE_PREFIX: &str = "aws-kms:";
 
+/// Text that precedes a client's identity when an edge server asks its central server for the client's old secret.
+const OLD_MESSAGE_PREFIX: &str = "aws-kms-old:";
+
+/// Which of a client's secrets is meant.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SecretAge {
+    /// The secret that `kes identity aws` prints.
+    Current,
+    /// The secret from before the last replacement.
+    Old,
+}
+
 /// Returns whether a key was created by a server itself rather than for a client.
 ///
 /// Such a key has a non-empty creator that is not a public key hash. For example, a server without an admin records
@@ -23,15 +35,34 @@ pub fn is_created_by_server(created_by: &str) -> bool {
     !creator.is_unknown() && !creator.is_key_hash()
 }
 
-/// Returns the HMAC input for deriving a client's signing secret.
+/// Returns the message of an HMAC request for a client's current secret. Until the secrets are replaced for the first
+/// time, this is also the HMAC input.
 pub fn message_for(identity: &str) -> String {
     format!("{MESSAGE_PREFIX}{identity}")
 }
 
-/// Returns the client whose signing secret is the HMAC of `message`, or `None` if the message has another form.
-pub fn client_of(message: &[u8]) -> Option<Identity> {
-    let client = std::str::from_utf8(message.strip_prefix(MESSAGE_PREFIX.as_bytes())?).ok()?;
-    Some(Identity::from(client)).filter(Identity::is_key_hash)
+/// Returns the message of an HMAC request for a client's old secret.
+pub fn old_message_for(identity: &str) -> String {
+    format!("{OLD_MESSAGE_PREFIX}{identity}")
+}
+
+/// Returns the HMAC input for a client's secret after a replacement that has chosen `salt`.
+pub fn salted_message_for(identity: &str, salt: u128) -> String {
+    format!("{MESSAGE_PREFIX}{identity}:{salt:032x}")
+}
+
+/// Returns which secret of which client an HMAC request with `message` asks for, or `None` if the message has another
+/// form. A salt in the message is ignored.
+pub fn requested_secret(message: &[u8]) -> Option<(Identity, SecretAge)> {
+    let (rest, age) = match message.strip_prefix(MESSAGE_PREFIX.as_bytes()) {
+        Some(rest) => (rest, SecretAge::Current),
+        None => (
+            message.strip_prefix(OLD_MESSAGE_PREFIX.as_bytes())?,
+            SecretAge::Old,
+        ),
+    };
+    let client = Identity::from(std::str::from_utf8(rest).ok()?.split(':').next()?);
+    client.is_key_hash().then_some((client, age))
 }
 
 /// Encodes an HMAC as an AWS secret access key.

@@ -1,5 +1,6 @@
 //! Creates the predefined keys, which are listed in the configuration.
 
+use crate::audit::{OwnChange, OwnChangeRecorder};
 use crate::base::limits::STORE_CALL_TIMEOUT;
 use crate::base::name::KeyName;
 use crate::base::redaction::redact_urls;
@@ -37,7 +38,7 @@ pub enum EnsureKeyCause {
 }
 
 /// Settings for creating predefined keys and for checking the key used to derive AWS KMS client secrets.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Default)]
 pub struct KeyCreationSettings {
     /// Value of the `admin.identity` setting.
     pub admin: String,
@@ -45,6 +46,8 @@ pub struct KeyCreationSettings {
     pub clients_key: String,
     /// Whether the AWS KMS API is enabled. Its clients sign requests with secrets derived from `clients_key`.
     pub has_aws_clients: bool,
+    /// Writes the audit record of each key that is created.
+    pub recorder: OwnChangeRecorder,
 }
 
 impl KeyCreationSettings {
@@ -130,6 +133,13 @@ pub async fn ensure_keys(
             Ok(()) => {
                 is_first = true;
                 tracing::info!("the predefined key '{name}' did not exist and was created");
+                let change = OwnChange {
+                    route: "/v1/key/create/",
+                    key: name.as_str(),
+                    version: None,
+                    cause: "configuration",
+                };
+                creator.recorder.record(change).await;
             }
             Err(EnsureKeyCause::Store(StoreError::Exists)) => {}
             Err(cause) => {
@@ -182,6 +192,7 @@ mod tests {
             admin: admin.to_owned(),
             clients_key: "clients".to_owned(),
             has_aws_clients: true,
+            ..KeyCreationSettings::default()
         }
     }
 

@@ -23,8 +23,8 @@ use super::request_handler::{Connection, RequestHandler};
 use super::stream::IdentifiedStream;
 use super::tls::TlsState;
 use super::{http1, http2, plain_http};
-use crate::api::Api;
 use crate::api::deadline::with_lazy_timeout;
+use crate::api::{Api, PortApis};
 use crate::base::limits::{KEEP_ALIVE, SHUTDOWN_GRACE, TLS_HANDSHAKE_TIMEOUT};
 use crate::base::published::Published;
 use crate::telemetry::metrics::{HandshakeOutcome, Metrics};
@@ -68,8 +68,8 @@ pub fn listen(listener: &TcpListener) -> io::Result<()> {
 pub struct Listeners {
     /// The main socket, which is for all clients.
     pub main: TcpListener,
-    /// Additional sockets that don't require a client certificate.
-    pub open: Vec<TcpListener>,
+    /// Additional sockets that don't require a client certificate, each with the APIs that it serves.
+    pub open: Vec<(TcpListener, PortApis)>,
 }
 
 impl From<TcpListener> for Listeners {
@@ -98,14 +98,16 @@ pub(super) fn server(
         .max_concurrent_connections(connections_per_worker(workers, files))
         .shutdown_timeout(SHUTDOWN_GRACE.as_secs())
         .disable_signals();
-    let open = listeners.open.into_iter().map(|listener| (listener, true));
-    for (listener, is_open_port) in [(listeners.main, false)].into_iter().chain(open) {
+    for (listener, port) in [(listeners.main, PortApis::ALL)]
+        .into_iter()
+        .chain(listeners.open)
+    {
         listen(&listener)?;
         let exchange = RequestHandler {
             api: api.clone(),
             tls: tls.clone(),
             memory: memory.clone(),
-            is_open_port,
+            port,
         };
         server = server.listen("kes", listener, move || WorkerFactory {
             exchange: exchange.clone(),
@@ -187,7 +189,7 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream) {
     let metrics = &shared.exchange.api.metrics;
     let address = stream.peer_addr().ok();
     let tls = shared.exchange.tls.load_full();
-    let config = tls.config(shared.exchange.is_open_port);
+    let config = tls.config(!shared.exchange.port.kes);
     let Some(stream) = handshake(config, stream, address, metrics).await else {
         return;
     };

@@ -12,7 +12,7 @@ use super::proxy::forwarded_peer;
 use super::tls::TlsState;
 use crate::access::Peer;
 use crate::api::{
-    Api, ApiError, BodyReceiver as _, Client, Reply, RequestHead, TokenIdentityCache,
+    Api, ApiError, BodyReceiver as _, Client, PortApis, Reply, RequestHead, TokenIdentityCache,
 };
 use crate::base::identity::Identity;
 use crate::base::limits::{KEEP_ALIVE, REQUEST_BODY_TIMEOUT};
@@ -30,8 +30,8 @@ pub(super) struct RequestHandler {
     /// connected.
     pub(super) tls: Published<TlsState>,
     pub(super) memory: BodyMemoryBudget,
-    /// Whether this port accepts clients without a certificate.
-    pub(super) is_open_port: bool,
+    /// The APIs of this port. A port without the KES API accepts clients without a certificate.
+    pub(super) port: PortApis,
 }
 
 /// State shared by all requests of one connection.
@@ -156,7 +156,7 @@ impl RequestHandler {
         let client = Client {
             peer,
             peer_error,
-            is_on_main_port: !self.is_open_port,
+            port: self.port,
             last_token: &connection.last_token,
         };
         let mut body = UnreadBody::new(source, &self.memory);

@@ -1,6 +1,7 @@
 //! The code path for all key changes: checks the permission, sends the command to the keystore, updates the cache and
 //! writes the audit record.
 
+use super::aws_secrets::is_record_name;
 use super::error::KeyError;
 use super::handle::Keys;
 use super::operation::{
@@ -42,6 +43,7 @@ impl Keys {
         request: R,
     ) -> Result<ChangeOutcome, KeyError> {
         let (name, client) = (permission.target, permission.identity());
+        check_not_a_record(name.as_str())?;
         let is_new = matches!(R::OPERATION, Operation::Create | Operation::Import);
         // Record a fixed creator for the key used to derive AWS KMS client secrets. Every server then recognizes the
         // key, regardless of its own configuration.
@@ -55,6 +57,7 @@ impl Keys {
             self.check_change(client, name, call).await?;
         }
         if let Change::Restore(_, RestoreHow::As(other)) = &command.change {
+            check_not_a_record(other)?;
             self.guard
                 .check_second_key(permission.request, R::OPERATION.path(), other)
                 .await?;
@@ -70,6 +73,16 @@ impl Keys {
             .guard
             .run_audited(permission.request, event_message, work);
         Ok(audited.await?.1)
+    }
+}
+
+/// Rejects changes to the keys that record replacements of AWS secrets. Without such a key, old secrets would work again.
+fn check_not_a_record(name: &str) -> Result<(), KeyError> {
+    match is_record_name(name) {
+        true => Err(KeyError::refused(format!(
+            "the name '{name}' is reserved for a record of 'kes identity aws --replace', which cannot be changed"
+        ))),
+        false => Ok(()),
     }
 }
 

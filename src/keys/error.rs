@@ -93,6 +93,11 @@ impl KeyError {
         Self::Store(call, Arc::new(error))
     }
 
+    /// Creates the error for a change that the current state doesn't allow. The client sees `reason`.
+    pub fn refused(reason: impl Into<String>) -> Self {
+        Self::store(StoreCall::Change, StoreError::Refused(reason.into()))
+    }
+
     /// Returns the status and message for the client.
     pub fn status_and_message(&self) -> StatusAndMessage {
         let fixed = |status: u16, message: &'static str| (status, Cow::Borrowed(message));

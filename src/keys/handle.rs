@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::aws_secrets::KnownAwsSecrets;
 use super::error::KeyError;
 use crate::access::{Guard, Request};
 use crate::cache::KeyCache;
@@ -15,6 +16,7 @@ pub struct Keys {
     /// Checks permissions and writes the audit records of changes.
     pub(super) guard: Guard,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) aws_secrets: Arc<KnownAwsSecrets>,
 }
 
 impl Keys {
@@ -24,6 +26,7 @@ impl Keys {
             cache,
             guard,
             metrics,
+            aws_secrets: Arc::default(),
         }
     }
 

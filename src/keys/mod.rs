@@ -12,6 +12,7 @@
 //! 3. Write the audit record with `Request::succeeded` or `Request::failed`, then respond. [`Keys::log_failure`] logs a
 //!    failure, and [`KeyError`] provides the message for the client.
 
+mod aws_secrets;
 mod by_size;
 mod changes;
 mod clients_key;
@@ -25,6 +26,7 @@ mod permission;
 #[cfg(test)]
 mod tests;
 
+pub use aws_secrets::{AwsSecretsChange, KNOWLEDGE_AGE_MAX};
 pub use by_size::offload_if_large;
 pub use clients_key::{HmacWithCreator, MacWithCreator};
 pub use error::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};

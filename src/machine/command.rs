@@ -33,6 +33,24 @@ pub struct Command {
     pub proposals: Vec<Proposal>,
 }
 
+impl Command {
+    /// Returns whether the command may change policies or their assignments.
+    pub fn changes_policies(&self) -> bool {
+        self.proposals.iter().any(|proposal| {
+            matches!(
+                proposal.op,
+                Op::PutPolicy { .. }
+                    | Op::DeletePolicy { .. }
+                    | Op::AssignIdentity { .. }
+                    | Op::DeleteIdentity { .. }
+                    | Op::BeginRestore { .. }
+                    | Op::RestorePolicy { .. }
+                    | Op::RestoreIdentity { .. }
+            )
+        })
+    }
+}
+
 /// A single requested change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proposal {

@@ -34,6 +34,12 @@ pub const KEY_MERGES_LEVEL: Level = 3;
 /// Feature level from which the state remembers the rejections of clients' requests.
 pub const FINAL_REJECTIONS_LEVEL: Level = 3;
 
+/// Feature level from which only nodes that prove to have a root key may change policies.
+pub const ROOT_KEY_PROOFS_LEVEL: Level = 3;
+
+/// Feature level from which all members know that the secrets of AWS KMS clients can be replaced.
+pub const AWS_SECRET_REPLACEMENT_LEVEL: Level = 3;
+
 /// Test-only feature level of [`super::Op::Note`].
 #[cfg(debug_assertions)]
 pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;

@@ -152,6 +152,7 @@ impl RunningCluster {
             settings,
             environment: NodeEnvironment::of_server(listener),
             authority_seeds,
+            keyring: seals.keyring(),
             root_keys: root_keys.clone(),
             can_migrate: can_migrate_seen.clone(),
             found,

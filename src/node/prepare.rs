@@ -13,8 +13,8 @@ use super::listen::DEFAULT_ADDRESS;
 use super::logs::{Telemetry, error_levels, format};
 use super::migration::StoreFingerprints;
 use super::{audit_log, policies, routes, tls, unseal};
-use crate::api::{AwsSettings, RouteSettingsTable};
-use crate::audit::AuditLogSettings;
+use crate::api::{AwsSettings, PortApis, RouteSettingsTable};
+use crate::audit::{AuditLogSettings, OwnChangeRecorder};
 use crate::authz::policy_set::PolicySet;
 use crate::base::clock::Timestamp;
 use crate::base::name::KeyName;
@@ -50,7 +50,7 @@ pub struct PreparedConfig {
     pub(super) policies: PolicySet,
     pub(super) routes: RouteSettingsTable,
     /// Additional listen addresses, for the Vault transit and AWS KMS APIs.
-    pub(super) other_addresses: Vec<String>,
+    pub(super) other_addresses: Vec<(String, PortApis)>,
     pub(super) expiry: ExpirySettings,
     pub(super) predefined_keys: Vec<String>,
     /// The creator to record for predefined keys.
@@ -219,7 +219,7 @@ impl PreparedConfig {
             creator: KeyCreationSettings {
                 admin: admin.to_string(),
                 clients_key: AwsSettings::default().clients_key,
-                has_aws_clients: false,
+                ..KeyCreationSettings::default()
             },
             metric_keys: 0,
             exports: export::settings(telemetry, None)?,
@@ -238,5 +238,6 @@ pub(super) fn key_creator(config: &Config) -> KeyCreationSettings {
         admin: config.admin.to_string(),
         clients_key: config.aws_kms.clients_key.clone(),
         has_aws_clients: config.aws_kms.is_enabled,
+        recorder: OwnChangeRecorder::default(),
     }
 }

@@ -2,7 +2,7 @@
 
 use super::error::NodeError;
 use super::listen::listen_address;
-use crate::api::{AwsSettings, RouteOverride, RouteSettingsTable, TransitSettings};
+use crate::api::{AwsSettings, PortApis, RouteOverride, RouteSettingsTable, TransitSettings};
 use crate::config::Config;
 
 /// Builds the route table with the overrides from `config`.
@@ -14,10 +14,13 @@ pub(super) fn table(config: &Config) -> RouteSettingsTable {
     });
     let transit = config.transit.as_ref().map(|transit| TransitSettings {
         mount: transit.mount.clone(),
+        requires_certificate: transit.requires_certificate,
     });
     let aws = AwsSettings {
         is_enabled: config.aws_kms.is_enabled,
         clients_key: config.aws_kms.clients_key.clone(),
+        requires_certificate: config.aws_kms.requires_certificate,
+        hosts: config.aws_kms.hosts.clone(),
     };
     RouteSettingsTable::new(&overrides.collect::<Vec<_>>(), transit, aws)
 }
@@ -32,12 +35,12 @@ fn addresses(config: &Config) -> impl Iterator<Item = Option<&String>> {
     transit.into_iter().chain(aws_kms)
 }
 
-/// Validates and returns the [`other_addresses`], on which APIs other than the KES API listen.
+/// Validates and returns the [`other_addresses`], each with the APIs that listen on it.
 ///
 /// # Errors
 ///
 /// [`NodeError::Address`] if an address is invalid, or equals that of the KES API.
-pub(super) fn checked_addresses(config: &Config) -> Result<Vec<String>, NodeError> {
+pub(super) fn checked_addresses(config: &Config) -> Result<Vec<(String, PortApis)>, NodeError> {
     let others = other_addresses(config);
     for other in &others {
         listen_address(other)?;
@@ -47,7 +50,17 @@ pub(super) fn checked_addresses(config: &Config) -> Result<Vec<String>, NodeErro
             )));
         }
     }
-    Ok(others)
+    let transit = config.transit.as_ref();
+    let transit = transit.and_then(|transit| transit.address.as_ref());
+    let with_apis = others.into_iter().map(|address| {
+        let apis = PortApis {
+            kes: false,
+            transit: transit == Some(&address),
+            aws: config.aws_kms.address.as_ref() == Some(&address),
+        };
+        (address, apis)
+    });
+    Ok(with_apis.collect())
 }
 
 /// Returns the separate listen addresses of the Vault transit and AWS KMS APIs, without duplicates.

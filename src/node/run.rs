@@ -20,7 +20,7 @@ use super::logs::Telemetry;
 use super::migration::CurrentMigration;
 use super::prepare::PreparedConfig;
 use super::tls::PreparedTls;
-use crate::api::{DrainSignal, RouteSettingsTable};
+use crate::api::{DrainSignal, PortApis, RouteSettingsTable};
 use crate::audit::actor::AuditConsoleSettings;
 use crate::audit::{AuditLogSettings, AuditSink};
 use crate::authz::actor::AuthzActor;
@@ -82,7 +82,7 @@ struct StartupSettings {
     cluster: Option<super::cluster::ClusterStartupSettings>,
     /// The configured `address`, or `None` if the command line overrides it.
     address: Option<String>,
-    other_addresses: Vec<String>,
+    other_addresses: Vec<(String, PortApis)>,
 }
 
 impl StartupSettings {
@@ -157,6 +157,7 @@ impl Node {
             migration,
         } = next.await?;
         let (names, creator) = (&prepared.predefined_keys, &prepared.creator);
+        creator.recorder.connect(self.audit.audit_log());
         match (&self.cluster, &secrets) {
             (Some(cluster), Some(secrets)) => {
                 cluster.use_secrets(secrets)?;

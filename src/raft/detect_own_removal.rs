@@ -1,54 +1,86 @@
-//! Detects when this node has been removed from the cluster. A removed node receives no more messages, so it must poll
-//! the voters.
+//! Detects when this node has been removed from the cluster. The leader notifies a removed node once. That call can be
+//! lost, so a node without contact to a quorum also polls the voters.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
 
 use super::error::ClusterError;
 use super::handle::RaftHandle;
-use crate::base::limits::READ_INDEX_TIMEOUT;
+use super::view::MemberView;
+use crate::base::limits::{DESCRIBE_TIMEOUT, READ_INDEX_TIMEOUT};
 
 /// How often a node that can't reach a quorum asks the other voters whether it was removed.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl RaftHandle {
-    /// Returns whether a majority of the other voters reports that this node is not a member.
+    /// Returns whether a majority of the other voters has reported that this node is not a member.
     pub fn is_removed(&self) -> bool {
         self.shared.is_removed.load(Ordering::Relaxed)
     }
 
-    async fn query_removal(&self) -> bool {
-        let view = self.view();
-        let others = view.voters().filter(|voter| voter.id != view.node_id);
-        let asked = others.map(|voter| {
-            let peers = &self.shared.peers;
-            peers.read_index(voter.id, &voter.member, READ_INDEX_TIMEOUT)
-        });
-        let answers = join_all(asked).await;
-        let denials = answers
-            .iter()
-            .filter(|answer| matches!(answer, Err(ClusterError::NotMember)));
-        2 * denials.count() > answers.len()
+    /// Makes `member`, which this node has just removed as the leader, stop serving clients.
+    pub(super) async fn notify_of_removal(&self, member: &MemberView) {
+        if member.id == self.view().node_id {
+            return self.detect_removal().await;
+        }
+        let peers = &self.shared.peers;
+        // Ignore the error: the member is down, or runs an older release.
+        let _ = peers
+            .notify_removal(member.id, &member.member, DESCRIBE_TIMEOUT)
+            .await;
     }
-}
 
-/// Asks the other voters whether this node was removed, whenever it has no contact with a quorum. Never returns.
-pub(super) async fn watch_removal(handle: RaftHandle) {
-    let silence_max = handle.settings().election_timeout_max();
-    loop {
-        tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
-        let has_contact = handle.contact_age().is_some_and(|age| age <= silence_max);
-        let is_removed = !has_contact && handle.query_removal().await;
-        let was_removed = handle.shared.is_removed.swap(is_removed, Ordering::Relaxed);
-        if is_removed && !was_removed {
+    /// Asks the other voters whether this node was removed, and records it if a majority says so.
+    pub(super) async fn detect_removal(&self) {
+        if self.query_removal().await && !self.shared.is_removed.swap(true, Ordering::Relaxed) {
             tracing::error!(
                 "this node was removed from the cluster: a majority of the other members does not list it. To add it \
                  again, stop it, move its data directory aside with `kes cluster reset`, start it, and run `kes \
                  cluster join`. If nobody removed it, keep its data directory: the other members may run on older \
                  copies of theirs"
             );
+        }
+    }
+
+    async fn query_removal(&self) -> bool {
+        let view = self.view();
+        let others = view.voters().filter(|voter| voter.id != view.node_id);
+        let mut responses: FuturesUnordered<_> = others
+            .map(|voter| {
+                let peers = &self.shared.peers;
+                peers.read_index(voter.id, &voter.member, READ_INDEX_TIMEOUT)
+            })
+            .collect();
+        let (voters, mut denials) = (responses.len(), 0);
+        while let Some(response) = responses.next().await {
+            denials += usize::from(matches!(response, Err(ClusterError::NotMember)));
+            if 2 * denials > voters {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// Asks the other voters whether this node was removed, whenever it has no contact with a quorum. A removed node counts
+/// as a member again only after new contact with a quorum. Never returns.
+pub(super) async fn watch_removal(handle: RaftHandle) {
+    let silence_max = handle.settings().election_timeout_max();
+    let mut removed_since = None;
+    loop {
+        tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
+        let has_contact_within = |time| handle.contact_age().is_some_and(|age| age < time);
+        if !handle.is_removed() {
+            if !has_contact_within(silence_max) {
+                handle.detect_removal().await;
+            }
+        } else if has_contact_within(removed_since.get_or_insert_with(Instant::now).elapsed()) {
+            handle.shared.is_removed.store(false, Ordering::Relaxed);
+            removed_since = None;
         }
     }
 }

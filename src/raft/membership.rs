@@ -380,7 +380,9 @@ impl RaftHandle {
         let mut voters = self.voters();
         if !voters.remove(&member.id) {
             let removed = ChangeMembers::RemoveNodes(ids);
-            return self.change(turn, removed, false).await;
+            let log_id = self.change(turn, removed, false).await?;
+            self.notify_of_removal(&member).await;
+            return Ok(log_id);
         }
         if voters.is_empty() {
             return Err(last_voter_error());
@@ -391,6 +393,7 @@ impl RaftHandle {
         }
         let removed = ChangeMembers::RemoveVoters(ids);
         let log_id = self.change(turn, removed, false).await?;
+        self.notify_of_removal(&member).await;
         warn_if_two_voters(&voters);
         Ok(log_id)
     }

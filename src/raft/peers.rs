@@ -130,6 +130,14 @@ pub(crate) trait PeerClient: Send + Sync + 'static {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<(), ClusterError>>;
 
+    /// Notifies `node` that it was removed from the cluster, and waits until it has verified that.
+    fn notify_removal<'a>(
+        &'a self,
+        node: NodeId,
+        member: &'a Member,
+        timeout: Duration,
+    ) -> PeerFuture<'a, Result<(), ClusterError>>;
+
     /// Asks `node` to campaign immediately.
     fn trigger_election<'a>(
         &'a self,

@@ -99,6 +99,10 @@ impl ControlRpc for RaftHandle {
         Box::pin(async move { self.remove_as_leader(&removal).await })
     }
 
+    fn check_own_removal(&self) -> RpcFuture<'_, ()> {
+        Box::pin(self.detect_removal())
+    }
+
     fn trigger_election(&self) -> RpcFuture<'_, Result<(), ClusterError>> {
         Box::pin(self.shared.elections.campaign_for_transfer())
     }

@@ -40,7 +40,7 @@ use crate::base::limits::{PROPOSE_TIMEOUT, RAFT_STOP_TIMEOUT, VIEW_INTERVAL};
 use crate::base::published::Published;
 use crate::base::secret::Key256;
 use crate::base::task;
-use crate::crypto::at_rest::RootKeyId;
+use crate::crypto::at_rest::{Keyring, RootKeyId};
 use crate::crypto::random::RandomError;
 use crate::machine::{Op, Rejection};
 use crate::storage::{Member, NodeId, OpenError, Storage, StorageHandle};
@@ -100,6 +100,17 @@ impl NodeAuthorities {
     }
 }
 
+impl RaftHandle {
+    /// Proves to the other nodes from now on that this node has the root keys of `keyring`.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError::Tls`] if a certificate can't be created. Nothing is changed in that case.
+    pub fn prove_root_keys(&self, keyring: &Keyring) -> Result<(), StartError> {
+        Ok(self.shared.tls.prove_root_keys(keyring)?)
+    }
+}
+
 /// The components through which a node reaches the network and reads the time since boot.
 pub struct NodeEnvironment {
     /// Accepts the calls of other nodes.
@@ -132,6 +143,8 @@ pub struct RaftNodeParts {
     /// Seeds from which the certificate authorities (CAs) for TLS between nodes are derived. The preferred CA comes
     /// first. Each seed comes from a join secret or root key.
     pub authority_seeds: Vec<Key256>,
+    /// Root keys that the node has loaded at the start.
+    pub keyring: Arc<Keyring>,
     /// IDs of the root keys that the node has loaded.
     pub root_keys: Published<Vec<RootKeyId>>,
     /// Whether the node can take part in a key migration.
@@ -160,6 +173,7 @@ impl ClusterNode {
             settings,
             environment,
             authority_seeds,
+            keyring,
             root_keys,
             can_migrate,
             found,
@@ -169,6 +183,7 @@ impl ClusterNode {
         let node_id = handle.node_id();
         check_member(&handle, &settings)?;
         let tls = ClusterTls::new(node_id, authorities(&authority_seeds)?)?;
+        tls.prove_root_keys(&keyring)?;
         let moved = moved_members(&handle, &settings);
         let routes = Arc::new(DialAddressOverrides::new(&settings.routes, &moved));
         let dialer = Dialer::new(tls.clone(), runtime.clone(), routes);

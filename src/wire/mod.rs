@@ -4,6 +4,7 @@
 //! This module only describes the wire format. It knows nothing about HTTP, keys or policies.
 
 pub mod aws_kms;
+pub mod aws_secrets;
 pub mod cluster;
 pub mod error;
 pub mod go_json;

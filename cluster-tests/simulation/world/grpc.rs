@@ -138,7 +138,7 @@ impl Connector for NetworkInterface {
     ) -> BoxFuture<'a, Result<Connection, DialError>> {
         Box::pin(async move {
             let (reply, replied) = oneshot::channel();
-            shake_hands(self.0, node_at(address), identity(tls), reply);
+            shake_hands(self.0, node_at(address), tls.own_identity(), reply);
             let (session, peer) = match replied.await {
                 Ok(Some(accepted)) => accepted,
                 Ok(None) => {
@@ -162,13 +162,6 @@ impl Connector for NetworkInterface {
             }));
             Ok(Connection::new(channel, peer, tls.presented(), is_open))
         })
-    }
-}
-
-fn identity(tls: &ClusterTls) -> Peer {
-    Peer {
-        node: tls.node(),
-        authority: tls.presented().authority,
     }
 }
 
@@ -198,7 +191,7 @@ fn shake_hands(
             });
             host.accepted.retain(|session| session.strong_count() > 0);
             host.accepted.push(Arc::downgrade(&session));
-            Some((session, identity(&port.tls)))
+            Some((session, port.tls.own_identity()))
         };
         if has_arrived && !with_host(to, |host| host.is_silent) {
             respond(with_host(to, accept));

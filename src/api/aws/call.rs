@@ -30,28 +30,35 @@ pub(super) enum AwsOperation {
 /// deliberately not a valid key name.
 pub(super) const NEW_KEY: &str = "aws-kms-new";
 
+/// The supported operations, with their names. The most frequent ones come first.
+pub(super) const OPERATIONS: [(&str, AwsOperation); 16] = [
+    ("Decrypt", AwsOperation::Decrypt),
+    ("GenerateDataKey", AwsOperation::GenerateDataKey),
+    ("Encrypt", AwsOperation::Encrypt),
+    (
+        "GenerateDataKeyWithoutPlaintext",
+        AwsOperation::GenerateDataKeyWithoutPlaintext,
+    ),
+    ("ReEncrypt", AwsOperation::ReEncrypt),
+    ("DescribeKey", AwsOperation::DescribeKey),
+    ("CreateKey", AwsOperation::CreateKey),
+    ("ListKeys", AwsOperation::ListKeys),
+    ("ScheduleKeyDeletion", AwsOperation::ScheduleKeyDeletion),
+    ("CancelKeyDeletion", AwsOperation::CancelKeyDeletion),
+    ("EnableKey", AwsOperation::EnableKey),
+    ("DisableKey", AwsOperation::DisableKey),
+    ("RotateKeyOnDemand", AwsOperation::RotateKeyOnDemand),
+    ("EnableKeyRotation", AwsOperation::EnableKeyRotation),
+    ("DisableKeyRotation", AwsOperation::DisableKeyRotation),
+    ("GetKeyRotationStatus", AwsOperation::GetKeyRotationStatus),
+];
+
 impl AwsOperation {
     /// Returns the operation that an `X-Amz-Target` header names, or `None` if it is not supported.
     pub(super) fn from_target(target: &str) -> Option<Self> {
-        Some(match target.strip_prefix("TrentService.")? {
-            "Encrypt" => Self::Encrypt,
-            "Decrypt" => Self::Decrypt,
-            "GenerateDataKey" => Self::GenerateDataKey,
-            "GenerateDataKeyWithoutPlaintext" => Self::GenerateDataKeyWithoutPlaintext,
-            "ReEncrypt" => Self::ReEncrypt,
-            "DescribeKey" => Self::DescribeKey,
-            "CreateKey" => Self::CreateKey,
-            "ListKeys" => Self::ListKeys,
-            "ScheduleKeyDeletion" => Self::ScheduleKeyDeletion,
-            "CancelKeyDeletion" => Self::CancelKeyDeletion,
-            "EnableKey" => Self::EnableKey,
-            "DisableKey" => Self::DisableKey,
-            "RotateKeyOnDemand" => Self::RotateKeyOnDemand,
-            "EnableKeyRotation" => Self::EnableKeyRotation,
-            "DisableKeyRotation" => Self::DisableKeyRotation,
-            "GetKeyRotationStatus" => Self::GetKeyRotationStatus,
-            _ => return None,
-        })
+        let name = target.strip_prefix("TrentService.")?;
+        let found = OPERATIONS.iter().find(|(known, _)| *known == name);
+        found.map(|(_, operation)| *operation)
     }
 
     /// Returns the equivalent operation of the KES API.

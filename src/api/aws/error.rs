@@ -19,6 +19,13 @@ pub(super) fn error_reply(error: &ApiError) -> Reply {
             "the admin cannot sign requests until the key 'aws_kms.clients_key' is replaced; the log of the server says how"
                 .into()
         }
+        ApiError::Refused(Refusal::NotAuthenticated(AuthenticationError::NoCertificate)) => {
+            "this server requires a client certificate in addition to the signature".into()
+        }
+        ApiError::Refused(Refusal::NotAuthenticated(AuthenticationError::OtherHost)) => {
+            "the request is signed for a host that 'aws_kms.hosts' of this server does not list"
+                .into()
+        }
         ApiError::Refused(Refusal::NotAuthenticated(_)) => {
             "the signature does not match the request, or its time is more than 5 minutes off"
                 .into()

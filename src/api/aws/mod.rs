@@ -17,7 +17,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use self::call::AwsOperation;
+use self::call::{AwsOperation, OPERATIONS};
 use self::signature::{Authorization, SignedRequest};
 use super::context::Api;
 use super::dispatch::{FrontEndOperation, dispatch, log_failure, refuse};
@@ -25,15 +25,18 @@ use super::error::ApiError;
 use super::incoming::{Body, BodyReceiver, Client, RequestHead};
 use super::reply::Reply;
 use super::route::{Operation, Route, index_of};
+use super::route_list::{FrontEnd, ListedRoute};
 use super::routed_request::RoutedRequest;
-use crate::access::{AuthenticationError, Peer};
+use crate::access::{Access, AuthenticationError, Peer};
+use crate::audit::Detail;
 use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
 use crate::base::limits::REQUEST_BODY_TIMEOUT;
 use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::crypto::signing_secret::{is_created_by_server, message_for, secret_of};
+use crate::base::secret::{SecretBytes, SecretString};
+use crate::crypto::signing_secret::{SecretAge, is_created_by_server, secret_of};
 use crate::keys::{Hmac, HmacWithCreator, KeyError, MacWithCreator};
+use crate::telemetry::metrics::Rejection;
 use crate::wire::aws_kms::{AwsCryptoResponse, AwsRequest};
 
 /// Maximum size of a request body. A ciphertext may have up to 6144 bytes before base64 encoding.
@@ -45,6 +48,23 @@ const TARGET: &str = "x-amz-target";
 /// Returns whether `head` may belong to an AWS KMS request.
 pub(super) fn is_aws_request(api: &Api, head: &RequestHead<'_>) -> bool {
     head.path == "/" && head.method == "POST" && api.routes.load().aws().is_some()
+}
+
+/// Describes all operations of the AWS KMS API.
+pub(super) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
+    OPERATIONS.iter().map(|(name, call)| ListedRoute {
+        front_end: FrontEnd::Aws,
+        method: "POST",
+        target: (*name).to_owned(),
+        policy_path: call.operation().path(),
+        access: Access::Authorized,
+    })
+}
+
+/// Rejects a request that has arrived at the port of another API.
+pub(super) fn wrong_port(api: &Api) -> Reply {
+    api.metrics.count_rejection(Rejection::Route);
+    error::error_reply(&ApiError::WrongPort)
 }
 
 /// Responds to an AWS KMS request.
@@ -81,11 +101,13 @@ pub(super) async fn respond(
             name => head.headers.text(name),
         },
     };
-    let signer = authenticate_client(api, &signed).await;
+    let signer = authenticate_client(api, client, &signed).await;
     let unknown = Err(AuthenticationError::InvalidSignature);
+    let signed_by = signer.as_ref().map_or(unknown, Clone::clone);
+    let has_old_secret = matches!(signed_by, Ok((_, SecretAge::Old)));
     let peer = Peer {
         ip: client.peer.ip,
-        identity: signer.as_ref().map_or(unknown, Clone::clone),
+        identity: signed_by.map(|(identity, _)| identity),
     };
     let Some(index) = index_of(Operation::Key(call.operation())) else {
         return error::unknown_operation();
@@ -97,55 +119,76 @@ pub(super) async fn respond(
         log_failure(api, &request.common, &error);
         return refuse(api, call, &request, &error);
     }
+    if has_old_secret {
+        request.common.add_detail("aws_secret", Detail::text("old"));
+    }
     dispatch(api, call, &mut request, &mut bytes).await
 }
 
-/// Verifies the request signature and returns the signer's identity. The inner error is an authentication failure. The
-/// outer error means that the key used to derive client secrets is unavailable.
+/// Verifies the request signature, and returns the signer's identity and which of its secrets it has used. The inner
+/// error is an authentication failure. The outer error means that the secrets can't be derived.
 async fn authenticate_client(
     api: &Api,
+    connection: &Client<'_>,
     request: &SignedRequest<'_>,
-) -> Result<Result<Identity, AuthenticationError>, KeyError> {
-    let nobody = Ok(Err(AuthenticationError::InvalidSignature));
+) -> Result<Result<(Identity, SecretAge), AuthenticationError>, KeyError> {
+    let invalid = Ok(Err(AuthenticationError::InvalidSignature));
+    let routes = api.routes.load_full();
     let authorization = (request.header)("authorization").and_then(Authorization::parse);
-    let Some(authorization) = authorization else {
-        return nobody;
+    let (Some(settings), Some(authorization)) = (routes.aws(), authorization) else {
+        return invalid;
     };
+    if settings.requires_certificate && !connection.has_certificate() {
+        return Ok(Err(AuthenticationError::NoCertificate));
+    }
+    if !settings.accepts_host((request.header)("host").unwrap_or_default()) {
+        return Ok(Err(AuthenticationError::OtherHost));
+    }
     // The configuration can contain values that are not key hashes, such as `disabled` for the admin. Reject them as
     // access key IDs.
     let client = Identity::from(authorization.client);
-    if !client.is_key_hash() {
-        return nobody;
-    }
-    let routes = api.routes.load_full();
-    let clients = routes.aws().map(|settings| &*settings.clients_key);
-    let Some(clients) = clients.and_then(KeyName::parse) else {
-        return nobody;
+    let clients_key = KeyName::parse(&settings.clients_key).filter(|_| client.is_key_hash());
+    let Some(clients_key) = clients_key else {
+        return invalid;
     };
-    let message = message_for(client.as_str()).into_bytes();
-    let (mac, is_trusted) = match api.guard().is_admin(&client) {
-        false => (
-            api.keys()
-                .hmac_for_server(clients, Hmac { message })
-                .await?,
-            true,
-        ),
-        true => {
-            let mac = api
-                .keys()
-                .hmac_for_server(clients, HmacWithCreator(Hmac { message }));
-            let MacWithCreator { mac, created_by } = mac.await?;
-            let by_admin = api.guard().is_admin(&Identity::from(&*created_by));
-            (mac, by_admin || is_created_by_server(&created_by))
+    let secrets = api.keys().aws_secrets(clients_key).await?;
+    for age in [SecretAge::Current, SecretAge::Old] {
+        let Some(message) = secrets.message_for(&client, age) else {
+            continue;
+        };
+        let (secret, is_trusted) = derive_secret(api, clients_key, &client, message).await?;
+        if signature::is_authentic(request, &authorization, &secret, Timestamp::now()) {
+            return Ok(match is_trusted {
+                true => Ok((client, age)),
+                false => Err(AuthenticationError::UntrustedSecret),
+            });
         }
-    };
-    let secret = secret_of(&mac.sum);
-    let is_it = signature::is_authentic(request, &authorization, &secret, Timestamp::now());
-    Ok(match (is_it, is_trusted) {
-        (true, true) => Ok(client),
-        (true, false) => Err(AuthenticationError::UntrustedSecret),
-        (false, _) => Err(AuthenticationError::InvalidSignature),
-    })
+    }
+    // The client may have a newer secret than this server knows. Clients take a wrong signature as final.
+    secrets.check_confirmed()?;
+    invalid
+}
+
+/// Derives a secret of `client` from the HMAC input `message`. Also returns whether the secret can be trusted: the
+/// admin's can't if an ordinary client has created `clients_key`.
+async fn derive_secret(
+    api: &Api,
+    clients_key: KeyName<'_>,
+    client: &Identity,
+    message: Vec<u8>,
+) -> Result<(SecretString, bool), KeyError> {
+    let (keys, hmac) = (api.keys(), Hmac { message });
+    if !api.guard().is_admin(client) {
+        let mac = keys.hmac_for_server(clients_key, hmac).await?;
+        return Ok((secret_of(&mac.sum), true));
+    }
+    let mac = keys.hmac_for_server(clients_key, HmacWithCreator(hmac));
+    let MacWithCreator { mac, created_by } = mac.await?;
+    let by_admin = api.guard().is_admin(&Identity::from(&*created_by));
+    Ok((
+        secret_of(&mac.sum),
+        by_admin || is_created_by_server(&created_by),
+    ))
 }
 
 impl FrontEndOperation for AwsOperation {

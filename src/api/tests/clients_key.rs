@@ -18,6 +18,7 @@ fn with_key(name: &str) -> AwsSettings {
     AwsSettings {
         is_enabled: true,
         clients_key: name.to_owned(),
+        ..AwsSettings::default()
     }
 }
 
@@ -54,6 +55,7 @@ async fn every_server_protects_a_clients_key_created_by_another_server() {
         admin: admin.to_string(),
         clients_key: "s3-clients".to_owned(),
         has_aws_clients: true,
+        ..KeyCreationSettings::default()
     };
     let name = KeyName::parse("s3-clients").expect("a name");
     ensure_keys(&*store, &[name], &creator)

@@ -11,6 +11,7 @@ mod route;
 
 use std::borrow::Cow;
 
+pub(super) use self::route::listed_routes;
 use self::route::{TransitOperation, TransitRoute};
 use super::context::Api;
 use super::dispatch::{FrontEndOperation, dispatch};
@@ -20,7 +21,7 @@ use super::phase;
 use super::reply::Reply;
 use super::route::{Route, index_of};
 use super::routed_request::RoutedRequest;
-use crate::access::Peer;
+use crate::access::{Access, Peer};
 use crate::base::limits::BODY_BYTES_MAX;
 use crate::base::phase::Phase;
 use crate::telemetry::metrics::Rejection;
@@ -41,6 +42,12 @@ pub(super) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<Trans
     Some(settings.find(head).filter(|_| is_root))
 }
 
+/// Rejects a request that has arrived at the port of another API.
+pub(super) fn wrong_port(api: &Api) -> Reply {
+    api.metrics.count_rejection(Rejection::Route);
+    TransitOperation::Unsupported.error_reply(&ApiError::WrongPort)
+}
+
 /// Responds to a Vault API request. `found` is the route that [`find`] returned.
 pub(super) async fn respond(
     api: &Api,
@@ -53,7 +60,8 @@ pub(super) async fn respond(
     // A client that logs in with its certificate has no token yet, and may send an empty one.
     let logs_in =
         found.as_ref().map(|found| found.call) == Some(TransitOperation::LogInByCertificate);
-    let token = login::api_key_token(head.headers);
+    let lacks_certificate = !client.has_certificate() && requires_certificate(api);
+    let token = login::api_key_token(head.headers).filter(|_| !lacks_certificate);
     if let Some(token) = token.filter(|token| !(logs_in && token.is_empty())) {
         let (ip, identity) = (peer.ip, client.last_token.identify(token));
         peer = Cow::Owned(Peer { ip, identity });
@@ -64,8 +72,19 @@ pub(super) async fn respond(
         return error::no_route(head.path);
     };
     let mut request = RoutedRequest::new(api, head, &peer, index, found.path);
-    request.settings.access = found.call.access().unwrap_or(request.settings.access);
+    request.settings.access = match found.call.access().unwrap_or(request.settings.access) {
+        // Reject the client before a login can accept an API key from the body.
+        Access::Identified if lacks_certificate => Access::Authorized,
+        access => access,
+    };
     dispatch(api, found.call, &mut request, body).await
+}
+
+fn requires_certificate(api: &Api) -> bool {
+    let routes = api.routes.load();
+    routes
+        .transit()
+        .is_some_and(|settings| settings.requires_certificate)
 }
 
 impl FrontEndOperation for TransitOperation {

@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use crate::access::Access;
 use crate::api::incoming::RequestHead;
 use crate::api::path;
-use crate::api::route::Operation;
+use crate::api::route::{Operation, ROUTES, index_of};
+use crate::api::route_list::{FrontEnd, ListedRoute};
 use crate::api::settings::TransitSettings;
 use crate::keys;
 
@@ -35,16 +36,70 @@ pub(super) enum TransitOperation {
     Unsupported,
 }
 
-/// The routes outside of the mount, with their paths below `/v1/`.
-const SERVER_ROUTES: [(&str, TransitOperation); 7] = [
-    ("sys/health", TransitOperation::Health),
-    ("sys/seal-status", TransitOperation::SealStatus),
-    ("auth/approle/login", TransitOperation::LogInByRole),
-    ("auth/cert/login", TransitOperation::LogInByCertificate),
-    ("auth/token/lookup-self", TransitOperation::LookUpSelf),
-    ("auth/token/renew-self", TransitOperation::RenewSelf),
-    ("auth/token/revoke-self", TransitOperation::RevokeSelf),
+/// The routes outside of the mount: method, path below `/v1/`, and operation.
+const SERVER_ROUTES: [(&str, &str, TransitOperation); 7] = [
+    ("GET", "sys/health", TransitOperation::Health),
+    ("GET", "sys/seal-status", TransitOperation::SealStatus),
+    ("PUT", "auth/approle/login", TransitOperation::LogInByRole),
+    (
+        "PUT",
+        "auth/cert/login",
+        TransitOperation::LogInByCertificate,
+    ),
+    (
+        "GET",
+        "auth/token/lookup-self",
+        TransitOperation::LookUpSelf,
+    ),
+    ("PUT", "auth/token/renew-self", TransitOperation::RenewSelf),
+    (
+        "PUT",
+        "auth/token/revoke-self",
+        TransitOperation::RevokeSelf,
+    ),
 ];
+
+/// The routes below the mount that name a key: method, path before and after the name, and operation.
+const KEY_ROUTES: [(&str, &str, &str, TransitOperation); 10] = [
+    ("PUT", "decrypt/", "", TransitOperation::Decrypt),
+    ("PUT", "datakey/plaintext/", "", data_key(true)),
+    ("PUT", "encrypt/", "", TransitOperation::Encrypt),
+    ("PUT", "datakey/wrapped/", "", data_key(false)),
+    ("PUT", "rewrap/", "", TransitOperation::Rewrap),
+    ("GET", "keys/", "", TransitOperation::ReadKey),
+    ("PUT", "keys/", "", TransitOperation::CreateKey),
+    ("DELETE", "keys/", "", TransitOperation::DeleteKey),
+    ("PUT", "keys/", "/rotate", TransitOperation::RotateKey),
+    ("PUT", "keys/", "/config", TransitOperation::ConfigureKey),
+];
+
+const fn data_key(with_plaintext: bool) -> TransitOperation {
+    TransitOperation::DataKey { with_plaintext }
+}
+
+/// Describes all routes of the Vault API, with the default mount.
+pub(in crate::api) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
+    let of_server = SERVER_ROUTES.map(|(method, path, call)| (method, format!("/v1/{path}"), call));
+    let of_keys = KEY_ROUTES.map(|(method, before, after, call)| {
+        (method, format!("/v1/transit/{before}NAME{after}"), call)
+    });
+    let list = (
+        "LIST",
+        "/v1/transit/keys".to_owned(),
+        TransitOperation::ListKeys,
+    );
+    let all = of_server.into_iter().chain(of_keys).chain([list]);
+    all.filter_map(|(method, target, call)| {
+        let route = &ROUTES[index_of(call.operation())?];
+        Some(ListedRoute {
+            front_end: FrontEnd::Transit,
+            method,
+            target,
+            policy_path: route.path,
+            access: call.access().unwrap_or(route.access),
+        })
+    })
+}
 
 /// A Vault request, translated to the KES API.
 pub(in crate::api) struct TransitRoute<'a> {
@@ -112,68 +167,37 @@ impl TransitSettings {
     /// Translates a Vault request to the KES API. Returns `None` if no handler serves the request path.
     pub(super) fn find<'a>(&self, head: &RequestHead<'a>) -> Option<TransitRoute<'a>> {
         let path = head.path.strip_prefix("/v1/")?;
-        let writes = matches!(head.method, "PUT" | "POST");
+        let method = match head.method {
+            "POST" => "PUT",
+            method => method,
+        };
         let only_if = |is_allowed: bool, call: TransitOperation| match is_allowed {
             true => call,
             false => TransitOperation::Unsupported,
         };
         let Some(below) = self.strip_mount(path) else {
-            let &(_, call) = SERVER_ROUTES.iter().find(|(known, _)| *known == path)?;
-            let is_allowed = match call {
-                TransitOperation::Health
-                | TransitOperation::SealStatus
-                | TransitOperation::LookUpSelf => matches!(head.method, "GET" | "HEAD"),
-                _ => writes,
-            };
-            let call = only_if(is_allowed, call);
-            return Some(transit_route(call, ""));
+            let &(expected, _, call) = SERVER_ROUTES.iter().find(|(_, known, _)| *known == path)?;
+            let is_allowed = method == expected || (method, expected) == ("HEAD", "GET");
+            return Some(transit_route(only_if(is_allowed, call), ""));
         };
-        let mut segments = below.split('/');
-        let parts = [segments.next(), segments.next(), segments.next()];
-        if segments.next().is_some() {
-            return None;
-        }
-        let (call, name) = match parts {
-            [Some("decrypt"), Some(name), None] => {
-                (only_if(writes, TransitOperation::Decrypt), name)
-            }
-            [Some("encrypt"), Some(name), None] => {
-                (only_if(writes, TransitOperation::Encrypt), name)
-            }
-            [Some("rewrap"), Some(name), None] => (only_if(writes, TransitOperation::Rewrap), name),
-            [
-                Some("datakey"),
-                Some(kind @ ("plaintext" | "wrapped")),
-                Some(name),
-            ] => {
-                let with_plaintext = kind == "plaintext";
-                (
-                    only_if(writes, TransitOperation::DataKey { with_plaintext }),
-                    name,
-                )
-            }
-            [Some("keys"), None | Some(""), None] => {
-                let lists = head.method == "LIST" || (head.method == "GET" && wants_list(head));
-                (only_if(lists, TransitOperation::ListKeys), "")
-            }
-            [Some("keys"), Some(name), None] => match head.method {
-                "GET" => (TransitOperation::ReadKey, name),
-                "DELETE" => (TransitOperation::DeleteKey, name),
-                _ => (only_if(writes, TransitOperation::CreateKey), name),
-            },
-            [Some("keys"), Some(name), Some("rotate")] => {
-                (only_if(writes, TransitOperation::RotateKey), name)
-            }
-            [Some("keys"), Some(name), Some("config")] => {
-                (only_if(writes, TransitOperation::ConfigureKey), name)
-            }
-            _ => return None,
-        };
-        if call == TransitOperation::ListKeys {
+        if matches!(below, "keys" | "keys/") {
+            let lists = method == "LIST" || (method == "GET" && wants_list(head));
+            let call = only_if(lists, TransitOperation::ListKeys);
             return Some(transit_route(call, &pattern(head)));
         }
-        let name = path::decode(name)?;
-        Some(transit_route(call, &name))
+        let mut found = None;
+        for (expected, before, after, call) in KEY_ROUTES {
+            let name = below.strip_prefix(before);
+            let name = name.and_then(|rest| rest.strip_suffix(after));
+            if let Some(name) = name.filter(|name| !name.contains('/')) {
+                found = Some((only_if(method == expected, call), name));
+                if method == expected {
+                    break;
+                }
+            }
+        }
+        let (call, name) = found?;
+        Some(transit_route(call, &path::decode(name)?))
     }
 }
 
@@ -214,11 +238,9 @@ fn pattern(head: &RequestHead<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::time::Instant;
 
     use super::*;
-    use crate::api::route::ROUTES;
 
     fn find(method: &str, target: &str) -> Option<(TransitOperation, String)> {
         let (path, query) = match target.split_once('?') {
@@ -227,6 +249,7 @@ mod tests {
         };
         let settings = TransitSettings {
             mount: "kms/transit".to_owned(),
+            requires_certificate: false,
         };
         let head = RequestHead {
             method,
@@ -242,27 +265,6 @@ mod tests {
         assert!(settings.has(path), "{path}");
         let found = settings.find(&head)?;
         Some((found.call, found.path.into_owned()))
-    }
-
-    #[test]
-    fn the_manual_lists_the_paths_that_need_no_policy() {
-        let manual = include_str!("../../docs/security.md");
-        let (_, section) = manual.split_once("### Open paths").expect("a section");
-        let rows = section.lines().take_while(|line| !line.starts_with('#'));
-        let cells = rows.filter_map(|row| row.strip_prefix("| ")?.split(" | ").next());
-        let documented: BTreeSet<_> = cells
-            .flat_map(|cell| cell.split('`').skip(1).step_by(2))
-            .map(str::to_owned)
-            .collect();
-
-        let is_open = |access| matches!(access, Access::Public | Access::Identified);
-        let kes = ROUTES.iter().filter(|route| is_open(route.access));
-        let vault = SERVER_ROUTES
-            .iter()
-            .filter(|(_, call)| call.access().is_some_and(is_open));
-        let vault = vault.map(|(path, _)| format!("/v1/{path}"));
-        let open = kes.map(|route| route.path.to_owned()).chain(vault);
-        assert_eq!(documented, open.collect());
     }
 
     #[test]
@@ -340,6 +342,7 @@ mod tests {
     fn other_paths_are_not_matched() {
         let settings = TransitSettings {
             mount: "transit".to_owned(),
+            requires_certificate: false,
         };
         for path in [
             "/v1/key/encrypt/k",

@@ -40,9 +40,10 @@ pub(in crate::cli) enum IdentityCommand {
     /// List identities
     #[command(override_usage = "kes identity ls [options] [<pattern>]")]
     Ls(ListArgs),
-    /// Print an identity's credentials for the AWS KMS API
+    /// Print an identity's credentials for the AWS KMS API, or replace all secrets
     #[command(
-        override_usage = "kes identity aws [options] <identity>",
+        override_usage = "kes identity aws [options] <identity>\n    kes identity aws --replace [--keep-old DURATION]\n    \
+                          kes identity aws --keep-old DURATION",
         after_help = "Only the admin can do this. The argument is an identity, an API key or a certificate."
     )]
     Aws(IdentityAwsArgs),
@@ -113,6 +114,12 @@ pub(in crate::cli) struct IdentityAwsArgs {
     /// Name of the key set as 'aws_kms.clients_key' in the server configuration
     #[arg(long, value_name = "NAME", default_value = "aws-kms-clients")]
     pub(in crate::cli) clients_key: String,
+    /// Replace the secrets of all clients
+    #[arg(long)]
+    pub(in crate::cli) replace: bool,
+    /// Time from now for which the replaced secrets still work, e.g. 0s; 24h by default
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(in crate::cli) keep_old: Option<GoDuration>,
     #[arg(hide = true, num_args = 0..)]
     pub(in crate::cli) rest: Vec<String>,
 }

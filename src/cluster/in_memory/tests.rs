@@ -231,7 +231,8 @@ impl ModelHarness {
                 let hour = store.raft.with_state(State::hours);
                 if store.raft.with_state(State::level) > 0 {
                     self.propose(Op::PassHour { hour }).expect("an hour");
-                    expect_ready(store.run_due_tasks(&|_: &str| {})).expect("upkeep");
+                    expect_ready(store.run_due_tasks(&OwnChangeRecorder::default(), &|_: &str| {}))
+                        .expect("upkeep");
                 }
                 return StepResult::Done;
             }

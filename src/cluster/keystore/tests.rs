@@ -95,6 +95,7 @@ async fn run(
         settings: settings(),
         environment: NodeEnvironment::of_server(listener),
         authority_seeds: vec![Key256::new([2; 32])],
+        keyring: seals.keyring(),
         root_keys: Published::new(Vec::new()),
         can_migrate: Published::new(false),
         found: Arc::new(move || founder.founding_op(false)),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::merge_plan::{MergeConflict, Plan, Step, plan};
 use super::{RestoreCoordinator, RestoreError};
+use crate::audit::{OwnChange, OwnChangeRecorder};
 use crate::base::limits::RESEAL_BATCH;
 use crate::cluster::keystore::SEAL_ATTEMPTS_MAX;
 use crate::cluster::opened_backup::OpenBackupError;
@@ -39,6 +40,10 @@ pub struct MergeReport {
 }
 
 impl MergeReport {
+    fn has_changed(&self, name: &str) -> bool {
+        self.missing.contains(name) || self.removed.contains(name)
+    }
+
     /// Adds `name` to the report if the plan skips a deleted or conflicting key.
     fn add_omissions(&mut self, name: &str, plan: &Plan) {
         if plan.is_deleted {
@@ -82,7 +87,7 @@ impl RestoreCoordinator {
         Ok(self.open_and_compare(id).await?.1)
     }
 
-    /// Adds missing keys to the cluster from the uploaded snapshot.
+    /// Adds missing keys to the cluster from the uploaded snapshot. `recorder` writes an audit record for each name.
     ///
     /// Dropping the future interrupts the merge, which can then be repeated. To prevent that, run it in its own task.
     ///
@@ -90,7 +95,11 @@ impl RestoreCoordinator {
     ///
     /// [`RestoreError`] if the snapshot is invalid or the cluster can't accept it. The upload is discarded, except
     /// after `Busy`.
-    pub async fn merge(&self, id: RestoreId) -> Result<MergeReport, RestoreError> {
+    pub async fn merge(
+        &self,
+        id: RestoreId,
+        recorder: &OwnChangeRecorder,
+    ) -> Result<MergeReport, RestoreError> {
         let _turn = self.acquire_permit()?;
         let (snapshot, mut merged) = self.open_and_compare(id).await?;
         self.check_level(&snapshot)?;
@@ -106,7 +115,15 @@ impl RestoreCoordinator {
             self.raft.until_applied_by_all().await;
             let mut unfinished = Vec::new();
             for names in names.chunks(RESEAL_BATCH) {
-                unfinished.extend(self.merge_step(&snapshot, names, &mut merged).await?);
+                let untouched =
+                    Vec::from_iter(names.iter().filter(|name| !merged.has_changed(name)));
+                let step = self.merge_step(&snapshot, names, &mut merged).await;
+                let changed = untouched
+                    .into_iter()
+                    .filter(|name| merged.has_changed(name));
+                let changes = Vec::from_iter(changed.map(|name| merge_of(name)));
+                recorder.record_all(changes).await;
+                unfinished.extend(step?);
             }
             names = unfinished;
         }
@@ -191,6 +208,16 @@ impl RestoreCoordinator {
             }
         }
         Ok(unfinished)
+    }
+}
+
+/// Describes a merge into the keys named `key`, for the audit log.
+fn merge_of(key: &str) -> OwnChange<'_> {
+    OwnChange {
+        route: "/v1/key/import/",
+        key,
+        version: None,
+        cause: "merge",
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Instant;
 use tokio::sync::watch;
 
 use super::RunningCluster;
+use crate::audit::OwnChangeRecorder;
 use crate::base::limits::{SHUTDOWN_GRACE, STALENESS_INTERVAL};
 use crate::base::task;
 use crate::cache::KeyCache;
@@ -18,7 +19,13 @@ use crate::raft::RaftHandle;
 impl RunningCluster {
     /// Creates a key cache in front of `gateway`. The cache drops keys when any node deletes or rotates one. If this
     /// node has had no contact with a quorum for too long, keys stored in the cluster are reloaded on every use.
-    pub(in crate::node) fn cache(&self, gateway: KeystoreHandle) -> KeyCache {
+    ///
+    /// Also starts key maintenance, whose changes `recorder` writes to the audit log.
+    pub(in crate::node) fn cache(
+        &self,
+        gateway: KeystoreHandle,
+        recorder: OwnChangeRecorder,
+    ) -> KeyCache {
         let raft = self.node.handle().clone();
         let known = raft.clone();
         // Keys from an external keystore need no quorum. Cache expiry limits how stale they can get.
@@ -33,6 +40,7 @@ impl RunningCluster {
             records,
             ClusterHourDuration::default(),
             uses,
+            recorder,
             forget,
         )));
         let (followed, index) = watch::channel(0);

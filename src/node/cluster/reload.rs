@@ -124,13 +124,14 @@ impl RunningCluster {
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] if TLS can't use the new secrets. Nothing is changed in that case.
+    /// [`NodeError::Cluster`] if TLS can't use the new secrets. The former ones stay in use in that case.
     pub(in crate::node) fn use_secrets(
         &self,
         next: &ReloadedClusterSecrets,
     ) -> Result<(), NodeError> {
-        self.issuer
-            .apply(&next.authorities)
+        let proven = self.node.handle().prove_root_keys(&next.seals.keyring());
+        proven
+            .and_then(|()| self.issuer.apply(&next.authorities))
             .map_err(|error| NodeError::Cluster(error.to_string()))?;
         self.seals.replace(&next.seals);
         let ids = ids(&next.seals.keyring());

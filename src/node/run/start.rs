@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::{Node, StartupSettings};
-use crate::api::{self, Api, Draining, RouteSettingsTable};
+use crate::api::{self, Api, Draining, PortApis, RouteSettingsTable};
 use crate::audit::AuditSink;
 use crate::audit::actor::AuditConsoleSettings;
 use crate::authz::Authorizer;
@@ -110,6 +110,7 @@ impl Node {
             routes: Published::new(prepared.routes),
             pulses: pulse::start(),
         };
+        creator.recorder.connect(common.audit.audit_log());
         let (store, cluster) = match started {
             Some(started) => started,
             None => {
@@ -137,7 +138,7 @@ impl Node {
         }
         let gateway = KeystoreHandle::new(store, Handle::current());
         let gateway_actor = GatewayActor::new(gateway.clone(), watch("gateway")).start();
-        let cache = create_cache(gateway.clone(), cluster.as_ref());
+        let cache = create_cache(gateway.clone(), cluster.as_ref(), &common.audit);
         let cache_actor =
             KeyCacheActor::new(cache.clone(), prepared.expiry, watch("cache")).start();
         let (draining, draining_seen) = api::drain_signal();
@@ -182,23 +183,33 @@ impl Node {
 }
 
 /// Creates the key cache. If the keystore is in memory, also spawns the task that rotates and purges its keys.
-fn create_cache(gateway: KeystoreHandle, cluster: Option<&RunningCluster>) -> KeyCache {
+fn create_cache(
+    gateway: KeystoreHandle,
+    cluster: Option<&RunningCluster>,
+    audit: &AuditSink,
+) -> KeyCache {
+    let recorder = audit.own_changes().clone();
     if let Some(cluster) = cluster {
-        return cluster.cache(gateway);
+        return cluster.cache(gateway, recorder);
     }
     let store = gateway.store();
     let cache = KeyCache::new(gateway);
     if let Some(memory) = InMemoryKeyStore::downcast(&*store) {
         let (uses, cache) = (Arc::clone(cache.uses()), cache.clone());
         let invalidate = move |name: &str| cache.invalidate(name);
-        drop(task::spawn(memory.run_key_maintenance(uses, invalidate)));
+        drop(task::spawn(
+            memory.run_key_maintenance(uses, recorder, invalidate),
+        ));
     }
     cache
 }
 
-fn bind_other_addresses(main: TcpListener, others: &[String]) -> Result<Listeners, NodeError> {
-    let bind = |other: &String| listen::bind(listen_address(other)?);
-    let open = others.iter().map(bind).collect::<Result<_, _>>()?;
+fn bind_other_addresses(
+    main: TcpListener,
+    others: &[(String, PortApis)],
+) -> Result<Listeners, NodeError> {
+    let bind = |(address, apis): &(String, _)| Ok((listen::bind(listen_address(address)?)?, *apis));
+    let open = others.iter().map(bind).collect::<Result<_, NodeError>>()?;
     Ok(Listeners { main, open })
 }
 

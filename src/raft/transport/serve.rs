@@ -17,7 +17,7 @@ use super::channel::{Listener, Services};
 use super::proto::control_service_server::ControlServiceServer;
 use super::proto::key_share_service_server::KeyShareServiceServer;
 use super::proto::raft_service_server::RaftServiceServer;
-use super::refusal::wrong_sender;
+use super::refusal::{no_common_root_key, wrong_sender};
 use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
 use crate::base::limits::{
@@ -25,6 +25,7 @@ use crate::base::limits::{
 };
 use crate::crypto::at_rest::RootKeyId;
 use crate::machine::Command;
+use crate::machine::level::ROOT_KEY_PROOFS_LEVEL;
 use crate::raft::elections::CampaignController;
 use crate::raft::error::{ClusterError, ProposeError};
 use crate::raft::handle::Raft;
@@ -80,6 +81,8 @@ pub(in crate::raft) trait ControlRpc: Send + Sync + 'static {
     fn promote(&self, name: String, force: bool) -> RpcFuture<'_, Result<LogId, MembershipError>>;
     /// Removes a member. Fails unless this node is the leader.
     fn remove(&self, removal: RemovalRequest) -> RpcFuture<'_, Result<LogId, MembershipError>>;
+    /// Asks the voters whether this node was removed, and stops serving if it was.
+    fn check_own_removal(&self) -> RpcFuture<'_, ()>;
     /// Makes this node campaign immediately.
     fn trigger_election(&self) -> RpcFuture<'_, Result<(), ClusterError>>;
 }
@@ -134,6 +137,22 @@ impl NodeServer {
         let caller = self.caller(request)?;
         self.ensure_member(caller)?;
         Ok(caller)
+    }
+
+    /// Returns the calling node after the checks of [`caller`], with the proofs of its certificate.
+    fn peer<T>(&self, request: &Request<T>) -> Result<Peer, Status> {
+        self.caller(request)?;
+        let peer = request.extensions().get::<Peer>();
+        peer.copied().ok_or_else(wrong_sender)
+    }
+
+    /// Checks that `peer` may change policies, as a leader or with a proposal. A join secret is not enough for that.
+    fn ensure_may_change_policies(&self, peer: &Peer) -> Result<(), Status> {
+        let level = self.storage.applied().load().state.level();
+        match level < ROOT_KEY_PROOFS_LEVEL || self.tls.has_root_key(peer) {
+            true => Ok(()),
+            false => Err(no_common_root_key()),
+        }
     }
 
     /// Checks that `caller` is a member. Passes if there is no membership yet, since there is nothing to protect.

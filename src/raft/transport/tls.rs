@@ -10,6 +10,7 @@
 
 mod authority;
 mod node_uri;
+mod root_key_proofs;
 mod verify;
 
 use std::io;
@@ -29,9 +30,11 @@ pub use authority::{Authority, AuthorityId};
 pub use verify::{Peer, PeerCertificateError};
 
 use crate::base::published::Published;
+use crate::crypto::at_rest::Keyring;
 use crate::crypto::certificate::not_after;
 use crate::crypto::random::RandomError;
 use crate::storage::NodeId;
+use root_key_proofs::ProofKeys;
 use verify::{PeerCertificateVerifier, PresentedBy, TrustedAuthorities, rejection_reason};
 
 /// ALPN ID of HTTP/2, which gRPC uses.
@@ -97,8 +100,9 @@ pub struct PresentedCertificate {
 struct TlsGeneration {
     /// Incremented on each replacement. Connections from earlier generations are reopened.
     generation: u64,
-    /// CA that issued this node's certificate.
-    authority: AuthorityId,
+    /// This node, as its certificate presents it.
+    own: Peer,
+    proof_keys: ProofKeys,
     trust: Arc<TrustedAuthorities>,
     shown: Arc<OwnCertificate>,
     issued_at: UnixTime,
@@ -129,7 +133,8 @@ impl ClusterTls {
     ) -> Result<Self, TlsError> {
         let authorities: Vec<_> = authorities.into_iter().map(Arc::new).collect();
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let current = TlsGeneration::new(node, &authorities, &clock, &provider, 1)?;
+        let proof_keys = ProofKeys::default();
+        let current = TlsGeneration::new(node, &authorities, proof_keys, &clock, &provider, 1)?;
         Ok(Self(Arc::new(Shared {
             node,
             clock,
@@ -155,7 +160,7 @@ impl ClusterTls {
     pub fn replace_authorities(&self, authorities: Vec<Authority>) -> Result<(), TlsError> {
         let authorities: Vec<_> = authorities.into_iter().map(Arc::new).collect();
         let mut held = self.lock_authorities();
-        self.publish(&authorities)?;
+        self.publish(&authorities, None)?;
         let preferred = |list: &[Arc<Authority>]| list.first().map(|authority| authority.id());
         if let Some(id) = preferred(&authorities)
             && preferred(&held) != Some(id)
@@ -168,6 +173,30 @@ impl ClusterTls {
         }
         *held = authorities;
         Ok(())
+    }
+
+    /// Makes this node's certificate prove that it has the root keys of `keyring`, and accepts such proofs of peers.
+    ///
+    /// # Errors
+    ///
+    /// [`TlsError`] if the certificate can't be created. Nothing is changed in that case.
+    pub fn prove_root_keys(&self, keyring: &Keyring) -> Result<(), TlsError> {
+        let (held, keys) = (self.lock_authorities(), ProofKeys::of(keyring));
+        match self.0.current.load().proof_keys == keys {
+            true => Ok(()),
+            false => self.publish(&held, Some(keys)),
+        }
+    }
+
+    /// Returns whether the certificate of `peer` proves that it has one of this node's root keys.
+    pub(super) fn has_root_key(&self, peer: &Peer) -> bool {
+        let current = self.0.current.load();
+        current.proof_keys.verify(&peer.root_key_proofs)
+    }
+
+    /// Returns this node as its peers see it on new connections.
+    pub fn own_identity(&self) -> Peer {
+        self.0.current.load().own
     }
 
     /// Returns the expiry times of the node certificate and the CA certificate, as Unix timestamps.
@@ -187,7 +216,7 @@ impl ClusterTls {
         if now.as_secs().abs_diff(issued_at.as_secs()) < RENEWAL_AGE.as_secs() {
             return Ok(false);
         }
-        self.publish(&held)?;
+        self.publish(&held, None)?;
         Ok(true)
     }
 
@@ -205,11 +234,17 @@ impl ClusterTls {
         }
     }
 
-    fn publish(&self, authorities: &[Arc<Authority>]) -> Result<(), TlsError> {
-        let shared = &self.0;
-        let generation = shared.current.load().generation + 1;
-        let (clock, provider) = (&shared.clock, &shared.provider);
-        let next = TlsGeneration::new(shared.node, authorities, clock, provider, generation)?;
+    /// Issues a new certificate. It proves the same root keys as the current one, unless `keys` replaces them.
+    fn publish(
+        &self,
+        authorities: &[Arc<Authority>],
+        keys: Option<ProofKeys>,
+    ) -> Result<(), TlsError> {
+        let (shared, current) = (&self.0, self.0.current.load_full());
+        let keys = keys.unwrap_or_else(|| current.proof_keys.clone());
+        let (clock, provider, generation) =
+            (&shared.clock, &shared.provider, current.generation + 1);
+        let next = TlsGeneration::new(shared.node, authorities, keys, clock, provider, generation)?;
         shared.current.publish(next);
         Ok(())
     }
@@ -291,20 +326,22 @@ impl TlsGeneration {
     fn presented(&self) -> PresentedCertificate {
         PresentedCertificate {
             generation: self.generation,
-            authority: self.authority,
+            authority: self.own.authority,
         }
     }
 
     fn new(
         node: NodeId,
         authorities: &[Arc<Authority>],
+        proof_keys: ProofKeys,
         clock: &Arc<dyn TimeProvider>,
         provider: &Arc<CryptoProvider>,
         generation: u64,
     ) -> Result<Self, TlsError> {
         let issued_at = clock.current_time().ok_or(TlsError::NoTime)?;
         let preferred = authorities.first().ok_or(TlsError::NoAuthority)?;
-        let shown = Arc::new(OwnCertificate(Arc::new(preferred.issue(node, issued_at)?)));
+        let (certified, root_key_proofs) = preferred.issue(node, &proof_keys, issued_at)?;
+        let shown = Arc::new(OwnCertificate(Arc::new(certified)));
         let expiries = [
             ("cluster_node", expiry(shown.0.end_entity_cert()?)),
             ("cluster_authority", expiry(preferred.certificate())),
@@ -322,7 +359,12 @@ impl TlsGeneration {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         Ok(Self {
             generation,
-            authority: preferred.id(),
+            own: Peer {
+                node,
+                authority: preferred.id(),
+                root_key_proofs,
+            },
+            proof_keys,
             trust,
             shown,
             issued_at,

@@ -120,7 +120,8 @@ fn purges_are_postponed_while_a_member_may_serve_cached_keys() {
         for _ in 0..hours {
             let hour = store.raft.with_state(State::hours);
             expect_ready(store.propose_change(Op::PassHour { hour })).expect("an hour");
-            expect_ready(store.run_due_tasks(&|_: &str| {})).expect("upkeep");
+            expect_ready(store.run_due_tasks(&OwnChangeRecorder::default(), &|_: &str| {}))
+                .expect("upkeep");
         }
     };
     // The hour of the removal doesn't count. After the retention period, the member may serve cached keys for two more

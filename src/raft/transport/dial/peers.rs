@@ -149,6 +149,22 @@ impl PeerClient for Dialer {
         })
     }
 
+    fn notify_removal<'a>(
+        &'a self,
+        node: NodeId,
+        member: &'a Member,
+        timeout: Duration,
+    ) -> PeerFuture<'a, Result<(), ClusterError>> {
+        Box::pin(async move {
+            let request = request_with_timeout(proto::NotifyRemovalRequest {}, timeout);
+            let call = self.control((node, member), timeout, |mut client| async move {
+                client.notify_removal(request).await
+            });
+            let asked = call.await.map_err(|error| cluster_error(&error));
+            asked.map(drop)
+        })
+    }
+
     fn trigger_election<'a>(
         &'a self,
         node: NodeId,
@@ -300,6 +316,9 @@ mod tests {
             applied: Some(9),
             version: "v".to_owned(),
             phase: "sealed".to_owned(),
+            stale_reads_ms: None,
+            keep_deleted_hours: None,
+            rotate_every_hours: None,
             level: 3,
             level_age_seconds: 4,
             clean_epoch: Some(5),

@@ -59,6 +59,9 @@ impl ControlService for NodeServer {
             expects_cluster: description.expects_cluster,
             rejects_leader: description.rejects_leader,
             raise_level_after_seconds: description.support.delay.as_secs(),
+            stale_reads_ms: None,
+            keep_deleted_hours: None,
+            rotate_every_hours: None,
         }))
     }
 
@@ -66,7 +69,8 @@ impl ControlService for NodeServer {
         &self,
         request: Request<proto::ProposeRequest>,
     ) -> Result<Response<proto::ProposeResponse>, Status> {
-        self.member(&request)?;
+        let peer = self.peer(&request)?;
+        self.ensure_member(peer.node)?;
         let span = server_span(&request, "Propose");
         let request = request.into_inner();
         let command = match LoggedCommand::decode(&request.command) {
@@ -76,6 +80,9 @@ impl ControlService for NodeServer {
             }
             Err(error) => return Err(convert::ConvertError::from(error).into()),
         };
+        if command.changes_policies() {
+            self.ensure_may_change_policies(&peer)?;
+        }
         let timeout = Duration::from_millis(request.timeout_ms.into()).min(PROPOSE_TIMEOUT);
         let answered = async {
             let committed = self.control.propose(command, timeout).await?;
@@ -189,6 +196,15 @@ impl ControlService for NodeServer {
         self.member(&request)?;
         self.control.trigger_election().await?;
         Ok(Response::new(proto::TriggerElectionResponse {}))
+    }
+
+    async fn notify_removal(
+        &self,
+        request: Request<proto::NotifyRemovalRequest>,
+    ) -> Result<Response<proto::NotifyRemovalResponse>, Status> {
+        self.caller(&request)?;
+        self.control.check_own_removal().await;
+        Ok(Response::new(proto::NotifyRemovalResponse {}))
     }
 
     async fn probe_keystore(

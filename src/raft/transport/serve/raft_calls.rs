@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -11,12 +12,13 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{NodeServer, stopped, with_time_limit};
 use crate::base::limits::{CLUSTER_CALL_TIMEOUT_MAX, DISK_FULL_PAUSE, SNAPSHOTS_RECEIVED_MAX};
 use crate::base::version::VERSION;
+use crate::machine::LoggedCommand;
 use crate::machine::codec::CodecError;
 use crate::raft::error::ClusterError;
 use crate::raft::transport::proto::raft_service_server::RaftService;
 use crate::raft::transport::traced::received_proposal_spans;
 use crate::raft::transport::{convert, proto, snapshot};
-use crate::storage::{LogId, NodeId, TypeConfig};
+use crate::storage::{Entry, LogId, NodeId, TypeConfig};
 
 /// gRPC service for votes, log entries and Raft snapshots.
 pub(super) struct RaftApi {
@@ -89,6 +91,15 @@ impl RaftApi {
     }
 }
 
+/// Returns whether `entry` may change policies. That includes commands that only a newer release can read.
+fn changes_policies(entry: &Entry) -> bool {
+    match &entry.payload {
+        EntryPayload::Normal(LoggedCommand::Known(command)) => command.changes_policies(),
+        EntryPayload::Normal(LoggedCommand::Newer(_)) => true,
+        EntryPayload::Blank | EntryPayload::Membership(_) => false,
+    }
+}
+
 #[tonic::async_trait]
 impl RaftService for RaftApi {
     async fn request_vote(
@@ -115,7 +126,7 @@ impl RaftService for RaftApi {
         &self,
         request: Request<proto::AppendEntriesRequest>,
     ) -> Result<Response<proto::AppendEntriesResponse>, Status> {
-        let caller = self.node.caller(&request)?;
+        let peer = self.node.peer(&request)?;
         let traced = received_proposal_spans(&request);
         let mut request = request.into_inner();
         let marks = std::mem::take(&mut request.marks);
@@ -124,7 +135,10 @@ impl RaftService for RaftApi {
             Duration::from_millis(request.quorum_age_ms.into()),
         );
         let (request, unknown) = convert::decodable_append_request_from(request)?;
-        NodeServer::ensure_sender(&request.vote, caller)?;
+        NodeServer::ensure_sender(&request.vote, peer.node)?;
+        if request.entries.iter().any(changes_policies) {
+            self.node.ensure_may_change_policies(&peer)?;
+        }
         // Record that the leader is alive before appending, because the disk may be slow.
         self.node.record_leader_contact(&request.vote);
         let is_confirmed = self.node.check_log_divergence(&request, &marks)?;
@@ -169,7 +183,8 @@ impl RaftService for RaftApi {
         &self,
         request: Request<Streaming<proto::InstallSnapshotRequest>>,
     ) -> Result<Response<proto::InstallSnapshotResponse>, Status> {
-        let caller = self.node.caller(&request)?;
+        let peer = self.node.peer(&request)?;
+        self.node.ensure_may_change_policies(&peer)?;
         if self.node.storage.is_nearly_full() {
             return Err(
                 ClusterError::DiskFull(self.node.control.describe().await.member.name).into(),
@@ -181,7 +196,7 @@ impl RaftService for RaftApi {
         let received = snapshot::receive(&mut parts, &self.node.storage, |vote| {
             // Treat each chunk as a heartbeat, because openraft sends none during a snapshot transfer.
             self.node.record_leader_contact(vote);
-            NodeServer::ensure_sender(vote, caller)
+            NodeServer::ensure_sender(vote, peer.node)
         });
         let snapshot::ReceivedSnapshot {
             vote,

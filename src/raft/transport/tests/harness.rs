@@ -161,6 +161,10 @@ impl ControlRpc for StubControlService {
         Box::pin(async { Err(ClusterError::Overloaded.into()) })
     }
 
+    fn check_own_removal(&self) -> RpcFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     fn trigger_election(&self) -> RpcFuture<'_, Result<(), ClusterError>> {
         Box::pin(async {
             Err(ClusterError::Stopped(

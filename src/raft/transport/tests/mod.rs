@@ -9,6 +9,7 @@ pub(in crate::raft) mod harness;
 mod key_shares;
 mod nodes;
 mod restart;
+mod root_key_proofs;
 mod snapshots;
 mod tls;
 mod versions;

@@ -21,6 +21,7 @@ use zeroize::Zeroizing;
 
 use super::TlsError;
 use super::node_uri::NodeUri;
+use super::root_key_proofs::{ProofKeys, RootKeyProofs};
 use crate::base::secret::Key256;
 use crate::crypto::api_key::ApiKey;
 use crate::crypto::random;
@@ -118,14 +119,22 @@ impl Authority {
         &self.anchor
     }
 
-    /// Generates a key pair, and issues a certificate for `node`. The validity period is relative to `now`.
-    pub(super) fn issue(&self, node: NodeId, now: UnixTime) -> Result<CertifiedKey, TlsError> {
+    /// Generates a key pair, and issues a certificate for `node`. The validity period is relative to `now`. Also
+    /// returns the certificate's proofs that the node has the root keys.
+    pub(super) fn issue(
+        &self,
+        node: NodeId,
+        proof_keys: &ProofKeys,
+        now: UnixTime,
+    ) -> Result<(CertifiedKey, RootKeyProofs), TlsError> {
         let key = ApiKey::generate()?;
-        let params = node_params(node, now)?;
+        let proofs = proof_keys.prove(key.public_key());
+        let mut params = node_params(node, now)?;
+        params.custom_extensions.push(proofs.to_extension());
         let certificate = self.sign(&params, key.public_key())?;
         let pkcs8 = key.to_pkcs8_der();
         let signing_key = any_eddsa_type(&PrivatePkcs8KeyDer::from(pkcs8.expose()))?;
-        Ok(CertifiedKey::new(vec![certificate], signing_key))
+        Ok((CertifiedKey::new(vec![certificate], signing_key), proofs))
     }
 
     /// Signs a certificate for an Ed25519 public key, using the given parameters.

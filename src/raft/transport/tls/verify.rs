@@ -20,6 +20,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::authority::{Authority, AuthorityId};
 use super::node_uri::NodeUri;
+use super::root_key_proofs::RootKeyProofs;
 use crate::base::clock::Timestamp;
 use crate::storage::NodeId;
 
@@ -30,6 +31,8 @@ pub struct Peer {
     pub node: NodeId,
     /// Certificate authority that issued the node's certificate.
     pub authority: AuthorityId,
+    /// Proofs in the certificate that the node has root keys.
+    pub(super) root_key_proofs: RootKeyProofs,
 }
 
 /// Reason why the certificate of a peer was rejected.
@@ -181,8 +184,13 @@ impl TrustedAuthorities {
             return Err(PeerCertificateError::Chain);
         }
         let authority = self.issuer_of(certificate, shown_by, now)?;
-        let node = node_of(certificate)?;
-        Ok(Peer { node, authority })
+        let (_, parsed) =
+            X509Certificate::from_der(certificate).map_err(|_| PeerCertificateError::NoNode)?;
+        Ok(Peer {
+            node: node_of(&parsed)?,
+            authority,
+            root_key_proofs: RootKeyProofs::read(&parsed).unwrap_or_default(),
+        })
     }
 
     fn issuer_of(
@@ -215,10 +223,8 @@ impl TrustedAuthorities {
 }
 
 /// Returns the node ID in the certificate's subject alternative name, which must be the only name.
-fn node_of(certificate: &CertificateDer<'_>) -> Result<NodeId, PeerCertificateError> {
-    let (_, parsed) =
-        X509Certificate::from_der(certificate).map_err(|_| PeerCertificateError::NoNode)?;
-    let names = match parsed.subject_alternative_name() {
+fn node_of(certificate: &X509Certificate<'_>) -> Result<NodeId, PeerCertificateError> {
+    let names = match certificate.subject_alternative_name() {
         Ok(Some(names)) => &names.value.general_names,
         _ => return Err(PeerCertificateError::NoNode),
     };

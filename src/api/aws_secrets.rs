@@ -1,0 +1,89 @@
+//! Handler of `/v1/identity/aws-secrets`, which replaces the secrets of all AWS KMS clients, and the derivation of
+//! secrets through `/v1/key/hmac/`.
+
+use super::audited::run_audited_with;
+use super::context::Api;
+use super::error::ApiError;
+use super::incoming::Body;
+use super::reply::Reply;
+use super::routed_request::RoutedRequest;
+use crate::audit::Detail;
+use crate::base::clock::Timestamp;
+use crate::base::identity::Identity;
+use crate::base::name::{KeyName, OwnedKeyName};
+use crate::crypto::signing_secret::{SecretAge, message_for};
+use crate::keys::{AwsSecretsChange, KNOWLEDGE_AGE_MAX, KeyError};
+use crate::machine::level::AWS_SECRET_REPLACEMENT_LEVEL;
+use crate::wire::aws_secrets::{AwsSecretsRequest, AwsSecretsResponse};
+use crate::wire::go_json::to_go_json;
+
+/// Replaces the secrets, or changes when the old ones end. Responds when all servers know the change.
+pub(super) async fn change(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    body: Body,
+) -> Result<Reply, ApiError> {
+    let body = serde_json::from_slice::<AwsSecretsRequest>(&body.complete()?);
+    let body =
+        body.map_err(|error| ApiError::Unusable(format!("invalid request body: {error}").into()))?;
+    check_feature_level(api).await?;
+    let change = AwsSecretsChange {
+        replaces: body.replace,
+        keep_old_seconds: body.keep_old_seconds,
+    };
+    let what = match change.replaces {
+        true => "AWS secrets replaced",
+        false => "end of the old AWS secrets changed",
+    };
+    let detail = format!("{what}; the old ones work for {} s", body.keep_old_seconds);
+    request.common.add_detail("change", Detail::Text(detail));
+    let (keys, clients_key) = (api.keys().clone(), clients_key(api)?);
+    let work = async move {
+        Ok(keys
+            .change_aws_secrets(clients_key.borrowed(), change)
+            .await?)
+    };
+    let message =
+        move |until: &Timestamp| format!("{what}; the old ones work until {}", until.to_rfc3339());
+    let until = run_audited_with(api, request, message, work).await?;
+    tokio::time::sleep(KNOWLEDGE_AGE_MAX).await;
+    Ok(Reply::json(to_go_json(&AwsSecretsResponse {
+        old_secrets_until: until.to_rfc3339(),
+    })))
+}
+
+/// Checks that no member runs a release that would keep accepting the old secrets, and reject the new ones.
+async fn check_feature_level(api: &Api) -> Result<(), ApiError> {
+    let Some(cluster) = &api.cluster else {
+        return Ok(());
+    };
+    match cluster.feature_level().await.map_err(ApiError::Membership)? {
+        AWS_SECRET_REPLACEMENT_LEVEL.. => Ok(()),
+        level => Err(KeyError::refused(format!(
+            "this requires feature level {AWS_SECRET_REPLACEMENT_LEVEL}, and the cluster has level {level}; update all \
+             members, then run 'kes cluster upgrade'"
+        ))
+        .into()),
+    }
+}
+
+/// Returns the HMAC input for a request that asks for a secret of `client`. A request for an old secret that has ended
+/// gets the current secret.
+pub(super) async fn hmac_input(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    (client, age): (Identity, SecretAge),
+) -> Result<Vec<u8>, ApiError> {
+    let detail = Detail::text(client.as_str());
+    request.common.add_detail("aws_client", detail);
+    let secrets = api.keys().aws_secrets(clients_key(api)?.borrowed()).await?;
+    let message = secrets.message_for(&client, age);
+    let message = message.or_else(|| secrets.message_for(&client, SecretAge::Current));
+    Ok(message.unwrap_or_else(|| message_for(client.as_str()).into_bytes()))
+}
+
+fn clients_key(api: &Api) -> Result<OwnedKeyName, KeyError> {
+    let routes = api.routes.load();
+    let name = KeyName::parse(routes.clients_key()).map(OwnedKeyName::from);
+    name.ok_or_else(|| KeyError::InvalidName(routes.clients_key().to_owned()))
+}

@@ -1,0 +1,85 @@
+//! Tests that the join secret alone doesn't allow changing policies.
+
+use std::time::Duration;
+
+use openraft::network::RaftNetwork as _;
+use openraft::raft::AppendEntriesRequest;
+use openraft::{CommittedLeaderId, EntryPayload};
+
+use super::harness::{Node, form_cluster, option};
+use crate::base::secret::Key256;
+use crate::crypto::at_rest::{ClusterId, FIRST_EPOCH, Keyring, RootKey};
+use crate::machine::level::ROOT_KEY_PROOFS_LEVEL;
+use crate::machine::{Command, Op, Proposal, RootKeyInfo};
+use crate::raft::peers::PeerClient as _;
+use crate::storage::{Entry, LogId, Vote};
+
+fn keyring(seed: u8) -> Keyring {
+    Keyring::new(vec![RootKey::from_bytes(Key256::new([seed; 32]))]).expect("a keyring")
+}
+
+fn command(ops: impl IntoIterator<Item = Op>) -> Command {
+    let proposals = (1..).zip(ops);
+    let proposals = proposals.map(|(request_id, op)| Proposal { request_id, op });
+    Command {
+        proposals: proposals.collect(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
+    let nodes = [Node::start("a").await, Node::start("b").await];
+    let [leader, peer] = &nodes;
+    leader.tls.prove_root_keys(&keyring(1)).expect("proven");
+    form_cluster(&nodes).await;
+    let found = Op::Found {
+        cluster_id: ClusterId([1; 16]),
+        root: RootKeyInfo {
+            epoch: FIRST_EPOCH,
+            key_id: [0; 8],
+            check: [0; 32],
+        },
+        keys_elsewhere: false,
+    };
+    let level = ROOT_KEY_PROOFS_LEVEL;
+    let raise = command([found, Op::RaiseLevel { level }]);
+    leader
+        .raft
+        .client_write(raise.into())
+        .await
+        .expect("raised");
+    let change = command([Op::DeletePolicy {
+        name: "app".to_owned(),
+    }]);
+    // The entry doesn't follow the leader's log, so Raft responds to it without storing it.
+    let log_id = |index| LogId::new(CommittedLeaderId::new(99, peer.id), index);
+    let append = AppendEntriesRequest {
+        vote: Vote::new_committed(99, peer.id),
+        prev_log_id: Some(log_id(100)),
+        entries: vec![Entry {
+            log_id: log_id(101),
+            payload: EntryPayload::Normal(change.clone().into()),
+        }],
+        leader_commit: None,
+    };
+    for (root_key, is_accepted) in [(None, false), (Some(2), false), (Some(1), true)] {
+        if let Some(seed) = root_key {
+            peer.tls.prove_root_keys(&keyring(seed)).expect("proven");
+        }
+        let timeout = Duration::from_secs(10);
+        let proposed = peer
+            .dialer
+            .propose(leader.id, &leader.member, &change, timeout);
+        tokio::select! {
+            () = leader.proposed.notified() => assert!(is_accepted, "{root_key:?}"),
+            refused = proposed => {
+                let text = refused.map(drop).expect_err("refused").to_string();
+                assert!(!is_accepted && text.contains("no root key in common"), "{text}");
+            }
+        }
+        let mut client = peer.client_of(leader).await;
+        let appended = client.append_entries(append.clone(), option(10_000)).await;
+        let is_refused = format!("{appended:?}").contains("no root key in common");
+        assert_eq!(is_refused, !is_accepted, "{root_key:?}: {appended:?}");
+    }
+}

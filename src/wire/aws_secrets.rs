@@ -1,0 +1,28 @@
+//! Request and response bodies of the route that replaces the secrets of AWS KMS clients.
+
+use serde::{Deserialize, Serialize};
+
+use super::status::reader;
+
+/// Path of the route.
+pub const AWS_SECRETS_PATH: &str = "/v1/identity/aws-secrets";
+
+/// Request body. Unknown fields are rejected, because a misspelled field could end the secrets of all clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AwsSecretsRequest {
+    /// Whether all clients get new secrets. Otherwise only the end of the old secrets changes.
+    #[serde(default)]
+    pub replace: bool,
+    /// Number of seconds from now for which the old secrets still work.
+    pub keep_old_seconds: u32,
+}
+
+/// Response body.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AwsSecretsResponse {
+    /// Time from which the old secrets are rejected, in RFC 3339 format.
+    pub old_secrets_until: String,
+}
+
+reader!(parse_aws_secrets -> AwsSecretsResponse, "/v1/identity/aws-secrets");
