@@ -68,6 +68,7 @@ mod quickstart;
 mod race;
 mod recovery;
 mod reload;
+mod removal_safeguards;
 mod removed_keys;
 mod root_rotation;
 mod rotation;

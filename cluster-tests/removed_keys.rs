@@ -21,13 +21,13 @@ use crate::single_node::{encrypted_record_samples, files_with};
 
 const PAUSE: Duration = Duration::from_millis(20);
 
-fn succeeded(output: &Output) -> String {
+pub(crate) fn succeeded(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout.clone()).expect("text")
 }
 
 /// Repeats `ask` until the response has the status `expected`, because a change takes a moment to reach other nodes.
-async fn until_status(expected: u16, ask: impl AsyncFn() -> Response) {
+pub(crate) async fn until_status(expected: u16, ask: impl AsyncFn() -> Response) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let answer = ask().await;

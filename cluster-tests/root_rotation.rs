@@ -3,6 +3,8 @@
 use std::process::Output;
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::proxy::LinkMode;
 use crate::harness::rng::Rng;
@@ -110,4 +112,27 @@ async fn a_replaced_root_key_is_used_again_only_on_request() {
     assert_eq!(epoch(&cluster.nodes[1].kes(&allowed)), 3);
     let message = assert_command_failed(&cluster.nodes[0].kes(&allowed));
     assert!(message.contains("already the active one"), "{message}");
+}
+
+/// One member responds to the checks before the rotation, but receives no log entries.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_old_root_key_is_kept_while_a_member_may_use_it() {
+    let mut cluster = Cluster::prepare(3);
+    let network = cluster.route_through_proxies(&mut Rng::new(2));
+    cluster.start_all();
+    cluster.until_all_ready().await;
+    let old = cluster.root_key.clone();
+    generate_root_key(&cluster.nodes[0].run, "new.key");
+    let new = cluster.nodes[0].run.read("new.key");
+    install_root_keys(&mut cluster.nodes, &format!("{old}{new}"));
+    install_root_keys(&mut cluster.nodes, &format!("{new}{old}"));
+    let leader = cluster.leader().await;
+    let (behind, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    network.set(leader, behind, LinkMode::Reset);
+    assert_eq!(epoch(&cluster.nodes[other].kes(&ROTATE)), 2);
+    let name = cluster.nodes[behind].name.clone();
+    cluster.nodes[other].run.write("root.key", &new);
+    let server = cluster.nodes[other].server();
+    server.signal(Signal::HUP);
+    server.until_logged(&["may still be in use on", &name]);
 }

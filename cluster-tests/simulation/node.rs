@@ -158,6 +158,8 @@ impl Node {
             heartbeat: Duration::from_millis(100),
             election_timeout: Duration::from_millis(600),
             stale_reads_max: Duration::from_millis(setup.stale_reads),
+            keep_deleted_hours: 0,
+            rotate_every_hours: 0,
             level_age: Duration::from_millis(timeline::now() - self.installed_at),
             cluster_id: None,
             raise_level_after: Some(Duration::from_millis(setup.raise_level_after)),

@@ -757,7 +757,7 @@ pub struct DescribeResponse {
     /// The node's setting `cluster.keep_deleted`. Older nodes omit this field.
     #[prost(uint32, optional, tag = "21")]
     pub keep_deleted_hours: ::core::option::Option<u32>,
-    /// The node's setting `cluster.rotate_every`, or 0 if it has none. Older nodes omit this field.
+    /// The node's setting `cluster.rotate_keys`, or 0 if it has none. Older nodes omit this field.
     #[prost(uint32, optional, tag = "22")]
     pub rotate_every_hours: ::core::option::Option<u32>,
 }

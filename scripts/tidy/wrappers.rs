@@ -18,6 +18,10 @@ const NEVER_FORWARDED: &[(&str, &str)] = &[
         "notifies_of_deletions",
         "only a cluster hears of them, and says so itself in front of whatever it is",
     ),
+    (
+        "retention_hours",
+        "only a keystore with `has_versions` needs it",
+    ),
 ];
 
 /// Methods that a particular wrapper doesn't forward: wrapper, method and reason.

@@ -177,6 +177,7 @@ fn summary_of(merged: &MergeReport) -> MergeSummary {
         deleted: TruncatedKeyList::of(&merged.deleted),
         conflicts: TruncatedKeyList::of(&merged.conflicts),
         same: merged.same as u64,
+        lost: merged.has_lost_keys,
         removed: TruncatedKeyList::of(&merged.removed),
         reasons: merged.reasons.iter().map(ToString::to_string).collect(),
     }

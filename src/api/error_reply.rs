@@ -274,7 +274,7 @@ fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
         RestoreError::NotEmpty(_)
         | RestoreError::KeysElsewhere(_)
         | RestoreError::NoKeysHere
-        | RestoreError::LevelTooLow(_)
+        | RestoreError::LevelTooLow { .. }
         | RestoreError::RootKeyMissing { .. }
         | RestoreError::Objection(_)
         | RestoreError::Busy

@@ -14,7 +14,7 @@ use crate::keys::{
 use crate::wire::go_json::to_go_json;
 use crate::wire::key::{
     DeletedKeyDescription, DeletedKeyList, KeyPurgeResponse, KeyVersionChangeRequest,
-    RestoreOrPurgeRequest, RotationScheduleRequest,
+    RestorableVersion, RestoreOrPurgeRequest, RotationScheduleRequest,
 };
 
 /// Responds to a request for a key lifecycle operation.
@@ -81,9 +81,16 @@ async fn list(api: &Api, request: &crate::access::Request<'_>) -> Result<Reply, 
             id: format!("{:032x}", deleted.id),
             deleted_at: deleted.deleted_at.to_rfc3339(),
             purge_in_hours: deleted.hours,
+            restorable_versions: Vec::from_iter(deleted.restorable_versions.iter().map(
+                |&(version, purge_in_hours)| RestorableVersion {
+                    version,
+                    purge_in_hours,
+                },
+            )),
         });
     Ok(Reply::json(to_go_json(&DeletedKeyList {
         keys: keys.collect(),
+        keep_hours: listing.retention_hours,
         continue_at: listing.continue_at,
     })))
 }
@@ -99,13 +106,13 @@ fn parse_body<T: serde::de::DeserializeOwned>(body: Body) -> Result<T, ApiError>
 }
 
 fn parse_deleted_target(request: &RestoreOrPurgeRequest) -> Result<Deleted, ApiError> {
-    match (request.version, &request.id) {
+    let id = request.id.as_ref().map(|id| u128::from_str_radix(id, 16));
+    let id = id.transpose().map_err(|_| ApiError::InvalidBody)?;
+    match (request.version, id) {
         (Some(version), None) => Ok(Deleted::Version(version)),
-        (None, Some(id)) => {
-            let id = u128::from_str_radix(id, 16);
-            id.map(Deleted::Key).map_err(|_| ApiError::InvalidBody)
-        }
-        _ => Err(ApiError::InvalidBody),
+        (None, Some(id)) => Ok(Deleted::Key(id)),
+        (Some(version), Some(id)) => Ok(Deleted::AddedVersion(id, version)),
+        (None, None) => Err(ApiError::InvalidBody),
     }
 }
 
@@ -121,9 +128,10 @@ fn parse_restore(request: RestoreOrPurgeRequest) -> Result<Restore, ApiError> {
         _ => return Err(ApiError::InvalidBody),
     };
     match (deleted, &how) {
-        (Deleted::Version(_), RestoreHow::As(_) | RestoreHow::AddToKey { .. }) => {
-            Err(ApiError::InvalidBody)
-        }
+        (
+            Deleted::Version(_) | Deleted::AddedVersion(..),
+            RestoreHow::As(_) | RestoreHow::AddToKey { .. },
+        ) => Err(ApiError::InvalidBody),
         _ => Ok(Restore { deleted, how }),
     }
 }

@@ -64,12 +64,12 @@ pub(super) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
 
 /// Runs `kes key version`.
 pub(super) async fn change_version(command: &KeyVersionCommand) -> Result<(), Failure> {
-    let (verb, args) = match command {
-        KeyVersionCommand::Disable(args) => ("disable", args),
-        KeyVersionCommand::Enable(args) => ("enable", args),
-        KeyVersionCommand::Rm(args) => ("rm", args),
-        KeyVersionCommand::Restore(args) => ("restore", args),
-        KeyVersionCommand::Purge(args) => ("purge", &args.keys),
+    let (verb, args, id) = match command {
+        KeyVersionCommand::Disable(args) => ("disable", args, None),
+        KeyVersionCommand::Enable(args) => ("enable", args, None),
+        KeyVersionCommand::Rm(args) => ("rm", args, None),
+        KeyVersionCommand::Restore(args) => ("restore", &args.keys, args.id.as_deref()),
+        KeyVersionCommand::Purge(args) => ("purge", &args.keys, args.id.as_deref()),
     };
     let usage = format!("kes key version {verb}");
     let mut arguments = Arguments::new(&usage, &args.rest);
@@ -86,8 +86,13 @@ pub(super) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         verb => verb,
     };
     let context = format!("failed to {told} version {number} of key {}: ", quote(name));
+    let id = match id {
+        Some(_) => Some(resolve_deleted_key_id(&client, name, id, true, &context).await?),
+        None => None,
+    };
     let version = RestoreOrPurgeRequest {
         version: Some(number),
+        id,
         ..RestoreOrPurgeRequest::default()
     };
     let changed = match command {
@@ -140,21 +145,35 @@ pub(super) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether the key `name` may be removed. Prompts the user if the key was used recently.
+/// Returns whether the key `name` may be removed. Prompts the user if the key was used recently, or if the removal may
+/// be final.
 async fn confirm_removal(client: &Client, name: &str) -> Result<bool, Failure> {
-    // Don't block the removal if the describe request fails. The user may lack only that permission, and any other
-    // error will also show up in the removal.
-    let Ok(key) = client.describe_key_with_versions(name).await else {
-        return Ok(true);
+    let last_use = match client.describe_key_with_versions(name).await {
+        Ok(key) => key.last_use.filter(|last| is_recent(&last.at)),
+        // The user may lack only the permission to describe the key.
+        Err(error) if error.status() == Some(403) => None,
+        // The removal will report the same error.
+        Err(error) if matches!(error.status(), None | Some(400 | 404)) => return Ok(true),
+        Err(_) => None,
     };
-    let Some(last) = key.last_use.filter(|last| is_recent(&last.at)) else {
-        return Ok(true);
+    let used = last_use.map(|last| format!("was last used {}", last_use_text(Some(&last))));
+    let is_final = match client.deleted_keys_page(name).await {
+        Ok(page) => (page.keep_hours == Some(0)).then_some("cannot be restored afterwards"),
+        // The keystore or this server version doesn't keep removed keys.
+        Err(error) if matches!(error.status(), Some(404 | 501)) => {
+            Some("cannot be restored afterwards")
+        }
+        Err(_) => Some("may not be restorable afterwards"),
     };
-    let when = last_use_text(Some(&last));
-    prompt_yes_no(&format!(
-        "Key {} was last used {when}. Remove it?",
-        quote(name)
-    ))
+    let reasons = Vec::from_iter(used.as_deref().into_iter().chain(is_final));
+    match reasons.is_empty() {
+        true => Ok(true),
+        false => prompt_yes_no(&format!(
+            "Key {} {}. Remove it?",
+            quote(name),
+            reasons.join(", and ")
+        )),
+    }
 }
 
 /// Returns whether the session is interactive: standard input and standard error are terminals.
@@ -384,7 +403,7 @@ pub(super) async fn list_deleted(
         for one in of_name {
             let left = match one.purge_in_hours {
                 Some(hours) => format_hours(hours),
-                None => "is part of the current key".to_owned(),
+                None => added_key_text(one),
             };
             text.push_str(&format!(
                 "{:<width$}  {:<9} {:<19} {left}\n",
@@ -395,6 +414,22 @@ pub(super) async fn list_deleted(
         }
     }
     output.print(&text)
+}
+
+/// Describes a removed key that is part of the current key, with the versions that can be restored in it.
+fn added_key_text(key: &DeletedKeyDescription) -> String {
+    let versions = key
+        .restorable_versions
+        .iter()
+        .map(|one| match one.purge_in_hours {
+            Some(hours) => format!(
+                "; version {} can be restored for {}",
+                one.version,
+                format_hours(hours)
+            ),
+            None => format!("; version {} is disabled", one.version),
+        });
+    format!("is part of the current key{}", String::from_iter(versions))
 }
 
 pub(super) async fn list_uses(
@@ -492,6 +527,7 @@ mod tests {
             id: id.to_owned(),
             deleted_at: String::new(),
             purge_in_hours: None,
+            restorable_versions: Vec::new(),
         };
         let (a, b, c) = (
             deleted("0123456789abcdef"),
@@ -511,6 +547,7 @@ mod tests {
             id: id.to_owned(),
             deleted_at: String::new(),
             purge_in_hours: Some(720),
+            restorable_versions: Vec::new(),
         };
         let (old, new) = (deleted("1"), deleted("2"));
         let before = [old.clone()];

@@ -72,7 +72,7 @@ impl Client {
     /// snapshot, a single server makes one from its local data.
     ///
     /// An existing file is replaced. This requires `force` if the existing snapshot is from another cluster or has far
-    /// more keys, or if a single server made the new one.
+    /// more keys, if it has keys that the cluster has lost, or if a single server made the new one.
     ///
     /// # Errors
     ///
@@ -102,7 +102,10 @@ impl Client {
         let new = self.inspect(head).await;
         if let Some(new) = new.as_ref().filter(|_| !force)
             && let Some(old) = self.inspect(read_file_head(path).await).await
-            && let Some(reason) = reason_not_to_replace(&old, new, old_data.as_ref())
+            && let Some(reason) = match reason_not_to_replace(&old, new, old_data.as_ref()) {
+                None => self.keys_only_in(path, &old).await,
+                reason => reason,
+            }
         {
             let mut instead = path.as_os_str().to_owned();
             instead.push(".new");
@@ -123,6 +126,24 @@ impl Client {
             summary,
             old: old_data,
         })
+    }
+
+    /// Compares the snapshot file at `path` with the cluster. Returns why the file may have the only copy of a key, or
+    /// `None` if nothing indicates that.
+    async fn keys_only_in(&self, path: &Path, old: &SnapshotInfo) -> Option<String> {
+        old.summary
+            .as_ref()
+            .filter(|summary| summary.keys > 0 && !summary.keys_elsewhere)?;
+        match self.merge_snapshot(path, true).await {
+            Ok(compared) => compared.lost.then(|| {
+                "the old snapshot has keys or versions that the cluster has lost; add them with 'kes cluster snapshot \
+                 merge'"
+                    .to_owned()
+            }),
+            // The file is corrupted, or the server is unable to compare it.
+            Err(error) if error.status().is_some_and(|status| status != 503) => None,
+            Err(error) => Some(format!("failed to compare the old snapshot with the cluster: {error}")),
+        }
     }
 
     /// Requests a snapshot from the cluster, and falls back to a single server's local data on 503.

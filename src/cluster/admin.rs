@@ -94,7 +94,8 @@ pub struct ClusterStatusView {
     pub phase: Option<Phase>,
     /// The cluster's feature level, which determines the data formats it may write.
     pub level: FeatureLevelStatus,
-    /// Error message if key creation is blocked until an operator intervenes. See [`ClusterAdmin::problem`].
+    /// Error message if key creation is blocked until an operator intervenes (see [`ClusterAdmin::problem`]), or if the
+    /// settings of the members differ.
     pub problem: Option<String>,
 }
 
@@ -240,7 +241,8 @@ impl ClusterAdmin {
             rejects_leader: self.raft.conflicts_with_leader(),
             phase,
             level,
-            problem,
+            // Different settings don't make the cluster degraded, because they also occur during a rolling restart.
+            problem: problem.or_else(|| self.raft.settings_difference()),
         }
     }
 

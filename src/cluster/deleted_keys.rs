@@ -2,30 +2,37 @@
 
 use std::cmp::Reverse;
 
-use super::error::{failed, unavailable};
+use super::added_versions::restorable_versions;
+use super::error::{failed, propose_error, unavailable};
 use super::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
 use super::replica::Replica;
 use super::seals::{RecordSealer, SealError};
-use super::versions::{check_level, open_version, seal_version};
+use super::versions::{open_version, seal_version};
 use crate::base::clock::Timestamp;
+use crate::base::limits::KEY_DELETED_MAX;
 use crate::keystore::StoreError;
 use crate::keystore::command::{PurgePrecondition, RestoreMode};
 use crate::keystore::versions::{DeletedKey, DeletedPage, not_restorable};
-use crate::machine::level::KEY_VERSIONS_LEVEL;
+use crate::machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use crate::machine::{
-    self, DeletedStage, Op, Rejection, RequestId, SealedVersion, State, deleted_id,
+    self, DeletedStage, KEY_PREDECESSORS_MAX, Op, Rejection, RequestId, SealedVersion, State,
+    deleted_id,
 };
 use crate::raft::{ClusterError, ProposeError, request_id};
 
 impl<R: Replica> RaftKeyStore<R> {
     /// Soft-deletes a key, and fails if it could not be restored afterwards. Returns the retention period in hours.
     pub(super) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
+        self.raft.read_barrier().await.map_err(unavailable)?;
         let fits = |state: &State| Ok(state.key(name).map(|_| state.can_keep_deleted(name)));
         let fits = self.load(fits, |_| true).await?;
-        let (hours, level) = (self.rules.deleted_for, self.raft.with_state(State::level));
+        let (hours, level) = (
+            self.configured_retention(),
+            self.raft.with_state(State::level),
+        );
         if hours == 0 {
             return Err(not_restorable(
-                "`cluster.keep_deleted` is 0s on this node, so removed keys are not kept",
+                "`cluster.keep_deleted` is 0s, so removed keys are not kept",
             ));
         }
         if level < KEY_VERSIONS_LEVEL {
@@ -35,19 +42,34 @@ impl<R: Replica> RaftKeyStore<R> {
             );
             return Err(not_restorable(&reason));
         }
-        if !fits {
-            return Err(not_restorable(
-                "the cluster has no space for more removed keys; purge some, or shorten `cluster.keep_deleted`",
-            ));
+        let no_space = || {
+            not_restorable(&format!(
+                "the name has {KEY_DELETED_MAX} removed keys, or the cluster has no space for more; purge some, or shorten \
+                 `cluster.keep_deleted`"
+            ))
+        };
+        let (name, deleted_at) = (name.to_owned(), Timestamp::now());
+        // The state machine rejects both operations while the keys are not in the cluster.
+        let op = match (level >= REMOVED_KEY_RULES_LEVEL, fits) {
+            (true, _) => Op::RetireKeyRestorably {
+                name,
+                deleted_at,
+                hours,
+            },
+            // Older members know no operation with the condition. `fits` leaves a reserve for concurrent removals.
+            (false, true) => Op::RetireKey {
+                name,
+                deleted_at,
+                hours,
+            },
+            (false, false) => return Err(no_space()),
+        };
+        let request_id = request_id().map_err(propose_error)?;
+        match self.raft.propose(request_id, op).await {
+            Ok(_) => Ok(hours),
+            Err(ProposeError::Rejected(Rejection::TooMany)) => Err(no_space()),
+            Err(error) => Err(propose_error(error)),
         }
-        // The state machine rejects this command while the keys are not in the cluster.
-        self.remove(Op::RetireKey {
-            name: name.to_owned(),
-            deleted_at: Timestamp::now(),
-            hours,
-        })
-        .await?;
-        Ok(hours)
     }
 
     pub(super) async fn deleted_page(
@@ -108,7 +130,16 @@ impl<R: Replica> RaftKeyStore<R> {
                     to,
                     gives_hmac,
                 };
-                self.propose_change(add).await?;
+                let request_id = request_id().map_err(propose_error)?;
+                match self.raft.propose(request_id, add).await {
+                    Err(ProposeError::Rejected(Rejection::TooMany)) => {
+                        return Err(StoreError::Refused(format!(
+                            "a key can include {KEY_PREDECESSORS_MAX} removed keys at most, counting those that they \
+                             include; restore the removed key under another name with --as"
+                        )));
+                    }
+                    added => added.map_err(super::versions::refusal)?,
+                };
             }
         }
         // Wait for the other members, because a lagging member would reject ciphertexts of the restored key.
@@ -123,7 +154,7 @@ impl<R: Replica> RaftKeyStore<R> {
         check: PurgePrecondition,
     ) -> Result<Vec<String>, StoreError> {
         self.check_deleted_key_exists(name, id).await?;
-        self.check_members(check).await?;
+        self.check_members(name, check).await?;
         let purge = Op::PurgeKey {
             name: name.to_owned(),
             key: id,
@@ -135,7 +166,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Checks that the removed key exists. Reports `NotFound` only if this node's state is up to date.
     async fn check_deleted_key_exists(&self, name: &str, id: RequestId) -> Result<(), StoreError> {
-        self.raft.with_state(check_level)?;
+        self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
         let known = |state: &State| Ok(state.deleted_key(name, id).map(drop));
         self.load(known, |()| true).await
     }
@@ -149,17 +180,11 @@ impl<R: Replica> RaftKeyStore<R> {
         to: &str,
     ) -> Result<(), StoreError> {
         for _ in 0..SEAL_ATTEMPTS_MAX {
-            let sealed = self.raft.with_state(|state| {
-                let sealed = reseal_for_name(state, &self.seals, name, id, to);
-                sealed.map_err(failed)?.ok_or(StoreError::NotFound)
-            });
-            let op = Op::MoveDeletedKey {
-                name: name.to_owned(),
-                key: id,
-                to: to.to_owned(),
-                sealed: sealed?,
-            };
-            let request_id = request_id().map_err(super::error::propose_error)?;
+            let op = self
+                .raft
+                .with_state(|state| move_op(state, &self.seals, name, id, to));
+            let op = op.map_err(failed)?;
+            let request_id = request_id().map_err(propose_error)?;
             match self.raft.propose(request_id, op).await {
                 // Retry, because the root key was rotated before the proposal was applied.
                 Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
@@ -190,29 +215,65 @@ fn describe_deleted_key(
 ) -> Option<DeletedKey> {
     let hours = match deleted.stage {
         DeletedStage::Kept { until } => Some(until.saturating_sub(state.hours())),
-        DeletedStage::Added { to, .. } => match state.key(name) {
-            Some(key) if key.request_id == to => None,
-            _ => return None,
-        },
+        DeletedStage::Added { to, .. } | DeletedStage::AddedWithHmacOf { to, .. } => {
+            match state.key(name) {
+                Some(key) if key.request_id == to => None,
+                _ => return None,
+            }
+        }
     };
     Some(DeletedKey {
         name: name.to_owned(),
         id,
         deleted_at: deleted.deleted_at,
         hours,
+        restorable_versions: match hours {
+            Some(_) => Vec::new(),
+            None => restorable_versions(state, name, id),
+        },
     })
 }
 
-/// Re-encrypts all versions of a removed key, binding them to the new name. Returns `None` if the key doesn't exist.
+/// Builds the operation that restores the removed key `key` under the name `to`, with the keys that are part of it.
+fn move_op(
+    state: &State,
+    seals: &RecordSealer,
+    name: &str,
+    key: RequestId,
+    to: &str,
+) -> Result<Op, SealError> {
+    let parts = state.predecessors(name, key).map(|(id, _)| id);
+    let reseal = |id| Ok::<_, SealError>((id, reseal_for_name(state, seals, name, id, to)?));
+    let mut all = parts.map(reseal).collect::<Result<Vec<_>, _>>()?;
+    let (_, sealed) = reseal(key)?;
+    let (name, to) = (name.to_owned(), to.to_owned());
+    if all.is_empty() || state.level() < REMOVED_KEY_RULES_LEVEL {
+        return Ok(Op::MoveDeletedKey {
+            name,
+            key,
+            to,
+            sealed,
+        });
+    }
+    all.push((key, sealed));
+    Ok(Op::MoveDeletedKeys {
+        name,
+        key,
+        to,
+        sealed: all,
+    })
+}
+
+/// Re-encrypts all versions of a removed key, binding them to the new name. The list is empty if the key doesn't exist.
 fn reseal_for_name(
     state: &State,
     seals: &RecordSealer,
     name: &str,
     id: RequestId,
     to: &str,
-) -> Result<Option<Vec<SealedVersion>>, SealError> {
+) -> Result<Vec<SealedVersion>, SealError> {
     let Some(mut removed) = state.removed_key(name, id) else {
-        return Ok(None);
+        return Ok(Vec::new());
     };
     let mut sealed = Vec::new();
     for (number, secret) in removed.key.secrets_mut() {
@@ -222,5 +283,5 @@ fn reseal_for_name(
             sealed: seal_version(seals, state, to, number, &value)?,
         });
     }
-    Ok(Some(sealed))
+    Ok(sealed)
 }

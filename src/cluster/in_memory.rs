@@ -177,6 +177,10 @@ impl KeyStore for InMemoryKeyStore {
         self.0.get_all(name, wanted)
     }
 
+    fn retention_hours(&self) -> u32 {
+        self.0.retention_hours()
+    }
+
     fn list_deleted<'a>(
         &'a self,
         prefix: &'a str,

@@ -19,17 +19,22 @@ use super::replica::Replica;
 use crate::audit::{OwnChange, OwnChangeRecorder};
 use crate::base::limits::RESEAL_BATCH;
 use crate::crypto::key_version::KeyVersion;
-use crate::crypto::version_mark::FIRST_VERSION;
 use crate::keystore::StoreError;
 use crate::keystore::recent_uses::UnreportedKeyUses;
-use crate::machine::level::KEY_VERSIONS_LEVEL;
-use crate::machine::{DeletedStage, KeyLocation, Op, RequestId, State, VersionStage};
+use crate::machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use crate::machine::{DeletedStage, KeyLocation, KeyUse, Op, RequestId, State, VersionStage};
 
 /// Real-time length of one hour on the cluster clock.
 const CLUSTER_HOUR: Duration = Duration::from_secs(60 * 60);
 
 /// Maximum number of last-use updates in one log entry.
 const USES_BATCH: usize = 256;
+
+/// Shortest time between two reports of keys that had not been used recently.
+const FIRST_USES_PAUSE: Duration = Duration::from_secs(1);
+
+/// Number of hours after its last recorded use from which the next use of a key version is reported immediately.
+const IDLE_HOURS: u32 = 24;
 
 /// Real-time length of one hour on the cluster clock, which counts the cluster's running time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,6 +90,17 @@ impl DueTasks {
             .filter_map(|(name, number, _)| {
                 Some((name.to_owned(), state.key(name)?.request_id, number))
             });
+        let of_added_keys =
+            state
+                .deleted_versions_from("")
+                .filter(|(name, key, number, version)| {
+                    matches!(version.stage, VersionStage::Removed { until } if is_over(until))
+                        && is_here
+                        && state.level() >= REMOVED_KEY_RULES_LEVEL
+                        && state.added_version(name, *key, *number).is_some()
+                });
+        let versions = versions
+            .chain(of_added_keys.map(|(name, key, number, _)| (name.to_owned(), key, number)));
         Self {
             rotations: rotations.map(|(name, _)| name.to_owned()).collect(),
             deleted: deleted.map(|(name, id, _)| (name.to_owned(), id)).collect(),
@@ -105,14 +121,26 @@ pub async fn run_key_maintenance<R: Replica>(
     recorder: OwnChangeRecorder,
     forget: impl Fn(&str) + Send + Sync,
 ) {
-    let hour = hour.0;
+    tokio::join!(
+        store.record_first_uses(&uses),
+        run_clock(&store, hour.0, &uses, &recorder, &forget)
+    );
+}
+
+async fn run_clock<R: Replica>(
+    store: &RaftKeyStore<R>,
+    hour: Duration,
+    uses: &UnreportedKeyUses,
+    recorder: &OwnChangeRecorder,
+    forget: &(impl Fn(&str) + Sync),
+) {
     let now = || store.raft.with_state(State::hours);
     let mut began = (now(), Instant::now());
     let mut done = None;
     loop {
         tokio::time::sleep(hour / 60).await;
         // This is usually a no-op, because each version and operation is recorded only once per hour.
-        store.record_key_uses(&uses).await;
+        store.record_key_uses(uses).await;
         if now() != began.0 {
             began = (now(), Instant::now());
         }
@@ -125,7 +153,7 @@ pub async fn run_key_maintenance<R: Replica>(
         }
         if done != Some(now()) && !recorder.must_wait() {
             let hours = now();
-            match store.run_due_tasks(&recorder, &forget).await {
+            match store.run_due_tasks(recorder, forget).await {
                 Ok(()) => done = Some(hours),
                 Err(error) => {
                     tracing::warn!(%error, "failed to rotate or to purge keys that are due; will retry");
@@ -145,24 +173,41 @@ fn needs_clock(state: &State) -> bool {
 impl<R: Replica> RaftKeyStore<R> {
     /// Commits the last-use times of recently used keys. Updates that can't be committed are kept for the next call.
     pub async fn record_key_uses(&self, recent: &UnreportedKeyUses) {
-        if self.raft.with_state(State::level) < KEY_VERSIONS_LEVEL {
-            drop(recent.take());
+        self.commit_uses(recent.take(), recent).await;
+    }
+
+    /// Commits the uses of key versions that were idle as soon as they occur, so that `kes key rm` doesn't take a key
+    /// for unused. Never returns.
+    async fn record_first_uses(&self, recent: &UnreportedKeyUses) {
+        loop {
+            recent.until_recorded().await;
+            let (first, others): (Vec<_>, _) = self.raft.with_state(|state| {
+                recent.take().into_iter().partition(|used| {
+                    let known = state.last_use(&used.name, used.number);
+                    known
+                        .is_none_or(|known| used.last.hour.saturating_sub(known.hour) >= IDLE_HOURS)
+                })
+            });
+            recent.put_back(others);
+            self.commit_uses(first, recent).await;
+            tokio::time::sleep(FIRST_USES_PAUSE).await;
+        }
+    }
+
+    /// Commits `uses`, and puts those back into `recent` that can't be committed.
+    async fn commit_uses(&self, uses: Vec<KeyUse>, recent: &UnreportedKeyUses) {
+        let is_stored = |state: &State| {
+            state.level() >= KEY_VERSIONS_LEVEL && state.key_location() != KeyLocation::Elsewhere
+        };
+        if !self.raft.with_state(is_stored) {
             return;
         }
-        for uses in recent.take().chunks(USES_BATCH) {
-            let uses = uses.to_vec();
-            if let Err(_unavailable) = self
-                .propose_change(Op::NoteUses { uses: uses.clone() })
-                .await
-            {
-                for used in uses {
-                    recent.record_use(
-                        &used.name,
-                        used.number,
-                        used.last.hour,
-                        used.last.operations,
-                    );
-                }
+        for uses in uses.chunks(USES_BATCH) {
+            let op = Op::NoteUses {
+                uses: uses.to_vec(),
+            };
+            if let Err(_unavailable) = self.propose_change(op).await {
+                recent.put_back(uses.to_vec());
             }
         }
     }
@@ -185,16 +230,10 @@ impl<R: Replica> RaftKeyStore<R> {
             }
         }
         for (name, key, number) in due.versions {
-            let first = match number {
-                FIRST_VERSION => Some(self.erased_first_version(&name)?),
-                _ => None,
-            };
-            let erase = Op::EraseVersion {
-                name: name.clone(),
-                key,
-                number,
-                first,
-                wipes: false,
+            let erase = match self.erasure_op(&name, key, number, false) {
+                // The key was removed in the meantime.
+                Err(StoreError::NotFound) => continue,
+                erase => erase?,
             };
             if self.propose_unless_obsolete(erase).await? {
                 recorder.record(expiry(&name, Some(number))).await;

@@ -151,16 +151,26 @@ impl<R: Replica> RaftKeyStore<R> {
             Change::Disable(Some(number)) => version(number, VersionChange::Disable).await?,
             Change::Enable(Some(number)) => version(number, VersionChange::Enable).await?,
             Change::Remove(number) => {
-                version(number, VersionChange::Remove(self.rules.deleted_for)).await?;
+                version(number, VersionChange::Remove(self.configured_retention())).await?;
             }
             Change::Restore(Deleted::Version(number), _) => {
-                version(number, VersionChange::Restore).await?;
+                match self.added_key_with(name, number).await? {
+                    Some(id) => self.restore_added_version(name, id, number).await?,
+                    None => version(number, VersionChange::Restore).await?,
+                }
+            }
+            Change::Restore(Deleted::AddedVersion(id, number), _) => {
+                self.restore_added_version(name, id, number).await?;
             }
             Change::Restore(Deleted::Key(id), ref how) => {
                 self.restore_deleted_key(name, id, how).await?;
             }
             Change::Purge(Deleted::Version(number), check) => {
-                changed.unwiped_nodes = self.erase_version(name, number, check).await?;
+                let added = self.added_key_with(name, number).await?;
+                changed.unwiped_nodes = self.erase_version(name, added, number, check).await?;
+            }
+            Change::Purge(Deleted::AddedVersion(id, number), check) => {
+                changed.unwiped_nodes = self.erase_version(name, Some(id), number, check).await?;
             }
             Change::Purge(Deleted::Key(id), check) => {
                 changed.unwiped_nodes = self.purge_key(name, id, check).await?;
@@ -262,15 +272,22 @@ impl<R: Replica> RaftKeyStore<R> {
     /// Builds the operation that deletes a key. The key stays restorable if the retention settings and the feature
     /// level allow it.
     fn deletion_op(&self, name: String) -> Op {
-        let hours = self.rules.deleted_for;
-        match hours > 0 && self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL {
-            true => Op::RetireKey {
+        match self.retention_hours() {
+            0 => Op::DeleteKey { name },
+            hours => Op::RetireKey {
                 name,
                 deleted_at: Timestamp::now(),
                 hours,
             },
-            false => Op::DeleteKey { name },
         }
+    }
+
+    /// Returns the longest `cluster.keep_deleted` of all members, in hours. A wrong setting on one member then loses no
+    /// key.
+    pub(super) fn configured_retention(&self) -> u32 {
+        self.rules
+            .deleted_for
+            .max(self.raft.longest_retention_hours())
     }
 
     /// Checks that the cluster has been initialized, catching up with the leader if necessary. Encryption needs the
@@ -422,6 +439,13 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
             move |state| self.open_all_versions(state, name.as_str()),
             has_version,
         ))
+    }
+
+    fn retention_hours(&self) -> u32 {
+        match self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL {
+            true => self.configured_retention(),
+            false => 0,
+        }
     }
 
     fn list_deleted<'a>(

@@ -1,5 +1,6 @@
 //! The cluster as a keystore. It either stores the keys itself, or coordinates the changes to an external keystore.
 
+mod added_versions;
 mod admin;
 mod backup;
 mod claims;

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::admin::members_with_old_records;
 use crate::base::limits::{WIPE_POLL_INTERVAL, WIPE_TIMEOUT};
 use crate::machine::{Op, Outcome, Proposal, RequestId, State};
-use crate::raft::{ClusterError, MemberObjection, ProposeError, RaftHandle};
+use crate::raft::{ClusterError, MemberObjection, ProposeError, RaftHandle, Withdrawal};
 
 /// One node's copy of the replicated state. Implemented by [`RaftHandle`] and by in-memory substitutes.
 pub trait Replica: Send + Sync + 'static {
@@ -57,12 +57,23 @@ pub trait Replica: Send + Sync + 'static {
         std::future::ready(Vec::new())
     }
 
+    /// Returns the names of members that may still serve a removed key or version of `name`. See
+    /// [`RaftHandle::members_unaware_of`].
+    fn members_that_may_use(&self, _name: &str) -> impl Future<Output = Vec<String>> + Send {
+        self.members_behind()
+    }
+
+    /// Returns the longest `cluster.keep_deleted` that another member has reported, in hours.
+    fn longest_retention_hours(&self) -> u32 {
+        0
+    }
+
     /// Asks every member whether it objects to a step that can't be undone. See [`RaftHandle::check_objections`].
     fn check_objections(&self) -> impl Future<Output = Result<(), MemberObjection>> + Send {
         std::future::ready(Ok(()))
     }
 
-    /// Returns how long a member keeps serving cached keys after losing contact with a quorum.
+    /// Returns the longest time for which a member keeps serving cached keys after losing contact with a quorum.
     fn stale_reads_max(&self) -> Duration {
         Duration::ZERO
     }
@@ -139,12 +150,26 @@ impl Replica for RaftHandle {
         Self::members_behind(self).await
     }
 
+    async fn members_that_may_use(&self, name: &str) -> Vec<String> {
+        self.members_unaware_of(Withdrawal::OfKey(name)).await
+    }
+
+    fn longest_retention_hours(&self) -> u32 {
+        let reported = self.reported_settings().into_iter();
+        reported
+            .map(|settings| settings.keep_deleted_hours)
+            .max()
+            .unwrap_or_default()
+    }
+
     async fn check_objections(&self) -> Result<(), MemberObjection> {
         Self::check_objections(self).await
     }
 
     fn stale_reads_max(&self) -> Duration {
-        self.settings().stale_reads_max
+        let reported = self.reported_settings().into_iter();
+        let reported = reported.map(|settings| settings.stale_reads);
+        reported.fold(self.settings().stale_reads_max, Duration::max)
     }
 
     async fn until_wiped(&self) -> Vec<String> {

@@ -68,10 +68,15 @@ pub enum RestoreError {
     NoKeysHere,
     /// The snapshot contains rotated keys, which the cluster's feature level doesn't support.
     #[error(
-        "the snapshot contains rotated keys, which require feature level {KEY_VERSIONS_LEVEL}, and the cluster has level \
-         {0}; update all members, run 'kes cluster upgrade', and try again"
+        "the snapshot contains rotated or removed keys, which require feature level {required}, and the cluster has level \
+         {level}; update all members, run 'kes cluster upgrade', and try again"
     )]
-    LevelTooLow(Level),
+    LevelTooLow {
+        /// Feature level of the cluster.
+        level: Level,
+        /// Feature level that the snapshot needs.
+        required: Level,
+    },
     /// Some members lack a root key of the snapshot. They could neither serve keys nor start after the restore.
     #[error(
         "the snapshot is encrypted with root key {key_id}, which is not configured on: {}; add the key to \
@@ -286,8 +291,9 @@ impl RestoreCoordinator {
     /// Checks that the cluster's feature level supports everything in the snapshot.
     fn check_level(&self, backup: &State) -> Result<(), RestoreError> {
         let level = self.raft.with_state(State::level);
-        match backup.needs_versions() && level < KEY_VERSIONS_LEVEL {
-            true => Err(RestoreError::LevelTooLow(level)),
+        let required = backup.level_of_deleted_keys().max(KEY_VERSIONS_LEVEL);
+        match backup.needs_versions() && level < required {
+            true => Err(RestoreError::LevelTooLow { level, required }),
             false => Ok(()),
         }
     }

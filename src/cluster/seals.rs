@@ -48,6 +48,9 @@ pub enum SealError {
     /// The ciphertext is corrupted, or belongs to a different record.
     #[error("failed to decrypt a record: {0}")]
     Open(#[from] OpenError),
+    /// The decrypted record is not a key, or a changed key can't be encoded.
+    #[error("failed to change a key: {0}")]
+    InvalidKey(String),
     /// The record is too large.
     #[error(transparent)]
     TooLarge(#[from] TooLarge),

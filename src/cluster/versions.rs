@@ -19,10 +19,10 @@ use crate::keystore::versions::{
     self as stored, ScheduledRotation, StoredKey, StoredVersion, VersionState, too_many_versions,
     unsupported,
 };
-use crate::machine::level::KEY_VERSIONS_LEVEL;
+use crate::machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use crate::machine::{
-    KeySettings, LastUse, MinimumRelease, Op, Outcome, Rejection, RequestId, Sealed, State,
-    VersionRecord, VersionStage, WholeKey, version_id,
+    KeyRecord, KeySettings, LastUse, Level, MinimumRelease, Op, Outcome, Rejection, RequestId,
+    Sealed, State, VersionRecord, VersionStage, WholeKey, version_id,
 };
 use crate::raft::{ClusterError, ProposeError, request_id};
 
@@ -194,7 +194,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 return Err(too_many_versions(CLUSTER_STORE));
             }
             let sealed = self.raft.with_state(|state| {
-                check_level(state)?;
+                require_level(state, KEY_VERSIONS_LEVEL)?;
                 let sealed = seal_version(&self.seals, state, name, number, value);
                 sealed.map_err(failed)
             });
@@ -227,15 +227,15 @@ fn next(state: &State, name: &str) -> Option<NextVersion> {
     Some(NextVersion { key, number })
 }
 
-/// Checks that the feature level allows key versions. At a lower level, some members may be unable to read them.
-pub(super) fn check_level(state: &State) -> Result<(), StoreError> {
-    if state.level() >= KEY_VERSIONS_LEVEL {
+/// Checks that the cluster has at least the feature level `level`. Some members may be unable to read a change that
+/// needs a higher level than the cluster has.
+fn require_level(state: &State, level: Level) -> Result<(), StoreError> {
+    if state.level() >= level {
         return Ok(());
     }
-    let required = MinimumRelease::of(KEY_VERSIONS_LEVEL)
-        .map_or_else(String::new, |needed| needed.to_string());
+    let required = MinimumRelease::of(level).map_or_else(String::new, |needed| needed.to_string());
     let reason = format!(
-        "this requires feature level {KEY_VERSIONS_LEVEL}, and the cluster has level {}. A new cluster raises it by itself \
+        "this requires feature level {level}, and the cluster has level {}. A new cluster raises it by itself \
          within seconds; otherwise update all members to {required}, then run 'kes cluster upgrade'",
         state.level()
     );
@@ -243,10 +243,18 @@ pub(super) fn check_level(state: &State) -> Result<(), StoreError> {
 }
 
 impl<R: Replica> RaftKeyStore<R> {
+    /// Catches up with the leader, and checks that the cluster has at least the feature level `level`.
+    ///
+    /// A change that is built from an older state would be rejected, and the client would take that as final.
+    pub(super) async fn catch_up_to_level(&self, level: Level) -> Result<(), StoreError> {
+        self.raft.read_barrier().await.map_err(unavailable)?;
+        self.raft.with_state(|state| require_level(state, level))
+    }
+
     /// Returns the ID of the current key with the given name. Changes refer to this ID, so that they can't affect a
     /// later key with the same name.
     pub(super) async fn current_key_id(&self, name: &str) -> Result<RequestId, StoreError> {
-        self.raft.with_state(check_level)?;
+        self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
         let id = |state: &State| Ok(state.key(name).map(|key| key.request_id));
         self.load(id, |_| true).await
     }
@@ -274,69 +282,111 @@ impl<R: Replica> RaftKeyStore<R> {
             .map_err(refusal)
     }
 
-    /// Checks that every member has applied a key's removal before the key is purged. Otherwise a member could still
-    /// encrypt with it. The same applies to key versions.
+    /// Checks that no member can still encrypt with a removed key or version of `name`, before it is purged. Each member
+    /// must have applied the removal, or must have stopped serving keys.
     ///
     /// # Errors
     ///
     /// [`StoreError::Refused`] if a member has not confirmed the removal, or objects to the purge.
-    pub(super) async fn check_members(&self, check: PurgePrecondition) -> Result<(), StoreError> {
+    pub(super) async fn check_members(
+        &self,
+        name: &str,
+        check: PurgePrecondition,
+    ) -> Result<(), StoreError> {
         if check == PurgePrecondition::Skipped {
             return Ok(());
         }
         // Catch up with the leader first, because this node may not know of a member that has just joined.
         self.raft.read_barrier().await.map_err(unavailable)?;
-        let (objection, behind) =
-            tokio::join!(self.raft.check_objections(), self.raft.members_behind());
+        let (objection, behind) = tokio::join!(
+            self.raft.check_objections(),
+            self.raft.members_that_may_use(name)
+        );
         objection.map_err(|objection| StoreError::Refused(objection.to_string()))?;
         if behind.is_empty() {
             return Ok(());
         }
         Err(StoreError::Refused(format!(
             "no confirmation of the removal from {}. Clients of such a member may still encrypt with the key, and a purge \
-             would lose their data. Start the member, or stop it for good and run 'kes cluster remove NAME'. To purge \
-             anyway, use --skip-member-check",
+             would lose their data. Start the member, wait for its `stale_reads`, or stop it for good and remove it. To \
+             purge anyway, use --skip-member-check",
             behind.join(", ")
         )))
     }
 
+    /// Erases version `number` of the key `name`, or of the removed key `added` that is part of it. Returns the names of
+    /// the nodes whose disks may still hold the version.
     pub(super) async fn erase_version(
         &self,
         name: &str,
+        added: Option<RequestId>,
         number: u32,
         check: PurgePrecondition,
     ) -> Result<Vec<String>, StoreError> {
-        let key = self.current_key_id(name).await?;
-        self.check_members(check).await?;
-        let first = match number {
-            FIRST_VERSION => Some(self.erased_first_version(name)?),
-            _ => None,
+        let key = match added {
+            Some(id) => self
+                .catch_up_to_level(REMOVED_KEY_RULES_LEVEL)
+                .await
+                .map(|()| id)?,
+            None => self.current_key_id(name).await?,
         };
-        self.propose_change(Op::EraseVersion {
-            name: name.to_owned(),
-            key,
-            number,
-            first,
-            wipes: true,
-        })
-        .await?;
+        self.check_members(name, check).await?;
+        self.propose_change(self.erasure_op(name, key, number, true)?)
+            .await?;
         Ok(self.raft.until_wiped().await)
     }
 
-    /// Builds the encrypted placeholder for a key's erased first version. The placeholder doesn't contain the original
-    /// secret key.
-    pub(super) fn erased_first_version(&self, name: &str) -> Result<Sealed, StoreError> {
+    /// Builds the operation that erases a version of `key`, which is the current key named `name` or a part of a key.
+    pub(super) fn erasure_op(
+        &self,
+        name: &str,
+        key: RequestId,
+        number: u32,
+        wipes: bool,
+    ) -> Result<Op, StoreError> {
         self.raft.with_state(|state| {
-            let value = self.open_first_version(state, name).map_err(failed)?;
-            let value = value.ok_or(StoreError::NotFound)?;
-            let version = KeyVersion::decode(value.expose());
-            let version = version.map_err(failed)?;
-            let erased = version.encode_without_key();
-            let erased = erased.map_err(failed)?;
-            let sealed = self.seals.seal(state, KEY_KIND, name, erased.expose());
-            Ok(Sealed::from(sealed.map_err(failed)?))
+            let added = state.deleted_key(name, key).map(|deleted| &deleted.key);
+            let current = state.key(name).filter(|current| current.request_id == key);
+            let record = added.or(current).ok_or(StoreError::NotFound)?;
+            let first = (number == FIRST_VERSION)
+                .then(|| erased_first_version(&self.seals, state, name, record));
+            let (name, first) = (name.to_owned(), first.transpose().map_err(failed)?);
+            Ok(match added {
+                Some(_) => Op::EraseAddedVersion {
+                    name,
+                    key,
+                    number,
+                    first,
+                    wipes,
+                },
+                None => Op::EraseVersion {
+                    name,
+                    key,
+                    number,
+                    first,
+                    wipes,
+                },
+            })
         })
     }
+}
+
+/// Builds the encrypted placeholder for the erased first version of `record`. The placeholder doesn't contain the
+/// original secret key.
+pub(super) fn erased_first_version(
+    seals: &RecordSealer,
+    state: &State,
+    name: &str,
+    record: &KeyRecord,
+) -> Result<Sealed, SealError> {
+    let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
+    let value = open_version(seals, state, name, FIRST_VERSION, &first.sealed)?;
+    let invalid = |error: &dyn std::error::Error| SealError::InvalidKey(error.to_string());
+    let version = KeyVersion::decode(value.expose()).map_err(|error| invalid(&error))?;
+    let erased = version
+        .encode_without_key()
+        .map_err(|error| invalid(&error))?;
+    seal_version(seals, state, name, FIRST_VERSION, &erased)
 }
 
 /// Converts a proposal error to a keystore error. If the key's current state forbids the change, the result is

@@ -231,6 +231,11 @@ impl SecretKey {
     }
 }
 
+/// Returns whether `ciphertext` is shorter than any that a key produces.
+pub fn is_too_short(ciphertext: &[u8]) -> bool {
+    ciphertext.len() < TAG_BYTES + RANDOM_BYTES
+}
+
 fn iv_and_nonce(random: &[u8; RANDOM_BYTES]) -> ([u8; IV_BYTES], [u8; NONCE_BYTES]) {
     (
         array::from_fn(|index| random[index]),

@@ -6,7 +6,7 @@
 //!
 //! A removed key of the same name can be added to the key, so that its ciphertexts can still be decrypted.
 
-use super::cipher::{NotAuthentic, RANDOM_BYTES, SealError, SecretKey};
+use super::cipher::{NotAuthentic, RANDOM_BYTES, SealError, SecretKey, is_too_short};
 use super::hmac::HmacKey;
 use super::key_version::KeyVersion;
 use super::signing_secret::CLIENTS_KEY_CREATOR;
@@ -18,6 +18,8 @@ use crate::base::secret::SecretBytes;
 pub struct VersionedKey {
     first: KeyVersion,
     first_is_disabled: bool,
+    /// Whether `first` has a random secret key in place of the erased one.
+    first_is_erased: bool,
     /// Versions after the first, sorted by number.
     later: Vec<LaterVersion>,
     /// Selects the version used for encryption: 0 for the first version, otherwise a one-based index into
@@ -48,6 +50,7 @@ impl From<KeyVersion> for VersionedKey {
             is_clients_key: first.created_by == CLIENTS_KEY_CREATOR,
             first,
             first_is_disabled: false,
+            first_is_erased: false,
             later: Vec::new(),
             used: 0,
             added: Vec::new(),
@@ -74,8 +77,10 @@ impl VersionedKey {
         self.later.push(LaterVersion { number, key: None });
     }
 
-    /// Disables decryption with the first version. Its HMAC key stays in use.
-    pub fn disable_first(&mut self) {
+    /// Disables decryption with the first version. Its HMAC key stays in use. `is_erased` is whether its secret key no
+    /// longer exists.
+    pub fn disable_first(&mut self, is_erased: bool) {
+        self.first_is_erased = is_erased;
         self.first_is_disabled = true;
     }
 
@@ -153,14 +158,22 @@ impl VersionedKey {
         number == FIRST_VERSION || self.version(number).is_some()
     }
 
-    /// Returns the key version needed to decrypt `ciphertext` if it is disabled. Returns `None` otherwise.
-    pub fn disabled_version_of(&self, ciphertext: &[u8]) -> Option<u32> {
+    /// Returns the key version that `ciphertext` needs, if that version is disabled, removed or erased. Returns `None`
+    /// otherwise.
+    pub fn disabled_version_of(&self, ciphertext: &[u8], context: &[u8]) -> Option<u32> {
         let number = version_of(ciphertext);
         let is_disabled = match self.version(number) {
+            _ if is_too_short(ciphertext) => false,
             Some(version) => version.key.is_none(),
-            None => self.first_is_disabled,
+            // Any bytes look like a ciphertext of the first version, so check that they are one.
+            None if number == FIRST_VERSION && self.first_is_disabled => {
+                self.first_is_erased || self.first.key.open(ciphertext, context).is_ok()
+            }
+            None => false,
         };
-        is_disabled.then_some(number)
+        let mut added = self.added.iter();
+        let of_added = || added.find_map(|added| added.disabled_version_of(ciphertext, context));
+        is_disabled.then_some(number).or_else(of_added)
     }
 
     /// Encrypts `plaintext` with the version in use. See [`SecretKey::seal_into`] for the arguments.

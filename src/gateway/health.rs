@@ -41,12 +41,16 @@ impl StoreCall {
             Change::Delete | Change::DeleteRestorably => (Self::Delete, "delete"),
             Change::Restore(Deleted::Key(_), _) => (Self::Change, "restore"),
             Change::Purge(Deleted::Key(_), _) => (Self::Change, "purge"),
-            Change::Purge(Deleted::Version(_), _) => (Self::Change, "erase"),
+            Change::Purge(Deleted::Version(_) | Deleted::AddedVersion(..), _) => {
+                (Self::Change, "erase")
+            }
             Change::Schedule(_)
             | Change::Disable(_)
             | Change::Enable(_)
             | Change::Remove(_)
-            | Change::Restore(Deleted::Version(_), _) => (Self::Change, "change"),
+            | Change::Restore(Deleted::Version(_) | Deleted::AddedVersion(..), _) => {
+                (Self::Change, "change")
+            }
         }
     }
 }

@@ -122,6 +122,12 @@ fn event_message((command, changed): &(KeyCommand, ChangeOutcome)) -> String {
         Change::Restore(Deleted::Version(version), _) => {
             format!("version {version} of {key} restored")
         }
+        Change::Restore(Deleted::AddedVersion(id, version), _) => {
+            format!("version {version} of the key {id:032x} in {key} restored")
+        }
+        Change::Purge(Deleted::AddedVersion(id, version), _) => {
+            format!("version {version} of the key {id:032x} in {key} purged")
+        }
         Change::Restore(_, RestoreHow::OriginalName) => format!("{key} restored"),
         Change::Restore(_, RestoreHow::As(other)) => format!("{key} restored as '{other}'"),
         Change::Restore(_, RestoreHow::AddToKey { .. }) => {

@@ -22,7 +22,7 @@ use crate::base::identity::Identity;
 use crate::base::name::{KeyName, OwnedKeyName};
 use crate::base::secret::Key256;
 use crate::cache::CachedKey;
-use crate::crypto::cipher::RANDOM_BYTES;
+use crate::crypto::cipher::{RANDOM_BYTES, is_too_short};
 use crate::crypto::random;
 use crate::crypto::version_mark::{FIRST_VERSION, version_of};
 use crate::crypto::versioned_key::VersionedKey;
@@ -62,6 +62,11 @@ pub trait UseRequest: Send + Sync + 'static {
     /// Returns the key version that the request needs.
     fn version(&self) -> u32 {
         FIRST_VERSION
+    }
+
+    /// Returns whether the request has a ciphertext that no key can decrypt.
+    fn is_malformed(&self) -> bool {
+        false
     }
 
     /// Runs the request with `key`.
@@ -147,7 +152,7 @@ impl Keys {
             };
             match &done {
                 Ok(_) => self.record_use(used, Some(cached)),
-                Err(error) if !is_definitive_error(key, used.version, error) => return None,
+                Err(error) if !self.is_definitive(&request, error) => return None,
                 Err(_) => {}
             }
             Some(done)
@@ -196,14 +201,24 @@ impl Keys {
                 Err(error) => Err(error),
             };
             match done {
-                Err(error)
-                    if wanted != NO_VERSION
-                        && !is_definitive_error(cached.key(), used.version, &error) =>
-                {
+                Err(error) if wanted != NO_VERSION && !self.is_definitive(&*request, &error) => {
                     wanted = NO_VERSION;
                 }
                 done => return done.inspect(|_| self.record_use(used, Some(&cached))),
             }
+        }
+    }
+
+    /// Returns whether `error` would also occur with a fresh copy of the cached key. Clients don't retry, so they must
+    /// not get errors caused by a stale cache.
+    ///
+    /// In a cluster, another node may have enabled the key or a version, or may have replaced the key or added another
+    /// one to it. For other keystores, `cache.expiry` limits the age of a key.
+    fn is_definitive(&self, request: &impl UseRequest, error: &KeyError) -> bool {
+        match error {
+            KeyError::Disabled | KeyError::VersionDisabled(_) => false,
+            KeyError::NotAuthentic => request.is_malformed() || !self.gateway().has_versions(),
+            _ => true,
         }
     }
 
@@ -240,20 +255,6 @@ pub(super) fn use_bit(operation: Operation) -> u8 {
     0
 }
 
-/// Returns whether `error` would also occur with a fresh copy of the cached key. Clients don't retry, so they must not
-/// get errors caused by a stale cache.
-///
-/// A stale key can cause two errors. First, a disabled key or version may have been enabled on another node. Second,
-/// decryption may fail if `version` is only known from a removed key that was merged into `key`. Another node may since
-/// have rotated `key` to that version number.
-fn is_definitive_error(key: &VersionedKey, version: u32, error: &KeyError) -> bool {
-    match error {
-        KeyError::Disabled | KeyError::VersionDisabled(_) => false,
-        KeyError::NotAuthentic => key.has_own_version(version) || !key.has_version(version),
-        _ => true,
-    }
-}
-
 impl UseRequest for Encrypt {
     type Output = Encrypted;
 
@@ -288,6 +289,10 @@ impl UseRequest for Decrypt {
         version_of(&self.ciphertext)
     }
 
+    fn is_malformed(&self) -> bool {
+        is_too_short(&self.ciphertext)
+    }
+
     fn run(&self, key: &VersionedKey) -> Result<Decrypted, KeyError> {
         open(key, &self.ciphertext, &self.context)
     }
@@ -313,6 +318,10 @@ impl UseRequest for Rewrap {
 
     fn version(&self) -> u32 {
         version_of(&self.ciphertext)
+    }
+
+    fn is_malformed(&self) -> bool {
+        is_too_short(&self.ciphertext)
     }
 
     fn run(&self, key: &VersionedKey) -> Result<Encrypted, KeyError> {
@@ -397,7 +406,7 @@ fn seal(key: &VersionedKey, plaintext: &[u8], context: &[u8]) -> Result<Encrypte
 
 fn open(key: &VersionedKey, ciphertext: &[u8], context: &[u8]) -> Result<Decrypted, KeyError> {
     let opened = key.open(ciphertext, context);
-    let plaintext = opened.map_err(|_| match key.disabled_version_of(ciphertext) {
+    let plaintext = opened.map_err(|_| match key.disabled_version_of(ciphertext, context) {
         Some(version) => KeyError::VersionDisabled(version),
         None => KeyError::NotAuthentic,
     })?;

@@ -81,7 +81,9 @@ impl Keys {
             .await?
             .keys
             .into_iter();
-        let deleted = deleted.filter(|deleted| deleted.name == name.as_str());
+        // Skip the removed keys that are part of the current key.
+        let deleted =
+            deleted.filter(|deleted| deleted.name == name.as_str() && deleted.hours.is_some());
         let last = deleted.max_by_key(|deleted| deleted.deleted_at);
         let last = last.ok_or_else(|| KeyError::store(StoreCall::Change, StoreError::NotFound))?;
         let restore = Restore {
@@ -104,7 +106,12 @@ impl Keys {
             let page = gateway.list_deleted(pattern.prefix, pattern.start(), DELETED_PAGE);
             let (keys, next) = page.await.map_err(failed)?;
             let continue_at = next.map_or_else(String::new, |next| pattern.token(&next));
-            return Ok(RemovedKeyPage { keys, continue_at });
+            let retention_hours = Some(gateway.store().retention_hours());
+            return Ok(RemovedKeyPage {
+                keys,
+                retention_hours,
+                continue_at,
+            });
         };
         let path = path.to_owned();
         let call = async move { central.deleted_keys(&path).await };
@@ -115,9 +122,13 @@ impl Keys {
             id: u128::from_str_radix(&deleted.id, 16).unwrap_or_default(),
             deleted_at: Timestamp::parse_rfc3339(&deleted.deleted_at).unwrap_or(Timestamp::ZERO),
             hours: deleted.purge_in_hours,
+            restorable_versions: Vec::from_iter(
+                (deleted.restorable_versions.iter()).map(|one| (one.version, one.purge_in_hours)),
+            ),
         });
         Ok(RemovedKeyPage {
             keys: keys.collect(),
+            retention_hours: page.keep_hours,
             continue_at: page.continue_at,
         })
     }

@@ -255,6 +255,8 @@ about_several_keys!(List, ListDeleted);
 pub struct RemovedKeyPage {
     /// The keys, sorted by name.
     pub keys: Vec<DeletedKey>,
+    /// Number of hours for which a key that is removed now can be restored. `None` if a central server doesn't report it.
+    pub retention_hours: Option<u32>,
     /// Pattern to request for the next page. Empty on the last page.
     pub continue_at: String,
 }

@@ -64,6 +64,8 @@ pub enum Deleted {
     Version(u32),
     /// A removed key, identified by the ID from [`KeyStore::list_deleted`].
     Key(u128),
+    /// A version of a removed key that is part of the current key: the ID of the removed key, and the version number.
+    AddedVersion(u128, u32),
 }
 
 /// How to restore a removed key.

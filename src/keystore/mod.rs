@@ -291,6 +291,11 @@ pub trait KeyStore: Any + Send + Sync {
         Box::pin(async move { self.get(name).await.map(StoredKey::from) })
     }
 
+    /// Returns the number of hours for which a key that is removed now can be restored, or 0 if removals are final.
+    fn retention_hours(&self) -> u32 {
+        0
+    }
+
     /// Lists removed keys that can still be restored, with the same paging as [`Self::list`]. Removed keys with the
     /// same name are never split across pages, so a page can exceed `limit`.
     fn list_deleted<'a>(

@@ -3,11 +3,16 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use tokio::sync::Notify;
+
 use crate::machine::{KeyUse, LastUse};
 
 /// Key uses that have not been reported to the cluster yet.
 #[derive(Default)]
-pub struct UnreportedKeyUses(Mutex<HashMap<(Box<str>, u32), LastUse>>);
+pub struct UnreportedKeyUses {
+    uses: Mutex<HashMap<(Box<str>, u32), LastUse>>,
+    recorded: Notify,
+}
 
 impl UnreportedKeyUses {
     /// Records a use of the given key version. `hour` is in hours since the Unix epoch, and `operations` is a bit mask
@@ -16,6 +21,21 @@ impl UnreportedKeyUses {
         let mut uses = self.uses();
         let known = uses.entry((name.into(), number)).or_default();
         *known = known.merged_with(LastUse { hour, operations });
+        self.recorded.notify_one();
+    }
+
+    /// Waits until [`Self::record_use`] has been called since this method last returned.
+    pub async fn until_recorded(&self) {
+        self.recorded.notified().await;
+    }
+
+    /// Stores uses again that [`Self::take`] has returned.
+    pub fn put_back(&self, taken: Vec<KeyUse>) {
+        for used in taken {
+            let mut uses = self.uses();
+            let known = uses.entry((used.name.into(), used.number)).or_default();
+            *known = known.merged_with(used.last);
+        }
     }
 
     /// Removes and returns all recorded uses.
@@ -31,6 +51,6 @@ impl UnreportedKeyUses {
 
     fn uses(&self) -> MutexGuard<'_, HashMap<(Box<str>, u32), LastUse>> {
         // Ignore poisoning: no operation leaves the map inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.uses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -145,7 +145,7 @@ impl StoredKey {
     pub fn decode(&self) -> Result<VersionedKey, DecodeError> {
         let mut key = VersionedKey::from(KeyVersion::decode(self.value.expose())?);
         if self.first != VersionState::Enabled {
-            key.disable_first();
+            key.disable_first(self.first == VersionState::Erased);
         }
         for version in &self.later {
             let is_used = version.state == VersionState::Enabled;
@@ -177,6 +177,9 @@ pub struct DeletedKey {
     pub deleted_at: Timestamp,
     /// Hours until the key is purged. `None` if the key was merged into the current key with the same name.
     pub hours: Option<u64>,
+    /// For a key that was merged into the current key: the numbers of its disabled and removed versions, each with the
+    /// hours until it is erased, or `None` if it is only disabled.
+    pub restorable_versions: Vec<(u32, Option<u64>)>,
 }
 
 /// One page of removed keys, and the name at which the next page starts.

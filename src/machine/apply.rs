@@ -171,6 +171,27 @@ impl Batch<'_> {
                 deleted_at,
                 hours,
             } => self.retire_key(name, *deleted_at, *hours),
+            Op::RetireKeyRestorably {
+                name,
+                deleted_at,
+                hours,
+            } => self.retire_key_restorably(name, *deleted_at, *hours),
+            Op::MoveDeletedKeys {
+                name,
+                key,
+                to,
+                sealed,
+            } => self.move_deleted_keys(id, name, *key, to, sealed),
+            Op::RestoreAddedVersion { name, key, number } => {
+                self.restore_added_version(name, *key, *number)
+            }
+            Op::EraseAddedVersion {
+                name,
+                key,
+                number,
+                first,
+                wipes,
+            } => self.erase_added_version(name, *key, *number, first.as_ref(), *wipes),
             Op::ReviveKey { name, key } => self.revive_key(name, *key),
             Op::MoveDeletedKey {
                 name,

@@ -10,7 +10,7 @@ use super::key_settings::{KeySettings, SettingChange};
 use super::key_uses::KeyUse;
 #[cfg(debug_assertions)]
 use super::level::TEST_ONLY_LEVEL;
-use super::level::{KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL, Level};
+use super::level::{KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL, Level, REMOVED_KEY_RULES_LEVEL};
 use super::merge::MergedKey;
 use super::record::{
     AssignmentRecord, Digest32, KeyRecord, PolicyRecord, Reservation, RootKeyInfo, Sealed,
@@ -528,6 +528,59 @@ pub enum Op {
         /// The version to store.
         record: VersionRecord,
     },
+    /// Removes a key like [`Self::RetireKey`], but only if it stays restorable and no other removed key has to be purged
+    /// for it. Requires level 3.
+    ///
+    /// Rejections: those of [`Self::DeleteKey`], `TooMany` if there is no space for another removed key,
+    /// `InvalidRecord` if `hours` is 0.
+    RetireKeyRestorably {
+        /// Name of the key.
+        name: String,
+        /// When the removal was requested, by the proposer's clock.
+        #[serde(with = "StoredTimestamp")]
+        deleted_at: Timestamp,
+        /// Retention period in hours.
+        hours: u32,
+    },
+    /// Restores a removed key under a new name, together with the removed keys that are part of it. Requires level 3.
+    ///
+    /// Rejections: those of [`Self::ReviveKey`], `InvalidRecord` if `sealed` lacks one of the secrets.
+    MoveDeletedKeys {
+        /// Name of the removed key.
+        name: String,
+        /// Request ID of the proposal that created the removed key.
+        key: RequestId,
+        /// The new name.
+        to: String,
+        /// The ID and all secrets of the key and of each of its parts, re-encrypted for the new name.
+        sealed: Vec<(RequestId, Vec<SealedVersion>)>,
+    },
+    /// Lets a disabled or removed version decrypt again, in a removed key that is part of another key. Requires
+    /// level 3.
+    ///
+    /// Rejected with `NotFound` if there is no such key or version, or if the version is erased.
+    RestoreAddedVersion {
+        /// Name of the key.
+        name: String,
+        /// Request ID of the proposal that created the removed key.
+        key: RequestId,
+        /// Version number.
+        number: u32,
+    },
+    /// Erases a removed version like [`Self::EraseVersion`], in a removed key that is part of another key. Requires
+    /// level 3.
+    EraseAddedVersion {
+        /// Name of the key.
+        name: String,
+        /// Request ID of the proposal that created the removed key.
+        key: RequestId,
+        /// Version number.
+        number: u32,
+        /// Encrypted HMAC key, creation time and owner. Only set when erasing the first version.
+        first: Option<Sealed>,
+        /// Whether all nodes must also wipe leftover data of the version from their disks.
+        wipes: bool,
+    },
     /// Stores a dummy text. Only available at the test-only feature level.
     #[cfg(debug_assertions)]
     Note {
@@ -542,11 +595,11 @@ impl Op {
         match self {
             Self::RaiseLevel { level } => *level,
             Self::Exclude { .. } => 1,
+            Self::RestoreDeleted { deleted, .. } => deleted.stage.level(),
             Self::AddVersion { .. }
             | Self::UseVersion { .. }
             | Self::RestoreVersion { .. }
             | Self::RestoreSettings { .. }
-            | Self::RestoreDeleted { .. }
             | Self::RestoreDeletedVersion { .. }
             | Self::RestoreHours { .. }
             | Self::RetireKey { .. }
@@ -561,6 +614,10 @@ impl Op {
             | Self::NoteUses { .. }
             | Self::PassHour { .. } => KEY_VERSIONS_LEVEL,
             Self::MergeKeys { .. } | Self::MergeVersion { .. } => KEY_MERGES_LEVEL,
+            Self::RetireKeyRestorably { .. }
+            | Self::MoveDeletedKeys { .. }
+            | Self::RestoreAddedVersion { .. }
+            | Self::EraseAddedVersion { .. } => REMOVED_KEY_RULES_LEVEL,
             #[cfg(debug_assertions)]
             Self::Note { .. } => TEST_ONLY_LEVEL,
             Self::Found { .. }
@@ -593,9 +650,14 @@ impl Op {
     /// Returns all ciphertexts in this operation that are encrypted with a root key.
     pub(super) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
         let mut merged: &[MergedKey] = &[];
+        let mut moved: &[(RequestId, Vec<SealedVersion>)] = &[];
         let (versions, single): (&[SealedVersion], Option<&Sealed>) = match self {
             Self::MergeKeys { keys, .. } => {
                 merged = keys;
+                (&[], None)
+            }
+            Self::MoveDeletedKeys { sealed, .. } => {
+                moved = sealed;
                 (&[], None)
             }
             Self::CreateKey { record, .. }
@@ -605,7 +667,9 @@ impl Op {
             | Self::ResealReservation { sealed, .. }
             | Self::ResealDeleted { sealed, .. } => (&[], Some(sealed)),
             Self::MoveDeletedKey { sealed, .. } => (sealed, None),
-            Self::EraseVersion { first, .. } => (&[], first.as_ref()),
+            Self::EraseVersion { first, .. } | Self::EraseAddedVersion { first, .. } => {
+                (&[], first.as_ref())
+            }
             Self::Reserve { reservation, .. } => (&[], reservation.sealed()),
             Self::RestoreDeleted { deleted, .. } => (&deleted.key.versions, None),
             Self::AddVersion { record, .. }
@@ -642,11 +706,16 @@ impl Op {
             | Self::ChangeSetting { .. }
             | Self::ChangeVersion { .. }
             | Self::NoteUses { .. }
+            | Self::RetireKeyRestorably { .. }
+            | Self::RestoreAddedVersion { .. }
             | Self::PassHour { .. } => (&[], None),
             #[cfg(debug_assertions)]
             Self::Note { .. } => (&[], None),
         };
-        let all = versions.iter().map(|version| &version.sealed).chain(single);
+        let versions = versions
+            .iter()
+            .chain(moved.iter().flat_map(|(_, versions)| versions));
+        let all = versions.map(|version| &version.sealed).chain(single);
         let all = all.chain(merged.iter().flat_map(MergedKey::sealed));
         // An erased version has an empty ciphertext.
         all.filter(|sealed| !sealed.is_empty())
@@ -679,7 +748,7 @@ impl Op {
                     let sealed = sealed.iter().map(|version| version.sealed.len() + 4);
                     FIXED + sealed.sum::<usize>()
                 }
-                Self::EraseVersion { first, .. } => {
+                Self::EraseVersion { first, .. } | Self::EraseAddedVersion { first, .. } => {
                     FIXED + first.as_ref().map_or(0, |sealed| sealed.len())
                 }
                 Self::NoteUses { uses } => {
@@ -695,7 +764,9 @@ impl Op {
                 | Self::RestoreDeletedVersion { name, record, .. } => {
                     name.len() + record.sealed.len()
                 }
-                Self::MergeKeys { .. } => self.sealed().map(|sealed| FIXED + sealed.len()).sum(),
+                Self::MergeKeys { .. } | Self::MoveDeletedKeys { .. } => {
+                    self.sealed().map(|sealed| FIXED + sealed.len()).sum()
+                }
                 Self::BeginRestore { roots, .. } => roots.len() * 48,
                 Self::Found { .. }
                 | Self::DeleteKey { .. }
@@ -723,6 +794,8 @@ impl Op {
                 | Self::ChangeSetting { .. }
                 | Self::ChangeVersion { .. }
                 | Self::PassHour { .. }
+                | Self::RetireKeyRestorably { .. }
+                | Self::RestoreAddedVersion { .. }
                 | Self::EndRestore { .. } => FIXED,
                 #[cfg(debug_assertions)]
                 Self::Note { text } => FIXED + text.len(),

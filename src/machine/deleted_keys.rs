@@ -15,20 +15,16 @@ use serde::{Deserialize, Serialize};
 use super::apply::Batch;
 use super::command::RequestId;
 use super::key_settings::KeySettings;
+use super::level::{KEY_VERSIONS_LEVEL, Level, REMOVED_KEY_RULES_LEVEL};
 use super::outcome::{Outcome, Rejection};
-use super::record::{
-    Digest32, KeyRecord, Sealed, SealedVersion, StoredTimestamp, VersionRecord, VersionStage,
-};
+use super::record::{Digest32, KeyRecord, Sealed, SealedVersion, StoredTimestamp, VersionRecord};
 use super::state::{Record, State};
 use super::versions::parse_number;
-use super::whole_key::RemovedKey;
+use super::whole_key::{RemovedKey, WholeKey};
 use crate::base::clock::Timestamp;
 use crate::base::limits::{CLUSTER_DELETED_RESERVE, KEY_DELETED_MAX};
 use crate::base::name::is_valid_name;
 use crate::crypto::version_mark::FIRST_VERSION;
-
-/// Maximum number of removed keys that can become part of one key. Each one slows down failed decryptions.
-pub const KEY_PREDECESSORS_MAX: usize = 4;
 
 /// Number of hex digits of a request ID in a record name. The fixed width makes the names sort by ID.
 const KEY_DIGITS: usize = 32;
@@ -40,7 +36,8 @@ pub struct DeletedKey {
     pub key: KeyRecord,
     /// The key's settings at the time of its removal.
     pub settings: KeySettings,
-    /// When the removal was requested, by the clock of the node that received the request.
+    /// When the removal was requested, by the clock of the node that received the request. From level 3 on, it is later
+    /// than that of all other removed keys of the name.
     #[serde(with = "StoredTimestamp")]
     pub deleted_at: Timestamp,
     /// Whether the key is waiting to be purged or has become part of another key.
@@ -62,6 +59,13 @@ pub enum DeletedStage {
         /// Whether the key to which this removed key now belongs uses its HMAC key.
         gives_hmac: bool,
     },
+    /// Like [`Self::Added`], for a key that did not use its own HMAC key when it was removed. Requires level 3.
+    AddedWithHmacOf {
+        /// Request ID that created the key to which this removed key now belongs.
+        to: RequestId,
+        /// Request ID that created the removed key whose HMAC key this key used.
+        hmac_of: RequestId,
+    },
 }
 
 impl DeletedStage {
@@ -69,7 +73,28 @@ impl DeletedStage {
     pub fn added_to(self) -> Option<RequestId> {
         match self {
             Self::Kept { .. } => None,
-            Self::Added { to, .. } => Some(to),
+            Self::Added { to, .. } | Self::AddedWithHmacOf { to, .. } => Some(to),
+        }
+    }
+
+    /// Returns this stage for a key that is now part of the key `to`. `gives_hmac` is whether `to` uses its HMAC key.
+    pub fn as_part_of(self, to: RequestId, gives_hmac: bool) -> Self {
+        match self {
+            Self::Kept { .. } | Self::Added { .. } => Self::Added { to, gives_hmac },
+            Self::AddedWithHmacOf { hmac_of, .. } => Self::AddedWithHmacOf { to, hmac_of },
+        }
+    }
+
+    /// Returns whether the key that this removed key has become part of uses its HMAC key.
+    pub fn gives_hmac(self) -> bool {
+        matches!(self, Self::Added { gives_hmac, .. } if gives_hmac)
+    }
+
+    /// Returns the feature level that a node must support to read this stage.
+    pub fn level(self) -> Level {
+        match self {
+            Self::Kept { .. } | Self::Added { .. } => KEY_VERSIONS_LEVEL,
+            Self::AddedWithHmacOf { .. } => REMOVED_KEY_RULES_LEVEL,
         }
     }
 }
@@ -158,6 +183,12 @@ impl State {
         found.filter_map(|(id, version)| Some((parse_deleted_version_id(id)?.2, &version.0)))
     }
 
+    /// Returns the lowest feature level that can store all removed keys.
+    pub fn level_of_deleted_keys(&self) -> Level {
+        let levels = self.deleted.values().map(|deleted| deleted.stage.level());
+        levels.max().unwrap_or_default()
+    }
+
     /// Returns whether there is space to keep the key `name` and all its versions after deletion. If not, deleting the
     /// key is permanent.
     pub fn can_keep_deleted(&self, name: &str) -> bool {
@@ -182,9 +213,16 @@ impl State {
 }
 
 impl DeletedKey {
+    /// Returns for how long the key existed. The two times may come from different clocks.
+    fn lifetime_nanos(&self) -> i128 {
+        let nanos =
+            |time: Timestamp| i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanos);
+        nanos(self.deleted_at) - nanos(self.key.created_at)
+    }
+
     /// Returns whether this removed key supplies the HMAC key for the key that it has become part of.
     pub fn provides_hmac_key(&self) -> bool {
-        matches!(self.stage, DeletedStage::Added { gives_hmac, .. } if gives_hmac)
+        self.stage.gives_hmac()
     }
 
     /// Returns whether this removed key has become part of the key created by the request `key`.
@@ -201,7 +239,8 @@ impl Batch<'_> {
         hours: u32,
     ) -> Result<Outcome, Rejection> {
         let key = self.state.whole_key(name).ok_or(Rejection::NotFound)?;
-        self.purge_oldest_if_full(name)?;
+        let deleted_at = self.time_of_removal(name, deleted_at);
+        self.purge_one_if_full(name)?;
         let has_room = check_capacity::<DeletedKey>(self.state, 1)
             .and_then(|()| check_capacity::<DeletedVersion>(self.state, key.versions.len()));
         if has_room.is_err() {
@@ -218,17 +257,59 @@ impl Batch<'_> {
         self.remove_key(name)
     }
 
-    /// Purges the removed key that expires first, if the limit on removed keys named `name` is reached.
-    fn purge_oldest_if_full(&mut self, name: &str) -> Result<(), Rejection> {
+    pub(super) fn retire_key_restorably(
+        &mut self,
+        name: &str,
+        deleted_at: Timestamp,
+        hours: u32,
+    ) -> Result<Outcome, Rejection> {
+        self.state.key(name).ok_or(Rejection::NotFound)?;
+        if hours == 0 {
+            return Err(Rejection::InvalidRecord);
+        }
+        let versions = self.state.version_records_of(name).count();
+        check_capacity::<DeletedKey>(self.state, 1)?;
+        check_capacity::<DeletedVersion>(self.state, versions)?;
+        let removed = self.state.deleted_keys_of(name);
+        let kept = removed.filter(|(_, deleted)| deleted.stage.added_to().is_none());
+        match kept.count() < KEY_DELETED_MAX {
+            true => self.retire_key(name, deleted_at, hours),
+            false => Err(Rejection::TooMany),
+        }
+    }
+
+    /// Returns the time to record for a removal that was `requested` at that time by the proposer's clock. The times of
+    /// one name increase, so that they show the order of the removals even if a clock was wrong.
+    fn time_of_removal(&self, name: &str, requested: Timestamp) -> Timestamp {
+        let earlier = self.state.deleted_keys_of(name);
+        match earlier.map(|(_, deleted)| deleted.deleted_at).max() {
+            Some(last) if last >= requested && self.state.level() >= REMOVED_KEY_RULES_LEVEL => {
+                Timestamp {
+                    seconds: last.seconds.saturating_add(1),
+                    nanos: 0,
+                }
+            }
+            _ => requested,
+        }
+    }
+
+    /// Purges one removed key named `name` if their limit is reached: the one that existed for the shortest time. A
+    /// client that creates and deletes the name again and again then displaces only its own keys.
+    ///
+    /// Below level 3 the key that expires first is purged, because all members must choose the same key.
+    fn purge_one_if_full(&mut self, name: &str) -> Result<(), Rejection> {
+        let counts_lifetime = self.state.level() >= REMOVED_KEY_RULES_LEVEL;
         let kept = self.state.deleted_keys_of(name);
-        let kept = kept.filter_map(|(id, deleted)| match deleted.stage {
-            DeletedStage::Kept { until } => Some((until, deleted.deleted_at, id)),
-            DeletedStage::Added { .. } => None,
+        let kept = kept.filter_map(|(id, deleted)| {
+            let DeletedStage::Kept { until } = deleted.stage else {
+                return None;
+            };
+            let lifetime = counts_lifetime.then(|| deleted.lifetime_nanos());
+            Some((lifetime, until, deleted.deleted_at, id))
         });
         let kept: Vec<_> = kept.collect();
-        let oldest = kept.iter().min().filter(|_| kept.len() >= KEY_DELETED_MAX);
-        match oldest {
-            Some((_, _, id)) => {
+        match kept.iter().min().filter(|_| kept.len() >= KEY_DELETED_MAX) {
+            Some((_, _, _, id)) => {
                 self.remove_deleted(name, *id)?;
                 self.remove_predecessors(name, *id)
             }
@@ -255,7 +336,7 @@ impl Batch<'_> {
         to: &str,
         sealed: &[SealedVersion],
     ) -> Result<Outcome, Rejection> {
-        let mut moved = self.restorable_key(name, key)?.key;
+        let moved = self.restorable_key(name, key)?.key;
         if self.state.key(to).is_some() {
             return Err(Rejection::Exists);
         }
@@ -263,86 +344,26 @@ impl Batch<'_> {
             return Err(Rejection::HasPredecessors);
         }
         check_capacity::<VersionRecord>(self.state, moved.versions.len())?;
-        let mut sealed = sealed.iter();
-        for (number, secret) in moved.secrets_mut() {
-            let new = sealed.next().filter(|new| new.version == number);
-            *secret = new.ok_or(Rejection::InvalidRecord)?.sealed.clone();
-            self.check_sealed(secret)?;
-        }
+        let mut moved = self.with_secrets(moved, sealed)?;
         moved.record.request_id = request_id;
         self.put_key(to, moved)?;
         self.remove_deleted(name, key)?;
         Ok(Outcome::Done)
     }
 
-    pub(super) fn add_deleted_key(
-        &mut self,
-        name: &str,
-        key: RequestId,
-        to: RequestId,
-        gives_hmac: bool,
-    ) -> Result<Outcome, Rejection> {
-        self.check_key(name, to)?;
-        let deleted = self.state.deleted_key(name, key);
-        let deleted = deleted.ok_or(Rejection::NotFound)?.clone();
-        match deleted.stage {
-            DeletedStage::Kept { .. } => {}
-            // The removed key is already part of the current key. A repeated request without `gives_hmac` must not
-            // revert the HMAC key.
-            DeletedStage::Added { to: known, .. } if known == to && !gives_hmac => {
-                return Ok(Outcome::Done);
-            }
-            DeletedStage::Added { to: known, .. } if known == to => {}
-            DeletedStage::Added { .. } => return Err(Rejection::Changed),
+    /// Returns `key` with its secrets replaced by `sealed`, which must have them all in ascending version order.
+    pub(super) fn with_secrets(
+        &self,
+        mut key: WholeKey,
+        sealed: &[SealedVersion],
+    ) -> Result<WholeKey, Rejection> {
+        let mut sealed = sealed.iter();
+        for (number, secret) in key.secrets_mut() {
+            let new = sealed.next().filter(|new| new.version == number);
+            *secret = new.ok_or(Rejection::InvalidRecord)?.sealed.clone();
+            self.check_sealed(secret)?;
         }
-        // The removed key may contain other removed keys. They become part of the current key too.
-        let mut changed = vec![(key, deleted)];
-        let inherited = self.state.predecessors(name, key);
-        changed.extend(inherited.map(|(id, deleted)| (id, deleted.clone())));
-        let known = self.state.predecessors(name, to);
-        let known = known.filter(|(id, _)| *id != key);
-        let known: Vec<_> = known.map(|(id, one)| (id, one.clone())).collect();
-        if changed.len() + known.len() > KEY_PREDECESSORS_MAX {
-            return Err(Rejection::TooMany);
-        }
-        // The removed key may itself use the HMAC key of another removed key that it contains.
-        let inherits_hmac = changed
-            .iter()
-            .skip(1)
-            .any(|(_, one)| one.provides_hmac_key());
-        for (id, deleted) in changed {
-            let is_first = id == key;
-            let gives_hmac = gives_hmac
-                && match is_first {
-                    true => !inherits_hmac,
-                    false => deleted.provides_hmac_key(),
-                };
-            let stage = DeletedStage::Added { to, gives_hmac };
-            self.put(&deleted_id(name, id), DeletedKey { stage, ..deleted })?;
-        }
-        // Enable disabled versions now. They are needed for decryption, and can't be enabled once the removed key is
-        // part of another key.
-        for (number, version) in self.deleted_versions(name, key) {
-            let id = deleted_version_id(name, key, number);
-            match (version.stage, number) {
-                (VersionStage::Disabled, FIRST_VERSION) => self.remove::<DeletedVersion>(&id)?,
-                (VersionStage::Disabled, _) => {
-                    let stage = VersionStage::Used;
-                    self.put(&id, DeletedVersion(VersionRecord { stage, ..version }))?;
-                }
-                _ => {}
-            }
-        }
-        for (id, deleted) in known {
-            if gives_hmac && deleted.provides_hmac_key() {
-                let stage = DeletedStage::Added {
-                    to,
-                    gives_hmac: false,
-                };
-                self.put(&deleted_id(name, id), DeletedKey { stage, ..deleted })?;
-            }
-        }
-        Ok(Outcome::Done)
+        Ok(key)
     }
 
     pub(super) fn purge_key(
@@ -433,22 +454,22 @@ impl Batch<'_> {
     }
 
     /// Looks up a removed key in order to restore it. Fails with `Changed` if it has become part of another key.
-    fn restorable_key(&self, name: &str, key: RequestId) -> Result<RemovedKey, Rejection> {
+    pub(super) fn restorable_key(
+        &self,
+        name: &str,
+        key: RequestId,
+    ) -> Result<RemovedKey, Rejection> {
         let deleted = self.state.removed_key(name, key);
         let deleted = deleted.ok_or(Rejection::NotFound)?;
         match deleted.stage {
             DeletedStage::Kept { .. } => Ok(deleted),
-            DeletedStage::Added { .. } => Err(Rejection::Changed),
+            DeletedStage::Added { .. } | DeletedStage::AddedWithHmacOf { .. } => {
+                Err(Rejection::Changed)
+            }
         }
     }
 
-    fn deleted_versions(&self, name: &str, key: RequestId) -> Vec<(u32, VersionRecord)> {
-        let versions = self.state.deleted_versions_of(name, key);
-        let versions = versions.map(|(number, version)| (number, version.clone()));
-        versions.collect()
-    }
-
-    fn remove_deleted(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
+    pub(super) fn remove_deleted(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
         self.remove::<DeletedKey>(&deleted_id(name, key))?;
         let numbers = self.state.deleted_versions_of(name, key);
         for number in numbers.map(|(number, _)| number).collect::<Vec<_>>() {

@@ -34,6 +34,10 @@ pub const KEY_MERGES_LEVEL: Level = 3;
 /// Feature level from which the state remembers the rejections of clients' requests.
 pub const FINAL_REJECTIONS_LEVEL: Level = 3;
 
+/// Feature level that introduced the current rules for removed keys: restorable removals, the order of removals, which
+/// key is purged at the limit, and changes to removed keys that are part of another key.
+pub const REMOVED_KEY_RULES_LEVEL: Level = 3;
+
 /// Feature level from which only nodes that prove to have a root key may change policies.
 pub const ROOT_KEY_PROOFS_LEVEL: Level = 3;
 

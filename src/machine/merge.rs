@@ -3,11 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::added_keys::KEY_PREDECESSORS_MAX;
 use super::apply::Batch;
 use super::command::RequestId;
-use super::deleted_keys::{
-    DeletedKey, DeletedStage, DeletedVersion, KEY_PREDECESSORS_MAX, deleted_version_id,
-};
+use super::deleted_keys::{DeletedKey, DeletedStage, DeletedVersion, deleted_version_id};
 use super::key_settings::KeySettings;
 use super::outcome::{Outcome, Rejection};
 use super::record::{KeyRecord, Sealed, VersionRecord};

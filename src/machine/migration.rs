@@ -30,6 +30,10 @@ impl Batch<'_> {
             | Op::ChangeSetting { .. }
             | Op::ChangeVersion { .. }
             | Op::EraseVersion { .. }
+            | Op::RetireKeyRestorably { .. }
+            | Op::MoveDeletedKeys { .. }
+            | Op::RestoreAddedVersion { .. }
+            | Op::EraseAddedVersion { .. }
             | Op::MergeKeys { .. }
             | Op::MergeVersion { .. } => place == KeyLocation::InCluster,
             Op::Reserve { name, .. } => {

@@ -4,6 +4,7 @@
 //! that could differ between replicas (time, random bytes, encryption) and puts it into the command. The limits that
 //! decide whether a command is accepted are part of the format.
 
+mod added_keys;
 mod apply;
 pub mod codec;
 pub mod command;
@@ -25,10 +26,9 @@ pub mod state;
 mod versions;
 mod whole_key;
 
+pub use added_keys::KEY_PREDECESSORS_MAX;
 pub use command::{Command, Op, Proposal, RequestId, RestoreId};
-pub use deleted_keys::{
-    DeletedKey, DeletedStage, KEY_PREDECESSORS_MAX, deleted_id, deleted_version_id,
-};
+pub use deleted_keys::{DeletedKey, DeletedStage, deleted_id, deleted_version_id};
 pub use key_settings::{KeySettings, Schedule, SettingChange};
 pub use key_uses::{KeyUse, LastUse};
 pub use level::{Level, MinimumRelease};

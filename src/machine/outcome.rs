@@ -100,6 +100,8 @@ pub enum Rejection {
     #[error("the version is not removed")]
     NotRemoved,
     /// The removed key can't be renamed, because other removed keys have become part of it. Exists since level 2.
-    #[error("the deleted key includes others, and can be restored under its own name only")]
+    #[error(
+        "the deleted key includes others, and can be restored under another name only from feature level 3 on; run 'kes cluster upgrade'"
+    )]
     HasPredecessors,
 }

@@ -149,6 +149,17 @@ pub struct VersionRecord {
     pub created_at: Timestamp,
 }
 
+impl VersionRecord {
+    /// Returns this record without its secret.
+    pub fn erased(&self) -> Self {
+        Self {
+            stage: VersionStage::Erased,
+            sealed: Sealed::default(),
+            ..*self
+        }
+    }
+}
+
 /// Lifecycle stage of a key version. New variants go at the end and need a new feature level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum VersionStage {

@@ -17,9 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::Batch;
 use super::command::RequestId;
+use super::level::REMOVED_KEY_RULES_LEVEL;
 use super::outcome::{Outcome, Rejection};
 use super::recent_changes::VersionChanges;
-use super::record::{Digest32, Sealed, VersionRecord, VersionStage};
+use super::record::{Digest32, KeyRecord, Sealed, VersionRecord, VersionStage};
 use super::state::State;
 use crate::base::clock::Timestamp;
 use crate::base::limits::KEY_VERSIONS_MAX;
@@ -181,6 +182,11 @@ impl Batch<'_> {
         if latest.is_none_or(|latest| number <= latest) {
             return Err(Rejection::Changed);
         }
+        // A removed key with this version number has become part of the key since the number was chosen.
+        let next = self.state.next_version(name);
+        if self.state.level() >= REMOVED_KEY_RULES_LEVEL && next.is_some_and(|next| number < next) {
+            return Err(Rejection::Changed);
+        }
         if number > KEY_VERSIONS_MAX {
             return Err(Rejection::TooMany);
         }
@@ -290,25 +296,30 @@ impl Batch<'_> {
             None => return Err(Rejection::NotFound),
         }
         if number == FIRST_VERSION {
-            // The key's HMAC key, creation time and owner are kept.
             let mut record = self.state.key(name).ok_or(Rejection::NotFound)?.clone();
-            let sealed = first.ok_or(Rejection::InvalidRecord)?;
-            self.check_sealed(sealed)?;
-            let version = record.versions.first_mut();
-            version.ok_or(Rejection::InvalidRecord)?.sealed = sealed.clone();
+            self.replace_first_secret(&mut record, first)?;
             self.put(name, record)?;
         }
         let known = self.state.version(name, number);
-        let erased = VersionRecord {
-            stage: VersionStage::Erased,
-            sealed: Sealed::default(),
-            ..known.ok_or(Rejection::NotFound)?.clone()
-        };
+        let erased = known.ok_or(Rejection::NotFound)?.erased();
         self.put(&version_id(name, number), erased)?;
         if wipes {
             self.count_purge();
         }
         Ok(Outcome::Done)
+    }
+
+    /// Erases the first version in `record`. `placeholder` keeps the key's HMAC key, creation time and owner.
+    pub(super) fn replace_first_secret(
+        &self,
+        record: &mut KeyRecord,
+        placeholder: Option<&Sealed>,
+    ) -> Result<(), Rejection> {
+        let sealed = placeholder.ok_or(Rejection::InvalidRecord)?;
+        self.check_sealed(sealed)?;
+        let version = record.versions.first_mut();
+        version.ok_or(Rejection::InvalidRecord)?.sealed = sealed.clone();
+        Ok(())
     }
 
     /// Sets the lifecycle stage of a key version. For the first version, `Used` is represented by having no record.

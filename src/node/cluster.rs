@@ -189,6 +189,7 @@ impl RunningCluster {
                 node_key::handle_root_key_request(&known.keyring(), node, request)
             });
         running.offer_key_shares();
+        drop(task::spawn(running.node.handle().clone().watch_members()));
         root_keys::monitor_root_keys(
             running.node.handle().clone(),
             running.root_key_place.clone(),

@@ -288,6 +288,7 @@ async fn query_founders(
                 duplicates: Vec::new(),
                 expects_cluster: settings.cluster_id.is_some(),
                 rejects_leader: false,
+                settings: None,
             };
             return (name.clone(), address.clone(), Ok(own));
         }
@@ -408,6 +409,8 @@ mod tests {
             heartbeat: Duration::from_millis(100),
             election_timeout: Duration::from_millis(600),
             stale_reads_max: Duration::from_secs(300),
+            keep_deleted_hours: 0,
+            rotate_every_hours: 0,
             level_age: Duration::ZERO,
             cluster_id: None,
             raise_level_after: None,
@@ -433,6 +436,7 @@ mod tests {
             version: String::new(),
             phase: String::new(),
             clean_epoch: None,
+            settings: None,
             renews_database: false,
             duplicates: Vec::new(),
             expects_cluster: false,

@@ -116,6 +116,10 @@ fn creates_key_or_version(proposal: &Proposal) -> bool {
         | Op::ChangeSetting { .. }
         | Op::ChangeVersion { .. }
         | Op::EraseVersion { .. }
+        | Op::RetireKeyRestorably { .. }
+        | Op::MoveDeletedKeys { .. }
+        | Op::RestoreAddedVersion { .. }
+        | Op::EraseAddedVersion { .. }
         | Op::NoteUses { .. }
         | Op::PassHour { .. } => false,
         #[cfg(debug_assertions)]

@@ -17,6 +17,7 @@ use super::keystore_probe::ProbeHandler;
 use super::levels::FeatureLevelTracker;
 use super::log_divergence::LeaderRejectionTracker;
 use super::log_loss::LogLossTracker;
+use super::member_settings::LastReports;
 use super::peers::{NodeDescription, PeerClient};
 use super::query_batcher::QueryBatcher;
 use super::retry::LeaderRetryPolicy;
@@ -27,6 +28,7 @@ use super::transport::dial::Dialer;
 use super::transport::tls::ClusterTls;
 use super::used_root_keys::UsedRootKeys;
 use super::view::{ClusterView, QuorumContactTracker, ReportedMemberStatus};
+use super::withdrawals::Checkpoints;
 use crate::base::limits::BARRIER_TIMEOUT;
 use crate::base::phase::Phase;
 use crate::base::published::Published;
@@ -79,6 +81,8 @@ pub(super) struct RaftShared {
     /// Whether a majority of the other voters reports that this node is not a member.
     pub(super) is_removed: AtomicBool,
     pub(super) duplicates: DuplicateClusters,
+    pub(super) last_reports: LastReports,
+    pub(super) checkpoints: Checkpoints,
 }
 
 /// Callbacks into the layers above Raft, which answer requests of other nodes. Each is set once, after the start.
@@ -121,7 +125,8 @@ impl RaftHandle {
     pub async fn member_reports(&self) -> (Vec<ReportedMemberStatus>, Vec<(NodeId, String)>) {
         let (mut reachable, mut unreachable) = (Vec::new(), Vec::new());
         for (member, answer) in self.survey_members().await.responses {
-            match answer.into_status() {
+            let status = answer.into_status();
+            match status.inspect(|status| self.shared.last_reports.record(status)) {
                 Ok(answer) => reachable.push(ReportedMemberStatus {
                     id: member.id,
                     is_disk_full: answer.is_disk_full,

@@ -21,6 +21,7 @@ mod log_divergence;
 mod log_loss;
 mod log_purge;
 mod majority;
+mod member_settings;
 mod member_survey;
 mod membership;
 pub(crate) mod messages;
@@ -41,6 +42,7 @@ mod used_root_keys;
 mod view;
 mod view_updates;
 mod wait_applied;
+mod withdrawals;
 
 #[cfg(test)]
 pub use error::RespondingVoterCount;
@@ -57,3 +59,4 @@ pub use settings::Settings;
 pub use start::{ClusterNode, NodeAuthorities, NodeEnvironment, RaftNodeParts, StartError};
 pub use used_root_keys::MemberRootKeys;
 pub use view::{ClusterView, MemberView, ReportedMemberStatus, Role};
+pub use withdrawals::Withdrawal;

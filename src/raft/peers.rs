@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::error::{ClusterError, ProposeError};
 use super::levels::LevelSupport;
+use super::member_settings::MemberSettings;
 use super::messages::CommittedBatch;
 use super::pre_vote::PreVoteReply;
 use crate::base::phase::Phase;
@@ -59,6 +60,8 @@ pub(super) struct NodeDescription {
     pub expects_cluster: bool,
     /// Whether the node rejects the leader, because it has committed log entries that the leader lacks.
     pub rejects_leader: bool,
+    /// The node's settings that concern the whole cluster, if reported.
+    pub settings: Option<MemberSettings>,
 }
 
 impl NodeDescription {

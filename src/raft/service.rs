@@ -46,6 +46,7 @@ impl ControlRpc for RaftHandle {
                 duplicates: self.shared.duplicates.seen().into_iter().collect(),
                 expects_cluster: self.shared.settings.cluster_id.is_some(),
                 rejects_leader: self.conflicts_with_leader(),
+                settings: Some(self.shared.settings.shared()),
             }
         })
     }

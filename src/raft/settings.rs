@@ -6,6 +6,7 @@ use std::time::Duration;
 use openraft::SnapshotPolicy;
 
 use super::elections::Timing;
+use super::member_settings::MemberSettings;
 use crate::base::limits::{SNAPSHOT_LOG_ENTRIES, SNAPSHOT_SEND_TIMEOUT};
 use crate::crypto::at_rest::ClusterId;
 use crate::storage::Member;
@@ -34,6 +35,10 @@ pub struct Settings {
     pub election_timeout: Duration,
     /// How long a node keeps serving keys after it has lost contact with a quorum.
     pub stale_reads_max: Duration,
+    /// Value of `cluster.keep_deleted` in hours, which this node reports to the other members.
+    pub keep_deleted_hours: u32,
+    /// Value of `cluster.rotate_keys` in hours, or 0, which this node reports to the other members.
+    pub rotate_every_hours: u32,
     /// How long this node had already supported its feature level at startup.
     pub level_age: Duration,
     /// How long all members must support a feature level before it is raised automatically. `None` disables automatic
@@ -56,6 +61,15 @@ impl Settings {
             name: self.name.clone(),
             cluster_address: self.cluster_address.clone(),
             api_address: self.api_address.clone(),
+        }
+    }
+
+    /// Returns the settings that concern the whole cluster.
+    pub(super) fn shared(&self) -> MemberSettings {
+        MemberSettings {
+            stale_reads: self.stale_reads_max,
+            keep_deleted_hours: self.keep_deleted_hours,
+            rotate_every_hours: self.rotate_every_hours,
         }
     }
 

@@ -21,6 +21,7 @@ use super::leadership_transfer::transfer_leadership;
 use super::levels::{FeatureLevelTracker, manage_feature_level};
 use super::log_divergence::LeaderRejectionTracker;
 use super::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
+use super::member_settings::LastReports;
 use super::old_records::remove_old_records;
 use super::peers::PeerClient;
 use super::retry::{LeaderRetryPolicy, until_view_changes};
@@ -34,6 +35,7 @@ use super::transport::tls::{Authority, ClusterTls, TlsError};
 use super::used_root_keys::{UsedRootKeys, run_root_key_recorder};
 use super::view::{ClusterView, QuorumContactTracker};
 use super::view_updates::follow_metrics;
+use super::withdrawals::Checkpoints;
 use crate::base::clock::{BootClock, Clock};
 use crate::base::exit::ActorExitGuard;
 use crate::base::limits::{PROPOSE_TIMEOUT, RAFT_STOP_TIMEOUT, VIEW_INTERVAL};
@@ -271,6 +273,8 @@ impl ClusterNode {
             renews_database: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
             duplicates: DuplicateClusters::default(),
+            last_reports: LastReports::default(),
+            checkpoints: Checkpoints::default(),
         };
         let raft_handle = RaftHandle {
             shared: Arc::new(shared),

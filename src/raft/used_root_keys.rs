@@ -121,6 +121,11 @@ impl UsedRootKeys {
 }
 
 impl RaftHandle {
+    /// Returns the root keys that the cluster uses or has used, as far as this node knows.
+    pub fn used_root_keys(&self) -> Vec<RootKeyId> {
+        self.shared.used_root_keys.ids()
+    }
+
     /// Records the cluster's current root keys, so that a later rotation can detect their reuse.
     pub async fn record_root_keys(&self) {
         let handle = self.clone();

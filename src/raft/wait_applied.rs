@@ -27,15 +27,23 @@ impl RaftHandle {
     /// Returns the names of members that lag behind this node, and so may still serve removed keys. Each member,
     /// including learners, has [`PROPAGATION_TIMEOUT`] to confirm that it has caught up.
     pub async fn members_behind(&self) -> Vec<String> {
+        let behind = self.unconfirmed_members().await.into_iter();
+        behind.map(|(member, _)| member.member.name).collect()
+    }
+
+    /// Returns the members that don't confirm within [`PROPAGATION_TIMEOUT`] that they have caught up with this node,
+    /// each with whether it has responded at all.
+    pub(super) async fn unconfirmed_members(&self) -> Vec<(MemberView, bool)> {
         let (view, index) = (self.view(), self.applied_index());
         let others = view
             .members
             .iter()
             .filter(|member| member.id != view.node_id);
         let behind = others.map(|member| async move {
-            let confirmed = self.until_confirmed_by(member, index);
+            let mut responds = false;
+            let confirmed = self.until_confirmed_by(member, index, &mut responds);
             let confirmed = tokio::time::timeout(PROPAGATION_TIMEOUT, confirmed).await;
-            confirmed.is_err().then(|| member.member.name.clone())
+            confirmed.is_err().then(|| (member.clone(), responds))
         });
         let behind = futures_util::future::join_all(behind).await;
         behind.into_iter().flatten().collect()
@@ -52,13 +60,14 @@ impl RaftHandle {
     }
 
     /// Waits until `member` reports that it has applied `index`. Unlike [`Self::until_applied_by`], keeps querying a
-    /// member that doesn't respond or reports no index.
-    async fn until_confirmed_by(&self, member: &MemberView, index: u64) {
-        while self
-            .applied_by(member)
-            .await
-            .is_none_or(|applied| applied < index)
-        {
+    /// member that doesn't respond or reports no index. Sets `responds` if the member reports any index.
+    async fn until_confirmed_by(&self, member: &MemberView, index: u64, responds: &mut bool) {
+        loop {
+            let applied = self.applied_by(member).await;
+            *responds |= applied.is_some();
+            if applied.is_some_and(|applied| applied >= index) {
+                return;
+            }
             tokio::time::sleep(APPLIED_POLL_INTERVAL).await;
         }
     }
@@ -68,6 +77,8 @@ impl RaftHandle {
     async fn applied_by(&self, member: &MemberView) -> Option<u64> {
         let address = &member.member.cluster_address;
         let answer = self.shared.peers.describe(address, DESCRIBE_TIMEOUT).await;
-        answer.ok().filter(|answer| answer.id == member.id)?.applied
+        let answer = answer.ok().filter(|answer| answer.id == member.id)?;
+        self.shared.last_reports.record(&answer);
+        answer.applied
     }
 }

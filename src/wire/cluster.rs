@@ -393,6 +393,9 @@ pub struct MergeSummary {
     pub removed: TruncatedKeyList,
     /// The reasons for the conflicts. Empty before release 0.4.0.
     pub reasons: Vec<String>,
+    /// Whether the snapshot file uses keys or versions that the cluster had lost, as opposed to deleted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lost: bool,
 }
 
 /// A count of keys, with a truncated list of their names.

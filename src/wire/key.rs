@@ -102,7 +102,8 @@ pub struct RestoreOrPurgeRequest {
     /// Number of the removed version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
-    /// ID of the removed key, as listed by `/v1/key/deleted/`.
+    /// ID of the removed key, as listed by `/v1/key/deleted/`. Together with `version`, it selects a version of a removed
+    /// key that is part of the current key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// New name under which to restore the key.
@@ -134,6 +135,9 @@ pub struct DeletedKeyList {
     /// Removed keys, sorted by name.
     #[serde(default)]
     pub keys: Vec<DeletedKeyDescription>,
+    /// Hours for which a key that is removed now can be restored; 0 if its removal would be final. Older servers omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_hours: Option<u32>,
     /// Pattern that requests the next page, as in [`KeyList::continue_at`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub continue_at: String,
@@ -149,6 +153,19 @@ pub struct DeletedKeyDescription {
     /// Time of the deletion in RFC 3339 format.
     pub deleted_at: String,
     /// Hours left to restore the key. Omitted if it has become part of the current key with the same name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purge_in_hours: Option<u64>,
+    /// The disabled and removed versions of a key that has become part of the current key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restorable_versions: Vec<RestorableVersion>,
+}
+
+/// A disabled or removed version in a [`DeletedKeyDescription`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RestorableVersion {
+    /// Version number.
+    pub version: u32,
+    /// Hours left to restore the version. Omitted if it is only disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purge_in_hours: Option<u64>,
 }

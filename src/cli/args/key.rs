@@ -74,7 +74,7 @@ pub(in crate::cli) enum KeyVersionCommand {
     Rm(NamesArgs),
     /// Restore a removed key version in the disabled state
     #[command(override_usage = "kes key version restore [options] <name> <version>")]
-    Restore(NamesArgs),
+    Restore(KeyVersionRestoreArgs),
     /// Permanently delete a removed key version
     #[command(override_usage = "kes key version purge [options] <name> <version>")]
     Purge(KeyVersionPurgeArgs),
@@ -124,9 +124,22 @@ pub(in crate::cli) struct KeyPurgeArgs {
     pub(in crate::cli) keys: NamesArgs,
 }
 
+/// Arguments of `kes key version restore`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyVersionRestoreArgs {
+    /// Select the version of a removed key that is part of this key; see 'kes key ls --deleted'
+    #[arg(long, value_name = "ID")]
+    pub(in crate::cli) id: Option<String>,
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+}
+
 /// Arguments of `kes key version purge`.
 #[derive(Args)]
 pub(in crate::cli) struct KeyVersionPurgeArgs {
+    /// Select the version of a removed key that is part of this key; see 'kes key ls --deleted'
+    #[arg(long, value_name = "ID")]
+    pub(in crate::cli) id: Option<String>,
     #[command(flatten)]
     pub(in crate::cli) members: MemberCheckFlag,
     #[command(flatten)]
@@ -144,7 +157,7 @@ pub(in crate::cli) struct MemberCheckFlag {
 /// Arguments of `kes key rm`.
 #[derive(Args)]
 pub(in crate::cli) struct KeyRemoveArgs {
-    /// Skip the confirmation prompt for recently used keys
+    /// Skip the confirmation prompt for keys that were used recently or cannot be restored
     #[arg(short, long)]
     pub(in crate::cli) force: bool,
     #[command(flatten)]

@@ -178,7 +178,10 @@ impl ModelHarness {
     fn run(&mut self, step: &Step) {
         // Look up the ID before the model drops the removed key.
         let id = match step {
-            Step::Restore(of, place, _) | Step::Purge(of, place) => self.id_of(of, *place),
+            Step::Restore(of, place, _) | Step::Purge(of, place) => {
+                self.id_of(of, self.model.deleted_uid(of, *place))
+            }
+            Step::AddAgain(of, place) => self.id_of(of, self.model.added_uid(of, *place)),
             _ => None,
         };
         let expected = self.model.expect(step, RETENTION_HOURS);
@@ -226,6 +229,10 @@ impl ModelHarness {
                 Change::Purge(Deleted::Version(*number), PurgePrecondition::Required),
             ),
             Step::Restore(of, _, how) => run(of, Change::Restore(deleted, how.clone())),
+            Step::AddAgain(of, _) => run(
+                of,
+                Change::Restore(deleted, RestoreMode::AddToKey { gives_hmac: true }),
+            ),
             Step::Purge(of, _) => run(of, Change::Purge(deleted, PurgePrecondition::Required)),
             Step::Hour => {
                 let hour = store.raft.with_state(State::hours);
@@ -270,9 +277,9 @@ impl ModelHarness {
         }
     }
 
-    /// Returns the ID of the removed key at index `place` among the keys named `of`, in order of deletion.
-    fn id_of(&self, of: &str, place: usize) -> Option<u128> {
-        let uid = self.model.deleted_uid(of, place)?;
+    /// Returns the ID of the removed key named `of` that has this `uid` in the model.
+    fn id_of(&self, of: &str, uid: Option<usize>) -> Option<u128> {
+        let uid = uid?;
         let ids = self.store.raft.with_state(|state| {
             let deleted = state.deleted_keys_of(of);
             deleted.map(|(id, _)| id).collect::<Vec<_>>()
@@ -358,6 +365,53 @@ impl ModelHarness {
             }
         }
     }
+}
+
+/// Runs `steps` at the highest feature level, and checks the keystore against the model after each.
+fn run_steps(steps: &[&[Step]]) -> ModelHarness {
+    let mut harness = ModelHarness::new();
+    harness.run(&Step::Raise);
+    steps.concat().iter().for_each(|step| harness.run(step));
+    harness
+}
+
+/// Removes the key "a", creates another one, and adds the removed key to it.
+const REPLACE_AND_ADD: [Step; 4] = [
+    Step::Delete("a"),
+    Step::Create("a"),
+    Step::Encrypt("a"),
+    Step::Restore("a", 0, RestoreMode::AddToKey { gives_hmac: true }),
+];
+
+#[test]
+fn a_removed_version_of_an_added_key_can_be_restored_until_it_is_erased() {
+    let remove_first_version = [
+        Step::Create("a"),
+        Step::Encrypt("a"),
+        Step::Rotate("a"),
+        Step::Version("a", 1, VersionChange::Disable),
+        Step::Version("a", 1, VersionChange::Remove(0)),
+    ];
+    let restore = [Step::Version("a", 1, VersionChange::Restore)];
+    let expire = vec![Step::Hour; RETENTION_HOURS as usize + 1];
+    for (before, is_restored) in [
+        (&[][..], true),
+        (&expire, false),
+        (&[Step::Erase("a", 1)], false),
+    ] {
+        let harness = run_steps(&[&remove_first_version, &REPLACE_AND_ADD, before, &restore]);
+        assert_eq!(harness.model.can_decrypt("a", 0), is_restored, "{before:?}");
+    }
+}
+
+#[test]
+fn a_key_that_has_too_many_parts_to_be_added_can_be_restored_under_another_name() {
+    let mut steps: Vec<&[Step]> = vec![&[Step::Create("a"), Step::Encrypt("a")]];
+    steps.extend([&REPLACE_AND_ADD[..]; 5]);
+    let restore = [Step::Restore("a", 0, RestoreMode::As("b".to_owned()))];
+    steps.push(&restore);
+    let harness = run_steps(&steps);
+    assert!((0..5).all(|number| harness.model.can_decrypt("b", number)));
 }
 
 proptest! {

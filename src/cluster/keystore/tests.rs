@@ -39,6 +39,8 @@ fn settings() -> Settings {
         heartbeat: Duration::from_millis(100),
         election_timeout: Duration::from_millis(600),
         stale_reads_max: Duration::from_secs(300),
+        keep_deleted_hours: 0,
+        rotate_every_hours: 0,
         level_age: Duration::ZERO,
         cluster_id: None,
         raise_level_after: Some(Duration::ZERO),

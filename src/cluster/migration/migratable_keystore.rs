@@ -174,6 +174,10 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
         Box::pin(self.read(move |store| store.get_all(name, wanted), lacks_version))
     }
 
+    fn retention_hours(&self) -> u32 {
+        self.store(self.place()).retention_hours()
+    }
+
     fn list_deleted<'a>(
         &'a self,
         prefix: &'a str,

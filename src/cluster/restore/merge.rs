@@ -37,6 +37,9 @@ pub struct MergeReport {
     pub reasons: BTreeSet<MergeConflict>,
     /// Number of the snapshot's current keys that needed no changes.
     pub same: usize,
+    /// Whether the snapshot uses keys or versions that the cluster had lost, as opposed to deleted. False if the cluster
+    /// has forgotten too many deletions to tell.
+    pub has_lost_keys: bool,
 }
 
 impl MergeReport {
@@ -237,6 +240,8 @@ pub(super) fn compare(
         let differs =
             plan.is_deleted || !plan.conflicts.is_empty() || merged.missing.contains(name);
         merged.same += usize::from(snapshot.key(name).is_some() && !differs);
+        merged.has_lost_keys |= plan.has_unknown_secret;
     }
+    merged.has_lost_keys &= cluster.remembers_deletions_since(snapshot);
     Ok(merged)
 }

@@ -10,23 +10,23 @@ use crate::base::clock::Timestamp;
 use crate::base::limits::KEY_DELETED_MAX;
 use crate::base::secret::SecretBytes;
 use crate::cluster::seals::{RecordSealer, SealError};
-use crate::cluster::versions::{open_version, seal_version};
+use crate::cluster::versions::{erased_first_version, open_version, seal_version};
 use crate::crypto::key_version::KeyVersion;
 use crate::crypto::version_mark::FIRST_VERSION;
-use crate::machine::level::KEY_MERGES_LEVEL;
+use crate::machine::level::{KEY_MERGES_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use crate::machine::{
-    DeletedKey, DeletedStage, KEY_PREDECESSORS_MAX, KeySettings, MergedKey, MergedRecord,
-    NamedKeys, Op, RemovedKey, RequestId, Schedule, Sealed, State, VersionRecord, VersionStage,
-    WholeKey,
+    DeletedKey, DeletedStage, KEY_PREDECESSORS_MAX, KeyRecord, KeySettings, MergedKey,
+    MergedRecord, NamedKeys, Op, RemovedKey, RequestId, Schedule, Sealed, SealedVersion, State,
+    VersionRecord, VersionStage, WholeKey,
 };
 
 /// Reason why a merge skips all or part of a key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 pub enum MergeConflict {
-    /// The cluster has different key material under the same name or version number.
+    /// The cluster has different key material under the same name.
     #[error(
         "the cluster keeps its own keys under the conflicting names, and cannot decrypt what was encrypted with \
-         those of the snapshot; keep the snapshot"
+         those of the snapshot; keep the snapshot, and see 'Two keys with one name' in snapshots.md"
     )]
     OtherKey,
     /// The change needs a higher feature level.
@@ -41,12 +41,6 @@ pub enum MergeConflict {
          'kes key restore --add NAME' before it expires"
     )]
     NotAdded,
-    /// A disabled or removed version is missing from the cluster, where its key has since become part of a newer key.
-    #[error(
-        "a disabled or removed version belongs to a key that the cluster has added to another key, where it could never be \
-         enabled; keep the snapshot"
-    )]
-    CannotEnable,
     /// The merge would exceed the limit on removed keys per name, or on the number of older keys that one key can
     /// include.
     #[error(
@@ -62,6 +56,8 @@ pub(super) struct Plan {
     /// Whether the snapshot's current key has been deleted in the cluster.
     pub(super) is_deleted: bool,
     pub(super) conflicts: BTreeSet<MergeConflict>,
+    /// Whether the snapshot's current key has a secret that the cluster neither has nor remembers to have deleted.
+    pub(super) has_unknown_secret: bool,
 }
 
 /// One planned change.
@@ -127,7 +123,8 @@ pub(super) fn plan(
     let (mut plan, entries) = (Plan::default(), Entry::all(snapshot.named_keys(name)));
     for entry in entries.iter().filter(|entry| entry.owner().is_none()) {
         let is_part = |other: &&Entry| other.owner() == Some(entry.key.id());
-        planner.merge_key(entry, entries.iter().filter(is_part), &mut kept, &mut plan)?;
+        let parts = Vec::from_iter(entries.iter().filter(is_part));
+        planner.merge_key(entry, &parts, &mut kept, &mut plan)?;
     }
     Ok(plan)
 }
@@ -144,10 +141,10 @@ struct Planner<'a> {
 impl Planner<'_> {
     /// Plans the changes for one key and the older keys that have become part of it (`parts`). `kept` counts the
     /// restorable keys with this name.
-    fn merge_key<'a>(
+    fn merge_key(
         &self,
         entry: &Entry,
-        parts: impl Iterator<Item = &'a Entry>,
+        parts: &[&Entry],
         kept: &mut usize,
         plan: &mut Plan,
     ) -> Result<(), SealError> {
@@ -159,9 +156,18 @@ impl Planner<'_> {
             Some(_) => current.is_some_and(|current| current.key.id() == target),
             None => entry.is_current(),
         };
+        let diverged = own.map(|own| self.split_off_diverged(entry, own));
+        let diverged = diverged.transpose()?.flatten();
+        let (entry, diverged) = match &diverged {
+            Some((rest, diverged)) => (rest, Some(diverged)),
+            None => (entry, None),
+        };
         let mut new = Vec::new();
         match own {
-            Some(own) if !self.merge_versions(entry, own, is_current, plan)? => return Ok(()),
+            Some(own) if !self.merge_versions(entry, own, is_current, plan)? => {
+                plan.has_unknown_secret |= entry.is_current() && !self.cluster.has_deleted(id);
+                return Ok(());
+            }
             Some(_) if is_current || !entry.is_current() => {}
             Some(_) if current.is_some() => plan.conflicts.extend([MergeConflict::NotAdded]),
             Some(_) => plan.is_deleted = true,
@@ -180,7 +186,7 @@ impl Planner<'_> {
         }
         let is_added = |own: &&Entry| own.owner() == Some(target);
         let mut added = self.own.iter().filter(is_added).count();
-        for part in parts {
+        for part in parts.iter().copied().chain(diverged) {
             match self.find(part.key.id()) {
                 Some(known) => {
                     let is_used = is_added(&known) || known.key.id() == target;
@@ -202,6 +208,58 @@ impl Planner<'_> {
         }
         self.add_keys(new, is_current, plan);
         Ok(())
+    }
+
+    /// Moves the versions of `entry` to a key of their own if the cluster's key (`own`) has other secrets under their
+    /// numbers. That happens if both sides were rotated independently. The new key becomes part of the cluster's key.
+    ///
+    /// Returns the rest of `entry` and the new key, or `None` if no version differs or the keys are unrelated.
+    fn split_off_diverged(
+        &self,
+        entry: &Entry,
+        own: &Entry,
+    ) -> Result<Option<(Entry, Entry)>, SealError> {
+        if entry.key.versions.is_empty() || !self.has_same_first_version(&entry.key, &own.key)? {
+            return Ok(None);
+        }
+        let mut versions = self.diverged_versions(&entry.key, &own.key)?;
+        let Some((_, lowest)) = versions.first().cloned() else {
+            return Ok(None);
+        };
+        let mut rest = entry.key.clone();
+        rest.versions.retain(|(number, _)| {
+            versions
+                .binary_search_by_key(number, |(own, _)| *own)
+                .is_err()
+        });
+        // Erase the first version in the copy, so that it stops decrypting when it is disabled in the key itself.
+        let sealed = erased_first_version(self.seals, self.snapshot, self.name, &entry.key.record)?;
+        versions.insert(0, (FIRST_VERSION, lowest.erased()));
+        let key = WholeKey {
+            record: KeyRecord {
+                // The ID is the same in every merge, so that a repeated merge recognizes the key.
+                request_id: lowest.request_id,
+                versions: vec![SealedVersion {
+                    version: FIRST_VERSION,
+                    sealed,
+                }],
+                created_at: lowest.created_at,
+                created_by: String::new(),
+            },
+            versions,
+            settings: KeySettings::default(),
+            last_uses: Vec::new(),
+        };
+        let stage = DeletedStage::Added {
+            to: entry.key.id(),
+            gives_hmac: false,
+        };
+        let rest = Entry {
+            key: rest,
+            removal: entry.removal,
+        };
+        let removal = Some((lowest.created_at, stage));
+        Ok(Some((rest, Entry { key, removal })))
     }
 
     fn find(&self, id: RequestId) -> Option<&Entry> {
@@ -233,6 +291,7 @@ impl Planner<'_> {
     }
 
     fn push(&self, op: Op, request_id: Option<RequestId>, is_current: bool, plan: &mut Plan) {
+        plan.has_unknown_secret |= is_current && !matches!(op, Op::UseVersion { .. });
         if op.level() > self.cluster.level() {
             plan.conflicts.insert(MergeConflict::LevelTooLow);
             return;
@@ -291,10 +350,9 @@ impl Planner<'_> {
                     DeletedStage::Kept { until } => DeletedStage::Kept {
                         until: self.to_cluster_hour(until),
                     },
-                    DeletedStage::Added { to: _, gives_hmac } => DeletedStage::Added {
-                        to: target,
-                        gives_hmac: gives_hmac && may_give_hmac,
-                    },
+                    DeletedStage::Added { .. } | DeletedStage::AddedWithHmacOf { .. } => {
+                        stage.as_part_of(target, stage.gives_hmac() && may_give_hmac)
+                    }
                 },
             }),
         };
@@ -315,18 +373,14 @@ impl Planner<'_> {
             return Ok(false);
         }
         let (key, encrypting) = (own.key.id(), own.key.encrypting_version());
-        let latest = own.key.versions.last().map_or(0, |(number, _)| *number);
+        // `AddVersion` accepts only numbers from `next` on.
+        let next = match self.cluster.level() >= REMOVED_KEY_RULES_LEVEL {
+            true => self.cluster.next_version(self.name).unwrap_or_default(),
+            false => own.key.versions.last().map_or(0, |(number, _)| *number + 1),
+        };
         for (number, version) in later_versions(&entry.key) {
             let name = self.name.to_owned();
             let Some(known) = own.key.version(number) else {
-                let is_unused = matches!(
-                    version.stage,
-                    VersionStage::Disabled | VersionStage::Removed { .. }
-                );
-                if is_unused && own.owner().is_some() && entry.owner().is_none() {
-                    plan.conflicts.insert(MergeConflict::CannotEnable);
-                    continue;
-                }
                 let mut record = version.clone();
                 record.stage = match self.to_cluster_stage(version.stage) {
                     // All members must have a version before it is used for encryption, so activate it in a later
@@ -339,7 +393,7 @@ impl Planner<'_> {
                 if !version.sealed.is_empty() {
                     record.sealed = self.reseal(number, &version.sealed)?;
                 }
-                let is_appended = own.is_current() && number > latest;
+                let is_appended = own.is_current() && number >= next;
                 let op = match is_appended {
                     true => Op::AddVersion {
                         name,
@@ -372,15 +426,25 @@ impl Planner<'_> {
 
     /// Returns whether the snapshot's key and the cluster's key (`own`) match in all the versions they share.
     fn is_same_key(&self, key: &WholeKey, own: &WholeKey) -> Result<bool, SealError> {
+        Ok(self.has_same_first_version(key, own)? && self.diverged_versions(key, own)?.is_empty())
+    }
+
+    fn has_same_first_version(&self, key: &WholeKey, own: &WholeKey) -> Result<bool, SealError> {
         let first = self.first_value(self.snapshot, key)?;
         let own_first = self.first_value(self.cluster, own)?;
         // Erasing the first version replaces its secret with a random one, but keeps its HMAC key.
-        let is_same_first = first == own_first
+        Ok(first == own_first
             || ((is_first_erased(key) || is_first_erased(own))
-                && (key.id() == own.id() || has_same_hmac_key(&first, &own_first)));
-        if !is_same_first {
-            return Ok(false);
-        }
+                && (key.id() == own.id() || has_same_hmac_key(&first, &own_first))))
+    }
+
+    /// Returns the versions of the snapshot's key under whose numbers the cluster's key (`own`) has other secrets.
+    fn diverged_versions(
+        &self,
+        key: &WholeKey,
+        own: &WholeKey,
+    ) -> Result<Vec<(u32, VersionRecord)>, SealError> {
+        let mut diverged = Vec::new();
         for (number, version) in later_versions(key) {
             let is_same = match own.version(number) {
                 None => true,
@@ -392,10 +456,10 @@ impl Planner<'_> {
                 }
             };
             if !is_same {
-                return Ok(false);
+                diverged.push((number, version.clone()));
             }
         }
-        Ok(true)
+        Ok(diverged)
     }
 
     fn first_value(&self, state: &State, key: &WholeKey) -> Result<SecretBytes, SealError> {

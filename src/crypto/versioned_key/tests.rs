@@ -151,7 +151,7 @@ fn the_key_for_aws_client_secrets_stays_restricted() {
     };
     let mut rotated = made(CLIENTS_KEY_CREATOR);
     rotated.add(2, version(Cipher::Aes256), true);
-    rotated.disable_first();
+    rotated.disable_first(false);
     assert!(rotated.is_clients_key() && rotated.hmac_created_by() == CLIENTS_KEY_CREATOR);
     let mut other = made("amy");
     assert!(!other.is_clients_key() && other.hmac_created_by() == "amy");
@@ -159,4 +159,16 @@ fn the_key_for_aws_client_secrets_stays_restricted() {
     assert!(!other.is_clients_key() && other.hmac_created_by() == "amy");
     other.add_deleted(rotated, true);
     assert!(other.is_clients_key() && other.hmac_created_by() == CLIENTS_KEY_CREATOR);
+}
+
+#[test]
+fn only_its_own_ciphertexts_are_attributed_to_a_disabled_first_version() {
+    let mut key = key(&[]);
+    let ciphertext = seal(&key, b"text", b"context");
+    key.add(2, version(Cipher::Aes256), true);
+    key.disable_first(false);
+    assert_eq!(key.disabled_version_of(&ciphertext, b"context"), Some(1));
+    for malformed in [&[0; 3][..], &[0; 80]] {
+        assert_eq!(key.disabled_version_of(malformed, b"context"), None);
+    }
 }

@@ -106,6 +106,9 @@ fn restore_request(deleted: Deleted, how: &RestoreMode) -> RestoreOrPurgeRequest
     let mut request = RestoreOrPurgeRequest::default();
     match deleted {
         Deleted::Version(version) => request.version = Some(version),
+        Deleted::AddedVersion(id, version) => {
+            (request.id, request.version) = (Some(format!("{id:032x}")), Some(version));
+        }
         Deleted::Key(id) => request.id = Some(format!("{id:032x}")),
     }
     match how {

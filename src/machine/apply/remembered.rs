@@ -13,7 +13,7 @@ use crate::machine::command::{Op, Proposal, RequestId};
 use crate::machine::level::FINAL_REJECTIONS_LEVEL;
 use crate::machine::outcome::{Outcome, Rejection};
 use crate::machine::record::{Header, RecordId, RecordKind, StoredRequestOutcome};
-use crate::machine::{codec, state};
+use crate::machine::{State, codec, state};
 
 /// Number of successful outcomes that are kept when the limit is reached.
 const SUCCESSES_KEPT: usize = CLUSTER_RESPONSES_MAX / 2;
@@ -21,6 +21,13 @@ const SUCCESSES_KEPT: usize = CLUSTER_RESPONSES_MAX / 2;
 /// Number of rejections that are kept when the limit is reached. They are counted separately, so that many rejected
 /// requests don't make the cluster forget which keys were deleted.
 const REJECTIONS_KEPT: usize = CLUSTER_RESPONSES_MAX / 8;
+
+impl State {
+    /// Returns whether this state remembers every key that was deleted since the state `earlier`.
+    pub fn remembers_deletions_since(&self, earlier: &Self) -> bool {
+        self.header.answers.saturating_sub(earlier.header.answers) < SUCCESSES_KEPT as u64
+    }
+}
 
 impl Batch<'_> {
     /// Remembers the result of `proposal` if a repetition could have another one.
@@ -112,6 +119,8 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::PurgeKey { .. }
         | Op::ChangeSetting { .. }
         | Op::ChangeVersion { .. }
+        | Op::RetireKeyRestorably { .. }
+        | Op::MoveDeletedKeys { .. }
         | Op::EndRestore { .. } => true,
         // These operations are safe to repeat. A repeated key creation or claim (name lock) is recognized by its
         // request ID, which is remembered after the key or claim is removed. The other operations name their exact
@@ -140,6 +149,8 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::RestoreHours { .. }
         | Op::ResealDeleted { .. }
         | Op::EraseVersion { .. }
+        | Op::RestoreAddedVersion { .. }
+        | Op::EraseAddedVersion { .. }
         | Op::NoteUses { .. }
         | Op::MergeKeys { .. }
         | Op::MergeVersion { .. }
@@ -164,6 +175,10 @@ fn must_remember_rejection(op: &Op, rejection: Rejection) -> bool {
             | Op::EraseVersion { .. }
             | Op::ChangeSetting { .. }
             | Op::ChangeVersion { .. }
+            | Op::RetireKeyRestorably { .. }
+            | Op::MoveDeletedKeys { .. }
+            | Op::RestoreAddedVersion { .. }
+            | Op::EraseAddedVersion { .. }
             | Op::PutPolicy { .. }
             | Op::DeletePolicy { .. }
             | Op::AssignIdentity { .. }

@@ -3,6 +3,7 @@
 
 mod directed;
 mod model;
+mod removed_keys;
 mod versions;
 
 use std::collections::BTreeMap;

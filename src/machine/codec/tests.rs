@@ -84,6 +84,7 @@ fn encodings_do_not_change() {
     check_levels(&mut golden);
     check_versions(&mut golden);
     check_merges(&mut golden);
+    check_removed_key_rules(&mut golden);
     let found = serde_json::to_string_pretty(&golden.found).expect("JSON");
     assert_eq!(golden.found, golden.stored, "encoded now:\n{found}");
 }
@@ -420,6 +421,55 @@ fn check_merges(golden: &mut Golden) {
         assert_eq!(logged.oldest_epoch(), Some(1));
         let name = format!("level 3: {what}");
         golden.check_as(&name, &logged, encoded, LoggedCommand::decode);
+    }
+}
+
+fn check_removed_key_rules(golden: &mut Golden) {
+    let (name, key_id, number) = (|| "my-key".to_owned(), 65_537, 300);
+    golden.check(
+        "level 3: AddedWithHmacOf",
+        DeletedStage::AddedWithHmacOf {
+            to: key_id,
+            hmac_of: 300,
+        },
+    );
+    let retire = Op::RetireKeyRestorably {
+        name: name(),
+        deleted_at: key(1, 3).created_at,
+        hours: 720,
+    };
+    let moved = Op::MoveDeletedKeys {
+        name: name(),
+        key: key_id,
+        to: "other".to_owned(),
+        sealed: vec![(key_id, key(1, 2).versions)],
+    };
+    let restore = Op::RestoreAddedVersion {
+        name: name(),
+        key: key_id,
+        number,
+    };
+    let erase = Op::EraseAddedVersion {
+        name: name(),
+        key: key_id,
+        number,
+        first: Some(sealed(1, 2)),
+        wipes: true,
+    };
+    for (what, op) in [
+        ("RetireKeyRestorably", retire),
+        ("MoveDeletedKeys", moved),
+        ("RestoreAddedVersion", restore),
+        ("EraseAddedVersion", erase),
+    ] {
+        let command = command(&[proposal(7, op)]);
+        let (logged, encoded) = (LoggedCommand::Known(command.clone()), command.encode());
+        golden.check_as(
+            &format!("level 3: {what}"),
+            &logged,
+            encoded,
+            LoggedCommand::decode,
+        );
     }
 }
 

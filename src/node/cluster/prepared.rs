@@ -131,6 +131,8 @@ fn settings(cluster: &ClusterConfig) -> Settings {
         heartbeat: cluster.heartbeat,
         election_timeout: cluster.election,
         stale_reads_max: cluster.stale_reads,
+        keep_deleted_hours: cluster.keep_deleted_hours,
+        rotate_every_hours: cluster.rotate_every_hours,
         // The real value is read when the data directory is opened.
         level_age: Duration::ZERO,
         raise_level_after: cluster.raise_level_after,

@@ -6,6 +6,7 @@ use super::certificate_issuer::AuthorityPlan;
 use super::keystore::check_key_location;
 use super::{ExternalKeystore, PreparedCluster, RunningCluster, ids};
 use crate::cluster::{NotShared, RecordSealer, SealError, SharedKeyStore};
+use crate::crypto::at_rest::RootKeyId;
 use crate::keystore::KeyStore;
 use crate::keystore::replacement::ensure_can_replace;
 use crate::machine::State;
@@ -13,6 +14,7 @@ use crate::node::error::NodeError;
 use crate::node::keystore::parse_key_names;
 use crate::node::root_keys::IN_MEMORY;
 use crate::node::unseal::UnwrapRetry;
+use crate::raft::Withdrawal;
 
 impl RunningCluster {
     /// Prepares the keystore and secrets for a configuration reload. The new configuration must include every root key
@@ -52,6 +54,7 @@ impl RunningCluster {
             .iter()
             .any(|id| next.keyring().get(*id).is_none())
         {
+            self.check_former_keys_unused(&next).await?;
             // A start checks the root keys against the stored state, which may still use the key that is removed.
             let stored = raft.make_state_durable().await;
             stored.map_err(|error| NodeError::Cluster(error.to_string()))?;
@@ -77,6 +80,27 @@ impl RunningCluster {
                 authorities: Arc::new(authorities),
             },
         ))
+    }
+
+    /// Checks that no member still needs a former root key that `next` lacks.
+    async fn check_former_keys_unused(&self, next: &RecordSealer) -> Result<(), NodeError> {
+        let (raft, loaded, kept) = (self.node.handle(), self.seals.keyring(), next.keyring());
+        let is_dropped = |id: &RootKeyId| loaded.get(*id).is_some() && kept.get(*id).is_none();
+        let Some(former) = raft.used_root_keys().into_iter().find(is_dropped) else {
+            return Ok(());
+        };
+        match raft
+            .members_unaware_of(Withdrawal::OfRootKey)
+            .await
+            .join(", ")
+        {
+            names if names.is_empty() => Ok(()),
+            names => Err(NodeError::Cluster(format!(
+                "root key {former} may still be in use on: {names}, which did not confirm the end of the rotation. Keep \
+                 the key in `cluster.root_key`; start these members, wait for their `cluster.stale_reads`, or remove them \
+                 with 'kes cluster remove', and try again"
+            ))),
+        }
     }
 
     /// Prepares `next` to replace the current external keystore. Unless missing keys are allowed, checks that `next`

@@ -24,6 +24,8 @@ pub(super) enum Step {
     /// Restore the removed key at this index among the keys of the name.
     Restore(&'static str, usize, RestoreMode),
     Purge(&'static str, usize),
+    /// Add the added key at this index once more, with its HMAC key.
+    AddAgain(&'static str, usize),
     Hour,
     Raise,
     Snapshot,
@@ -60,6 +62,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         2 => (of(), number()).prop_map(|(of, number)| Step::Erase(of, number)),
         6 => (of(), 0..3_usize, how).prop_map(|(of, place, how)| Step::Restore(of, place, how)),
         1 => (of(), 0..3_usize).prop_map(|(of, place)| Step::Purge(of, place)),
+        2 => (of(), 0..3_usize).prop_map(|(of, place)| Step::AddAgain(of, place)),
         4 => Just(Step::Hour),
         6 => Just(Step::Raise),
         2 => Just(Step::Snapshot),
@@ -138,6 +141,40 @@ impl Key {
         }
     }
 
+    /// Erases the removed versions whose time is over.
+    fn erase_expired(&mut self, hours: u64) {
+        for stage in &mut self.versions {
+            if matches!(stage, KeyVersionStage::Removed(until) if *until <= hours) {
+                *stage = KeyVersionStage::Erased;
+            }
+        }
+    }
+
+    /// Restores or erases a version of an added key. Returns `None` if the request refers to this key itself.
+    fn change_added_version(&mut self, number: usize, erases: bool) -> Option<StepResult> {
+        let own = self.versions.get(number - 1);
+        if !matches!(
+            own,
+            None | Some(KeyVersionStage::Enabled | KeyVersionStage::LeftOut)
+        ) {
+            return None;
+        }
+        let stages = self
+            .added
+            .iter_mut()
+            .filter_map(|added| added.versions.get_mut(number - 1));
+        let mut removed = stages.filter(|stage| matches!(stage, KeyVersionStage::Removed(_)));
+        let stage = removed.next()?;
+        if removed.next().is_some() {
+            return Some(StepResult::Refused);
+        }
+        *stage = match erases {
+            true => KeyVersionStage::Erased,
+            false => KeyVersionStage::Enabled,
+        };
+        Some(StepResult::Done)
+    }
+
     fn can_decrypt(&self, ciphertext: &Ciphertext) -> bool {
         let opens = |key: &Self| {
             key.uid == ciphertext.uid
@@ -191,6 +228,10 @@ impl Model {
         Some(self.deleted[self.deleted_index(name, place)?].2.uid)
     }
 
+    pub(super) fn added_uid(&self, name: &str, place: usize) -> Option<usize> {
+        Some(self.keys.get(name)?.added.get(place)?.uid)
+    }
+
     /// Applies `step` to the model and returns the expected result.
     pub(super) fn expect(&mut self, step: &Step, kept: u32) -> StepResult {
         let until = self.hours + u64::from(kept) + 1;
@@ -234,6 +275,13 @@ impl Model {
                 _ => StepResult::Unsupported,
             },
             Step::Restore(name, place, how) => self.restore(name, *place, how),
+            Step::AddAgain(name, place) => match self.keys.get_mut(name) {
+                Some(key) if *place < key.added.len() => {
+                    key.hmac_of = key.added[*place].hmac_of;
+                    StepResult::Done
+                }
+                _ => StepResult::NotFound,
+            },
             Step::Purge(name, place) => match self.deleted_index(name, *place) {
                 Some(at) => {
                     self.deleted.remove(at);
@@ -264,11 +312,13 @@ impl Model {
             if key.schedule.is_some_and(|(_, next)| next <= hours) {
                 key.rotate(hours);
             }
-            for stage in &mut key.versions {
-                if matches!(stage, KeyVersionStage::Removed(until) if *until <= hours) {
-                    *stage = KeyVersionStage::Erased;
-                }
-            }
+            key.erase_expired(hours);
+        }
+        let removed = self.deleted.iter_mut().map(|(_, _, key)| key);
+        for key in self.keys.values_mut().chain(removed) {
+            key.added
+                .iter_mut()
+                .for_each(|added| added.erase_expired(hours));
         }
         self.deleted.retain(|(_, until, _)| *until > hours);
     }
@@ -308,9 +358,6 @@ impl Model {
         if self.has(to) {
             return StepResult::Exists;
         }
-        if matches!(how, RestoreMode::As(_)) && !self.deleted[at].2.added.is_empty() {
-            return StepResult::Refused;
-        }
         let key = self.deleted.remove(at).2;
         self.keys.insert(to, key);
         StepResult::Done
@@ -339,6 +386,11 @@ fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> StepResult {
         Step::Erase(_, number) => (*number as usize, None),
         _ => panic!("{step:?}"),
     };
+    if matches!(change, None | Some(VersionChange::Restore))
+        && let Some(result) = key.change_added_version(number, change.is_none())
+    {
+        return result;
+    }
     let encrypting = key.encrypting();
     let known = key.versions.get_mut(number - 1);
     let Some(stage) = known.filter(|stage| **stage != KeyVersionStage::LeftOut) else {

@@ -186,7 +186,9 @@ impl TestCluster {
                 .for_each(|one| one.next = 0);
             let stage = removal.map(|(_, stage)| match stage {
                 DeletedStage::Kept { .. } => DeletedStage::Kept { until: 0 },
-                added @ DeletedStage::Added { .. } => added,
+                added @ (DeletedStage::Added { .. } | DeletedStage::AddedWithHmacOf { .. }) => {
+                    added
+                }
             });
             (key, stage)
         });
@@ -250,6 +252,7 @@ fn only_missing_keys_are_created() {
         conflicts: names(&["other"]),
         reasons: [MergeConflict::OtherKey].into(),
         same: 1,
+        has_lost_keys: true,
         ..MergeReport::default()
     };
     assert_eq!(cluster.merge(&snapshot), expected);
@@ -380,10 +383,57 @@ fn a_key_that_was_replaced_in_the_cluster_is_reported_until_all_its_versions_dec
     snapshot.rotate("key");
     snapshot.retire_version("key", 2, 1);
     cluster.merge(&snapshot);
-    let reasons = cluster.compare(&snapshot).reasons;
-    assert_eq!(reasons, [MergeConflict::CannotEnable].into());
+    assert_eq!(cluster.compare(&snapshot).same, 1);
     let versions = cluster.state.deleted_versions_of("key", first);
-    assert!(versions.map(|(number, _)| number).eq([3]));
+    let stages = Vec::from_iter(versions.map(|(number, version)| (number, version.stage)));
+    assert_eq!(
+        stages,
+        [(2, VersionStage::Disabled), (3, VersionStage::Used)]
+    );
+}
+
+/// A schedule rotates the key between a recovery and the merge, so both sides have another version 2.
+#[test]
+fn a_version_that_both_sides_created_is_merged_as_an_added_key() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    let mut cluster = snapshot.fork();
+    snapshot.rotate("key");
+    cluster.rotate("key");
+    let own = cluster.secrets("key");
+    let merged = cluster.merge(&snapshot);
+    assert_eq!(
+        (merged.missing, merged.conflicts),
+        (names(&["key"]), names(&[]))
+    );
+    assert_eq!(cluster.secrets("key"), own);
+    let second = |(key, _): &(WholeKey, _)| key.version(2).cloned();
+    let (added, lost) = (
+        cluster.comparable("key").remove(1),
+        snapshot.comparable("key").remove(0),
+    );
+    assert_eq!(second(&added), second(&lost));
+    assert_eq!(
+        added.1.and_then(DeletedStage::added_to),
+        Some(cluster.id("key"))
+    );
+    assert_eq!(cluster.compare(&snapshot).same, 1);
+}
+
+#[test]
+fn a_comparison_tells_lost_keys_from_deleted_keys() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    let mut cluster = snapshot.fork();
+    let mut rotated = snapshot.fork().fork();
+    rotated.rotate("key");
+    assert!(cluster.compare(&rotated).has_lost_keys);
+    let id = cluster.remove("key");
+    cluster.purge("key", id);
+    cluster.create("key");
+    assert!(!cluster.compare(&snapshot).has_lost_keys);
+    snapshot.create("later");
+    assert!(cluster.compare(&snapshot).has_lost_keys);
 }
 
 #[test]
@@ -401,6 +451,7 @@ fn keys_that_need_level_3_are_left_out_below_it() {
         missing: names(&["rotated"]),
         conflicts: names(&["disabled", "first-disabled", "removed"]),
         reasons: [MergeConflict::LevelTooLow].into(),
+        has_lost_keys: true,
         ..MergeReport::default()
     };
     assert_eq!(cluster.merge(&snapshot), expected);
@@ -596,7 +647,9 @@ proptest! {
             };
             for (number, version) in later_versions(key) {
                 let own = own.version(number).expect("a version");
-                prop_assert!(own.sealed == version.sealed || own.sealed.is_empty() || version.sealed.is_empty());
+                let mut same_number = after.iter().filter_map(|(key, _)| key.version(number));
+                let is_kept = same_number.any(|known| known.sealed == version.sealed);
+                prop_assert!(is_kept || own.sealed.is_empty() || version.sealed.is_empty());
             }
         }
     }

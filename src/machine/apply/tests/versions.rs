@@ -12,7 +12,7 @@ use crate::machine::{
     VersionStage,
 };
 
-fn create(id: RequestId, name: &str) -> Proposal {
+pub(super) fn create(id: RequestId, name: &str) -> Proposal {
     let (name, record) = (name.to_owned(), key(1, 1));
     proposal(id, Op::CreateKey { name, record })
 }
@@ -23,7 +23,7 @@ fn delete(id: RequestId, name: &str) -> Proposal {
 }
 
 /// Builds the proposal `id` that adds version `number` to the key `k`, which the request `key` created.
-fn add(id: RequestId, key: RequestId, number: u32) -> Proposal {
+pub(super) fn add(id: RequestId, key: RequestId, number: u32) -> Proposal {
     let filling = u8::try_from(number % 256).expect("a byte");
     let (name, record) = ("k".to_owned(), version(1, filling));
     let added = Op::AddVersion {
@@ -41,7 +41,7 @@ fn use_version(id: RequestId, key: RequestId, number: u32) -> Proposal {
 }
 
 /// Returns a state with the key `k`, created by request 1.
-fn with_key() -> State {
+pub(super) fn with_key() -> State {
     let mut state = State::default();
     let (outcomes, _) = state.apply(&command(&[
         founding_proposal(),
@@ -55,11 +55,11 @@ fn with_key() -> State {
     state
 }
 
-fn run(state: &mut State, proposal: &Proposal) -> Outcome {
+pub(super) fn run(state: &mut State, proposal: &Proposal) -> Outcome {
     apply_one(state, proposal).0
 }
 
-fn rejected(rejection: Rejection) -> Outcome {
+pub(super) fn rejected(rejection: Rejection) -> Outcome {
     Outcome::Rejected(rejection)
 }
 

@@ -12,6 +12,7 @@ use crate::crypto::at_rest::ClusterId;
 use crate::machine::{Command, Reply, codec};
 use crate::raft::error::{ClusterError, ProposeError};
 use crate::raft::levels::LevelSupport;
+use crate::raft::member_settings::MemberSettings;
 use crate::raft::messages::CommittedBatch;
 use crate::raft::peers::{NodeDescription, PeerClient, PeerFuture};
 use crate::raft::pre_vote::PreVoteReply;
@@ -287,6 +288,11 @@ fn description(
             duplicates,
             expects_cluster: answer.expects_cluster,
             rejects_leader: answer.rejects_leader,
+            settings: answer.stale_reads_ms.map(|millis| MemberSettings {
+                stale_reads: Duration::from_millis(millis),
+                keep_deleted_hours: answer.keep_deleted_hours.unwrap_or_default(),
+                rotate_every_hours: answer.rotate_every_hours.unwrap_or_default(),
+            }),
         }),
         false => Err(garbled(
             "the node that answered is not the one named in its certificate",

@@ -32,6 +32,7 @@ impl ControlService for NodeServer {
         }
         caller?;
         let description = self.control.describe().await;
+        let settings = description.settings;
         let state = match description.is_fresh {
             true => State::Fresh,
             false => State::Member,
@@ -59,9 +60,10 @@ impl ControlService for NodeServer {
             expects_cluster: description.expects_cluster,
             rejects_leader: description.rejects_leader,
             raise_level_after_seconds: description.support.delay.as_secs(),
-            stale_reads_ms: None,
-            keep_deleted_hours: None,
-            rotate_every_hours: None,
+            stale_reads_ms: settings
+                .map(|one| u64::try_from(one.stale_reads.as_millis()).unwrap_or(u64::MAX)),
+            keep_deleted_hours: settings.map(|one| one.keep_deleted_hours),
+            rotate_every_hours: settings.map(|one| one.rotate_every_hours),
         }))
     }
 

@@ -121,6 +121,7 @@ impl ControlRpc for StubControlService {
                 duplicates: Vec::new(),
                 expects_cluster: false,
                 rejects_leader: false,
+                settings: None,
             }
         })
     }

@@ -1,0 +1,167 @@
+//! Tests of the rules for removed keys. Where feature level 3 changes what an existing operation does, they also check
+//! that level 2 behaves like the release that introduced it.
+
+use super::versions::{add, create, rejected, run, with_key};
+use crate::base::clock::Timestamp;
+use crate::base::limits::KEY_DELETED_MAX;
+use crate::machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use crate::machine::samples::{key, proposal};
+use crate::machine::{Level, Op, Outcome, Proposal, Rejection, RequestId, State};
+
+const LEVELS: [(Level, bool); 2] = [(KEY_VERSIONS_LEVEL, false), (REMOVED_KEY_RULES_LEVEL, true)];
+
+/// Returns a state with the key `k`, created by request 1.
+fn at_level(level: Level) -> State {
+    let mut state = with_key();
+    run(
+        &mut state,
+        &proposal(u128::MAX - 2, Op::RaiseLevel { level }),
+    );
+    state
+}
+
+/// Returns the time `seconds` after the creation of a sample key.
+fn after(seconds: i64) -> Timestamp {
+    let seconds = key(1, 1).created_at.seconds + seconds;
+    Timestamp { seconds, nanos: 0 }
+}
+
+fn retire(id: RequestId, deleted_at: Timestamp) -> Proposal {
+    let (name, hours) = ("k".to_owned(), 5);
+    proposal(
+        id,
+        Op::RetireKey {
+            name,
+            deleted_at,
+            hours,
+        },
+    )
+}
+
+fn add_with_hmac(id: RequestId, key: RequestId, to: RequestId) -> Proposal {
+    let (name, gives_hmac) = ("k".to_owned(), true);
+    proposal(
+        id,
+        Op::AddDeletedKey {
+            name,
+            key,
+            to,
+            gives_hmac,
+        },
+    )
+}
+
+#[test]
+fn short_lived_keys_do_not_displace_a_long_lived_key() {
+    const DAY: i64 = 24 * 3600;
+    for (level, has_new_rules) in LEVELS {
+        let mut state = at_level(level);
+        run(&mut state, &retire(2, after(DAY)));
+        for number in 1..=KEY_DELETED_MAX as u128 + 5 {
+            let at = after(DAY + 10 * i64::try_from(number).expect("a number"));
+            let (name, mut record) = ("k".to_owned(), key(1, 1));
+            record.created_at = at;
+            run(
+                &mut state,
+                &proposal(number * 10, Op::CreateKey { name, record }),
+            );
+            assert_eq!(
+                run(&mut state, &retire(number * 10 + 1, at)),
+                Outcome::Deleted
+            );
+        }
+        assert_eq!(state.counts().deleted, KEY_DELETED_MAX);
+        assert_eq!(state.deleted_key("k", 1).is_some(), has_new_rules);
+    }
+}
+
+#[test]
+fn a_restorable_removal_is_rejected_if_a_key_would_be_lost() {
+    let restorably = |id, hours| {
+        let (name, deleted_at) = ("k".to_owned(), after(0));
+        proposal(
+            id,
+            Op::RetireKeyRestorably {
+                name,
+                deleted_at,
+                hours,
+            },
+        )
+    };
+    let mut state = at_level(REMOVED_KEY_RULES_LEVEL);
+    assert_eq!(
+        run(&mut state, &restorably(2, 0)),
+        rejected(Rejection::InvalidRecord)
+    );
+    assert_eq!(run(&mut state, &restorably(3, 5)), Outcome::Deleted);
+    for number in 1..KEY_DELETED_MAX as u128 {
+        run(&mut state, &create(number * 10, "k"));
+        assert_eq!(
+            run(&mut state, &restorably(number * 10 + 1, 5)),
+            Outcome::Deleted
+        );
+    }
+    run(&mut state, &create(4, "k"));
+    assert_eq!(
+        run(&mut state, &restorably(5, 5)),
+        rejected(Rejection::TooMany)
+    );
+    assert!(state.key("k").is_some() && state.deleted_key("k", 1).is_some());
+}
+
+#[test]
+fn removals_keep_their_order_if_a_clock_was_ahead() {
+    for (level, has_new_rules) in LEVELS {
+        let mut state = at_level(level);
+        run(&mut state, &retire(2, after(3600)));
+        run(&mut state, &create(3, "k"));
+        run(&mut state, &retire(4, after(60)));
+        let time = |id| {
+            state
+                .deleted_key("k", id)
+                .expect("a removed key")
+                .deleted_at
+        };
+        assert_eq!(time(3) > time(1), has_new_rules);
+    }
+}
+
+#[test]
+fn a_new_request_for_the_same_addition_changes_no_hmac_key() {
+    for (level, has_new_rules) in LEVELS {
+        let mut state = at_level(level);
+        let steps = [
+            retire(2, after(1)),
+            create(3, "k"),
+            add_with_hmac(4, 1, 3),
+            retire(5, after(2)),
+            create(6, "k"),
+            add_with_hmac(7, 3, 6),
+            add_with_hmac(8, 3, 6),
+        ];
+        for step in steps {
+            let outcome = run(&mut state, &step);
+            assert!(!matches!(outcome, Outcome::Rejected(_)), "{step:?}");
+        }
+        let first = state.deleted_key("k", 1).expect("a removed key");
+        assert_eq!(first.provides_hmac_key(), has_new_rules);
+    }
+}
+
+#[test]
+fn a_rotation_is_rejected_if_an_added_key_has_taken_its_version_number() {
+    for (level, has_new_rules) in LEVELS {
+        let mut state = at_level(level);
+        for step in [
+            add(2, 1, 2),
+            retire(3, after(1)),
+            create(4, "k"),
+            add_with_hmac(5, 1, 4),
+        ] {
+            run(&mut state, &step);
+        }
+        let outcome = run(&mut state, &add(6, 4, 2));
+        assert_eq!(outcome == rejected(Rejection::Changed), has_new_rules);
+        assert_eq!(run(&mut state, &add(7, 4, 3)), Outcome::Done);
+    }
+}

@@ -1,0 +1,128 @@
+//! Finds the members that may still use a key, a key version or a root key that the cluster has withdrawn.
+//!
+//! A member no longer uses it if it has applied the change, or if it has been out of contact for longer than its own
+//! `cluster.stale_reads`. The state has no reliable time of a change, so this node notes how far its own state was at
+//! regular checkpoints.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::handle::RaftHandle;
+use super::member_settings::LastReport;
+use crate::crypto::at_rest::Epoch;
+use crate::machine::{State, VersionChanges};
+
+/// Time that is added to a member's `cluster.stale_reads`, for messages in flight and clocks that run at different speeds.
+const STALE_READS_MARGIN: Duration = Duration::from_secs(10);
+
+/// Maximum number of checkpoints. A new one is only added after a change.
+const CHECKPOINTS_MAX: usize = 1024;
+
+/// A change after which something must no longer be used.
+#[derive(Clone, Copy)]
+pub enum Withdrawal<'a> {
+    /// The removal of a key with this name, or of one of its versions.
+    OfKey(&'a str),
+    /// The end of the last rotation of the root key.
+    OfRootKey,
+}
+
+/// How far this node's state was at one moment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Progress {
+    /// Revision of the last change to key versions and removed keys.
+    revision: u64,
+    /// Epoch of the oldest root key in use.
+    oldest_epoch: Option<Epoch>,
+}
+
+/// The progress of this node's state over time, oldest first.
+#[derive(Default)]
+pub(super) struct Checkpoints(Mutex<VecDeque<(Instant, Progress)>>);
+
+impl Checkpoints {
+    /// Returns a progress that this node had reached at least `age` ago, or `None` if there is no checkpoint that old.
+    fn before(&self, age: Duration) -> Option<Progress> {
+        let checkpoints = self.lock();
+        let found = checkpoints.iter().rfind(|(at, _)| at.elapsed() >= age);
+        found.map(|(_, progress)| *progress)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(Instant, Progress)>> {
+        // Ignore poisoning: no operation leaves the list half-updated.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl RaftHandle {
+    pub(super) fn record_checkpoint(&self) {
+        let progress = self.progress();
+        let mut checkpoints = self.shared.checkpoints.lock();
+        if checkpoints.back().is_none_or(|(_, last)| *last != progress) {
+            if checkpoints.len() >= CHECKPOINTS_MAX {
+                checkpoints.pop_front();
+            }
+            checkpoints.push_back((Instant::now(), progress));
+        }
+    }
+
+    fn progress(&self) -> Progress {
+        Progress {
+            revision: self.version_changes().revision(),
+            oldest_epoch: self.with_state(oldest_epoch),
+        }
+    }
+
+    /// Returns the names of the members that may not know of `withdrawal` and may still serve clients. Call this after a
+    /// read barrier.
+    pub async fn members_unaware_of(&self, withdrawal: Withdrawal<'_>) -> Vec<String> {
+        let mut unaware = Vec::new();
+        for (member, responds) in self.unconfirmed_members().await {
+            let report = self.shared.last_reports.of(member.id);
+            if !report.is_some_and(|report| self.is_harmless(withdrawal, report, responds)) {
+                unaware.push(member.member.name);
+            }
+        }
+        unaware
+    }
+
+    /// Returns whether a member that has not caught up had applied `withdrawal` at its last report, or has stopped
+    /// serving since.
+    fn is_harmless(&self, withdrawal: Withdrawal<'_>, report: LastReport, responds: bool) -> bool {
+        // A member that responds may be in contact with the leader without applying its log.
+        let stale_reads = report
+            .settings
+            .filter(|_| !responds)
+            .map(|settings| settings.stale_reads);
+        let before = stale_reads.and_then(|time| {
+            let age = time
+                .saturating_add(time / 100)
+                .saturating_add(STALE_READS_MARGIN);
+            self.shared.checkpoints.before(age)
+        });
+        match withdrawal {
+            Withdrawal::OfKey(name) => {
+                let applied = report.applied.map(|index| index.saturating_add(1));
+                let known = applied.max(before.map(|progress| progress.revision));
+                known.is_some_and(|known| is_unchanged_since(&self.version_changes(), known, name))
+            }
+            Withdrawal::OfRootKey => {
+                let epoch = self.with_state(oldest_epoch);
+                report.clean_epoch == epoch || before.is_some_and(|then| then.oldest_epoch == epoch)
+            }
+        }
+    }
+}
+
+fn oldest_epoch(state: &State) -> Option<Epoch> {
+    state.roots().first().map(|root| root.epoch)
+}
+
+/// Returns whether the versions and removed keys of `name` are known not to have changed after `revision`.
+fn is_unchanged_since(changes: &VersionChanges, revision: u64, name: &str) -> bool {
+    let changed = changes.keys_changed_since(revision.min(changes.revision()));
+    changed.is_some_and(|names| !names.contains(name))
+}
