@@ -12,7 +12,6 @@ use crate::disk::{create_on, hmac, replace_data};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::proxy::LinkMode;
-use crate::harness::rng::Rng;
 use crate::harness::server::free_port;
 use crate::harness::volume::copy_directory;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
@@ -442,10 +441,7 @@ async fn transfer_leadership(cluster: &mut Cluster, wanted: &[usize]) -> usize {
 /// treat the log position that it remembers as the latest one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_immediately_restarted_leader_misses_no_acknowledged_change() {
-    let mut cluster = Cluster::prepare(3);
-    let network = cluster.route_through_proxies(&mut Rng::new(5));
-    cluster.start_all();
-    cluster.until_all_ready().await;
+    let (mut cluster, network) = Cluster::start_with_proxies(5).await;
     for round in 0..3 {
         let leader = cluster.leader().await;
         let batch = names(&format!("round-{round}"), 3);

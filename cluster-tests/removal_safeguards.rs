@@ -12,13 +12,12 @@ use crate::harness::cluster::Cluster;
 use crate::harness::http::ClientSettings;
 use crate::harness::proxy::LinkMode;
 use crate::harness::pty::Terminal;
-use crate::harness::rng::Rng;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::single_node::single_node_config;
 use crate::harness::volume::DiskCopy;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 use crate::removed_keys::{succeeded, until_status};
-use crate::rotation::{decrypt, encrypt, rotate, send, send_ok};
+use crate::rotation::{assert_decrypts, decrypt, encrypt, rotate, send, send_ok};
 
 /// Creates the key `k`. Rotates it to wait for the feature level at which removed keys are kept.
 async fn create_key(dial: &ClientSettings) {
@@ -126,6 +125,55 @@ async fn a_snapshot_with_lost_keys_is_not_replaced() {
     succeeded(&snapshot(&server, "save"));
 }
 
+/// The section `keys` creates a lost key again, with another value. The test follows the manual from there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_predefined_key_that_was_lost_and_created_again_decrypts_all_data_after_a_merge() {
+    let run = TestDirectory::new();
+    let (mut server, _) = start_with_key(&run, "").await;
+    server.kill();
+    let old_disk = DiskCopy::of(&run.path("data"));
+    let config = run.read("server.yml").replace("predefined-key", "later");
+    let start_and_encrypt = async |file| {
+        let server = Server::with_config(&run, file, &config);
+        let dial = ClientSettings::named(server.port, "admin");
+        until_status(200, async || {
+            send(&dial, "GET", "/v1/key/describe/later", &Value::Null).await
+        })
+        .await;
+        let ciphertext = encrypt(&dial, "later").await;
+        (server, dial, ciphertext)
+    };
+    let kes = |server: &Server, command: &str| {
+        run.kes(
+            server.port,
+            &api_key("admin"),
+            &Vec::from_iter(command.split(' ')),
+        )
+    };
+    let (mut server, _, lost) = start_and_encrypt("first.yml").await;
+    succeeded(&kes(&server, "cluster snapshot save -k daily"));
+    server.kill();
+    old_disk.restore_over(&run.path("data"));
+    let (server, dial, newer) = start_and_encrypt("second.yml").await;
+
+    let conflict = kes(&server, "cluster snapshot merge -k daily");
+    let message = String::from_utf8_lossy(&conflict.stderr);
+    assert!(
+        conflict.status.code() == Some(3)
+            && message.contains("'Two keys with one name' in snapshots.md"),
+        "{conflict:?}"
+    );
+    for command in [
+        "key rm -k later",
+        "cluster snapshot merge -k daily",
+        "key restore -k --add later",
+    ] {
+        succeeded(&kes(&server, command));
+    }
+    assert_decrypts(&dial, "later", &lost).await;
+    assert_decrypts(&dial, "later", &newer).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_longest_retention_of_all_members_applies() {
     let mut cluster = Cluster::prepare(3);
@@ -141,10 +189,7 @@ async fn the_longest_retention_of_all_members_applies() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_node_does_not_reject_the_data_of_a_newer_key() {
-    let mut cluster = Cluster::prepare(3);
-    let network = cluster.route_through_proxies(&mut Rng::new(19));
-    cluster.start_all();
-    cluster.until_all_ready().await;
+    let (cluster, network) = Cluster::start_with_proxies(19).await;
     let (leader, dials) = (cluster.leader().await, cluster.dials());
     let isolated = (leader + 1) % 3;
     send_ok(&dials[leader], "PUT", "/v1/key/create/k", &Value::Null).await;

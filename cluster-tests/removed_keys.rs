@@ -12,7 +12,6 @@ use crate::harness::certs::api_key;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::proxy::LinkMode;
-use crate::harness::rng::Rng;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, until};
@@ -191,10 +190,7 @@ async fn a_purged_key_is_gone_from_the_disk() {
 /// purge would lose their data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_purged_while_a_member_may_encrypt_with_it() {
-    let mut cluster = Cluster::prepare(3);
-    let network = cluster.route_through_proxies(&mut Rng::new(3));
-    cluster.start_all();
-    cluster.until_all_ready().await;
+    let (mut cluster, network) = Cluster::start_with_proxies(3).await;
     let dials = cluster.dials();
     for key in ["other", "rotated", "removed"] {
         let path = format!("/v1/key/create/{key}");

@@ -7,7 +7,6 @@ use rustix::process::Signal;
 
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::proxy::LinkMode;
-use crate::harness::rng::Rng;
 use crate::harness::server::free_port;
 use crate::harness::single_node::generate_root_key;
 
@@ -19,6 +18,21 @@ pub(crate) fn install_root_keys<'a>(nodes: impl IntoIterator<Item = &'a mut Node
         node.run.write("root.key", keys);
         node.reload();
     }
+}
+
+/// Returns the root key of `cluster` and a new one, as lines of a root key file.
+fn old_and_new_root_key(cluster: &Cluster) -> (String, String) {
+    let run = &cluster.nodes[0].run;
+    generate_root_key(run, "new.key");
+    (cluster.root_key.clone(), run.read("new.key"))
+}
+
+/// Makes a new root key the first one on all nodes, as the manual describes, and returns it.
+fn prepare_rotation(cluster: &mut Cluster) -> String {
+    let (old, new) = old_and_new_root_key(cluster);
+    install_root_keys(&mut cluster.nodes, &format!("{old}{new}"));
+    install_root_keys(&mut cluster.nodes, &format!("{new}{old}"));
+    new
 }
 
 /// Asserts that a command failed and returns its error output.
@@ -41,9 +55,7 @@ fn epoch(output: &Output) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_root_key_is_rotated_only_if_it_is_first_on_all_nodes() {
     let mut cluster = Cluster::start(3).await;
-    let old = cluster.root_key.clone();
-    generate_root_key(&cluster.nodes[0].run, "new.key");
-    let new = cluster.nodes[0].run.read("new.key");
+    let (old, new) = old_and_new_root_key(&cluster);
     install_root_keys(&mut cluster.nodes, &format!("{old}{new}"));
     install_root_keys(&mut cluster.nodes[..2], &format!("{new}{old}"));
     for node in &cluster.nodes {
@@ -65,15 +77,8 @@ async fn the_root_key_is_rotated_only_if_it_is_first_on_all_nodes() {
 /// reach one follower late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_follower_accepts_the_removal_of_the_old_root_key() {
-    let mut cluster = Cluster::prepare(3);
-    let network = cluster.route_through_proxies(&mut Rng::new(1));
-    cluster.start_all();
-    cluster.until_all_ready().await;
-    let old = cluster.root_key.clone();
-    generate_root_key(&cluster.nodes[0].run, "new.key");
-    let new = cluster.nodes[0].run.read("new.key");
-    install_root_keys(&mut cluster.nodes, &format!("{old}{new}"));
-    install_root_keys(&mut cluster.nodes, &format!("{new}{old}"));
+    let (mut cluster, network) = Cluster::start_with_proxies(1).await;
+    let new = prepare_rotation(&mut cluster);
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     let (mean, jitter) = (Duration::from_millis(150), Duration::ZERO);
@@ -87,9 +92,7 @@ async fn a_lagging_follower_accepts_the_removal_of_the_old_root_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replaced_root_key_is_used_again_only_on_request() {
     let mut cluster = Cluster::start(1).await;
-    let old = cluster.root_key.clone();
-    generate_root_key(&cluster.nodes[0].run, "new.key");
-    let new = cluster.nodes[0].run.read("new.key");
+    let (old, new) = old_and_new_root_key(&cluster);
     install_root_keys(&mut cluster.nodes, &format!("{new}{old}"));
     assert_eq!(epoch(&cluster.nodes[0].kes(&ROTATE)), 2);
     let cluster_port = free_port();
@@ -117,15 +120,8 @@ async fn a_replaced_root_key_is_used_again_only_on_request() {
 /// One member responds to the checks before the rotation, but receives no log entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_old_root_key_is_kept_while_a_member_may_use_it() {
-    let mut cluster = Cluster::prepare(3);
-    let network = cluster.route_through_proxies(&mut Rng::new(2));
-    cluster.start_all();
-    cluster.until_all_ready().await;
-    let old = cluster.root_key.clone();
-    generate_root_key(&cluster.nodes[0].run, "new.key");
-    let new = cluster.nodes[0].run.read("new.key");
-    install_root_keys(&mut cluster.nodes, &format!("{old}{new}"));
-    install_root_keys(&mut cluster.nodes, &format!("{new}{old}"));
+    let (mut cluster, network) = Cluster::start_with_proxies(2).await;
+    let new = prepare_rotation(&mut cluster);
     let leader = cluster.leader().await;
     let (behind, other) = ((leader + 1) % 3, (leader + 2) % 3);
     network.set(leader, behind, LinkMode::Reset);

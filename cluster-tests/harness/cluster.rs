@@ -421,6 +421,15 @@ impl Cluster {
         });
     }
 
+    /// Starts a cluster of three nodes whose traffic passes through proxies, and waits until all nodes are ready.
+    pub(crate) async fn start_with_proxies(seed: u64) -> (Self, Network) {
+        let mut cluster = Self::prepare(3);
+        let network = cluster.route_through_proxies(&mut Rng::new(seed));
+        cluster.start_all();
+        cluster.until_all_ready().await;
+        (cluster, network)
+    }
+
     /// Starts a cluster of `count` nodes and waits until all are ready.
     pub(crate) async fn start(count: usize) -> Self {
         let mut cluster = Self::prepare(count);

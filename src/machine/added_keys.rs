@@ -171,15 +171,8 @@ impl Batch<'_> {
             None if number == FIRST_VERSION => return Err(Rejection::NotRemoved),
             None => return Err(Rejection::NotFound),
         };
-        match version.stage {
-            VersionStage::Removed { until } if !wipes && until > self.state.hours() => {
-                return Err(Rejection::Changed);
-            }
-            VersionStage::Removed { .. } => {}
-            VersionStage::Erased => return Ok(Outcome::Done),
-            VersionStage::Added | VersionStage::Used | VersionStage::Disabled => {
-                return Err(Rejection::NotRemoved);
-            }
+        if !self.needs_erasing(version.stage, wipes)? {
+            return Ok(Outcome::Done);
         }
         if number == FIRST_VERSION {
             self.replace_first_secret(&mut deleted.key, first)?;

@@ -16,6 +16,7 @@ pub mod level;
 mod logged;
 mod merge;
 mod migration;
+mod op_properties;
 pub mod outcome;
 mod recent_changes;
 pub mod record;

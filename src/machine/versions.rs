@@ -285,15 +285,9 @@ impl Batch<'_> {
         wipes: bool,
     ) -> Result<Outcome, Rejection> {
         self.check_key(name, key)?;
-        match self.state.stage(name, number) {
-            // The version was restored and removed again after its erasure was proposed, so it hasn't expired yet.
-            Some(VersionStage::Removed { until }) if !wipes && until > self.state.hours() => {
-                return Err(Rejection::Changed);
-            }
-            Some(VersionStage::Removed { .. }) => {}
-            Some(VersionStage::Erased) => return Ok(Outcome::Done),
-            Some(_) => return Err(Rejection::NotRemoved),
-            None => return Err(Rejection::NotFound),
+        let stage = self.state.stage(name, number);
+        if !self.needs_erasing(stage.ok_or(Rejection::NotFound)?, wipes)? {
+            return Ok(Outcome::Done);
         }
         if number == FIRST_VERSION {
             let mut record = self.state.key(name).ok_or(Rejection::NotFound)?.clone();
@@ -307,6 +301,26 @@ impl Batch<'_> {
             self.count_purge();
         }
         Ok(Outcome::Done)
+    }
+
+    /// Checks that a version in `stage` may be erased, and returns `false` if it has been erased already. Only an explicit
+    /// purge (`wipes`) may erase a version before its time is over.
+    pub(super) fn needs_erasing(
+        &self,
+        stage: VersionStage,
+        wipes: bool,
+    ) -> Result<bool, Rejection> {
+        match stage {
+            // The version was restored and removed again after its erasure was proposed, so it hasn't expired yet.
+            VersionStage::Removed { until } if !wipes && until > self.state.hours() => {
+                Err(Rejection::Changed)
+            }
+            VersionStage::Removed { .. } => Ok(true),
+            VersionStage::Erased => Ok(false),
+            VersionStage::Added | VersionStage::Used | VersionStage::Disabled => {
+                Err(Rejection::NotRemoved)
+            }
+        }
     }
 
     /// Erases the first version in `record`. `placeholder` keeps the key's HMAC key, creation time and owner.

@@ -1,7 +1,7 @@
 //! Tests of the rules for removed keys. Where feature level 3 changes what an existing operation does, they also check
 //! that level 2 behaves like the release that introduced it.
 
-use super::versions::{add, create, rejected, run, with_key};
+use super::versions::{add, create, rejected, retire, run, with_key};
 use crate::base::clock::Timestamp;
 use crate::base::limits::KEY_DELETED_MAX;
 use crate::machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
@@ -24,18 +24,6 @@ fn at_level(level: Level) -> State {
 fn after(seconds: i64) -> Timestamp {
     let seconds = key(1, 1).created_at.seconds + seconds;
     Timestamp { seconds, nanos: 0 }
-}
-
-fn retire(id: RequestId, deleted_at: Timestamp) -> Proposal {
-    let (name, hours) = ("k".to_owned(), 5);
-    proposal(
-        id,
-        Op::RetireKey {
-            name,
-            deleted_at,
-            hours,
-        },
-    )
 }
 
 fn add_with_hmac(id: RequestId, key: RequestId, to: RequestId) -> Proposal {

@@ -63,6 +63,19 @@ pub(super) fn rejected(rejection: Rejection) -> Outcome {
     Outcome::Rejected(rejection)
 }
 
+/// Returns a proposal that removes the key `k`, which can then be restored for 5 hours.
+pub(super) fn retire(id: RequestId, deleted_at: Timestamp) -> Proposal {
+    let (name, hours) = ("k".to_owned(), 5);
+    proposal(
+        id,
+        Op::RetireKey {
+            name,
+            deleted_at,
+            hours,
+        },
+    )
+}
+
 #[test]
 fn a_version_number_is_assigned_only_once() {
     let mut state = with_key();
@@ -143,14 +156,6 @@ fn a_late_rotation_does_not_affect_a_newer_key_with_the_same_name() {
 #[test]
 fn a_repeated_addition_changes_no_hmac_key() {
     let mut state = with_key();
-    let retire = |id| {
-        let retired = Op::RetireKey {
-            name: "k".to_owned(),
-            deleted_at: Timestamp::ZERO,
-            hours: 5,
-        };
-        proposal(id, retired)
-    };
     let add_deleted = |id, key, to| {
         let added = Op::AddDeletedKey {
             name: "k".to_owned(),
@@ -160,10 +165,10 @@ fn a_repeated_addition_changes_no_hmac_key() {
         };
         proposal(id, added)
     };
-    run(&mut state, &retire(2));
+    run(&mut state, &retire(2, Timestamp::ZERO));
     run(&mut state, &create(3, "k"));
     run(&mut state, &add_deleted(4, 1, 3));
-    run(&mut state, &retire(5));
+    run(&mut state, &retire(5, Timestamp::ZERO));
     run(&mut state, &create(6, "k"));
     for _ in 0..2 {
         assert_eq!(run(&mut state, &add_deleted(7, 3, 6)), Outcome::Done);
@@ -246,12 +251,7 @@ fn a_rotated_key_prevents_migration_out_of_the_cluster() {
 #[test]
 fn only_an_explicit_purge_ignores_the_retention_period() {
     let mut state = with_key();
-    let retired = Op::RetireKey {
-        name: "k".to_owned(),
-        deleted_at: Timestamp::ZERO,
-        hours: 5,
-    };
-    run(&mut state, &proposal(2, retired));
+    run(&mut state, &retire(2, Timestamp::ZERO));
     let purge = |id, wipes| {
         let (name, key) = ("k".to_owned(), 1);
         proposal(id, Op::PurgeKey { name, key, wipes })

@@ -140,14 +140,12 @@ impl PeerClient for Dialer {
         member: &'a Member,
         timeout: Duration,
     ) -> PeerFuture<'a, Result<(), ClusterError>> {
-        Box::pin(async move {
-            let request = request_with_timeout(proto::ForgetLeaderRequest {}, timeout);
-            let call = self.control((node, member), timeout, |mut client| async move {
+        let request = request_with_timeout(proto::ForgetLeaderRequest {}, timeout);
+        without_result(
+            self.control((node, member), timeout, |mut client| async move {
                 client.forget_leader(request).await
-            });
-            let asked = call.await.map_err(|error| cluster_error(&error));
-            asked.map(drop)
-        })
+            }),
+        )
     }
 
     fn notify_removal<'a>(
@@ -156,14 +154,12 @@ impl PeerClient for Dialer {
         member: &'a Member,
         timeout: Duration,
     ) -> PeerFuture<'a, Result<(), ClusterError>> {
-        Box::pin(async move {
-            let request = request_with_timeout(proto::NotifyRemovalRequest {}, timeout);
-            let call = self.control((node, member), timeout, |mut client| async move {
+        let request = request_with_timeout(proto::NotifyRemovalRequest {}, timeout);
+        without_result(
+            self.control((node, member), timeout, |mut client| async move {
                 client.notify_removal(request).await
-            });
-            let asked = call.await.map_err(|error| cluster_error(&error));
-            asked.map(drop)
-        })
+            }),
+        )
     }
 
     fn trigger_election<'a>(
@@ -172,15 +168,20 @@ impl PeerClient for Dialer {
         member: &'a Member,
         timeout: Duration,
     ) -> PeerFuture<'a, Result<(), ClusterError>> {
-        Box::pin(async move {
-            let request = request_with_timeout(proto::TriggerElectionRequest {}, timeout);
-            let call = self.control((node, member), timeout, |mut client| async move {
+        let request = request_with_timeout(proto::TriggerElectionRequest {}, timeout);
+        without_result(
+            self.control((node, member), timeout, |mut client| async move {
                 client.trigger_election(request).await
-            });
-            let asked = call.await.map_err(|error| cluster_error(&error));
-            asked.map(drop)
-        })
+            }),
+        )
     }
+}
+
+/// Boxes a call whose response has no content.
+fn without_result<'a, T>(
+    call: impl Future<Output = Result<T, CallError>> + Send + 'a,
+) -> PeerFuture<'a, Result<(), ClusterError>> {
+    Box::pin(async move { call.await.map(drop).map_err(|error| cluster_error(&error)) })
 }
 
 impl Dialer {

@@ -1,0 +1,224 @@
+//! Properties that every operation must define: its feature level, its ciphertexts and its size.
+//!
+//! The matches have no wildcards, so a new operation doesn't compile until it is listed here.
+
+use super::command::{Op, RequestId};
+#[cfg(debug_assertions)]
+use super::level::TEST_ONLY_LEVEL;
+use super::level::{KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL, Level, REMOVED_KEY_RULES_LEVEL};
+use super::merge::MergedKey;
+use super::record::{Sealed, SealedVersion};
+
+impl Op {
+    /// Returns the feature level that a node must support to apply this operation.
+    pub fn level(&self) -> Level {
+        match self {
+            Self::RaiseLevel { level } => *level,
+            Self::Exclude { .. } => 1,
+            Self::RestoreDeleted { deleted, .. } => deleted.stage.level(),
+            Self::AddVersion { .. }
+            | Self::UseVersion { .. }
+            | Self::RestoreVersion { .. }
+            | Self::RestoreSettings { .. }
+            | Self::RestoreDeletedVersion { .. }
+            | Self::RestoreHours { .. }
+            | Self::RetireKey { .. }
+            | Self::ReviveKey { .. }
+            | Self::MoveDeletedKey { .. }
+            | Self::AddDeletedKey { .. }
+            | Self::PurgeKey { .. }
+            | Self::ResealDeleted { .. }
+            | Self::ChangeSetting { .. }
+            | Self::ChangeVersion { .. }
+            | Self::EraseVersion { .. }
+            | Self::NoteUses { .. }
+            | Self::PassHour { .. } => KEY_VERSIONS_LEVEL,
+            Self::MergeKeys { .. } | Self::MergeVersion { .. } => KEY_MERGES_LEVEL,
+            Self::RetireKeyRestorably { .. }
+            | Self::MoveDeletedKeys { .. }
+            | Self::RestoreAddedVersion { .. }
+            | Self::EraseAddedVersion { .. } => REMOVED_KEY_RULES_LEVEL,
+            #[cfg(debug_assertions)]
+            Self::Note { .. } => TEST_ONLY_LEVEL,
+            Self::Found { .. }
+            | Self::CreateKey { .. }
+            | Self::DeleteKey { .. }
+            | Self::PutPolicy { .. }
+            | Self::DeletePolicy { .. }
+            | Self::AssignIdentity { .. }
+            | Self::DeleteIdentity { .. }
+            | Self::BeginRootRotation { .. }
+            | Self::Reseal { .. }
+            | Self::EndRootRotation { .. }
+            | Self::Reserve { .. }
+            | Self::Release { .. }
+            | Self::BeginRestore { .. }
+            | Self::RestoreKey { .. }
+            | Self::RestorePolicy { .. }
+            | Self::RestoreIdentity { .. }
+            | Self::EndRestore { .. }
+            | Self::TakeOver { .. }
+            | Self::ResealReservation { .. }
+            | Self::BeginMigration { .. }
+            | Self::CompleteMigration { .. }
+            | Self::EndMigration { .. }
+            | Self::CreateCopy { .. }
+            | Self::DeleteCopy { .. } => 0,
+        }
+    }
+
+    /// Returns all ciphertexts in this operation that are encrypted with a root key.
+    pub(super) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
+        let mut merged: &[MergedKey] = &[];
+        let mut moved: &[(RequestId, Vec<SealedVersion>)] = &[];
+        let (versions, single): (&[SealedVersion], Option<&Sealed>) = match self {
+            Self::MergeKeys { keys, .. } => {
+                merged = keys;
+                (&[], None)
+            }
+            Self::MoveDeletedKeys { sealed, .. } => {
+                moved = sealed;
+                (&[], None)
+            }
+            Self::CreateKey { record, .. }
+            | Self::CreateCopy { record, .. }
+            | Self::RestoreKey { record, .. } => (&record.versions, None),
+            Self::Reseal { sealed, .. }
+            | Self::ResealReservation { sealed, .. }
+            | Self::ResealDeleted { sealed, .. } => (&[], Some(sealed)),
+            Self::MoveDeletedKey { sealed, .. } => (sealed, None),
+            Self::EraseVersion { first, .. } | Self::EraseAddedVersion { first, .. } => {
+                (&[], first.as_ref())
+            }
+            Self::Reserve { reservation, .. } => (&[], reservation.sealed()),
+            Self::RestoreDeleted { deleted, .. } => (&deleted.key.versions, None),
+            Self::AddVersion { record, .. }
+            | Self::MergeVersion { record, .. }
+            | Self::RestoreVersion { record, .. }
+            | Self::RestoreDeletedVersion { record, .. } => (&[], Some(&record.sealed)),
+            Self::Found { .. }
+            | Self::DeleteKey { .. }
+            | Self::PutPolicy { .. }
+            | Self::DeletePolicy { .. }
+            | Self::AssignIdentity { .. }
+            | Self::DeleteIdentity { .. }
+            | Self::BeginRootRotation { .. }
+            | Self::EndRootRotation { .. }
+            | Self::Release { .. }
+            | Self::BeginRestore { .. }
+            | Self::RestorePolicy { .. }
+            | Self::RestoreIdentity { .. }
+            | Self::EndRestore { .. }
+            | Self::TakeOver { .. }
+            | Self::BeginMigration { .. }
+            | Self::CompleteMigration { .. }
+            | Self::EndMigration { .. }
+            | Self::DeleteCopy { .. }
+            | Self::RaiseLevel { .. }
+            | Self::Exclude { .. }
+            | Self::UseVersion { .. }
+            | Self::RestoreSettings { .. }
+            | Self::RestoreHours { .. }
+            | Self::RetireKey { .. }
+            | Self::ReviveKey { .. }
+            | Self::AddDeletedKey { .. }
+            | Self::PurgeKey { .. }
+            | Self::ChangeSetting { .. }
+            | Self::ChangeVersion { .. }
+            | Self::NoteUses { .. }
+            | Self::RetireKeyRestorably { .. }
+            | Self::RestoreAddedVersion { .. }
+            | Self::PassHour { .. } => (&[], None),
+            #[cfg(debug_assertions)]
+            Self::Note { .. } => (&[], None),
+        };
+        let versions = versions
+            .iter()
+            .chain(moved.iter().flat_map(|(_, versions)| versions));
+        let all = versions.map(|version| &version.sealed).chain(single);
+        let all = all.chain(merged.iter().flat_map(MergedKey::sealed));
+        // An erased version has an empty ciphertext.
+        all.filter(|sealed| !sealed.is_empty())
+    }
+
+    /// Estimates the encoded size in bytes of a proposal with this operation.
+    pub fn size_hint(&self) -> usize {
+        const FIXED: usize = 128;
+        FIXED
+            + match self {
+                Self::CreateKey { name, record }
+                | Self::CreateCopy { name, record, .. }
+                | Self::RestoreKey { name, record, .. } => {
+                    let sealed = record.versions.iter().map(|version| version.sealed.len());
+                    name.len() + record.created_by.len() + sealed.sum::<usize>()
+                }
+                Self::PutPolicy { name, policy } | Self::RestorePolicy { name, policy, .. } => {
+                    let patterns = policy.allow.iter().chain(&policy.deny);
+                    name.len() + patterns.map(|pattern| pattern.len() + 4).sum::<usize>()
+                }
+                Self::Reseal { name, sealed, .. }
+                | Self::ResealReservation { name, sealed, .. }
+                | Self::ResealDeleted { name, sealed, .. } => name.len() + sealed.len(),
+                Self::RestoreDeleted { deleted, .. } => {
+                    let sealed = deleted.key.versions.iter();
+                    let sealed = sealed.map(|version| version.sealed.len());
+                    FIXED + sealed.sum::<usize>()
+                }
+                Self::MoveDeletedKey { sealed, .. } => {
+                    let sealed = sealed.iter().map(|version| version.sealed.len() + 4);
+                    FIXED + sealed.sum::<usize>()
+                }
+                Self::EraseVersion { first, .. } | Self::EraseAddedVersion { first, .. } => {
+                    FIXED + first.as_ref().map_or(0, |sealed| sealed.len())
+                }
+                Self::NoteUses { uses } => {
+                    let names = uses.iter().map(|used| used.name.len() + 8);
+                    names.sum()
+                }
+                Self::Reserve { name, reservation } => {
+                    name.len() + reservation.sealed().map_or(0, |sealed| sealed.len())
+                }
+                Self::AddVersion { name, record, .. }
+                | Self::MergeVersion { name, record, .. }
+                | Self::RestoreVersion { name, record, .. }
+                | Self::RestoreDeletedVersion { name, record, .. } => {
+                    name.len() + record.sealed.len()
+                }
+                Self::MergeKeys { .. } | Self::MoveDeletedKeys { .. } => {
+                    self.sealed().map(|sealed| FIXED + sealed.len()).sum()
+                }
+                Self::BeginRestore { roots, .. } => roots.len() * 48,
+                Self::Found { .. }
+                | Self::DeleteKey { .. }
+                | Self::DeletePolicy { .. }
+                | Self::AssignIdentity { .. }
+                | Self::RestoreIdentity { .. }
+                | Self::DeleteIdentity { .. }
+                | Self::BeginRootRotation { .. }
+                | Self::EndRootRotation { .. }
+                | Self::Release { .. }
+                | Self::TakeOver { .. }
+                | Self::BeginMigration { .. }
+                | Self::CompleteMigration { .. }
+                | Self::EndMigration { .. }
+                | Self::DeleteCopy { .. }
+                | Self::RaiseLevel { .. }
+                | Self::Exclude { .. }
+                | Self::UseVersion { .. }
+                | Self::RestoreSettings { .. }
+                | Self::RestoreHours { .. }
+                | Self::RetireKey { .. }
+                | Self::ReviveKey { .. }
+                | Self::AddDeletedKey { .. }
+                | Self::PurgeKey { .. }
+                | Self::ChangeSetting { .. }
+                | Self::ChangeVersion { .. }
+                | Self::PassHour { .. }
+                | Self::RetireKeyRestorably { .. }
+                | Self::RestoreAddedVersion { .. }
+                | Self::EndRestore { .. } => FIXED,
+                #[cfg(debug_assertions)]
+                Self::Note { text } => FIXED + text.len(),
+            }
+    }
+}
