@@ -6,6 +6,9 @@
 //! faults at about the same times. The behavior of the processes is not deterministic.
 
 mod fault;
+mod key_client;
+mod key_mishaps;
+mod key_owner;
 mod mishap;
 mod mishap_rounds;
 mod operator;

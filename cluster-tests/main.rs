@@ -17,15 +17,12 @@
 )]
 
 mod access;
-#[cfg(feature = "aws")]
 mod access_matrix;
 mod audit;
 mod audit_disk;
 mod auto_unseal;
-#[cfg(feature = "aws")]
 mod aws_deletion;
 mod aws_kms;
-#[cfg(feature = "aws")]
 mod aws_secrets;
 mod backup;
 mod blocked_responses;

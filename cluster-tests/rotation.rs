@@ -82,13 +82,17 @@ pub(crate) async fn hmac(dial: &ClientSettings, key: &str) -> Value {
 }
 
 /// Returns the key version that is encoded in a ciphertext.
-fn version_of(ciphertext: &Value) -> u32 {
-    let bytes = decode_base64(ciphertext.as_str().expect("base64"));
-    let (rest, number) = bytes.split_last_chunk::<4>().expect("a nonce");
+pub(crate) fn version_of(ciphertext: &[u8]) -> u32 {
+    let (rest, number) = ciphertext.split_last_chunk::<4>().expect("a nonce");
     match rest.ends_with(b"kes-vers") {
         true => u32::from_be_bytes(*number),
         false => 1,
     }
+}
+
+/// Returns the key version of a ciphertext in a JSON response.
+fn version_in(ciphertext: &Value) -> u32 {
+    version_of(&decode_base64(ciphertext.as_str().expect("base64")))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -108,7 +112,7 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
         assert_eq!(rotate(rotating, "k").await, version as u64);
         // The rotating node encrypts with the new version immediately, and every node can decrypt.
         let ciphertext = encrypt(rotating, "k").await;
-        assert_eq!(version_of(&ciphertext) as usize, version);
+        assert_eq!(version_in(&ciphertext) as usize, version);
         assert_eq!(ciphertext.as_str().map(str::len), length);
         for dial in &dials {
             assert_decrypts(dial, "k", &ciphertext).await;
@@ -116,13 +120,13 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
         ciphertexts.push(ciphertext);
         for dial in &dials {
             let deadline = Instant::now() + WAIT_TIMEOUT;
-            while version_of(&encrypt(dial, "k").await) as usize != version {
+            while version_in(&encrypt(dial, "k").await) as usize != version {
                 assert!(Instant::now() < deadline, "it encrypts with an old version");
             }
         }
     }
     let garbage = json!("a2VzLXZlcnMAAABj".repeat(5));
-    assert_eq!(version_of(&garbage), 99);
+    assert_eq!(version_in(&garbage), 99);
     for restarted in [false, true] {
         if restarted {
             cluster.nodes.iter_mut().for_each(Node::kill);
@@ -135,7 +139,7 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
                 assert_decrypts(dial, "k", ciphertext).await;
                 let body = json!({"ciphertext": ciphertext, "context": "Y29udGV4dA=="});
                 let rewrapped = send_ok(dial, "POST", "/v1/key/rewrap/k", &body).await;
-                assert_eq!(version_of(&rewrapped["ciphertext"]), 4);
+                assert_eq!(version_in(&rewrapped["ciphertext"]), 4);
                 assert_decrypts(dial, "k", &rewrapped["ciphertext"]).await;
             }
             let wrong = decrypt(dial, "k", &garbage).await;
@@ -210,7 +214,7 @@ async fn a_node_that_missed_a_rotation_never_decrypts_incorrectly() {
             "it waits for the paused node"
         );
         let ciphertext = encrypt(&dials[version % 2], "k").await;
-        assert_eq!(version_of(&ciphertext) as usize, version);
+        assert_eq!(version_in(&ciphertext) as usize, version);
         cluster.nodes[2].server().signal(Signal::CONT);
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
@@ -272,7 +276,7 @@ async fn snapshots_have_all_versions_and_old_keystores_reject_rotation() {
         assert_decrypts(&dial, "k", ciphertext).await;
     }
     assert_eq!(hmac(&dial, "k").await, sum);
-    assert_eq!(version_of(&encrypt(&dial, "k").await), 2);
+    assert_eq!(version_in(&encrypt(&dial, "k").await), 2);
     assert_eq!(rotate(&dial, "k").await, 3);
 }
 
@@ -362,7 +366,7 @@ async fn an_edge_server_forwards_rotation_to_the_central_server() {
     let old = encrypt(dial, "k").await;
     assert_eq!(rotate(dial, "k").await, 2);
     let new = encrypt(dial, "k").await;
-    assert_eq!((version_of(&old), version_of(&new)), (1, 2));
+    assert_eq!((version_in(&old), version_in(&new)), (1, 2));
     let body = json!({"ciphertext": old, "context": "Y29udGV4dA=="});
     let rewrapped = send_ok(dial, "POST", "/v1/key/rewrap/k", &body).await["ciphertext"].clone();
     for ciphertext in [&old, &new, &rewrapped] {

@@ -75,8 +75,11 @@ pub mod internals {
     pub use crate::crypto::certificate::CertificateRequest;
     pub use crate::crypto::cipher::Cipher;
     pub use crate::crypto::key_version::KeyVersion;
+    pub use crate::crypto::versioned_key::VersionedKey;
     pub use crate::crypto::{certificate, pem};
-    pub use crate::keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition};
+    pub use crate::keystore::command::{
+        Change, Deleted, KeyCommand, KeyOrigin, PurgePrecondition, RestoreMode,
+    };
     pub use crate::keystore::{KeyStore, StoreError};
     pub use crate::machine::level::{FINAL_REJECTIONS_LEVEL, supported};
     #[cfg(debug_assertions)]

@@ -37,6 +37,8 @@ pub(super) enum DiskOrMembershipFault {
     Recovery(usize),
     /// Some nodes are upgraded to a newer release and then downgraded again.
     Releases,
+    /// A key or a version is removed and purged while this node is cut off from the other nodes, but not from clients.
+    PurgeDuringPartition(usize),
 }
 
 /// How a member leaves the cluster.
@@ -64,7 +66,7 @@ pub(super) struct OldDisks {
 
 impl DiskOrMembershipFault {
     /// Names of all kinds of mishaps.
-    pub(super) const KINDS: [&'static str; 11] = [
+    const KINDS: [&'static str; 12] = [
         "old-disks",
         "backups",
         "missing-volumes",
@@ -77,6 +79,8 @@ impl DiskOrMembershipFault {
         "releases",
         // This kind requires an external keystore.
         "missing-keystore",
+        // This kind requires that the cluster stores its keys itself.
+        "purge-during-partition",
     ];
 
     /// Picks a random mishap of one of `kinds`. At least half of the time, the victim is the leader.
@@ -146,16 +150,16 @@ impl DiskOrMembershipFault {
             },
             "recovery" => Self::Recovery(victim),
             "releases" => Self::Releases,
+            "purge-during-partition" => Self::PurgeDuringPartition(victim),
             kind => panic!("no such kind of mishap: {kind}"),
         }
     }
 
     /// Returns the kinds of mishaps that run unless `KES_MISHAPS` selects others.
-    pub(super) fn default_kinds(has_external_keystore: bool) -> &'static [&'static str] {
-        match has_external_keystore {
-            true => &Self::KINDS,
-            false => &Self::KINDS[..10],
-        }
+    pub(super) fn default_kinds(has_external_keystore: bool) -> Vec<&'static str> {
+        let mut kinds = Self::KINDS.to_vec();
+        kinds.remove(if has_external_keystore { 11 } else { 10 });
+        kinds
     }
 
     pub(super) fn kind(&self) -> &'static str {
@@ -171,6 +175,7 @@ impl DiskOrMembershipFault {
             Self::Recovery(_) => 8,
             Self::Releases => 9,
             Self::MissingKeystore { .. } => 10,
+            Self::PurgeDuringPartition(_) => 11,
         };
         Self::KINDS[index]
     }

@@ -1,4 +1,5 @@
-//! Test rounds in which accidents happen to disks or members while clients create, read and delete keys.
+//! Test rounds in which accidents happen to disks or members while clients create, read and delete keys. Another
+//! client rotates, removes and restores keys (`super::key_owner`). It pauses while acknowledged changes can be undone.
 //!
 //! The guarantees depend on the remaining disks. A disk that was restored from a copy is *old*; any other disk is
 //! *current*, even if its node was down.
@@ -84,6 +85,9 @@ impl<S: TestCluster> OperatedCluster<S> {
             }
             DiskOrMembershipFault::Recovery(node) => self.recover(node, rng).await,
             DiskOrMembershipFault::Releases => self.change_releases(rng).await,
+            DiskOrMembershipFault::PurgeDuringPartition(node) => {
+                self.purge_during_partition(node, rng).await;
+            }
         }
     }
 
@@ -93,6 +97,7 @@ impl<S: TestCluster> OperatedCluster<S> {
             copies.push((*node, self.stage.copy_data(*node).await));
         }
         self.until_created(CREATES + rng.below(20)).await;
+        let _paused = self.pause_owner().await;
         let certain = self.load.existing_keys();
         self.until_other_nodes_catch_up(&old.nodes).await;
         // Stop the nodes to be restored first, so that they can't acknowledge changes that the other nodes lack.
@@ -119,7 +124,7 @@ impl<S: TestCluster> OperatedCluster<S> {
 
     /// Waits until the nodes that keep their disks have all acknowledged changes. Two nodes are a majority, so the
     /// latest keys could otherwise exist only on the disks that are replaced.
-    async fn until_other_nodes_catch_up(&self, replaced: &[usize]) {
+    pub(super) async fn until_other_nodes_catch_up(&self, replaced: &[usize]) {
         let mut client = Client::new(&self.stage.endpoints(), &self.load.history);
         for node in (0..NODES).filter(|node| !replaced.contains(node)) {
             // A node reports a key as absent only after it has applied all acknowledged changes.
@@ -153,6 +158,10 @@ impl<S: TestCluster> OperatedCluster<S> {
     }
 
     async fn restore_backups(&mut self, rng: &mut Rng) {
+        let mut owner = self.pause_owner().await;
+        if let Some(owner) = &mut owner {
+            owner.create_diverging_key().await;
+        }
         let certain = self.load.existing_keys();
         let first = rng.below(NODES);
         let mut copies = Vec::new();
@@ -161,6 +170,10 @@ impl<S: TestCluster> OperatedCluster<S> {
             copies.push((node, self.stage.copy_data(node).await));
             self.until_created(rng.below(10)).await;
         }
+        let mut lost = None;
+        if let Some(owner) = &mut owner {
+            lost = Some(self.make_changes_that_backups_lack(owner).await);
+        }
         self.stop_nodes(&[0, 1, 2], rng.chance(50));
         for (node, copy) in copies {
             copy.restore_over(&self.stage.data_directory(node));
@@ -168,6 +181,9 @@ impl<S: TestCluster> OperatedCluster<S> {
         let outcome = self.change_clients(rng, true).await;
         outcome.history.assert_no_violations();
         self.repair_cluster(&[0, 1, 2]).await;
+        if let (Some(owner), Some(lost)) = (&mut owner, lost) {
+            self.merge_lost_changes(owner, &lost).await;
+        }
         self.check_undeleted_keys(&outcome, &certain).await;
     }
 
@@ -201,6 +217,7 @@ impl<S: TestCluster> OperatedCluster<S> {
     /// Starts all nodes without their data volumes. No node knows that a cluster existed, so a new one may form until
     /// the volumes are back.
     async fn start_without_any_volume(&mut self, is_empty: bool, rng: &mut Rng) {
+        let _paused = self.pause_owner().await;
         self.stop_nodes(&[0, 1, 2], rng.chance(50));
         let volumes = self.unmount_volumes(&[0, 1, 2], is_empty);
         let outcome = self.change_clients(rng, false).await;
@@ -321,6 +338,11 @@ impl<S: TestCluster> OperatedCluster<S> {
 
     /// Recovers the cluster from `node` alone. No key is lost once the keys from the other disks are merged in.
     async fn recover(&mut self, node: usize, rng: &mut Rng) {
+        // A merge adds missing keys, but doesn't repeat the changes of keys that the recovered node has.
+        let paused = self.pause_owner().await;
+        if paused.is_some() {
+            self.until_other_nodes_catch_up(&[]).await;
+        }
         self.stop_nodes(&[0, 1, 2], rng.chance(50));
         let others = [(node + 1) % NODES, (node + 2) % NODES];
         let disks = others.map(|other| DiskCopy::of(&self.stage.data_directory(other)));

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
+use super::key_owner::{KeyOwner, OwnerStatistics, RunningKeyOwner};
 use super::test_cluster::{MembershipCommand, TestCluster};
 use crate::harness::history::{Call, CallResponse, OperationCounts};
 use crate::harness::rng::Rng;
@@ -21,6 +23,8 @@ const REPLACEMENT_DELAY: Duration = Duration::from_secs(5);
 pub(super) struct OperatedCluster<S: TestCluster> {
     pub(super) stage: S,
     pub(super) load: Load,
+    /// The client that rotates, removes and restores keys. `None` with an external keystore, which has no versions.
+    owner: Option<RunningKeyOwner>,
     /// Prefix of the key names that the current load uses.
     prefix: String,
     pub(super) tally: RoundStatistics,
@@ -30,6 +34,7 @@ pub(super) struct OperatedCluster<S: TestCluster> {
 #[derive(Clone, Default, Debug)]
 pub(super) struct RoundStatistics {
     figures: OperationCounts,
+    owner: OwnerStatistics,
     /// Number of mishaps by kind.
     mishaps: BTreeMap<&'static str, usize>,
     /// Number of nodes that refused to serve and were replaced.
@@ -43,6 +48,7 @@ pub(super) struct RoundStatistics {
 impl RoundStatistics {
     pub(super) fn add(&mut self, other: &Self) {
         self.figures.add(other.figures);
+        self.owner.add(other.owner);
         for (kind, number) in &other.mishaps {
             *self.mishaps.entry(kind).or_default() += number;
         }
@@ -60,12 +66,24 @@ impl<S: TestCluster> OperatedCluster<S> {
     pub(super) async fn open(prefix: &str, size: usize, rng: &mut Rng) -> Self {
         let stage = S::build(rng, size, None).await;
         let load = Load::start(&stage.endpoints(), prefix, CLIENTS, rng);
+        let owner = match S::HAS_EXTERNAL_KEYSTORE {
+            true => None,
+            // Use a copy of the generator, so that a seed picks the same mishaps with and without an external keystore.
+            false => Some(RunningKeyOwner::start(&stage.endpoints(), rng.clone().fork()).await),
+        };
         Self {
             stage,
             load,
+            owner,
             prefix: prefix.to_owned(),
             tally: RoundStatistics::default(),
         }
+    }
+
+    /// Pauses the client that rotates, removes and restores keys until the result is dropped. Returns `None` if there is
+    /// no such client.
+    pub(super) async fn pause_owner(&self) -> Option<OwnedMutexGuard<KeyOwner>> {
+        Some(self.owner.as_ref()?.pause().await)
     }
 
     /// Waits until `more` additional keys have been created.
@@ -347,6 +365,9 @@ impl<S: TestCluster> OperatedCluster<S> {
     pub(super) async fn finish_and_check(mut self) -> RoundStatistics {
         let outcome = self.load.stop().await;
         outcome.check(&self.stage.endpoints(), WAIT_TIMEOUT).await;
+        if let Some(owner) = self.owner {
+            self.tally.owner = owner.finish_and_check().await;
+        }
         self.stage.assert_no_panic();
         self.tally.figures.add(outcome.history.operation_counts());
         self.tally

@@ -8,6 +8,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use super::test_cluster::{MembershipCommand, TestCluster};
+use crate::access::OTHER_APIS;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::ClientSettings;
 use crate::harness::proxy::Network;
@@ -38,8 +39,6 @@ impl<const FRONTED: bool> ProcessCluster<FRONTED> {
 }
 
 impl<const FRONTED: bool> TestCluster for ProcessCluster<FRONTED> {
-    type Endpoints = Vec<ClientSettings>;
-
     const HAS_EXTERNAL_KEYSTORE: bool = FRONTED;
 
     async fn build(rng: &mut Rng, size: usize, stale_reads: Option<Duration>) -> Self {
@@ -48,8 +47,9 @@ impl<const FRONTED: bool> TestCluster for ProcessCluster<FRONTED> {
             cluster.add_cluster_setting(&format!("stale_reads: {}ms", at_most.as_millis()));
         }
         let network = cluster.route_through_proxies(rng);
-        if FRONTED {
-            cluster.mount_directory();
+        match FRONTED {
+            true => cluster.mount_directory(),
+            false => cluster.append_config_section(OTHER_APIS),
         }
         cluster.start_all();
         cluster.until_all_ready().await;

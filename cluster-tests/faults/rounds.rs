@@ -104,7 +104,7 @@ pub(crate) async fn run_mishap_rounds<S: TestCluster>(test: &'static str) {
     };
     let kinds = std::env::var("KES_MISHAPS").unwrap_or_default();
     let kinds: Vec<&str> = match kinds.is_empty() {
-        true => DiskOrMembershipFault::default_kinds(S::HAS_EXTERNAL_KEYSTORE).to_vec(),
+        true => DiskOrMembershipFault::default_kinds(S::HAS_EXTERNAL_KEYSTORE),
         false => kinds.split(',').collect(),
     };
     run_seeded_rounds(test, &seeds, async |rng, story| {

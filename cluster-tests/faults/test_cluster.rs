@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::harness::access::Endpoints;
+use crate::harness::http::ClientSettings;
 use crate::harness::proxy::Network;
 use crate::harness::rng::Rng;
 use crate::harness::volume::DiskCopy;
@@ -26,9 +26,6 @@ pub(crate) enum MembershipCommand {
 ///
 /// Nodes are identified by index. Faults have no effect on a node that is down.
 pub(crate) trait TestCluster: Sized {
-    /// Client endpoints of the nodes.
-    type Endpoints: Endpoints;
-
     /// Whether the cluster uses an external keystore: a directory that each node mounts.
     const HAS_EXTERNAL_KEYSTORE: bool;
 
@@ -42,7 +39,7 @@ pub(crate) trait TestCluster: Sized {
     /// Returns the index of the last entry that the node has applied, or 0 if the node doesn't respond.
     async fn applied_index(&self, node: usize) -> u64;
 
-    fn endpoints(&self) -> Self::Endpoints;
+    fn endpoints(&self) -> Vec<ClientSettings>;
 
     fn network(&self) -> &Network;
 

@@ -1,7 +1,6 @@
 //! Test harness: processes, certificates, raw clients and waiting with timeouts.
 
 pub(crate) mod access;
-#[cfg(feature = "aws")]
 pub(crate) mod aws;
 pub(crate) mod bao;
 pub(crate) mod certs;
@@ -16,6 +15,11 @@ pub(crate) mod frames;
 pub(crate) mod history;
 pub(crate) mod http;
 pub(crate) mod http_access;
+#[expect(dead_code, reason = "the simulation uses more of it")]
+pub(crate) mod key_group;
+#[expect(dead_code, reason = "the unit tests use more of it")]
+#[path = "../../src/cluster/in_memory/tests/model.rs"]
+pub(crate) mod key_model;
 pub(crate) mod load;
 pub(crate) mod moto;
 pub(crate) mod otlp;

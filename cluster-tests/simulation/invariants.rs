@@ -1,6 +1,7 @@
 //! Everything that the simulation checks, and the checks that follow each step of a node.
 //!
-//! `clients` checks the invariants about responses, and `operator` checks those that apply when the faults have ended.
+//! `clients` and `key_lifecycle` check the invariants about responses, and `operator` checks those that apply when the
+//! faults have ended.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +51,11 @@ pub(crate) enum Invariant {
     Linearizable,
     /// A node serves a deleted key for at most `cluster.stale_reads`. Data that is encrypted later may be lost.
     StaleReadsAreBounded,
+    /// Each change of a key has the result that the reference model predicts, and exactly the predicted ciphertexts and
+    /// HMACs work at every node. Otherwise data is lost, or a withdrawn key is in use.
+    KeysMatchTheModel,
+    /// No node serves a key version that has been purged. Data that is encrypted with it could never be decrypted.
+    PurgedKeysAreNotServed,
     /// Soon after the faults end, every member creates and reads keys, and the operator's procedures complete.
     ClusterRecovers,
     /// A cluster without faults keeps its leader, because requests wait during an election.

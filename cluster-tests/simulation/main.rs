@@ -18,6 +18,7 @@ mod clients;
 mod cluster;
 mod faults;
 mod invariants;
+mod key_lifecycle;
 mod launch;
 mod node;
 mod operator;
@@ -41,6 +42,9 @@ mod world;
 #[path = "../harness"]
 mod harness {
     pub(crate) mod history;
+    pub(crate) mod key_group;
+    #[path = "../../src/cluster/in_memory/tests/model.rs"]
+    pub(crate) mod key_model;
     pub(crate) mod rng;
 }
 

@@ -15,7 +15,7 @@ use crate::plan::{Plan, StepKind};
 use crate::report::{count, fail, finish};
 use crate::world::c_library;
 use crate::world::timeline::{self, SECOND, now};
-use crate::{faults, scenarios, trace};
+use crate::{faults, key_lifecycle, scenarios, trace};
 
 /// Processor time after which a step of a process counts as an endless loop. A step takes milliseconds.
 const STEP_PROCESSOR_SECONDS_MAX: i64 = 5;
@@ -117,6 +117,9 @@ fn play_plan(plan: Plan, selected: Option<&[usize]>, rng: &mut Rng) -> ! {
         cluster.run_for(step.rng.within(pause));
     }
     operator.restore_health(&mut cluster);
+    if cluster.setup.keep_deleted_hours > 0 {
+        key_lifecycle::play(&mut cluster, &mut operator, &mut rng.clone().fork());
+    }
     read_all_keys(&mut cluster);
     cluster.clients.check_history();
     if rng.chance(30) {

@@ -5,7 +5,7 @@
 //! discards the partial data.
 
 mod merge;
-mod merge_plan;
+pub(super) mod merge_plan;
 mod upload;
 
 use std::sync::{Arc, Weak};

@@ -1,28 +1,32 @@
 //! Tests of the in-memory keystore. They also cover all key operations of a cluster, without network or disk.
 
 mod members;
+#[expect(dead_code, reason = "the tests in `cluster-tests` use more of it")]
 mod model;
+mod model_changes;
 
 use std::collections::BTreeMap;
 
 use futures_util::FutureExt as _;
 use proptest::prelude::*;
 
-use self::model::{Model, Step, StepResult};
+use self::model::{Model, Origin, Step, StepResult, VersionChange};
+use self::model_changes::change_of;
 use super::*;
 use crate::base::clock::Timestamp;
 use crate::cluster::opened_backup::OpenedBackup;
+use crate::cluster::restore::merge_plan;
 use crate::cluster::root_rotation;
 use crate::cluster::samples::{self, backup};
 use crate::crypto::cipher::Cipher;
 use crate::crypto::key_version::KeyVersion;
 use crate::crypto::random;
 use crate::crypto::versioned_key::VersionedKey;
-use crate::keystore::command::{Change, Deleted, PurgePrecondition, RestoreMode};
+use crate::keystore::command::{Change, Deleted, KeyOrigin, PurgePrecondition, RestoreMode};
 use crate::keystore::memory::Rotate as _;
 use crate::keystore::versions::VersionState;
 use crate::keystore::{StoreError, contract};
-use crate::machine::{SettingChange, VersionChange, image};
+use crate::machine::image;
 
 /// Number of hours for which removed keys are kept.
 const RETENTION_HOURS: u32 = 3;
@@ -147,6 +151,9 @@ struct ModelHarness {
     root: u8,
     /// HMAC of a fixed text, by the `uid` of the key that computed it.
     hmacs: BTreeMap<usize, [u8; 32]>,
+    ciphertexts: Vec<(Origin, Vec<u8>)>,
+    /// Content of the snapshot file that `Step::Save` has saved.
+    saved: Option<State>,
 }
 
 impl ModelHarness {
@@ -160,6 +167,8 @@ impl ModelHarness {
             model: Model::default(),
             root: 1,
             hmacs: BTreeMap::new(),
+            ciphertexts: Vec::new(),
+            saved: None,
         }
     }
 
@@ -192,48 +201,16 @@ impl ModelHarness {
 
     fn perform(&mut self, step: &Step, id: Option<u128>) -> StepResult {
         let store = &self.store;
-        let run = |of: &str, step: Change| change(store, of, step).map(drop);
-        // No key has the ID 0.
-        let deleted = Deleted::Key(id.unwrap_or_default());
-        let done = match step {
-            Step::Create(of) => expect_ready(store.create(name(of), value())),
-            Step::Delete(of) => expect_ready(store.delete(name(of))),
-            Step::Rotate(of) => expect_ready(store.rotate(name(of), value())).map(drop),
+        match step {
             Step::Encrypt(of) => {
                 if let Some(key) = self.key(of) {
                     let random = random::array().expect("random bytes");
                     let ciphertext = key.seal(&random, b"text", b"").expect("sealed");
-                    self.model
-                        .record_ciphertext(of, ciphertext, key.active_version());
+                    let origin = self.model.active_version(of);
+                    assert_eq!(key.active_version() as usize, origin.version, "{of}");
+                    self.ciphertexts.push((origin, ciphertext));
                 }
-                return StepResult::Done;
             }
-            Step::Version(of, number, step) => run(
-                of,
-                match step {
-                    VersionChange::Disable => Change::Disable(Some(*number)),
-                    VersionChange::Enable => Change::Enable(Some(*number)),
-                    VersionChange::Remove(_) => Change::Remove(*number),
-                    VersionChange::Restore => {
-                        Change::Restore(Deleted::Version(*number), RestoreMode::OriginalName)
-                    }
-                },
-            ),
-            Step::Setting(of, SettingChange::Disable) => run(of, Change::Disable(None)),
-            Step::Setting(of, SettingChange::Enable) => run(of, Change::Enable(None)),
-            Step::Setting(of, SettingChange::RotateEvery(every)) => {
-                run(of, Change::Schedule(*every))
-            }
-            Step::Erase(of, number) => run(
-                of,
-                Change::Purge(Deleted::Version(*number), PurgePrecondition::Required),
-            ),
-            Step::Restore(of, _, how) => run(of, Change::Restore(deleted, how.clone())),
-            Step::AddAgain(of, _) => run(
-                of,
-                Change::Restore(deleted, RestoreMode::AddToKey { gives_hmac: true }),
-            ),
-            Step::Purge(of, _) => run(of, Change::Purge(deleted, PurgePrecondition::Required)),
             Step::Hour => {
                 let hour = store.raft.with_state(State::hours);
                 if store.raft.with_state(State::level) > 0 {
@@ -241,12 +218,10 @@ impl ModelHarness {
                     expect_ready(store.run_due_tasks(&OwnChangeRecorder::default(), &|_: &str| {}))
                         .expect("upkeep");
                 }
-                return StepResult::Done;
             }
             Step::Raise => {
                 let level = supported();
                 self.propose(Op::RaiseLevel { level }).expect("raised");
-                return StepResult::Done;
             }
             Step::Snapshot => {
                 let mut bytes = Vec::new();
@@ -256,25 +231,35 @@ impl ModelHarness {
                 let read = image::read(&mut bytes.as_slice()).expect("a state");
                 assert!(store.raft.with_state(|state| *state == read));
                 *store.raft.state() = read;
-                return StepResult::Done;
             }
             Step::Backup => {
-                self.restore_backup();
-                return StepResult::Done;
+                let opened = self.replace_with_empty_cluster();
+                for op in opened.batches(7).flatten() {
+                    self.propose(op).expect("restored");
+                }
             }
-            Step::RotateRoot => {
-                self.rotate_root();
-                return StepResult::Done;
+            Step::MergeIntoEmpty => {
+                let opened = self.replace_with_empty_cluster();
+                self.merge(opened.state());
             }
-        };
-        match done {
-            Ok(()) => StepResult::Done,
-            Err(StoreError::NotFound) => StepResult::NotFound,
-            Err(StoreError::Exists) => StepResult::Exists,
-            Err(StoreError::Refused(_)) => StepResult::Refused,
-            Err(StoreError::Unsupported { .. }) => StepResult::Unsupported,
-            Err(error) => panic!("{error}"),
+            // Before the feature level is raised, a cluster doesn't remember which keys it has deleted.
+            Step::Save if store.raft.with_state(State::level) == 0 => {}
+            Step::Save => self.saved = Some(store.raft.with_state(State::for_backup)),
+            Step::MergeSaved => self.saved.iter().for_each(|saved| self.merge(saved)),
+            Step::RotateRoot => self.rotate_root(),
+            _ => {
+                let of = step.changed_name().expect("a change of a key");
+                return match change(store, of, change_of(*step, id)) {
+                    Ok(_) => StepResult::Done,
+                    Err(StoreError::NotFound) => StepResult::NotFound,
+                    Err(StoreError::Exists) => StepResult::Exists,
+                    Err(StoreError::Refused(_)) => StepResult::Refused,
+                    Err(StoreError::Unsupported { .. }) => StepResult::Unsupported,
+                    Err(error) => panic!("{error}"),
+                };
+            }
         }
+        StepResult::Done
     }
 
     /// Returns the ID of the removed key named `of` that has this `uid` in the model.
@@ -298,7 +283,8 @@ impl ModelHarness {
         })
     }
 
-    fn restore_backup(&mut self) {
+    /// Continues with an empty cluster of the same feature level, and returns a snapshot file of the former cluster.
+    fn replace_with_empty_cluster(&mut self) -> OpenedBackup {
         let seals = Arc::clone(&self.store.seals);
         let state = self.store.raft.with_state(State::for_backup);
         let content = backup(&seals, &state);
@@ -310,16 +296,32 @@ impl ModelHarness {
             let level = supported();
             replica.apply(2, Op::RaiseLevel { level }).expect("raised");
         }
-        for op in opened.batches(7).flatten() {
-            let request_id = request_id().expect("random bytes");
-            replica.apply(request_id, op).expect("restored");
-        }
         self.store = RaftKeyStore::new(replica, seals).with_rules(RULES);
+        // The new cluster doesn't know which keys the former one has deleted.
+        self.saved = None;
+        opened
+    }
+
+    fn merge(&self, snapshot: &State) {
+        let (seals, raft) = (&self.store.seals, &self.store.raft);
+        for name in snapshot.key_names() {
+            let plan = || {
+                let plan = raft.with_state(|state| merge_plan::plan(snapshot, state, seals, name));
+                plan.expect("a plan").steps
+            };
+            for step in (0..3).flat_map(|_| plan()) {
+                let id = step.request_id.map_or_else(request_id, Ok);
+                raft.apply(id.expect("an ID"), step.op).expect("merged");
+            }
+            assert!(plan().is_empty(), "{name}");
+        }
     }
 
     fn rotate_root(&mut self) {
         let (seals, raft) = (&self.store.seals, &self.store.raft);
         self.root += 1;
+        // The former root key is given up, so nothing can open the saved snapshot file.
+        self.saved = None;
         seals.replace(&samples::seals(&[self.root, self.root - 1]));
         let new = samples::root_key(self.root).id();
         let begin = raft.with_state(|state| seals.next_root_key_op(state, new));
@@ -355,15 +357,18 @@ impl ModelHarness {
             let sum = key.hmac().expect("an HMAC key").sum(b"text");
             let known = self.hmacs.entry(self.model.hmac_of(of)).or_insert(sum);
             assert_eq!(*known, sum, "{of}");
-            for (number, ciphertext) in self.model.ciphertexts().iter().enumerate() {
-                let is_opened = key.open(&ciphertext.bytes, b"").is_ok();
-                assert_eq!(
-                    is_opened,
-                    self.model.can_decrypt(of, number),
-                    "{of} {ciphertext:?}"
-                );
+            for (origin, ciphertext) in &self.ciphertexts {
+                let is_opened = key.open(ciphertext, b"").is_ok();
+                let expected = self.model.can_decrypt(of, *origin);
+                assert_eq!(is_opened, expected, "{of} {origin:?}");
             }
         }
+    }
+
+    /// Returns whether the key `of` decrypts the ciphertext that was made as the `number`th, counted from 0.
+    fn decrypts(&self, of: &str, number: usize) -> bool {
+        let key = self.key(of).expect("a key");
+        key.open(&self.ciphertexts[number].1, b"").is_ok()
     }
 }
 
@@ -380,7 +385,7 @@ const REPLACE_AND_ADD: [Step; 4] = [
     Step::Delete("a"),
     Step::Create("a"),
     Step::Encrypt("a"),
-    Step::Restore("a", 0, RestoreMode::AddToKey { gives_hmac: true }),
+    Step::Restore("a", 0, model::RestoreMode::AddToKey { gives_hmac: true }),
 ];
 
 #[test]
@@ -390,7 +395,7 @@ fn a_removed_version_of_an_added_key_can_be_restored_until_it_is_erased() {
         Step::Encrypt("a"),
         Step::Rotate("a"),
         Step::Version("a", 1, VersionChange::Disable),
-        Step::Version("a", 1, VersionChange::Remove(0)),
+        Step::Version("a", 1, VersionChange::Remove),
     ];
     let restore = [Step::Version("a", 1, VersionChange::Restore)];
     let expire = vec![Step::Hour; RETENTION_HOURS as usize + 1];
@@ -400,7 +405,7 @@ fn a_removed_version_of_an_added_key_can_be_restored_until_it_is_erased() {
         (&[Step::Erase("a", 1)], false),
     ] {
         let harness = run_steps(&[&remove_first_version, &REPLACE_AND_ADD, before, &restore]);
-        assert_eq!(harness.model.can_decrypt("a", 0), is_restored, "{before:?}");
+        assert_eq!(harness.decrypts("a", 0), is_restored, "{before:?}");
     }
 }
 
@@ -408,17 +413,17 @@ fn a_removed_version_of_an_added_key_can_be_restored_until_it_is_erased() {
 fn a_key_that_has_too_many_parts_to_be_added_can_be_restored_under_another_name() {
     let mut steps: Vec<&[Step]> = vec![&[Step::Create("a"), Step::Encrypt("a")]];
     steps.extend([&REPLACE_AND_ADD[..]; 5]);
-    let restore = [Step::Restore("a", 0, RestoreMode::As("b".to_owned()))];
+    let restore = [Step::Restore("a", 0, model::RestoreMode::As("b"))];
     steps.push(&restore);
     let harness = run_steps(&steps);
-    assert!((0..5).all(|number| harness.model.can_decrypt("b", number)));
+    assert!((0..5).all(|number| harness.decrypts("b", number)));
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 2))]
 
-    /// Runs random key operations, interleaved with Raft snapshots, restores, root key rotations and raising the
-    /// feature level.
+    /// Runs random key operations, interleaved with Raft snapshots, restores, merges, root key rotations and
+    /// raising the feature level.
     #[test]
     fn random_key_operations_match_the_model(steps in prop::collection::vec(model::step(), 1..60)) {
         let mut bench = ModelHarness::new();

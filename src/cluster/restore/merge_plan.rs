@@ -51,8 +51,8 @@ pub enum MergeConflict {
 
 /// The next changes to apply for one key name.
 #[derive(Default, Debug)]
-pub(super) struct Plan {
-    pub(super) steps: Vec<Step>,
+pub(in crate::cluster) struct Plan {
+    pub(in crate::cluster) steps: Vec<Step>,
     /// Whether the snapshot's current key has been deleted in the cluster.
     pub(super) is_deleted: bool,
     pub(super) conflicts: BTreeSet<MergeConflict>,
@@ -62,11 +62,11 @@ pub(super) struct Plan {
 
 /// One planned change.
 #[derive(Debug)]
-pub(super) struct Step {
-    pub(super) op: Op,
+pub(in crate::cluster) struct Step {
+    pub(in crate::cluster) op: Op,
     /// The original request ID from the snapshot. Set for operations that store their request ID in the record they
     /// create.
-    pub(super) request_id: Option<RequestId>,
+    pub(in crate::cluster) request_id: Option<RequestId>,
     /// Whether the change applies to the current key rather than a removed key.
     pub(super) is_current: bool,
 }
@@ -104,7 +104,7 @@ impl Entry {
 }
 
 /// Plans the next changes needed to merge one key name from `snapshot` into `cluster`.
-pub(super) fn plan(
+pub(in crate::cluster) fn plan(
     snapshot: &State,
     cluster: &State,
     seals: &RecordSealer,

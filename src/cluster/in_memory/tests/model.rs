@@ -1,19 +1,48 @@
 //! Reference model of the key operations of a cluster, written as plainly as possible.
+//!
+//! The tests with real processes and the simulation include this file too, so it uses no other module of the crate.
 
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::{RestoreMode, SettingChange, VersionChange};
-
-pub(super) const NAMES: [&str; 2] = ["a", "b"];
+pub(crate) const NAMES: [&str; 2] = ["a", "b"];
 
 /// Maximum number of removed keys that can be added to another key.
 const ADDED_MAX: usize = 4;
 
+/// A change of one key version.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum VersionChange {
+    Disable,
+    Enable,
+    Remove,
+    Restore,
+}
+
+/// A change of the settings of a key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SettingChange {
+    Disable,
+    Enable,
+    /// Hours between rotations. 0 ends the schedule.
+    RotateEvery(u32),
+}
+
+/// How a removed key is restored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RestoreMode {
+    OriginalName,
+    As(&'static str),
+    /// The removed key becomes part of the current key with its name.
+    AddToKey {
+        gives_hmac: bool,
+    },
+}
+
 /// One operation in a test run.
-#[derive(Clone, Debug)]
-pub(super) enum Step {
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Step {
     Create(&'static str),
     Delete(&'static str),
     Rotate(&'static str),
@@ -30,16 +59,48 @@ pub(super) enum Step {
     Raise,
     Snapshot,
     Backup,
+    /// Merge a snapshot file into an empty cluster, and continue with that cluster.
+    MergeIntoEmpty,
+    /// Save a snapshot file for [`Self::MergeSaved`].
+    Save,
+    /// Merge the snapshot file that was saved last. The cluster has lost nothing since, so nothing may change.
+    MergeSaved,
     RotateRoot,
 }
 
-pub(super) fn step() -> impl Strategy<Value = Step> {
+impl Step {
+    /// Returns the name of the key that the step changes, or `None` if it is not a client's change of a key.
+    pub(crate) fn changed_name(self) -> Option<&'static str> {
+        match self {
+            Self::Create(name)
+            | Self::Delete(name)
+            | Self::Rotate(name)
+            | Self::Version(name, ..)
+            | Self::Setting(name, _)
+            | Self::Erase(name, _)
+            | Self::Restore(name, ..)
+            | Self::Purge(name, _)
+            | Self::AddAgain(name, _) => Some(name),
+            Self::Encrypt(_)
+            | Self::Hour
+            | Self::Raise
+            | Self::Snapshot
+            | Self::Backup
+            | Self::MergeIntoEmpty
+            | Self::Save
+            | Self::MergeSaved
+            | Self::RotateRoot => None,
+        }
+    }
+}
+
+pub(crate) fn step() -> impl Strategy<Value = Step> {
     let of = || prop::sample::select(&NAMES[..]);
     let number = || 1..4_u32;
     let change = prop_oneof![
         3 => Just(VersionChange::Disable),
         1 => Just(VersionChange::Enable),
-        2 => Just(VersionChange::Remove(0)),
+        2 => Just(VersionChange::Remove),
         1 => Just(VersionChange::Restore),
     ];
     let setting = prop_oneof![
@@ -49,7 +110,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
     ];
     let how = prop_oneof![
         3 => Just(RestoreMode::OriginalName),
-        1 => of().prop_map(|to| RestoreMode::As(to.to_owned())),
+        1 => of().prop_map(RestoreMode::As),
         4 => any::<bool>().prop_map(|gives_hmac| RestoreMode::AddToKey { gives_hmac }),
     ];
     prop_oneof![
@@ -67,12 +128,15 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         6 => Just(Step::Raise),
         2 => Just(Step::Snapshot),
         2 => Just(Step::Backup),
+        3 => Just(Step::MergeIntoEmpty),
+        2 => Just(Step::Save),
+        3 => Just(Step::MergeSaved),
         1 => Just(Step::RotateRoot),
     ]
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum StepResult {
+pub(crate) enum StepResult {
     Done,
     NotFound,
     Exists,
@@ -104,22 +168,21 @@ struct Key {
     hmac_of: usize,
 }
 
-#[derive(Debug)]
-pub(super) struct Ciphertext {
-    pub(super) bytes: Vec<u8>,
+/// The key version that has encrypted a ciphertext.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Origin {
     uid: usize,
-    version: usize,
+    pub(crate) version: usize,
 }
 
-#[derive(Default)]
-pub(super) struct Model {
+#[derive(Clone, Default)]
+pub(crate) struct Model {
     is_raised: bool,
     hours: u64,
     keys: BTreeMap<&'static str, Key>,
     /// Removed keys in order of deletion: the name, the hour of the purge, and the key.
     deleted: Vec<(&'static str, u64, Key)>,
     count: usize,
-    ciphertexts: Vec<Ciphertext>,
 }
 
 impl Key {
@@ -175,47 +238,60 @@ impl Key {
         Some(StepResult::Done)
     }
 
-    fn can_decrypt(&self, ciphertext: &Ciphertext) -> bool {
-        let opens = |key: &Self| {
-            key.uid == ciphertext.uid
-                && key.versions[ciphertext.version - 1] == KeyVersionStage::Enabled
-        };
-        opens(self) || self.added.iter().any(opens)
+    /// Adds an hour to each deadline.
+    fn postpone(&mut self) {
+        for stage in &mut self.versions {
+            if let KeyVersionStage::Removed(until) = stage {
+                *until += 1;
+            }
+        }
+        if let Some((_, next)) = &mut self.schedule {
+            *next += 1;
+        }
+        self.added.iter_mut().for_each(Self::postpone);
+    }
+
+    /// Returns the stage of the version `origin`, or `None` if it is neither in this key nor in an added one.
+    fn stage_of(&self, origin: Origin) -> Option<KeyVersionStage> {
+        let mut parts = self.added.iter().chain([self]);
+        let key = parts.find(|key| key.uid == origin.uid)?;
+        key.versions.get(origin.version - 1).copied()
     }
 }
 
 impl Model {
-    pub(super) fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.keys.contains_key(name)
     }
 
-    pub(super) fn is_disabled(&self, name: &str) -> bool {
+    pub(crate) fn is_disabled(&self, name: &str) -> bool {
         self.keys[name].is_disabled
     }
 
-    pub(super) fn hmac_of(&self, name: &str) -> usize {
+    pub(crate) fn hmac_of(&self, name: &str) -> usize {
         self.keys[name].hmac_of
     }
 
-    pub(super) fn ciphertexts(&self) -> &[Ciphertext] {
-        &self.ciphertexts
+    /// Returns whether the key `name` has the version `origin` enabled. The key itself may be disabled.
+    pub(crate) fn can_decrypt(&self, name: &str, origin: Origin) -> bool {
+        self.keys[name].stage_of(origin) == Some(KeyVersionStage::Enabled)
     }
 
-    pub(super) fn can_decrypt(&self, name: &str, number: usize) -> bool {
-        self.keys[name].can_decrypt(&self.ciphertexts[number])
+    /// Returns whether the version `origin` has been deleted for good.
+    pub(crate) fn is_purged(&self, origin: Origin) -> bool {
+        let removed = self.deleted.iter().map(|(_, _, key)| key);
+        let mut keys = self.keys.values().chain(removed);
+        let stage = keys.find_map(|key| key.stage_of(origin));
+        matches!(stage, None | Some(KeyVersionStage::Erased))
     }
 
-    /// Records a ciphertext of the key `name`.
-    pub(super) fn record_ciphertext(&mut self, name: &str, bytes: Vec<u8>, version: u32) {
+    /// Returns the version with which the key `name` encrypts.
+    pub(crate) fn active_version(&self, name: &str) -> Origin {
         let key = &self.keys[name];
-        let version = version as usize;
-        assert_eq!(version, key.encrypting(), "{name}");
-        let uid = key.uid;
-        self.ciphertexts.push(Ciphertext {
-            bytes,
-            uid,
-            version,
-        });
+        Origin {
+            uid: key.uid,
+            version: key.encrypting(),
+        }
     }
 
     fn deleted_index(&self, name: &str, place: usize) -> Option<usize> {
@@ -224,16 +300,16 @@ impl Model {
         of_name.nth(place).map(|(at, _)| at)
     }
 
-    pub(super) fn deleted_uid(&self, name: &str, place: usize) -> Option<usize> {
+    pub(crate) fn deleted_uid(&self, name: &str, place: usize) -> Option<usize> {
         Some(self.deleted[self.deleted_index(name, place)?].2.uid)
     }
 
-    pub(super) fn added_uid(&self, name: &str, place: usize) -> Option<usize> {
+    pub(crate) fn added_uid(&self, name: &str, place: usize) -> Option<usize> {
         Some(self.keys.get(name)?.added.get(place)?.uid)
     }
 
     /// Applies `step` to the model and returns the expected result.
-    pub(super) fn expect(&mut self, step: &Step, kept: u32) -> StepResult {
+    pub(crate) fn expect(&mut self, step: &Step, kept: u32) -> StepResult {
         let until = self.hours + u64::from(kept) + 1;
         match step {
             Step::Create(name) if self.has(name) => StepResult::Exists,
@@ -268,13 +344,27 @@ impl Model {
                 self.pass_hour();
                 StepResult::Done
             }
-            Step::Encrypt(_) | Step::Snapshot | Step::Backup | Step::RotateRoot => StepResult::Done,
+            Step::MergeIntoEmpty => {
+                // The hours of two clusters don't begin at the same time, so a merge rounds each deadline up.
+                self.keys.values_mut().for_each(Key::postpone);
+                for (_, until, key) in &mut self.deleted {
+                    *until += 1;
+                    key.postpone();
+                }
+                StepResult::Done
+            }
+            Step::Encrypt(_)
+            | Step::Snapshot
+            | Step::Backup
+            | Step::Save
+            | Step::MergeSaved
+            | Step::RotateRoot => StepResult::Done,
             _ if !self.is_raised => match step {
                 // A rotation reports a missing key before it checks the feature level.
                 Step::Rotate(name) if !self.has(name) => StepResult::NotFound,
                 _ => StepResult::Unsupported,
             },
-            Step::Restore(name, place, how) => self.restore(name, *place, how),
+            Step::Restore(name, place, how) => self.restore(name, *place, *how),
             Step::AddAgain(name, place) => match self.keys.get_mut(name) {
                 Some(key) if *place < key.added.len() => {
                     key.hmac_of = key.added[*place].hmac_of;
@@ -323,16 +413,13 @@ impl Model {
         self.deleted.retain(|(_, until, _)| *until > hours);
     }
 
-    fn restore(&mut self, name: &'static str, place: usize, how: &RestoreMode) -> StepResult {
+    fn restore(&mut self, name: &'static str, place: usize, how: RestoreMode) -> StepResult {
         let Some(at) = self.deleted_index(name, place) else {
             return StepResult::NotFound;
         };
         let to = match how {
             RestoreMode::OriginalName => name,
-            RestoreMode::As(to) => {
-                let to = NAMES.iter().find(|known| *known == to);
-                to.expect("one of the names")
-            }
+            RestoreMode::As(to) => to,
             RestoreMode::AddToKey { gives_hmac } => {
                 let Some(key) = self.keys.get_mut(name) else {
                     return StepResult::NotFound;
@@ -347,7 +434,7 @@ impl Model {
                         *stage = KeyVersionStage::Enabled;
                     }
                 }
-                if *gives_hmac {
+                if gives_hmac {
                     key.hmac_of = deleted.hmac_of;
                 }
                 key.added.append(&mut deleted.added);
@@ -411,10 +498,8 @@ fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> StepResult {
         (Some(VersionChange::Enable), KeyVersionStage::Enabled | KeyVersionStage::Disabled) => {
             KeyVersionStage::Enabled
         }
-        (Some(VersionChange::Remove(_)), KeyVersionStage::Disabled) => {
-            KeyVersionStage::Removed(until)
-        }
-        (Some(VersionChange::Remove(_)), removed @ KeyVersionStage::Removed(_)) => removed,
+        (Some(VersionChange::Remove), KeyVersionStage::Disabled) => KeyVersionStage::Removed(until),
+        (Some(VersionChange::Remove), removed @ KeyVersionStage::Removed(_)) => removed,
         _ => return StepResult::Refused,
     };
     StepResult::Done

@@ -1,0 +1,235 @@
+//! A client that rotates, schedules, disables, enables, removes, restores and purges keys during faults, and compares
+//! the keys of all nodes with the reference model.
+
+#[path = "../../src/cluster/in_memory/tests/model_changes.rs"]
+mod model_changes;
+
+use keswick::internals::{
+    Change, Deleted, KeyCommand, KeyName, KeyOrigin, KeyStore as _, KeyVersion, PurgePrecondition,
+    RestoreMode, StoreError, VersionedKey,
+};
+
+use self::model::{NAMES, Step};
+use crate::cluster::Cluster;
+use crate::faults;
+use crate::harness::key_group::{ChangeResult, KeyGroup};
+use crate::harness::key_model as model;
+use crate::harness::rng::Rng;
+use crate::invariants::Invariant;
+use crate::operator::{Operator, repeat};
+use crate::plan::{Fault, OLD_RELEASE};
+use crate::report::{count, fail};
+use crate::scenarios::STEP_LIMIT;
+use crate::trace;
+use crate::world::timeline::{Millis, SECOND};
+
+/// Number of changes that the client tries.
+const CHANGES: usize = 60;
+
+/// Time after which the client gives up a request. A change waits several seconds for members that don't respond.
+const REQUEST_TIMEOUT: Millis = 10 * SECOND;
+
+/// Time within which a node returns a key from its own state.
+const LOCAL_READ_TIMEOUT: Millis = 20;
+
+/// A version number that no key has. A node catches up with the leader before it returns a key without that version.
+const NO_VERSION: u32 = u32::MAX;
+
+const TEXT: &[u8] = b"text";
+
+/// The faults that occur between the changes. A removed member may serve a purged key, so the members don't change.
+const FAULTS: &[Fault] = &[
+    Fault::Kill,
+    Fault::PowerCut,
+    Fault::PowerCutDuringWrite,
+    Fault::PowerCutDuringMaintenance,
+    Fault::PowerCutOfAll,
+    Fault::Pause,
+    Fault::Partition,
+    Fault::Partition,
+    Fault::Partition,
+    Fault::BadLinks,
+    Fault::SlowDisk,
+    Fault::ClockJump,
+    Fault::Snapshot,
+    Fault::RotateRootKey,
+];
+
+/// Plays the changes on a healthy cluster that keeps removed keys, and makes the cluster healthy again.
+pub(crate) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng) {
+    // A cluster whose members were not all available at its start raises its level only after a delay.
+    if cluster.observer.state().level() < OLD_RELEASE {
+        return;
+    }
+    count("key lifecycle");
+    let mut groups: Vec<KeyGroup> = Vec::new();
+    for _ in 0..CHANGES {
+        if !groups.last().is_some_and(KeyGroup::is_open) {
+            groups.push(KeyGroup::new(format!("own{}", groups.len())));
+        }
+        if rng.chance(15) {
+            let fault = *rng.pick(FAULTS);
+            faults::inject(cluster, operator, fault, rng);
+        }
+        let group = groups.last_mut().expect("a group");
+        let (step, node) = (group.random_change(rng), rng.below(cluster.nodes.len()));
+        if send_change(cluster, node, group, step) != Some(ChangeResult::Done) {
+            continue;
+        }
+        if let Some(of) = group.usable_key_after(step) {
+            encrypt(cluster, node, group, of);
+        }
+        if matches!(step, Step::Purge(..) | Step::Erase(..)) {
+            count("key lifecycle: purges");
+            look_for_purged_versions(cluster, group);
+        }
+        compare_with_model(cluster, rng.below(cluster.nodes.len()), group);
+    }
+    operator.restore_health(cluster);
+    for group in &mut groups {
+        for node in 0..cluster.nodes.len() {
+            repeat(cluster, STEP_LIMIT, |cluster| {
+                compare_with_model(cluster, node, group).ok_or(format!("node{node} doesn't serve"))
+            });
+        }
+    }
+}
+
+/// Sends `step` to `node`. Returns `None` if nothing was sent because the node doesn't serve.
+fn send_change(
+    cluster: &mut Cluster,
+    node: usize,
+    group: &mut KeyGroup,
+    step: Step,
+) -> Option<ChangeResult> {
+    let of = step.changed_name().expect("a change of a key");
+    let name = group.name(of);
+    let prefix = name.clone();
+    let listing = cluster.call(node, REQUEST_TIMEOUT, async move |server| {
+        server.store.list_deleted(&prefix, None, 1).await
+    });
+    let restorable = listing?
+        .ok()?
+        .0
+        .into_iter()
+        .filter(|key| key.hours.is_some());
+    let ids: Vec<u128> = restorable.map(|key| key.id).collect();
+    expect_allowed(node, group.record_removed_keys(of, &ids));
+    let change = match model_changes::change_of(step, group.id_for(step)) {
+        Change::Restore(key, RestoreMode::As(to)) => {
+            Change::Restore(key, RestoreMode::As(group.name(&to)))
+        }
+        change => change,
+    };
+    let command = KeyCommand::new(KeyName::parse(&name).expect("a name"), change);
+    let response = cluster.call(node, REQUEST_TIMEOUT, async move |server| {
+        server.store.change(&command).await
+    });
+    let result = match response {
+        Some(Ok(_)) => ChangeResult::Done,
+        Some(Err(error)) if is_definite(&error) => ChangeResult::Rejected(error.to_string()),
+        _ => ChangeResult::Unknown,
+    };
+    trace::event(format_args!("{name} at node{node}: {step:?}: {result:?}"));
+    count(match result {
+        ChangeResult::Unknown => "key lifecycle: changes with an unknown result",
+        _ => "key lifecycle: changes with a definite response",
+    });
+    expect_allowed(node, group.record_change(step, &result));
+    Some(result)
+}
+
+/// Encrypts with the key `of` as `node` has it in its own state, right after the node has changed that key.
+fn encrypt(cluster: &mut Cluster, node: usize, group: &mut KeyGroup, of: &str) {
+    if let Some(key) = read(cluster, node, group.name(of), 1, REQUEST_TIMEOUT) {
+        expect_allowed(
+            node,
+            group.require(key.is_some(), || format!("{of} is absent or disabled")),
+        );
+        let key = key.expect("a key");
+        let ciphertext = key.seal(&[1; _], TEXT, b"").expect("a ciphertext");
+        expect_allowed(
+            node,
+            group.record_ciphertext(of, key.active_version(), ciphertext),
+        );
+    }
+}
+
+/// Checks that no node has a purged version in a key that it serves from its own state.
+fn look_for_purged_versions(cluster: &mut Cluster, group: &KeyGroup) {
+    for node in 0..cluster.nodes.len() {
+        for of in NAMES {
+            let Some(Some(key)) = read(cluster, node, group.name(of), 1, LOCAL_READ_TIMEOUT) else {
+                continue;
+            };
+            for (_, origin, ciphertext) in group.decryptions() {
+                if group.is_purged(origin) && key.open(&ciphertext, b"").is_ok() {
+                    let details =
+                        format_args!("node{node} serves {origin:?} in {}", group.name(of));
+                    fail(Invariant::PurgedKeysAreNotServed, details);
+                }
+            }
+        }
+    }
+}
+
+/// Checks all ciphertexts and HMACs of `group` at `node`. Returns `None` if the node doesn't serve.
+fn compare_with_model(cluster: &mut Cluster, node: usize, group: &mut KeyGroup) -> Option<()> {
+    for of in NAMES {
+        let key = read(cluster, node, group.name(of), NO_VERSION, REQUEST_TIMEOUT)?;
+        let hmac = key
+            .as_ref()
+            .map(|key| key.hmac().expect("an HMAC key").sum(TEXT));
+        expect_allowed(
+            node,
+            group.check_hmac(of, hmac.as_ref().map(|sum| &sum[..])),
+        );
+        for (_, origin, ciphertext) in group.decryptions().iter().filter(|(name, ..)| *name == of) {
+            let decrypts = key
+                .as_ref()
+                .is_some_and(|key| key.open(ciphertext, b"").is_ok());
+            let is_allowed = group.decrypts(of, *origin) != Some(!decrypts);
+            let problem = || format!("{of} decrypts {origin:?}: {decrypts}");
+            expect_allowed(node, group.require(is_allowed, problem));
+        }
+    }
+    Some(())
+}
+
+/// Reads a key that should have the version `wanted`. Returns `None` if there is no definite response, and `Some(None)`
+/// if the key is absent or disabled.
+fn read(
+    cluster: &mut Cluster,
+    node: usize,
+    name: String,
+    wanted: u32,
+    timeout: Millis,
+) -> Option<Option<VersionedKey>> {
+    let response = cluster.call(node, timeout, async move |server| {
+        let name = KeyName::parse(&name).expect("a name");
+        server.store.get_all(name, wanted).await
+    });
+    match response? {
+        Ok(stored) => Some(Some(stored.decode().expect("a key")).filter(|key| !key.is_disabled())),
+        Err(StoreError::NotFound) => Some(None),
+        Err(error) if is_definite(&error) => fail(Invariant::ResponsesAreValid, error),
+        Err(_) => None,
+    }
+}
+
+fn is_definite(error: &StoreError) -> bool {
+    !matches!(
+        error,
+        StoreError::Unavailable { .. } | StoreError::Overloaded { .. } | StoreError::Full { .. }
+    )
+}
+
+/// Returns the value of `checked`. Ends the run if the model doesn't allow the response of `node`.
+fn expect_allowed<T>(node: usize, checked: Result<T, String>) -> T {
+    checked.unwrap_or_else(|problem| {
+        fail(
+            Invariant::KeysMatchTheModel,
+            format_args!("node{node}: {problem}"),
+        )
+    })
+}
