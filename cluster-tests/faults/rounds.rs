@@ -86,7 +86,7 @@ pub(crate) async fn run_fault_rounds<S: TestCluster>(test: &'static str, rounds:
 }
 
 /// Seeds of the mishap rounds that run by default: old disks on a majority, and restored backups.
-const MISHAP_SEEDS: [u64; 2] = [1000, 1007];
+const MISHAP_SEEDS: [u64; 2] = [1055, 1024];
 
 /// Runs `KES_MISHAP_ROUNDS` rounds of mishaps with consecutive seeds. By default, runs [`MISHAP_SEEDS`] and one random
 /// seed. `test` is the name of the calling test.

@@ -103,11 +103,19 @@ impl KeyGroup {
         self.model.deleted_uid(of, place + 1).is_none()
     }
 
+    /// Returns the step that deletes for good what `step` removes, or `None` if `step` removes nothing.
+    pub(crate) fn purge_after(&self, step: Step) -> Option<Step> {
+        let purge = match step {
+            Step::Delete(of) => Step::Purge(of, self.removed_uids(of).len()),
+            Step::Version(of, number, VersionChange::Remove) => Step::Erase(of, number),
+            _ => return None,
+        };
+        self.is_valid(step).then_some(purge)
+    }
+
     /// Records the IDs of the restorable keys named `of`, in the order of the cluster's listing: newest first.
     pub(crate) fn record_removed_keys(&mut self, of: &str, ids: &[u128]) -> Result<(), String> {
-        let expected: Vec<usize> = (0..)
-            .map_while(|place| self.model.deleted_uid(of, place))
-            .collect();
+        let expected = self.removed_uids(of);
         let is_same_key = |(uid, id): (&usize, &u128)| self.ids.entry(*uid).or_insert(*id) == id;
         let is_expected =
             expected.len() == ids.len() && expected.iter().zip(ids.iter().rev()).all(is_same_key);
@@ -240,6 +248,13 @@ impl KeyGroup {
                 self.changes
             )),
         }
+    }
+
+    /// Returns the model's numbers of the restorable keys named `of`, oldest first.
+    fn removed_uids(&self, of: &str) -> Vec<usize> {
+        (0..)
+            .map_while(|place| self.model.deleted_uid(of, place))
+            .collect()
     }
 
     fn states(&self) -> impl Iterator<Item = &Model> {

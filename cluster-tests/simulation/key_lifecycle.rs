@@ -21,6 +21,7 @@ use crate::plan::{Fault, OLD_RELEASE};
 use crate::report::{count, fail};
 use crate::scenarios::STEP_LIMIT;
 use crate::trace;
+use crate::world::network;
 use crate::world::timeline::{Millis, SECOND};
 
 /// Number of changes that the client tries.
@@ -73,15 +74,21 @@ pub(crate) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng
         }
         let group = groups.last_mut().expect("a group");
         let (step, node) = (group.random_change(rng), rng.below(cluster.nodes.len()));
-        if send_change(cluster, node, group, step) != Some(ChangeResult::Done) {
-            continue;
-        }
-        if let Some(of) = group.usable_key_after(step) {
-            encrypt(cluster, node, group, of);
-        }
-        if matches!(step, Step::Purge(..) | Step::Erase(..)) {
-            count("key lifecycle: purges");
-            look_for_purged_versions(cluster, group);
+        match group.purge_after(step).filter(|_| rng.chance(40)) {
+            Some(purge) => {
+                // The isolated node still serves its clients, and doesn't learn of the removal.
+                let isolated =
+                    (node + 1 + rng.below(cluster.nodes.len() - 1)) % cluster.nodes.len();
+                trace::event(format_args!("node{isolated} is cut off"));
+                network::partition(|from, to| from == isolated || to == isolated);
+                if change_and_check(cluster, node, group, step) {
+                    change_and_check(cluster, node, group, purge);
+                }
+                network::partition(|_, _| false);
+            }
+            None => {
+                change_and_check(cluster, node, group, step);
+            }
         }
         compare_with_model(cluster, rng.below(cluster.nodes.len()), group);
     }
@@ -93,6 +100,21 @@ pub(crate) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng
             });
         }
     }
+}
+
+/// Sends `step` to `node`, and checks its immediate effect. Returns whether the change has succeeded.
+fn change_and_check(cluster: &mut Cluster, node: usize, group: &mut KeyGroup, step: Step) -> bool {
+    if send_change(cluster, node, group, step) != Some(ChangeResult::Done) {
+        return false;
+    }
+    if let Some(of) = group.usable_key_after(step) {
+        encrypt(cluster, node, group, of);
+    }
+    if matches!(step, Step::Purge(..) | Step::Erase(..)) {
+        count("key lifecycle: purges");
+        look_for_purged_versions(cluster, group);
+    }
+    true
 }
 
 /// Sends `step` to `node`. Returns `None` if nothing was sent because the node doesn't serve.
