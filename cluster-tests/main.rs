@@ -28,6 +28,7 @@ mod backup;
 mod blocked_responses;
 mod canary;
 mod central;
+mod central_failures;
 mod cluster;
 mod config_check;
 mod corruption;

@@ -9,11 +9,13 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
-use crate::harness::certs::{expired_server_pem, identity, server_pem};
+use crate::access::AUDIT;
+use crate::harness::certs::{api_key, expired_server_pem, identity, server_pem};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, Request};
 use crate::harness::load::BackgroundClient;
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
+use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, poll};
 
 /// Returns `config` with a policy that lets the identity `unknown` read the status.
@@ -25,7 +27,7 @@ fn with_unknown_allowed(config: &str) -> String {
     config.replace("policy:\n", &policy)
 }
 
-async fn status_as(server: &Server, name: &str) -> u16 {
+pub(crate) async fn status_as(server: &Server, name: &str) -> u16 {
     ClientSettings::named(server.port, name)
         .get("/v1/status")
         .await
@@ -47,7 +49,7 @@ async fn wait_for_status(server: &Server, name: &str, wanted: u16) {
 }
 
 /// Sends SIGHUP, waits until the server reports that the reload failed, and returns its error output.
-fn reload_refused(server: &Server) -> String {
+pub(crate) fn reload_refused(server: &Server) -> String {
     let before = server.stderr().matches("Failed to ").count();
     server.signal(Signal::HUP);
     let refused = || {
@@ -321,4 +323,44 @@ async fn settings_that_need_a_restart_are_logged() {
     node.replace_in_config("stale_reads: 4m", "stale_reads: 6m");
     node.reload();
     node.server().until_logged(&[RESTART_WARNING]);
+}
+
+/// The new port opens only at the next start, so the clients without a certificate still need the main port.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_address_of_an_api_leaves_its_clients_at_the_main_port() {
+    let run = TestDirectory::new();
+    let config = format!(
+        "{}\ntransit:\n  enabled: true\n",
+        recorded_config("http.yml")
+    );
+    let server = Server::with_config(&run, "server.yml", &config);
+    let moved = format!("{config}  address: 127.0.0.1:{}\n", free_port());
+    run.write("server.yml", run.fill_placeholders(&moved, server.port));
+    let request = Request::new("GET", "/v1/transit/keys/predefined-key")
+        .header("X-Vault-Token", &api_key("admin"));
+    for _ in 0..2 {
+        server.reload();
+        let response = ClientSettings::anonymous(server.port)
+            .request(&request)
+            .await;
+        assert_eq!(response.expect("a response").status, 200);
+    }
+}
+
+#[test]
+fn unchanged_relative_paths_are_not_reported_as_changes() {
+    let run = TestDirectory::new();
+    let config = format!("{}{AUDIT}", single_node_config(&run));
+    let config = config
+        .replace("{RUN}/data", "data")
+        .replace("{RUN}/audit.jsonl", "audit.jsonl");
+    let server = Server::with_config(&run, "server.yml", &config);
+    server.reload();
+    // The warnings of the first reload are written before the second one begins.
+    server.reload();
+    assert!(
+        !server.stderr().contains("require a restart"),
+        "{}",
+        server.stderr()
+    );
 }

@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rustix::process::Signal;
+use serde_json::json;
 use tokio::time::Instant;
 
+use crate::access::OTHER_APIS;
 use crate::audit::config_at;
+use crate::harness::aws::AwsClient;
 use crate::harness::certs::client_pem;
 use crate::harness::frames::{GO_AWAY, RawH2};
-use crate::harness::http::{ClientSettings, Connection, ConnectionEnd, Request};
+use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, ConnectionEnd, Request};
 use crate::harness::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, poll, wait_for};
@@ -80,16 +83,77 @@ async fn connections_leave_file_descriptors_for_the_audit_log() {
     drop(silent);
 }
 
+/// Idle clients would otherwise keep new clients and health checks waiting for two minutes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_connections_are_closed_when_new_clients_need_their_slots() {
+    let (run, port) = (TestDirectory::new(), free_port());
+    run.write(
+        "server.yml",
+        run.fill_placeholders(recorded_config("http.yml"), port),
+    );
+    let address = format!("127.0.0.1:{port}");
+    let args = ["server", "--config", "server.yml", "--addr", &address].map(str::to_owned);
+    // Half of the open files are for clients.
+    let command = run.shell_command("ulimit -n 128", &args);
+    let server = Server::try_command(&run, port, command).expect("a server");
+    let admin = ClientSettings::named(port, "admin");
+    let (mut subscriber, _) = subscribe(&admin).await;
+    let mut idle = Vec::new();
+    for _ in 0..100 {
+        // The limit tells an eviction from the idle timeout.
+        let connected = tokio::time::timeout(Duration::from_secs(60), admin.connect()).await;
+        let mut connection = connected.expect("a free slot").expect("a connection");
+        let response = connection.exchange(&Request::new("GET", "/v1/ready")).await;
+        assert_eq!(response.expect("a response").status, 200);
+        idle.push(connection);
+    }
+    server.until_logged(&["has reached its limit of connections"]);
+    let (_, end) = idle[0]
+        .read_all(Instant::now() + Duration::from_secs(60))
+        .await;
+    assert_ne!(
+        end,
+        ConnectionEnd::Open,
+        "the oldest connection is closed first"
+    );
+    // The connection of a log stream is older, but is not idle.
+    let (mut lines, deadline) = (ChunkedLineBuffer::default(), Instant::now() + WAIT_TIMEOUT);
+    run.write("hkeys/corrupted", "not a key");
+    admin
+        .get("/v1/key/describe/corrupted")
+        .await
+        .expect("a response");
+    while !subscriber
+        .next_line(&mut lines, deadline)
+        .await
+        .expect("an open stream")
+        .contains("corrupted")
+    {}
+}
+
 /// A client without a policy must not be able to hold a connection slot by requesting `/version` once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_of_unknown_clients_are_closed_sooner() {
-    let server = Server::with_recorded_config("http.yml");
+    let config = format!("{}\n{OTHER_APIS}", recorded_config("http.yml"));
+    let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
     let version = Request::new("GET", "/version");
     let (known, stranger) = (
         ClientSettings::named(server.port, "app"),
         ClientSettings::named(server.port, "unknown"),
     );
     let mut known = known.connect().await.expect("connect");
+    // An AWS KMS client has no certificate, and is known by its signature.
+    let signed = AwsClient::named(server.port, "admin")
+        .await
+        .request("ListKeys", &json!({}));
+    let mut signer = ClientSettings::anonymous(server.port)
+        .connect()
+        .await
+        .expect("connect");
+    assert_eq!(
+        signer.exchange(&signed).await.expect("an answer").status,
+        200
+    );
     let mut over_h2 = RawH2::connect(&stranger).await.expect("connect");
     let mut stranger = stranger.connect().await.expect("connect");
     for connection in [&mut known, &mut stranger] {
@@ -106,6 +170,7 @@ async fn idle_connections_of_unknown_clients_are_closed_sooner() {
     while over_h2.next(deadline).await.expect("a frame").kind != GO_AWAY {}
     let answer = known.exchange(&version).await.expect("an open connection");
     assert_eq!(answer.status, 200);
+    signer.exchange(&signed).await.expect("an open connection");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

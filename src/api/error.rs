@@ -34,6 +34,8 @@ pub enum ApiError {
     OutdatedConnection,
     /// A request has arrived at the port of another API.
     WrongPort,
+    /// The request of an edge server names another cluster.
+    OtherCluster,
     /// The route doesn't accept this HTTP method.
     MethodNotAllowed {
         /// Method of the request.
@@ -117,7 +119,7 @@ impl ApiError {
             | Self::InvalidForwardedCertificate
             | Self::UntrustedForwardedCertificate
             | Self::OutdatedConnection => Rejection::Identity,
-            Self::WrongPort => Rejection::Route,
+            Self::WrongPort | Self::OtherCluster => Rejection::Route,
             Self::MethodNotAllowed { .. } => Rejection::Method,
             Self::Overloaded => Rejection::Overload,
             Self::BodyTimedOut => Rejection::SlowBody,

@@ -135,6 +135,10 @@ pub(super) fn status_and_message(error: &ApiError) -> StatusAndMessage {
             421,
             "this port does not serve this API; use the port of the KES API",
         ),
+        ApiError::OtherCluster => fixed(
+            421,
+            "this server belongs to another cluster than the request names",
+        ),
         ApiError::MethodNotAllowed { received, expected } => (
             405,
             format!("received method '{received}' expected '{expected}'").into(),

@@ -85,20 +85,31 @@ impl<'a> Client<'a> {
 /// Caches the identity of a connection's last valid token, because deriving an identity costs more than serving a
 /// request.
 #[derive(Default)]
-pub struct TokenIdentityCache(RefCell<Option<(SecretBytes, Identity)>>);
+pub struct TokenIdentityCache {
+    token: RefCell<Option<(SecretBytes, Identity)>>,
+    /// Identity that has signed the last valid AWS KMS request.
+    signer: RefCell<Option<Identity>>,
+}
 
 impl TokenIdentityCache {
-    /// Returns the identity of the last valid token, or `None` if the connection has sent none.
+    /// Returns the identity of the last valid token or signature, or `None` if the connection has sent none.
     pub fn identity(&self) -> Option<Identity> {
-        self.0
+        let by_token = self
+            .token
             .borrow()
             .as_ref()
-            .map(|(_, identity)| identity.clone())
+            .map(|(_, identity)| identity.clone());
+        by_token.or_else(|| self.signer.borrow().clone())
+    }
+
+    /// Records the identity that has signed a request.
+    pub(super) fn record_signer(&self, identity: &Identity) {
+        self.signer.replace(Some(identity.clone()));
     }
 
     /// Returns the identity of the API key in `token`.
     pub(super) fn identify(&self, token: &str) -> Result<Identity, AuthenticationError> {
-        let mut last = self.0.borrow_mut();
+        let mut last = self.token.borrow_mut();
         if let Some((known, identity)) = &*last
             && known.expose().ct_eq(token.as_bytes()).into()
         {

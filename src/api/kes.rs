@@ -14,7 +14,8 @@ use super::route::{Operation, ROUTES, Route, RouteMatch, find};
 use super::route_list::{FrontEnd, ListedRoute};
 use super::routed_request::RoutedRequest;
 use super::{
-    aws_secrets, backup, cluster, identity, key, lifecycle, log, log_level, policy, status, unseal,
+    aws_secrets, backup, cluster, cluster_id, identity, key, lifecycle, log, log_level, policy,
+    status, unseal,
 };
 use crate::access::Access;
 use crate::keys;
@@ -148,6 +149,7 @@ impl FrontEndOperation for Operation {
         request: &RoutedRequest<'_>,
         body: Body,
     ) -> Result<Reply, ApiError> {
+        cluster_id::check(api, request.head)?;
         // The futures of the frequent operations are small, so they are not boxed.
         match self {
             Self::Key(operation) => match operation {
@@ -168,7 +170,10 @@ impl FrontEndOperation for Operation {
             },
             Self::Version => Ok(status::version()),
             Self::Live => Ok(status::live(api)),
-            Self::Ready => Box::pin(status::ready(api)).await,
+            Self::Ready => {
+                let reply = Box::pin(status::ready(api)).await?;
+                Ok(cluster_id::report(api, request.head, reply))
+            }
             Self::Status => Box::pin(status::status(api, request)).await,
             Self::Metrics => status::metrics(api, request),
             Self::ListRoutes => Ok(status::routes(api)),

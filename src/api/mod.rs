@@ -7,6 +7,7 @@ mod aws;
 mod aws_secrets;
 mod backup;
 mod cluster;
+mod cluster_id;
 mod context;
 pub mod deadline;
 mod dispatch;

@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -22,8 +23,8 @@ use crate::base::redaction::redact_keys;
 use crate::base::task;
 use crate::crypto::api_key::ApiKey;
 use crate::node::{
-    DEFAULT_ADDRESS, DevCredentials, EnabledProtections, FatalFailure, Node, NodeError,
-    PreparedConfig, PreparedTls, Telemetry, harden, listen_address, local_addresses, run_system,
+    AppliedSettings, DEFAULT_ADDRESS, DevCredentials, EnabledProtections, FatalFailure, Node,
+    NodeError, PreparedConfig, Telemetry, harden, listen_address, local_addresses, run_system,
 };
 use crate::telemetry::console::Console;
 use crate::telemetry::error_log::ErrorLog;
@@ -337,9 +338,8 @@ async fn handle_signals(
                 }
             }
             _ = tls_timer.tick() => {
-                let Some(path) = config else { continue };
                 tokio::select! {
-                    () = reload_tls(&node, path, consoles) => {}
+                    () = reload_tls(&node, consoles) => {}
                     () = wait_for_stop_signal(interrupt, terminate) => break,
                     death = node.until_fatal_failure() => return shut_down_after_actor_death(node, death).await,
                 }
@@ -377,7 +377,7 @@ async fn shut_down_after_actor_death(
 
 async fn reload(node: &Node, path: &Path, banner: &mut Banner, consoles: &OutputStreams) {
     consoles.print_stderr("SIGHUP signal received. Reloading configuration...\n");
-    let prepared = match prepare_off_thread(path, node.started_at()).await {
+    let prepared = match prepare_off_thread(path, node.applied_settings()).await {
         Ok(prepared) => prepared,
         Err(error) => {
             return consoles.print_stderr(&format!("Failed to reload server config: {error}\n"));
@@ -400,18 +400,21 @@ async fn reload(node: &Node, path: &Path, banner: &mut Banner, consoles: &Output
 /// Loads the configuration on a blocking thread, so that file reads don't stall the actors.
 async fn prepare_off_thread(
     path: &Path,
-    started_at: Timestamp,
+    applied: Arc<AppliedSettings>,
 ) -> Result<PreparedConfig, NodeError> {
     let path = path.to_owned();
     let runtime = Handle::current();
-    task::spawn_blocking(move || runtime.block_on(PreparedConfig::load(&path, started_at)))
+    task::spawn_blocking(move || runtime.block_on(PreparedConfig::load(&path, &applied)))
         .await
         .unwrap_or(Err(NodeError::ActorUnresponsive("configuration")))
 }
 
-async fn reload_tls(node: &Node, path: &Path, consoles: &OutputStreams) {
-    let path = path.to_owned();
-    let loaded = task::spawn_blocking(move || PreparedTls::load(&path))
+/// Reads the TLS files again. The configuration file is not read, because only a signal applies changes to it.
+async fn reload_tls(node: &Node, consoles: &OutputStreams) {
+    let Some(settings) = node.applied_settings().tls.clone() else {
+        return;
+    };
+    let loaded = task::spawn_blocking(move || settings.load())
         .await
         .unwrap_or(Err(NodeError::ActorUnresponsive("configuration")));
     match loaded {

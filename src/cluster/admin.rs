@@ -162,6 +162,15 @@ impl ClusterAdmin {
         (&self.raft.settings().name, self.raft.view())
     }
 
+    /// Returns the ID of the cluster, or `None` if the cluster is not founded or its keys are in an external keystore,
+    /// which other clusters may use too.
+    ///
+    /// Hot path.
+    pub fn id_as_key_holder(&self) -> Option<ClusterId> {
+        self.raft
+            .with_state(|state| state.cluster_id().filter(|_| !state.keys_elsewhere()))
+    }
+
     /// Returns an error message if key creation is blocked until an operator intervenes. This happens when a second
     /// cluster with the same ID is detected.
     pub fn problem(&self) -> Option<String> {

@@ -1,6 +1,7 @@
 //! Keeps the error log readable during a keystore outage or an overload. The first failed request is logged, and the
 //! rest are only counted.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::handle::{KeystoreHandle, StoreStatus};
@@ -12,6 +13,10 @@ use crate::keystore::unavailable::is_node_starting;
 pub(super) struct FailureLog {
     episode: Mutex<Option<FailureSeries>>,
 }
+
+/// Number of requests between two summaries that are logged because the keystore has responded with an error. Unlike the
+/// failures of an outage, they can have different causes.
+const ERRORS_LOGGED_MAX: u64 = 20;
 
 /// A series of failed requests, which lasts until requests stop failing.
 struct FailureSeries {
@@ -103,6 +108,10 @@ impl KeystoreHandle {
             StoreError::Overloaded { .. } | StoreError::Full { .. } => {
                 self.record_refusal(&error.to_string())
             }
+            StoreError::Failed { .. } => {
+                let earlier = self.shared.errors.fetch_add(1, Ordering::Relaxed);
+                earlier < ERRORS_LOGGED_MAX || self.shared.failures.record(&error.to_string())
+            }
             _ => true,
         }
     }
@@ -115,6 +124,7 @@ impl KeystoreHandle {
 
     /// Logs a summary of the failed requests that weren't logged individually. Only the gateway actor calls this.
     pub(super) fn log_failures(&self) {
+        self.shared.errors.store(0, Ordering::Relaxed);
         let is_away = self.status() == StoreStatus::Offline;
         match self.shared.failures.summarize(is_away) {
             Summary::Nothing => {}

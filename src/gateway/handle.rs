@@ -51,6 +51,8 @@ pub(super) struct GatewayShared {
     pub(super) doubted: Notify,
     pub(super) calls: CallCounters,
     pub(super) failures: FailureLog,
+    /// Number of requests to which the keystore has responded with an error since the last summary of `failures`.
+    pub(super) errors: AtomicU64,
     /// Counts requests that timed out or hit a load limit, whether or not the keystore is online.
     pub(super) refusals: FailureLog,
     /// Serializes replacements of `current`.
@@ -134,6 +136,7 @@ impl KeystoreHandle {
             doubted: Notify::new(),
             calls: CallCounters::default(),
             failures: FailureLog::default(),
+            errors: AtomicU64::new(0),
             refusals: FailureLog::default(),
             writer: Mutex::new(()),
             runtime,

@@ -19,6 +19,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::body::BodyMemoryBudget;
 use super::connection::{ClientChain, peer};
+use super::eviction::{ConnectionSlot, until_evicted};
 use super::request_handler::{Connection, RequestHandler};
 use super::stream::IdentifiedStream;
 use super::tls::TlsState;
@@ -93,9 +94,10 @@ pub(super) fn server(
 ) -> io::Result<Server> {
     let memory = BodyMemoryBudget::new();
     let files = getrlimit(Resource::Nofile).current;
+    let connections_max = connections_per_worker(workers, files);
     let mut server = Server::build()
         .workers(workers)
-        .max_concurrent_connections(connections_per_worker(workers, files))
+        .max_concurrent_connections(connections_max)
         .shutdown_timeout(SHUTDOWN_GRACE.as_secs())
         .disable_signals();
     for (listener, port) in [(listeners.main, PortApis::ALL)]
@@ -111,6 +113,7 @@ pub(super) fn server(
         };
         server = server.listen("kes", listener, move || WorkerFactory {
             exchange: exchange.clone(),
+            connections_max,
         })?;
     }
     Ok(server.run())
@@ -129,6 +132,7 @@ fn connections_per_worker(workers: usize, files: Option<u64>) -> usize {
 /// Creates the service of one worker thread.
 struct WorkerFactory {
     exchange: RequestHandler,
+    connections_max: usize,
 }
 
 /// Service of one worker thread, which serves accepted TCP connections.
@@ -139,6 +143,8 @@ struct Worker {
 struct WorkerShared {
     exchange: Rc<RequestHandler>,
     http1: http1::Connections,
+    /// Maximum number of connections of this thread, on all ports together.
+    connections_max: usize,
 }
 
 pub(super) type LocalFuture<T> = Pin<Box<dyn Future<Output = T>>>;
@@ -153,11 +159,15 @@ impl ServiceFactory<TcpStream> for WorkerFactory {
 
     fn new_service(&self, (): ()) -> Self::Future {
         let http1 = http1::Connections::new(self.exchange.clone());
-        let exchange = Rc::new(self.exchange.clone());
+        let (exchange, connections_max) = (Rc::new(self.exchange.clone()), self.connections_max);
         Box::pin(async move {
             let http1 = http1.await?;
             Ok(Worker {
-                shared: Rc::new(WorkerShared { exchange, http1 }),
+                shared: Rc::new(WorkerShared {
+                    exchange,
+                    http1,
+                    connections_max,
+                }),
             })
         })
     }
@@ -176,15 +186,17 @@ impl Service<TcpStream> for Worker {
         let shared = Rc::clone(&self.shared);
         // Count the connection here, not in its task, because shutdown waits for all counted connections.
         let open = OpenConnectionGuard::count(&shared.exchange.api.metrics);
+        let serve = |slot| Box::pin(serve_connection(shared, stream, slot));
+        let served = until_evicted(&self.shared.exchange, self.shared.connections_max, serve);
         Box::pin(async move {
-            serve_connection(shared, stream).await;
+            served.await;
             drop(open);
             Ok(())
         })
     }
 }
 
-async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream) {
+async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: ConnectionSlot) {
     configure(&stream);
     let metrics = &shared.exchange.api.metrics;
     let address = stream.peer_addr().ok();
@@ -198,6 +210,7 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream) {
     let is_http2 = session.alpn_protocol() == Some(b"h2");
     let chain = ClientChain::new(certificates, &tls);
     let connection = Rc::new(Connection::new(peer(address, certificates), chain));
+    slot.get_or_init(|| Rc::clone(&connection));
     let stream = IdentifiedStream::new(stream, Rc::clone(&connection), !is_http2);
     if is_http2 {
         http2::serve(Rc::clone(&shared.exchange), connection, stream).await;

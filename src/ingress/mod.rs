@@ -9,6 +9,7 @@ mod body;
 pub(crate) mod certificate_expiry;
 mod connection;
 mod date;
+mod eviction;
 mod head_timeout;
 mod http1;
 mod http2;

@@ -12,7 +12,8 @@ use super::proxy::forwarded_peer;
 use super::tls::TlsState;
 use crate::access::Peer;
 use crate::api::{
-    Api, ApiError, BodyReceiver as _, Client, PortApis, Reply, RequestHead, TokenIdentityCache,
+    Api, ApiError, BodyReceiver as _, Client, PortApis, Reply, ReplyBody, RequestHead,
+    TokenIdentityCache,
 };
 use crate::base::identity::Identity;
 use crate::base::limits::{KEEP_ALIVE, REQUEST_BODY_TIMEOUT};
@@ -21,6 +22,9 @@ use crate::base::published::Published;
 /// Idle timeout for unknown clients, which appear in neither a policy nor the configuration. It is short in order to
 /// free connection slots for known clients.
 const UNKNOWN_CLIENT_KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+/// Time after which a client should repeat a request that got status 503. An election takes about as long.
+const RETRY_AFTER_SECONDS: &str = "1";
 
 /// Handles requests for all connections on one worker thread.
 #[derive(Clone)]
@@ -49,6 +53,8 @@ pub(super) struct Connection {
     last_request: Cell<Option<Instant>>,
     /// Whether the connection has been idle since the last call of `was_idle_since_last_check`.
     is_quiet: Cell<bool>,
+    /// Whether the client has requested a streamed response, such as a log, which outlasts its request.
+    has_stream: Cell<bool>,
 }
 
 impl Connection {
@@ -61,11 +67,12 @@ impl Connection {
             active: Cell::new(0),
             last_request: Cell::new(None),
             is_quiet: Cell::new(false),
+            has_stream: Cell::new(false),
         }
     }
 
-    /// Returns whether the client is known, by applying `is_known` to its certificate identity and its latest token
-    /// identity.
+    /// Returns whether the client is known, by applying `is_known` to its certificate identity and to the identity
+    /// of its latest token or signature.
     fn has_known_identity(&self, is_known: impl Fn(&Identity) -> bool) -> bool {
         let by_token = self.last_token.identity();
         self.peer.identity.iter().chain(&by_token).any(is_known)
@@ -74,6 +81,11 @@ impl Connection {
     /// Returns whether a request is in progress.
     pub(super) fn is_active(&self) -> bool {
         self.active.get() > 0
+    }
+
+    /// Returns whether closing the connection would interrupt a request or a streamed response.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.is_active() || self.has_stream.get()
     }
 
     /// Returns when the last request began, or `None` if there was no request.
@@ -162,6 +174,14 @@ impl RequestHandler {
         let mut body = UnreadBody::new(source, &self.memory);
         let mut reply = self.api.respond(head, &client, &mut body).await;
         reply.close |= matches!(forwarded, Err(ApiError::OutdatedConnection));
+        if reply.status == 503 {
+            reply
+                .headers
+                .push(("Retry-After", RETRY_AFTER_SECONDS.to_owned()));
+        }
+        if let ReplyBody::Stream(_) = reply.body {
+            connection.has_stream.set(true);
+        }
         if body.is_finished.is_none() {
             body.receive(0, REQUEST_BODY_TIMEOUT).await;
         }

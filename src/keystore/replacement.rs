@@ -42,6 +42,10 @@ enum Problem {
     Empty,
     #[error("is empty, and the keystore in use cannot tell whether it has keys ({0})")]
     Unknown(String),
+    #[error(
+        "belongs to another cluster than the keystore in use, and its keys cannot be listed ({0})"
+    )]
+    OtherCluster(String),
     #[error("does not have the key '{0}' of the keystore in use")]
     Missing(String),
     #[error("has a different key '{0}' than the keystore in use")]
@@ -123,6 +127,11 @@ pub async fn ensure_can_replace(
             return Ok(());
         }
     }
+    let cluster_of = |store| KesStore::downcast(store)?.cluster_id();
+    let is_other_cluster = cluster_of(current)
+        .zip(cluster_of(next))
+        .is_some_and(|(old, new)| old != new);
+    let other_central = KesStore::downcast(next).filter(|_| is_other_cluster);
     let known = sample_names(current).await;
     let problem = match (sample_names(next).await, known) {
         (_, LookupResult::Absent) => return Ok(()),
@@ -138,6 +147,15 @@ pub async fn ensure_can_replace(
             Problem::Empty
         }
         (LookupResult::Absent, LookupResult::Unknown(reason)) => Problem::Unknown(reason),
+        (LookupResult::Unknown(reason), _) if other_central.is_some() => {
+            Problem::OtherCluster(reason)
+        }
+        (_, LookupResult::There(names)) if other_central.is_some() => {
+            match first_if_all_are_missing(other_central, &names).await {
+                Some(name) => Problem::Missing(name),
+                None => return Ok(()),
+            }
+        }
         (_, LookupResult::There(names)) if has_values => {
             let names = parse_names(&names);
             let compared = compare(current, next, &names).await;
@@ -152,6 +170,17 @@ pub async fn ensure_can_replace(
         _ => return Ok(()),
     };
     Err(loses(problem))
+}
+
+/// Returns the first of `names` if `central` reports all of them as absent.
+async fn first_if_all_are_missing(central: Option<&KesStore>, names: &[String]) -> Option<String> {
+    for name in names {
+        let found = LookupResult::of(central?.describe_key(name, false)).await;
+        if !matches!(found, LookupResult::Absent) {
+            return None;
+        }
+    }
+    names.first().cloned()
 }
 
 fn parse_names(names: &[String]) -> Vec<KeyName<'_>> {

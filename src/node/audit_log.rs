@@ -49,6 +49,8 @@ pub(super) fn settings(config: &Config) -> Option<AuditLogSettings> {
 /// is used.
 fn is_on_same_device(path: &Path, other: &Path) -> bool {
     let device = |path: &Path| {
+        // The ancestors of a relative path don't include the working directory.
+        let path = std::path::absolute(path).ok()?;
         let mut found = path.ancestors().filter_map(|path| path.metadata().ok());
         found.next().map(|metadata| metadata.dev())
     };

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::NodeError;
 use super::prepare::{NonKeystoreConfig, key_creator};
+use super::tls::TlsSettings;
 use super::writable::{check_created_directory, check_directory};
 use super::{audit_log, export, listen_address, open_keystore, routes};
 use crate::base::clock::Timestamp;
@@ -43,7 +44,7 @@ pub struct Findings {
 /// [`NodeError`] if a server would fail to start with this configuration.
 pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeError> {
     let config = config::load(path)?;
-    let parts = NonKeystoreConfig::of(&config, Timestamp::now())?;
+    let parts = NonKeystoreConfig::of(&config, &TlsSettings::of(&config), Timestamp::now())?;
     let creator = key_creator(&config);
     let trail = audit_log::settings(&config);
     if let Some(address) = address.or(config.address.as_deref()) {

@@ -39,6 +39,12 @@ pub enum NodeError {
     /// The policies are not valid.
     #[error(transparent)]
     Policies(#[from] PolicySetError),
+    /// A reload has failed to open the unchanged keystore again, and has applied the other settings.
+    #[error(
+        "{0}. The keystore, `keys`, the root keys, the join secrets and `cluster.migrate` stay as they were; all other \
+         settings are applied"
+    )]
+    KeystoreNotReloaded(Box<Self>),
     /// The keystore cannot be opened.
     #[error("{0}")]
     OpenStore(String),

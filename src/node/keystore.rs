@@ -39,6 +39,8 @@ pub(super) enum PreparedKeyLocation {
     },
     /// The cluster, which a node opens only once, at startup.
     Cluster(Box<PreparedCluster>),
+    /// The keystore that the node is using, which couldn't be opened again because of this error.
+    Unavailable(Box<NodeError>),
 }
 
 /// The keystore to use after a reload.
@@ -86,7 +88,7 @@ impl PreparedKeyLocation {
     pub(super) fn startup_settings(&self) -> Option<ClusterStartupSettings> {
         match self {
             Self::Cluster(cluster) => Some(cluster.startup_settings()),
-            Self::Open(_) | Self::Migrating { .. } => None,
+            Self::Open(_) | Self::Migrating { .. } | Self::Unavailable(_) => None,
         }
     }
 
@@ -95,6 +97,10 @@ impl PreparedKeyLocation {
         match self {
             Self::Open(store) | Self::Migrating { from: store, .. } => store.describe(),
             Self::Cluster(cluster) => cluster.describe(),
+            Self::Unavailable(error) => StoreDescription {
+                kind: "Unavailable",
+                location: error.to_string(),
+            },
         }
     }
 }
@@ -152,6 +158,7 @@ impl PreparedKeystore {
                 }
                 return Ok((store, Some(cluster)));
             }
+            PreparedKeyLocation::Unavailable(error) => return Err(*error),
         };
         create_predefined_keys(&*store, names, creator).await?;
         Ok((store, None))
@@ -173,7 +180,7 @@ impl PreparedKeystore {
             PreparedKeyLocation::Open(store)
             | PreparedKeyLocation::Migrating { from: store, .. } => store,
             // For a cluster, `RunningCluster::prepare_reload` does this check.
-            PreparedKeyLocation::Cluster(_) => return Ok(()),
+            PreparedKeyLocation::Cluster(_) | PreparedKeyLocation::Unavailable(_) => return Ok(()),
         };
         // The cut-over of a migration compares all keys anyway.
         if migration.is_in_progress() {
@@ -227,6 +234,7 @@ impl PreparedKeystore {
                     migration: None,
                 })
             }
+            (PreparedKeyLocation::Unavailable(error), _) => Err(*error),
             _ => Err(NodeError::Cluster(
                 "adding or removing the 'cluster' section requires a restart".to_owned(),
             )),

@@ -15,12 +15,14 @@ use crate::migration::{CutOverError, LiveMigration, ensure_pair};
 const LIVE_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fingerprints of the configured keystores, used to recognize them after a reload.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct StoreFingerprints {
     /// Fingerprint of the authoritative keystore.
     counting: Option<YamlSubtreeFingerprint>,
     /// Fingerprint of the migration's target keystore. Equal to `counting` if there is no migration.
     target: Option<YamlSubtreeFingerprint>,
+    /// Whether the configuration has the section `cluster`.
+    has_cluster: bool,
 }
 
 impl StoreFingerprints {
@@ -32,6 +34,7 @@ impl StoreFingerprints {
                 None => config.keystore_fingerprint,
             },
             target: config.keystore_fingerprint,
+            has_cluster: config.cluster.is_some(),
         }
     }
 

@@ -1,5 +1,5 @@
-//! Validates a configuration and loads its resources before anything is changed, so that a reload applies it entirely
-//! or not at all. A node also starts from such a prepared configuration.
+//! Validates a configuration and loads its resources before anything is changed, so that a mistake in it has no
+//! effect on a running node. A node also starts from such a prepared configuration.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use super::keystore::{PreparedKeyLocation, PreparedKeystore};
 use super::listen::DEFAULT_ADDRESS;
 use super::logs::{Telemetry, error_levels, format};
 use super::migration::StoreFingerprints;
-use super::{audit_log, policies, routes, tls, unseal};
+use super::tls::TlsSettings;
+use super::{audit_log, policies, routes, unseal};
 use crate::api::{AwsSettings, PortApis, RouteSettingsTable};
 use crate::audit::{AuditLogSettings, OwnChangeRecorder};
 use crate::authz::policy_set::PolicySet;
@@ -47,6 +48,8 @@ pub struct PreparedConfig {
     /// Settings of the audit log, if it is enabled.
     pub(super) audit: Option<AuditLogSettings>,
     pub(super) tls: TlsState,
+    /// The settings from which `tls` was loaded. `None` for a development server, which has no TLS files.
+    pub(super) tls_settings: Option<TlsSettings>,
     pub(super) policies: PolicySet,
     pub(super) routes: RouteSettingsTable,
     /// Additional listen addresses, for the Vault transit and AWS KMS APIs.
@@ -58,6 +61,18 @@ pub struct PreparedConfig {
     pub(super) exports: TelemetryExportSettings,
     /// Maximum number of keys that get their own usage metrics.
     pub(super) metric_keys: usize,
+}
+
+/// The settings of a running node on which the preparation of its next configuration depends.
+#[derive(Clone)]
+pub struct AppliedSettings {
+    /// Start of the process, which is the creation time of the configured policies.
+    pub(super) started_at: Timestamp,
+    pub(super) keystore: StoreFingerprints,
+    /// `None` for a development server, which has no TLS files.
+    pub tls: Option<TlsSettings>,
+    /// The additional addresses that the node listens on.
+    pub(super) other_addresses: Vec<(String, PortApis)>,
 }
 
 /// The parts of a configuration other than the keystore. Building them reads files, but opens no keystore or socket.
@@ -75,8 +90,12 @@ impl NonKeystoreConfig {
     /// # Errors
     ///
     /// [`NodeError`] if the TLS files, policies, predefined key names or cluster settings are invalid.
-    pub(super) fn of(config: &Config, started_at: Timestamp) -> Result<Self, NodeError> {
-        let tls = tls::settings(config)?;
+    pub(super) fn of(
+        config: &Config,
+        tls: &TlsSettings,
+        started_at: Timestamp,
+    ) -> Result<Self, NodeError> {
+        let tls = tls.load()?.0;
         let policies = policies::from_config(config, started_at)?;
         for name in &config.keys {
             if KeyName::parse(name).is_none() {
@@ -90,6 +109,13 @@ impl NonKeystoreConfig {
         if let Some(cluster) = &config.cluster {
             let address = config.address.as_deref().unwrap_or(DEFAULT_ADDRESS);
             let port = address.rsplit(':').next().unwrap_or_default();
+            if cluster.migrate {
+                warnings.push(
+                    "remove `cluster.migrate` when the migration has ended: with it, a node that has had no quorum for \
+                     `cluster.stale_reads` reads no keys from the external keystore"
+                        .to_owned(),
+                );
+            }
             warnings.extend(unseal::self_dependency_warnings(cluster, port));
             warnings.extend(policies::implied_rights_warnings(
                 policies.configured_policies(),
@@ -114,32 +140,44 @@ impl PreparedConfig {
     pub async fn load_to_start(path: &Path, telemetry: &Telemetry) -> Result<Self, NodeError> {
         let config = config::load(path)?;
         telemetry.configure(error_levels(&config), format(&config));
-        Self::of(config, telemetry.started_at).await
+        Self::of(config, telemetry.started_at, None).await
     }
 
-    /// Reads the configuration file at `path`, loads the TLS files and opens the keystore. Policies get `started_at`,
-    /// the start of the process, as their creation time.
+    /// Reads the configuration file at `path` for a node that runs with `applied`, loads the TLS files and opens the
+    /// keystore.
     ///
     /// Reads files on the calling thread. A remote keystore runs its tasks on the current runtime.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if the configuration is invalid or the keystore can't be opened. Nothing is changed in that case.
-    pub async fn load(path: &Path, started_at: Timestamp) -> Result<Self, NodeError> {
-        Self::of(config::load(path)?, started_at).await
+    /// [`NodeError`] if the configuration is invalid, or has another keystore that can't be opened. Nothing is changed
+    /// in that case.
+    pub async fn load(path: &Path, applied: &AppliedSettings) -> Result<Self, NodeError> {
+        Self::of(config::load(path)?, applied.started_at, Some(applied)).await
     }
 
-    async fn of(config: Config, started_at: Timestamp) -> Result<Self, NodeError> {
+    async fn of(
+        config: Config,
+        started_at: Timestamp,
+        applied: Option<&AppliedSettings>,
+    ) -> Result<Self, NodeError> {
+        let (mut tls_settings, other_addresses) = (
+            TlsSettings::of(&config),
+            routes::checked_addresses(&config)?,
+        );
+        let with_other_ports = applied.filter(|applied| applied.other_addresses != other_addresses);
+        if let Some(applied) = with_other_ports.and_then(|applied| applied.tls.as_ref()) {
+            tls_settings.keep_ports_open(applied);
+        }
         let (error_levels, format) = (error_levels(&config), format(&config));
         let NonKeystoreConfig {
             tls,
             policies,
             cluster,
             warnings,
-        } = NonKeystoreConfig::of(&config, started_at)?;
+        } = NonKeystoreConfig::of(&config, &tls_settings, started_at)?;
         let routes = routes::table(&config);
         let creator = key_creator(&config);
-        let other_addresses = routes::checked_addresses(&config)?;
         let prints = StoreFingerprints::of(&config);
         let audit = audit_log::settings(&config);
         let node_name = config.cluster.as_ref().map(|cluster| &*cluster.name);
@@ -153,8 +191,14 @@ impl PreparedConfig {
             &config.keys,
             allow_missing_keys,
         );
+        let store = match store.await {
+            Err(error) if applied.is_some_and(|applied| applied.keystore == prints) => {
+                PreparedKeyLocation::Unavailable(Box::new(error))
+            }
+            store => store?,
+        };
         let keystore = PreparedKeystore {
-            store: store.await?,
+            store,
             prints,
             allow_missing_keys,
         };
@@ -166,6 +210,7 @@ impl PreparedConfig {
             keystore,
             audit,
             tls,
+            tls_settings: Some(tls_settings),
             policies,
             routes,
             other_addresses,
@@ -207,6 +252,7 @@ impl PreparedConfig {
             },
             audit: None,
             tls: TlsState::development(vec![dev.certificate], dev.key)?,
+            tls_settings: None,
             policies: PolicySet::new(admin.clone(), started_at, std::iter::empty())?,
             routes: RouteSettingsTable::new(&[], None, AwsSettings::default()),
             other_addresses: Vec::new(),

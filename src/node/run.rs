@@ -14,11 +14,11 @@ use super::actor_reply::send_with_reply;
 use super::audit_log;
 use super::cluster::RunningCluster;
 use super::error::NodeError;
-use super::keystore::{NextKeystore, create_predefined_keys};
+use super::keystore::{NextKeystore, PreparedKeystore, create_predefined_keys};
 use super::listen::{DEFAULT_ADDRESS, listen_address};
 use super::logs::Telemetry;
 use super::migration::CurrentMigration;
-use super::prepare::PreparedConfig;
+use super::prepare::{AppliedSettings, PreparedConfig};
 use super::tls::PreparedTls;
 use crate::api::{DrainSignal, PortApis, RouteSettingsTable};
 use crate::audit::actor::AuditConsoleSettings;
@@ -33,7 +33,7 @@ use crate::cache::actor::KeyCacheActor;
 use crate::cache::messages::ReplaceExpiry;
 use crate::gateway::actor::GatewayActor;
 use crate::gateway::messages::ReplaceStore;
-use crate::gateway::{self, KeystoreHandle};
+use crate::gateway::{self, KeyCreationSettings, KeystoreHandle};
 use crate::ingress::actor::IngressActor;
 use crate::ingress::messages::{Drain, ReplaceTls};
 use crate::ingress::tls::{TlsState, Validity};
@@ -70,6 +70,7 @@ pub struct Node {
     trail_settings: Option<AuditLogSettings>,
     cluster: Option<RunningCluster>,
     at_start: StartupSettings,
+    applied: Published<AppliedSettings>,
     migration: CurrentMigration,
 }
 
@@ -126,45 +127,44 @@ impl Node {
         self.address
     }
 
-    /// Returns when the process started.
-    pub fn started_at(&self) -> Timestamp {
-        self.telemetry.started_at
+    /// Returns the settings on which the preparation of the next configuration depends.
+    pub fn applied_settings(&self) -> Arc<AppliedSettings> {
+        self.applied.load_full()
     }
 
-    /// Applies a new configuration as a whole. Requests in flight finish with the old configuration.
+    /// Applies a new configuration. Requests in flight finish with the old configuration.
     ///
-    /// A standalone server creates the predefined keys first, and changes nothing if that fails.
+    /// Changes nothing if the configuration has another keystore that can't be used. If the unchanged keystore fails, the
+    /// other settings are applied, so that an outage doesn't prevent the withdrawal of a right.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if clients would reject the new certificate, a predefined key can't be created, or an actor
-    /// doesn't respond.
+    /// [`NodeError`] if clients would reject the new certificate, the keystore can't be used, a predefined key can't be
+    /// created, or an actor doesn't respond.
     pub async fn reload(&self, prepared: PreparedConfig) -> Result<(), NodeError> {
         self.check_certificate(&prepared.tls)?;
         let not_taken_over = self.at_start.warnings(&prepared);
-        let (current, names) = (self.gateway.store(), &prepared.predefined_keys);
-        let kept = prepared
-            .keystore
-            .ensure_no_keys_lost(&*current, &self.migration, names);
-        kept.await?;
-        let prints = prepared.keystore.prints;
-        let next = prepared
-            .keystore
-            .prepare_reload(&self.migration, self.cluster.as_ref());
-        let NextKeystore {
-            store,
-            secrets,
-            migration,
-        } = next.await?;
-        let (names, creator) = (&prepared.predefined_keys, &prepared.creator);
-        creator.recorder.connect(self.audit.audit_log());
-        match (&self.cluster, &secrets) {
-            (Some(cluster), Some(secrets)) => {
-                cluster.use_secrets(secrets)?;
-                // Create the keys only now, because this node may need the new root keys to reach the other nodes.
-                RunningCluster::create_keys_when_possible(&store, names.clone(), creator.clone());
+        let (applied, prints) = (self.applied.load_full(), prepared.keystore.prints);
+        let next = self.prepare_keystore(
+            prepared.keystore,
+            &prepared.predefined_keys,
+            &prepared.creator,
+        );
+        let (mut replies, mut result) = (Vec::new(), Ok(()));
+        // Send all messages before waiting for any reply, so that a slow actor doesn't delay the others.
+        match next.await {
+            Ok(NextKeystore {
+                store, migration, ..
+            }) => {
+                replies.push(send_with_reply(&self.gateway_actor, "gateway", |reply| {
+                    ReplaceStore { store, reply }
+                }));
+                self.migration.set_current(migration, prints);
             }
-            _ => create_predefined_keys(&*store, names, creator).await?,
+            Err(error) if applied.keystore == prints => {
+                result = Err(NodeError::KeystoreNotReloaded(Box::new(error)));
+            }
+            Err(error) => return Err(error),
         }
         let PreparedConfig {
             expiry,
@@ -173,12 +173,7 @@ impl Node {
             ..
         } = prepared;
         let validity = tls.validity().clone();
-        // Send all messages before waiting for any reply, so that a slow actor doesn't delay the others.
-        let replies = [
-            send_with_reply(&self.gateway_actor, "gateway", |reply| ReplaceStore {
-                store,
-                reply,
-            }),
+        replies.extend([
             send_with_reply(&self.cache_actor, "cache", |reply| ReplaceExpiry {
                 expiry,
                 reply,
@@ -187,8 +182,12 @@ impl Node {
                 ReplaceConfiguredPolicies { policies, reply }
             }),
             send_with_reply(&self.ingress, "ingress", |reply| ReplaceTls { tls, reply }),
-        ];
-        self.migration.set_current(migration, prints);
+        ]);
+        self.applied.publish(AppliedSettings {
+            keystore: prints,
+            tls: prepared.tls_settings,
+            ..(*applied).clone()
+        });
         self.validity.publish(validity);
         self.routes.publish(prepared.routes);
         self.metrics.set_max_counted_keys(prepared.metric_keys);
@@ -211,10 +210,41 @@ impl Node {
         for reply in replies {
             reply?.wait().await?;
         }
-        Ok(())
+        result
     }
 
-    /// Applies new TLS settings.
+    /// Checks that `keystore` can replace the current one, and switches to the new secrets of a cluster. A standalone
+    /// server also creates the predefined keys `names`.
+    async fn prepare_keystore(
+        &self,
+        keystore: PreparedKeystore,
+        names: &[String],
+        creator: &KeyCreationSettings,
+    ) -> Result<NextKeystore, NodeError> {
+        let current = self.gateway.store();
+        keystore
+            .ensure_no_keys_lost(&*current, &self.migration, names)
+            .await?;
+        let next = keystore
+            .prepare_reload(&self.migration, self.cluster.as_ref())
+            .await?;
+        creator.recorder.connect(self.audit.audit_log());
+        match (&self.cluster, &next.secrets) {
+            (Some(cluster), Some(secrets)) => {
+                cluster.use_secrets(secrets)?;
+                // Create the keys only now, because this node may need the new root keys to reach the other nodes.
+                RunningCluster::create_keys_when_possible(
+                    &next.store,
+                    names.to_vec(),
+                    creator.clone(),
+                );
+            }
+            _ => create_predefined_keys(&*next.store, names, creator).await?,
+        }
+        Ok(next)
+    }
+
+    /// Uses the TLS files that have been read again.
     ///
     /// # Errors
     ///

@@ -10,6 +10,10 @@ use super::object::{self, Members, is_field};
 use super::request::InvalidBody;
 use super::status::reader;
 
+/// Header with which an edge server names the cluster that has its keys. A cluster that stores its keys itself rejects a
+/// request with another ID. If the header is empty, the response to `/v1/ready` has the cluster's ID in the same header.
+pub const CLUSTER_ID_HEADER: &str = "kes-cluster-id";
+
 /// Path prefixes of the routes that only cluster nodes serve.
 const CLUSTER_ONLY_PATHS: [&str; 5] = [
     "/v1/cluster/",

@@ -105,6 +105,9 @@ pub(super) async fn respond(
     let unknown = Err(AuthenticationError::InvalidSignature);
     let signed_by = signer.as_ref().map_or(unknown, Clone::clone);
     let has_old_secret = matches!(signed_by, Ok((_, SecretAge::Old)));
+    if let Ok((identity, _)) = &signed_by {
+        client.last_token.record_signer(identity);
+    }
     let peer = Peer {
         ip: client.peer.ip,
         identity: signed_by.map(|(identity, _)| identity),

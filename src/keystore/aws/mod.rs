@@ -115,7 +115,7 @@ impl AwsStore {
         let body = GetSecretValue {
             secret_id: name.as_str(),
         };
-        let request = api::request(&body)?;
+        let request = api::request(&body)?.read_only();
         let answer = self.call(Operation::GetSecretValue, request).await?;
         match (answer.status, code(&answer)) {
             (200, _) => {}
@@ -288,7 +288,8 @@ impl RemoteStore for AwsStore {
             let request = api::request(&ListSecrets {
                 next_token: mark.as_deref(),
                 max_results: wire::PAGE_MAX,
-            })?;
+            })?
+            .read_only();
             // Allow a large response, because each secret has a description and up to 50 tags.
             let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
             let answer = self.call(Operation::ListSecrets, request).await?;

@@ -76,9 +76,11 @@ impl EntrustStore {
         body: &impl Serialize,
     ) -> Result<RemoteResponse, RemoteError> {
         let request = Request::new(Method::POST, operation_path(&[operation])).json(body)?;
-        let request = request
-            .retry_policy(RetryPolicy::Always)
-            .response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+        let request = match operation {
+            "CreateSecret" | "DeleteSecret" => request.retry_policy(RetryPolicy::Always),
+            _ => request.read_only(),
+        };
+        let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
         let send = |token: Arc<Token>| {
             let request = request.clone();
             async move {

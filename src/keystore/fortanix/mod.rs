@@ -17,9 +17,7 @@ use http::Method;
 use http::header::AUTHORIZATION;
 use zeroize::Zeroizing;
 
-use super::remote::{
-    HttpClient, RemoteError, RemoteResponse, RemoteStore, Request, RetryPolicy, all_pages,
-};
+use super::remote::{HttpClient, RemoteError, RemoteResponse, RemoteStore, Request, all_pages};
 use super::rest::{self, CreateOutcome};
 use super::{KeystoreGuarantees, StoreDescription, StoreError};
 use crate::base::base64;
@@ -71,7 +69,7 @@ impl FortanixStore {
         let request = Request::new(Method::POST, "/crypto/v1/keys/export").json(&name);
         let request = request.map_err(|error| error.into_store(STORE))?;
         // An export only reads, so the POST is safe to retry.
-        let answer = self.call(request.retry_policy(RetryPolicy::Always)).await;
+        let answer = self.call(request.read_only()).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
         match answer.status {
             200 => answer.json().map_err(|error| error.into_store(STORE)),

@@ -8,7 +8,7 @@ use super::error_mapping::{self};
 use super::{KesStore, STORE};
 use crate::base::secret::SecretBytes;
 use crate::keystore::StoreError;
-use crate::keystore::remote::{RemoteError, RemoteResponse, Request, RetryPolicy};
+use crate::keystore::remote::{RemoteError, RemoteResponse, Request};
 use crate::wire::key::{self, DeletedKeyList, KeyDescription};
 use crate::wire::request;
 use crate::wire::response::{self, DataKey};
@@ -44,7 +44,7 @@ impl KesStore {
     pub async fn generate(&self, name: &str, context: &[u8]) -> Result<DataKey, StoreError> {
         let request = json(Method::POST, "generate", name, request::generate(context))?;
         let answer = self
-            .send_expecting_ok(mark_retryable(request), "generate a data key")
+            .send_expecting_ok(request.read_only(), "generate a data key")
             .await?;
         let data_key = parse_response(&answer, response::parse_data_key)?;
         match data_key.plaintext.expose().is_empty() || data_key.ciphertext.is_empty() {
@@ -67,7 +67,7 @@ impl KesStore {
         let body = request::encrypt(plaintext, context);
         let request = json(Method::POST, "encrypt", name, body)?;
         let answer = self
-            .send_expecting_ok(mark_retryable(request), "encrypt")
+            .send_expecting_ok(request.read_only(), "encrypt")
             .await?;
         let ciphertext = parse_response(&answer, response::parse_ciphertext)?;
         match ciphertext.is_empty() {
@@ -91,7 +91,7 @@ impl KesStore {
         let body = request::decrypt(ciphertext, context);
         let request = json(Method::POST, "decrypt", name, body)?;
         let answer = self
-            .send_expecting_ok(mark_retryable(request), "decrypt")
+            .send_expecting_ok(request.read_only(), "decrypt")
             .await?;
         parse_response(&answer, response::parse_plaintext)
     }
@@ -111,7 +111,7 @@ impl KesStore {
         let body = request::decrypt(ciphertext, context);
         let request = json(Method::POST, "rewrap", name, body)?;
         let answer = self
-            .send_if_supported(mark_retryable(request), "rewrap")
+            .send_if_supported(request.read_only(), "rewrap")
             .await?;
         let ciphertext = parse_response(&answer, response::parse_ciphertext)?;
         match ciphertext.is_empty() {
@@ -139,7 +139,7 @@ impl KesStore {
     pub async fn hmac(&self, name: &str, message: &[u8]) -> Result<Vec<u8>, StoreError> {
         let request = json(Method::PUT, "hmac", name, request::hmac(message))?;
         let answer = self
-            .send_expecting_ok(mark_retryable(request), "compute an HMAC")
+            .send_expecting_ok(request.read_only(), "compute an HMAC")
             .await?;
         let hmac = parse_response(&answer, response::parse_hmac)?;
         match hmac.len() {
@@ -149,7 +149,12 @@ impl KesStore {
     }
 
     pub(super) async fn send(&self, request: &Request) -> Result<RemoteResponse, StoreError> {
-        let answer = self.shared.client.send(request).await;
+        self.start_fail_back_if_due();
+        let answer = self
+            .shared
+            .client
+            .send(&self.for_cluster(request.clone())?)
+            .await;
         answer.map_err(|error| error.into_store(STORE))
     }
 
@@ -202,11 +207,6 @@ pub(super) fn json(
     let request = Request::new(method, path(operation, name)).body(Zeroizing::new(body));
     let request = request.header(CONTENT_TYPE, "application/json");
     request.map_err(|error| error.into_store(STORE))
-}
-
-/// Marks `request` as safe to retry, because it changes nothing on the central server.
-fn mark_retryable(request: Request) -> Request {
-    request.retry_policy(RetryPolicy::Always)
 }
 
 pub(super) fn parse_response<T>(

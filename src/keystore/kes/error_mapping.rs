@@ -5,21 +5,50 @@ use http::header::CONTENT_TYPE;
 use super::STORE;
 use crate::base::identity::Identity;
 use crate::keystore::StoreError;
-use crate::keystore::remote::RemoteResponse;
+use crate::keystore::remote::{FailureScope, RemoteResponse};
 use crate::wire::error::{KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, error_message};
 
 /// Internal status code that replaces a 502 caused by the central server's own keystore (a failure or an invalid key).
 ///
-/// The central server itself is healthy, so the request is not retried and doesn't count toward the circuit breaker.
+/// The central server has retried the request already, so it is repeated only at other central servers.
 const CENTRAL_KEYSTORE_FAILED: u16 = 599;
+
+/// Status with which a central server rejects a request that is meant for another cluster.
+pub(super) const MISDIRECTED: u16 = 421;
 
 /// Returns the effective HTTP status of a response, as seen by the retry logic and the circuit breaker.
 pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
     // A 502 from a proxy has no JSON body.
     match answer.status {
-        502 if content_type(answer).starts_with("application/json") => CENTRAL_KEYSTORE_FAILED,
+        502 if is_json(answer) => CENTRAL_KEYSTORE_FAILED,
         status => status,
     }
+}
+
+/// Returns what the failure that a response reports concerns, or `None` if all central servers would respond the same.
+pub(super) fn failure_of(answer: &RemoteResponse) -> Option<FailureScope> {
+    let is_failure = match answer.status {
+        // Without a JSON body, the response is from a proxy that can't reach the central server.
+        502..=504 if !is_json(answer) => return Some(FailureScope::Service),
+        // A central server without a quorum rejects changes and unknown names, but serves the keys that it has.
+        500 | 502..=504 | CENTRAL_KEYSTORE_FAILED | MISDIRECTED => true,
+        status => status >= 400 && is_denial(status, &message(answer)),
+    };
+    is_failure.then_some(FailureScope::Request)
+}
+
+/// Returns whether the central server has rejected this server, as opposed to the client's request.
+fn is_denial(status: u16, message: &str) -> bool {
+    match status {
+        401 | 403 => message != KEY_DISABLED,
+        // The central server received no client certificate, for example because of a proxy.
+        400 => message.contains("certificate"),
+        _ => false,
+    }
+}
+
+fn is_json(answer: &RemoteResponse) -> bool {
+    content_type(answer).starts_with("application/json")
 }
 
 /// Converts an error response into a `StoreError`. `what` describes the operation, and `identity` is this server's
@@ -29,15 +58,8 @@ pub(super) fn refusal(what: &str, answer: &RemoteResponse, identity: &Identity) 
     match (answer.status, message.as_str()) {
         (404, KEY_NOT_FOUND) => StoreError::NotFound,
         (400, KEY_EXISTS) => StoreError::Exists,
-        (403, KEY_DISABLED) => StoreError::RejectedByCentral {
-            status: answer.status,
-            message,
-        },
-        (401 | 403, _) => not_allowed(what, answer, identity),
-        // The central server received no client certificate, for example because of a proxy. The client that called
-        // this server is not at fault.
-        (400, message) if message.contains("certificate") => not_allowed(what, answer, identity),
-        (400 | 406 | 409 | 413, _) => StoreError::RejectedByCentral {
+        (status, message) if is_denial(status, message) => not_allowed(what, answer, identity),
+        (400 | 403 | 406 | 409 | 413, _) => StoreError::RejectedByCentral {
             status: answer.status,
             message,
         },

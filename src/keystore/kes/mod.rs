@@ -9,6 +9,7 @@
 
 mod call;
 mod change;
+mod endpoints;
 mod error_mapping;
 mod list;
 mod open;
@@ -19,6 +20,7 @@ mod wrapping_key;
 use std::any::Any;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::command::{ChangeOutcome, KeyCommand};
@@ -26,6 +28,7 @@ use super::remote::{CircuitView, HttpClient};
 use super::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 use crate::base::identity::Identity;
 use crate::base::name::KeyName;
+use crate::base::published::Published;
 use crate::base::secret::SecretBytes;
 use crate::crypto::api_key::ApiKey;
 
@@ -71,6 +74,12 @@ struct KesStoreInner {
     client: HttpClient,
     /// Identity that this server presents to the central server.
     identity: Identity,
+    /// ID of the central cluster. `None` until a central server reports one.
+    cluster_id: Published<Option<String>>,
+    /// Whether a central server of another cluster has been logged.
+    has_logged_other_cluster: AtomicBool,
+    /// Time between two tests of the central servers that are configured before the one in use.
+    fail_back_interval: Duration,
 }
 
 impl KesStore {

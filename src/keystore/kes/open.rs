@@ -2,22 +2,28 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use http::Method;
+use rustix::process::{Resource, getrlimit};
 use zeroize::Zeroizing;
 
+use super::endpoints::{FAIL_BACK_INTERVAL, is_ready};
 use super::{KesAuthMethod, KesConfig, KesStore, KesStoreInner, STORE, error_mapping};
 use crate::base::identity::Identity;
-use crate::base::os_error;
+use crate::base::limits::REMOTE_REQUESTS_MAX;
+use crate::base::published::Published;
+use crate::base::{os_error, task};
 use crate::crypto::{certificate, pem};
 use crate::keystore::StoreError;
-use crate::keystore::remote::{
-    ClientSettings, HttpClient, RemoteResponse, Request, Roots, SetUpError, TlsOptions,
-};
+use crate::keystore::remote::{ClientSettings, HttpClient, Roots, SetUpError, TlsOptions};
 use crate::keystore::rest::{self, RestOpenError};
 
 const SECTION: &str = "keystore.kes";
+
+/// Maximum number of concurrent requests to the central servers. It is higher than for other keystores, because each
+/// request of a client is forwarded.
+const CENTRAL_REQUESTS_MAX: usize = 512;
 
 impl KesStore {
     /// Opens the keystore, and checks that a central server is reachable, ready and accepts this server's identity.
@@ -32,6 +38,11 @@ impl KesStore {
         };
         let store = Self::new(&config)?;
         store.check(setting).await?;
+        if config.endpoints.len() > 1 {
+            let store = store.clone();
+            // Don't delay the start, because some central servers may not respond.
+            drop(task::spawn(async move { store.compare_clusters().await }));
+        }
         Ok(store)
     }
 
@@ -52,6 +63,9 @@ impl KesStore {
                 location: config.endpoints.join(", "),
                 client,
                 identity,
+                cluster_id: Published::new(None),
+                has_logged_other_cluster: AtomicBool::new(false),
+                fail_back_interval: FAIL_BACK_INTERVAL,
             }),
         })
     }
@@ -59,9 +73,16 @@ impl KesStore {
     /// Checks that the central server is ready, and returns the latency of the check.
     pub(super) async fn probe(&self) -> Result<Duration, StoreError> {
         let began = Instant::now();
-        let client = &self.shared.client;
-        let answer = client.probe_addresses(&readiness_request(), is_ready).await;
-        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let probe = async || {
+            let request = self.readiness_request()?;
+            let answer = self.shared.client.probe_addresses(&request, is_ready).await;
+            answer.map_err(|error| error.into_store(STORE))
+        };
+        let mut answer = probe().await?;
+        if answer.status == error_mapping::MISDIRECTED && self.compare_clusters().await {
+            answer = probe().await?;
+        }
+        self.record_cluster_id(&answer);
         match answer.status {
             200 => Ok(began.elapsed()),
             _ => Err(error_mapping::not_ready(&answer, &self.shared.identity)),
@@ -72,11 +93,14 @@ impl KesStore {
     /// denied.
     async fn check(&self, setting: &str) -> Result<(), RestOpenError> {
         let client = &self.shared.client;
+        let request = self.readiness_request();
+        let request = request.map_err(|error| setting_error("endpoint", error.to_string()))?;
         let answer = client
-            .probe_addresses_with_retries(&readiness_request(), is_ready)
+            .probe_addresses_with_retries(&request, is_ready)
             .await;
         let answer = answer.map_err(|error| setting_error("endpoint", error.to_string()))?;
         if answer.status == 200 {
+            self.record_cluster_id(&answer);
             return Ok(());
         }
         if error_mapping::is_not_allowed(&answer) {
@@ -94,12 +118,11 @@ impl KesStore {
     }
 }
 
-fn readiness_request() -> Request {
-    Request::new(Method::GET, "/v1/ready")
-}
-
-fn is_ready(answer: &RemoteResponse) -> bool {
-    answer.status == 200
+/// Returns the limit for concurrent requests. Each one needs a connection, so they get at most a quarter of the open files.
+fn requests_max() -> usize {
+    let files = getrlimit(Resource::Nofile).current;
+    let files = files.and_then(|files| usize::try_from(files).ok());
+    (files.unwrap_or(usize::MAX) / 4).clamp(REMOTE_REQUESTS_MAX, CENTRAL_REQUESTS_MAX)
 }
 
 /// Adds `https://` to an endpoint without a scheme. Rejects other schemes, because authentication needs a TLS client
@@ -126,6 +149,8 @@ fn client(config: &KesConfig, settings: ClientSettings) -> Result<HttpClient, Se
             client_certificate,
         },
         status_of: error_mapping::status_of,
+        failure_of: error_mapping::failure_of,
+        requests_max: requests_max(),
         ..settings
     };
     match &config.login {

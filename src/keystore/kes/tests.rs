@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use serde_json::json;
 
 use super::{KesAuthMethod, KesConfig, KesStore, KesWrappingKey};
+use crate::base::limits::CIRCUIT_FAILURES;
 use crate::base::secret::SecretBytes;
 use crate::crypto::api_key::ApiKey;
 use crate::keystore::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
@@ -14,6 +16,7 @@ use crate::keystore::remote::fake::{FakeRequest, FakeResponse, FakeServer, Fault
 use crate::keystore::remote::pki::TempCertificateDirectory;
 use crate::keystore::wrapping::WrappingKey as _;
 use crate::keystore::{KeyStore, StoreError};
+use crate::wire::error::KEY_DISABLED;
 
 /// Request handler of a fake central server with a single key, which can be deleted and created again.
 fn handle_request(request: &FakeRequest, exists: &AtomicBool) -> FakeResponse {
@@ -137,6 +140,72 @@ async fn requests_fail_over_to_another_server() {
     assert_eq!(second.count("POST /v1/key/encrypt/key"), 3);
     drop(first);
     assert!(store.status().await.is_ok());
+}
+
+#[tokio::test]
+async fn a_failure_or_a_denial_is_tried_at_the_next_server_but_a_result_is_final() {
+    let pki = TempCertificateDirectory::new();
+    for (status, message, is_final) in [
+        (502, "failed to read key", false),
+        (500, "failed to encrypt plaintext", false),
+        (403, "not authorized: insufficient permissions", false),
+        (421, "this server belongs to another cluster", false),
+        (403, KEY_DISABLED, true),
+        (404, "key does not exist", true),
+        (400, "decryption failed: ciphertext is not authentic", true),
+    ] {
+        let (first, second) = (fake(&pki), fake(&pki));
+        let store = open(&pki, &[&first, &second]).await;
+        let response = FakeResponse::json(status, &json!({ "message": message }));
+        first.inject(&Fault::Answer(response), 10);
+        for _ in 0..3 {
+            assert_eq!(
+                store.decrypt("key", b"", b"").await.is_err(),
+                is_final,
+                "{message}"
+            );
+        }
+        let expected = if is_final { (3, 0) } else { (1, 3) };
+        assert_eq!(
+            (first.count("POST"), second.count("POST")),
+            expected,
+            "{message}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn requests_that_need_a_quorum_do_not_stop_the_others() {
+    let pki = TempCertificateDirectory::new();
+    let server = fake(&pki);
+    let store = open(&pki, &[&server]).await;
+    let response = FakeResponse::json(503, &json!({ "message": "cluster has no quorum" }));
+    let is_other_key = |request: &FakeRequest| request.path.ends_with("/other");
+    server.inject_for(is_other_key, &Fault::Answer(response), 1000);
+    let failures = (0..CIRCUIT_FAILURES).map(|_| store.decrypt("other", b"", b""));
+    for failure in futures_util::future::join_all(failures).await {
+        assert!(matches!(failure, Err(StoreError::Unavailable { .. })));
+    }
+    store.decrypt("key", b"", b"").await.expect("decrypted");
+}
+
+#[tokio::test]
+async fn requests_return_to_the_first_server_when_it_has_recovered() {
+    let pki = TempCertificateDirectory::new();
+    let (first, second) = (fake(&pki), fake(&pki));
+    let mut store =
+        KesStore::new(&config(&pki, &[&first, &second])).unwrap_or_else(|error| panic!("{error}"));
+    Arc::get_mut(&mut store.shared)
+        .expect("one owner")
+        .fail_back_interval = Duration::from_millis(10);
+    first.inject(&Fault::Answer(FakeResponse::empty(503)), 3);
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+    // The first server fails one request and two readiness checks.
+    while first.count("POST") < 2 {
+        store.encrypt("key", b"", b"").await.expect("encrypted");
+        assert!(tokio::time::Instant::now() < deadline, "{:?}", first.log());
+    }
+    assert!(first.count("GET /v1/ready") >= 3, "{:?}", first.log());
 }
 
 #[tokio::test]

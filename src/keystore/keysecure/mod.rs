@@ -181,8 +181,7 @@ impl RemoteStore for KeySecureStore {
 
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let path = format!("{}?type=name", secret_path(name, &["export"]));
-        // An export only reads, so the POST is safe to retry.
-        let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
+        let request = Request::new(Method::POST, path).read_only();
         let answer = self.call(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
         match answer.status {

@@ -3,13 +3,14 @@
 
 use http::StatusCode;
 use http::header::LOCATION;
-use reqwest::{Response, Url};
+use reqwest::{Client, Response, Url};
 use tokio::time::{Instant, timeout_at};
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 use zeroize::Zeroizing;
 
-use super::client::{HttpClient, origin};
+use super::addresses::origin;
+use super::client::HttpClient;
 use super::error::RemoteError;
 use super::request::Request;
 use super::response::RemoteResponse;
@@ -21,12 +22,12 @@ use crate::telemetry::traces::{child_span, context_of};
 const CAPACITY: usize = 4096;
 
 impl HttpClient {
-    /// Sends `request` to `address` once. A retry (`is_repetition`) uses a new connection.
+    /// Sends `request` to `address` once. If `is_fresh` is set, uses a new connection.
     pub(super) async fn attempt(
         &self,
         request: &Request,
         address: &Url,
-        is_repetition: bool,
+        is_fresh: bool,
         deadline: Instant,
     ) -> Result<RemoteResponse, RemoteError> {
         let limit = match request.takes_long {
@@ -34,28 +35,30 @@ impl HttpClient {
             false => self.settings.attempt_timeout,
         };
         let own_deadline = deadline.min(Instant::now() + limit);
-        let exchange = self.exchange(request, address, is_repetition);
-        match timeout_at(own_deadline, exchange).await {
-            Ok(result) => result,
-            Err(_elapsed) => Err(RemoteError::TimedOut {
-                origin: origin(address),
-                limit,
-            }),
+        let client = self.connections.client(is_fresh);
+        let result = timeout_at(own_deadline, self.exchange(request, address, &client)).await;
+        let result = result.unwrap_or_else(|_elapsed| {
+            let origin = origin(address);
+            Err(RemoteError::TimedOut { origin, limit })
+        });
+        if let Err(RemoteError::TimedOut { .. } | RemoteError::Broken { .. }) = result {
+            self.connections.discard_pool(&client, &self.settings);
         }
+        result
     }
 
     async fn exchange(
         &self,
         request: &Request,
         address: &Url,
-        is_repetition: bool,
+        client: &Client,
     ) -> Result<RemoteResponse, RemoteError> {
         let base = address.as_str().trim_end_matches('/');
         let url = Url::parse(&format!("{base}{}", request.path));
         let url = url.map_err(|error| RemoteError::Unusable(error.to_string()))?;
-        let mut response = self.send_to(&url, request, is_repetition).await?;
+        let mut response = self.send_to(&url, request, client).await?;
         if let Some(next) = self.redirection(&response, &url) {
-            response = self.send_to(&next, request, is_repetition).await?;
+            response = self.send_to(&next, request, client).await?;
         }
         let answer = read(response, request.answer_bytes_max).await?;
         Ok(RemoteResponse {
@@ -69,12 +72,8 @@ impl HttpClient {
         &self,
         url: &Url,
         request: &Request,
-        is_repetition: bool,
+        client: &Client,
     ) -> Result<Response, RemoteError> {
-        let client = match is_repetition {
-            true => &self.fresh,
-            false => &self.pooled,
-        };
         let span = client_span(request, url);
         let mut builder = client
             .request(request.method.clone(), url.clone())

@@ -1,18 +1,20 @@
 //! HTTP client for one remote service, with connection pooling, retries, failover and a circuit breaker.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use reqwest::redirect::Policy;
-use reqwest::{Client, Url};
+use futures_util::future::join_all;
+use reqwest::Url;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::addresses::{Addresses, origin};
 use super::circuit::{Circuit, CircuitView};
+use super::connections::Connections;
 use super::error::RemoteError;
 use super::request::Request;
 use super::response::RemoteResponse;
-use super::retry;
+use super::retry::{self, FailureScope};
 use super::tls::{SetUpError, TlsOptions};
 use crate::base::limits::{
     REMOTE_ATTEMPT_TIMEOUT, REMOTE_ATTEMPTS_MAX, REMOTE_CONNECT_TIMEOUT, REMOTE_REQUEST_TIMEOUT,
@@ -24,9 +26,6 @@ use crate::crypto::api_key::ApiKey;
 /// Maximum number of concurrent health checks per external keystore. They don't count toward the limit for normal
 /// requests.
 const REMOTE_HEALTH_CHECKS_MAX: usize = 8;
-
-/// How long an idle connection to an external keystore is kept.
-const REMOTE_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Settings of an `HttpClient`.
 #[derive(Clone, Debug)]
@@ -47,6 +46,11 @@ pub struct ClientSettings {
     /// Returns the effective status of a response. For example, some services respond with 400 when they are busy, and
     /// only the body shows the real cause.
     pub status_of: fn(&RemoteResponse) -> u16,
+    /// Returns what the failure that a response reports concerns. Returns `None` if the response is the result of the
+    /// request, which no other address would change.
+    pub failure_of: fn(&RemoteResponse) -> Option<FailureScope>,
+    /// Maximum number of requests in flight. Further requests wait.
+    pub requests_max: usize,
     /// Timeout for connecting, including the TLS handshake.
     pub connect_timeout: Duration,
     /// Timeout for one attempt.
@@ -65,6 +69,8 @@ impl ClientSettings {
             follows_redirect: false,
             uses_proxy: true,
             status_of: |answer| answer.status,
+            failure_of: FailureScope::of_status,
+            requests_max: REMOTE_REQUESTS_MAX,
             connect_timeout: REMOTE_CONNECT_TIMEOUT,
             attempt_timeout: REMOTE_ATTEMPT_TIMEOUT,
             request_timeout: REMOTE_REQUEST_TIMEOUT,
@@ -75,15 +81,8 @@ impl ClientSettings {
 /// HTTP client for one service, which may have several addresses.
 pub struct HttpClient {
     pub(super) settings: ClientSettings,
-    /// Client that reuses connections.
-    pub(super) pooled: Client,
-    /// Client that opens a new connection for each request. Used for retries, because the cause of the first failure
-    /// may have silently broken all pooled connections.
-    pub(super) fresh: Client,
-    /// Index of the address that last worked.
-    preferred: AtomicUsize,
-    /// Suppresses repeated failover warnings. Set when one is logged, and cleared when any address responds.
-    is_logged: AtomicBool,
+    pub(super) connections: Connections,
+    addresses: Addresses,
     /// Number of retries so far.
     retries: AtomicU64,
     circuit: Circuit,
@@ -118,35 +117,14 @@ impl HttpClient {
     }
 
     fn with_tls(settings: ClientSettings, tls: rustls::ClientConfig) -> Result<Self, SetUpError> {
-        if settings.addresses.is_empty() {
-            return Err(SetUpError::new("no endpoint specified"));
-        }
-        let build = |idle_max: usize| {
-            let builder = Client::builder()
-                .tls_backend_preconfigured(tls.clone())
-                .http1_only()
-                .redirect(Policy::none())
-                .connect_timeout(settings.connect_timeout)
-                .tcp_keepalive(REMOTE_IDLE_TIMEOUT)
-                .pool_idle_timeout(REMOTE_IDLE_TIMEOUT)
-                .pool_max_idle_per_host(idle_max)
-                .user_agent(concat!("keswick/", env!("CARGO_PKG_VERSION")));
-            let uses_proxy = settings.uses_proxy && !settings.addresses.iter().all(is_loopback);
-            let builder = match uses_proxy {
-                true => builder,
-                false => builder.no_proxy(),
-            };
-            builder.build().map_err(SetUpError::new)
-        };
+        let addresses = Addresses::new(settings.store, settings.addresses.clone());
         Ok(Self {
-            pooled: build(REMOTE_REQUESTS_MAX)?,
-            fresh: build(0)?,
-            preferred: AtomicUsize::new(0),
-            is_logged: AtomicBool::new(false),
+            addresses: addresses.ok_or_else(|| SetUpError::new("no endpoint specified"))?,
+            connections: Connections::new(&settings, tls)?,
             retries: AtomicU64::new(0),
             circuit: Circuit::new(settings.store),
-            slots: Semaphore::new(REMOTE_REQUESTS_MAX),
-            places: Semaphore::new(REMOTE_REQUESTS_MAX + REMOTE_REQUESTS_WAITING_MAX),
+            slots: Semaphore::new(settings.requests_max),
+            places: Semaphore::new(settings.requests_max + REMOTE_REQUESTS_WAITING_MAX),
             questions: Semaphore::new(REMOTE_HEALTH_CHECKS_MAX),
             settings,
         })
@@ -160,14 +138,15 @@ impl HttpClient {
     pub async fn send(&self, request: &Request) -> Result<RemoteResponse, RemoteError> {
         let permit = self.circuit.enter()?;
         let result = self.send_with_retries(request, permit.is_probe()).await;
-        match &result {
-            Ok(answer) if matches!(answer.status, 502..=504) => {
+        match (&result, self.failure_of(&result)) {
+            // Any result shows that the service works, even if it rejects the request.
+            (Ok(_), None) => permit.succeed(),
+            // A service that can't change keys, for example because its disks are full, may still read them.
+            (Ok(answer), Some(FailureScope::Service)) if request.is_read() => {
                 permit.fail(&answer.refused(&request.label(), |_| None));
             }
-            // Any other response shows that the service works, even if it rejects the request.
-            Ok(_) => permit.succeed(),
-            Err(error) if error.is_transport_error() => permit.fail(error),
-            Err(_) => drop(permit),
+            (Err(error), Some(_)) => permit.fail(error),
+            (Ok(_), Some(_)) | (Err(_), None) => drop(permit),
         }
         result
     }
@@ -186,10 +165,10 @@ impl HttpClient {
         let deadline = Instant::now() + self.settings.request_timeout;
         let turn = timeout_at(deadline, self.questions.acquire()).await;
         let _turn = turn.map_err(|_| RemoteError::Overloaded)?;
-        let first = self.preferred.load(Ordering::Relaxed);
+        let first = self.addresses.preferred();
         let mut last = None;
-        for offset in 0..self.settings.addresses.len() {
-            let address = self.address(first + offset);
+        for offset in 0..self.addresses.count() {
+            let address = self.addresses.get(first + offset);
             let result = self.attempt(request, address, offset > 0, deadline).await;
             if result.as_ref().is_ok_and(&is_good) {
                 return result;
@@ -221,6 +200,45 @@ impl HttpClient {
         self.probe_addresses(request, is_good).await
     }
 
+    /// Sends `request` once to all addresses at the same time, and returns the scheme, host and port of each with its
+    /// result. Bypasses the circuit breaker.
+    pub async fn probe_all(
+        &self,
+        request: &Request,
+    ) -> Vec<(String, Result<RemoteResponse, RemoteError>)> {
+        let deadline = Instant::now() + self.settings.request_timeout;
+        let probe = async |address| {
+            (
+                origin(address),
+                self.attempt(request, address, true, deadline).await,
+            )
+        };
+        join_all(self.settings.addresses.iter().map(probe)).await
+    }
+
+    /// Returns whether the caller should run [`Self::fail_back`] now, because requests have not used the first address
+    /// for `interval`.
+    pub fn is_fail_back_due(&self, interval: Duration) -> bool {
+        self.addresses.begin_fail_back(interval)
+    }
+
+    /// Sends `request` to the addresses that are configured before the one in use. Further requests go to the first of
+    /// them whose response `is_good` accepts.
+    pub async fn fail_back(&self, request: &Request, is_good: impl Fn(&RemoteResponse) -> bool) {
+        let (current, deadline) = (
+            self.addresses.preferred(),
+            Instant::now() + self.settings.request_timeout,
+        );
+        for earlier in 0..current {
+            let result = self
+                .attempt(request, self.addresses.get(earlier), true, deadline)
+                .await;
+            if result.as_ref().is_ok_and(&is_good) {
+                return self.addresses.fail_back(current, earlier);
+            }
+        }
+    }
+
     /// Sends `request` once to an `address` that the service has advertised. Bypasses the circuit breaker, which only
     /// covers the configured addresses.
     ///
@@ -232,8 +250,7 @@ impl HttpClient {
         request: &Request,
         address: &Url,
     ) -> Result<RemoteResponse, RemoteError> {
-        let deadline = Instant::now() + self.settings.request_timeout;
-        let _slots = self.acquire_slot(deadline).await?;
+        let (_slots, deadline) = self.acquire_slot().await?;
         self.attempt(request, address, true, deadline).await
     }
 
@@ -247,7 +264,7 @@ impl HttpClient {
 
     /// Returns the address that requests currently try first.
     pub fn preferred_address(&self) -> &Url {
-        self.address(self.preferred.load(Ordering::Relaxed))
+        self.addresses.get(self.addresses.preferred())
     }
 
     async fn send_with_retries(
@@ -255,40 +272,49 @@ impl HttpClient {
         request: &Request,
         is_probe: bool,
     ) -> Result<RemoteResponse, RemoteError> {
-        let deadline = Instant::now() + self.settings.request_timeout;
-        let _slots = self.acquire_slot(deadline).await?;
-        let addresses = self.settings.addresses.len();
+        let (_slots, deadline) = self.acquire_slot().await?;
+        let (addresses, first) = (self.addresses.count(), self.addresses.preferred());
         let attempts = match is_probe {
             true => addresses,
             false => addresses.max(REMOTE_ATTEMPTS_MAX),
         };
-        let mut at = self.preferred.load(Ordering::Relaxed);
-        let mut may_have_been_done = false;
+        let (mut at, mut may_have_been_done) = (first, false);
         for attempt in 1.. {
-            let address = self.address(at);
-            let result = self.attempt(request, address, attempt > 1, deadline).await;
-            let is_last = attempt >= attempts
-                || !retry::is_retryable(&result)
-                || !retry::is_retry_allowed(request.repeat, &result);
-            if retry::should_fail_over(&result) {
-                at = self.fail_over_from(at);
+            let address = self.addresses.get(at);
+            let result = self
+                .attempt(request, address, attempt > addresses, deadline)
+                .await;
+            let (failure, is_allowed) = (
+                self.failure_of(&result),
+                retry::is_retry_allowed(request.repeat, &result),
+            );
+            match failure {
+                None if result.is_ok() => {
+                    self.addresses.fail_over(first, at);
+                    self.addresses.record_success();
+                }
+                None => {}
+                // Keep the preferred address until another one has done better, because all of them may fail this request.
+                Some(FailureScope::Request) if is_allowed => {}
+                Some(_) => self.addresses.fail_over(at, at + 1),
             }
-            let pause = match attempt < addresses && retry::should_fail_over(&result) {
+            at += usize::from(failure.is_some());
+            let pause = match failure {
+                _ if attempt >= attempts || !is_allowed => None,
                 // No pause is needed, because the next address has not been tried yet.
-                true => Some(Duration::ZERO),
-                false => retry::pause(attempt, &result),
+                Some(_) if attempt < addresses => Some(Duration::ZERO),
+                _ => retry::pause(attempt, &result).filter(|_| retry::is_retryable(&result)),
             };
-            let again_at = pause.map(|pause| Instant::now() + pause);
-            match again_at.filter(|at| !is_last && *at < deadline) {
+            match pause
+                .map(|pause| Instant::now() + pause)
+                .filter(|at| *at < deadline)
+            {
                 Some(again_at) => {
                     may_have_been_done |= retry::may_have_been_done(&result);
                     sleep_until(again_at).await;
                     self.retries.fetch_add(1, Ordering::Relaxed);
                 }
                 None => {
-                    if !retry::should_fail_over(&result) {
-                        self.is_logged.store(false, Ordering::Relaxed);
-                    }
                     return match result {
                         Ok(answer) => Ok(RemoteResponse {
                             may_have_been_done,
@@ -303,58 +329,26 @@ impl HttpClient {
         Err(RemoteError::Unusable("no attempt".to_owned()))
     }
 
-    /// Waits until the concurrency limit allows another request. Fails if the queue is full or `deadline` passes.
-    async fn acquire_slot(
-        &self,
-        deadline: Instant,
-    ) -> Result<(SemaphorePermit<'_>, SemaphorePermit<'_>), RemoteError> {
+    /// Returns what the failure of an attempt concerns, or `None` if no other address would change the result.
+    fn failure_of(&self, result: &Result<RemoteResponse, RemoteError>) -> Option<FailureScope> {
+        match result {
+            Ok(answer) => (self.settings.failure_of)(answer),
+            Err(error) => error.is_transport_error().then_some(FailureScope::Service),
+        }
+    }
+
+    /// Waits until the concurrency limit allows another request, and returns the deadline of the request. Fails if the
+    /// queue is full or the wait takes too long.
+    async fn acquire_slot(&self) -> Result<([SemaphorePermit<'_>; 2], Instant), RemoteError> {
+        let (began, timeout) = (Instant::now(), self.settings.request_timeout);
         let place = self.places.try_acquire();
         let place = place.map_err(|_| RemoteError::Overloaded)?;
-        match timeout_at(deadline, self.slots.acquire()).await {
-            Ok(Ok(slot)) => Ok((place, slot)),
-            // The semaphore is never closed.
-            Ok(Err(_)) | Err(_) => Err(RemoteError::Overloaded),
-        }
-    }
-
-    fn address(&self, index: usize) -> &Url {
-        let addresses = &self.settings.addresses;
-        &addresses[index % addresses.len()]
-    }
-
-    /// Switches from the failed address at `index` to the next one, and returns the new index. Leaves the preferred
-    /// address unchanged if another request has already switched.
-    fn fail_over_from(&self, index: usize) -> usize {
-        let count = self.settings.addresses.len();
-        let next = (index + 1) % count;
-        let order = Ordering::Relaxed;
-        let exchanged = self.preferred.compare_exchange(index, next, order, order);
-        if exchanged.is_ok() && count > 1 && !self.is_logged.swap(true, order) {
-            let (from, to) = (self.address(index), self.address(next));
-            tracing::warn!(
-                store = self.settings.store,
-                from = origin(from),
-                to = origin(to),
-                "keystore endpoint failed; trying the next endpoint"
-            );
-        }
-        next
-    }
-}
-
-/// Returns the scheme, host and port of `url`, for messages. Omits the rest, which may contain a password.
-pub(super) fn origin(url: &Url) -> String {
-    url.origin().ascii_serialization()
-}
-
-fn is_loopback(url: &Url) -> bool {
-    match url.host_str() {
-        Some("localhost") => true,
-        Some(host) => {
-            let host = host.trim_start_matches('[').trim_end_matches(']');
-            host.parse::<std::net::IpAddr>()
-                .is_ok_and(|ip| ip.is_loopback())
-        }
-        None => false,
+        // Stop waiting early enough that an attempt still ends before the gateway's timeout. The semaphore is never closed.
+        let Ok(Ok(slot)) = timeout_at(began + timeout * 9 / 10, self.slots.acquire()).await else {
+            return Err(RemoteError::Overloaded);
+        };
+        // Leave time for a whole attempt. Otherwise a long wait would look like a timeout of the service.
+        let after_attempt = Instant::now() + self.settings.attempt_timeout.min(timeout);
+        Ok(([place, slot], after_attempt.max(began + timeout)))
     }
 }

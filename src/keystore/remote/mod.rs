@@ -18,9 +18,11 @@
 //!
 //! All requests go through `HttpClient::attempt`, so put logic for every request there.
 
+mod addresses;
 mod attempt;
 mod circuit;
 mod client;
+mod connections;
 mod create;
 mod deleted_names;
 mod error;
@@ -48,6 +50,7 @@ pub use error::RemoteError;
 pub use pages::all_pages;
 pub use request::{Request, RetryPolicy, as_base64};
 pub use response::{RemoteResponse, SecretText};
+pub use retry::FailureScope;
 pub use session::{
     Authenticator, IssuedToken, LogInFuture, LogOutFuture, Session, Token, TokenCheckFuture,
 };

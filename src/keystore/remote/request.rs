@@ -35,6 +35,8 @@ pub struct Request {
     pub(super) answer_bytes_max: usize,
     /// Whether a single attempt may use the whole request timeout.
     pub(super) takes_long: bool,
+    /// Whether the request changes nothing.
+    is_read: bool,
 }
 
 impl Request {
@@ -46,6 +48,7 @@ impl Request {
             false => RetryPolicy::IfNoEffect,
         };
         Self {
+            is_read: method.is_safe(),
             method,
             path: path.into(),
             headers: HeaderMap::new(),
@@ -75,6 +78,15 @@ impl Request {
     /// Sets whether the request may be retried.
     pub fn retry_policy(self, repeat: RetryPolicy) -> Self {
         Self { repeat, ..self }
+    }
+
+    /// Marks a request that changes nothing, whatever its method is. Such a request may be retried.
+    pub fn read_only(self) -> Self {
+        Self {
+            is_read: true,
+            repeat: RetryPolicy::Always,
+            ..self
+        }
     }
 
     /// Lets a single attempt use the whole request timeout, for slow operations.
@@ -136,9 +148,9 @@ impl Request {
         Ok(self.body(body))
     }
 
-    /// Returns whether the HTTP method is read-only.
+    /// Returns whether the request changes nothing.
     pub fn is_read(&self) -> bool {
-        self.method.is_safe()
+        self.is_read
     }
 
     #[cfg(test)]

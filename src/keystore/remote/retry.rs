@@ -18,19 +18,27 @@ const REMOTE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// retry.
 const REMOTE_RETRY_AFTER_MAX: Duration = Duration::from_secs(3);
 
+/// What a failure at one address concerns. In both cases, another address of the service may succeed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FailureScope {
+    /// The server can't serve this request. That says nothing about other requests.
+    Request,
+    /// The server is unavailable.
+    Service,
+}
+
+impl FailureScope {
+    /// Returns [`Self::Service`] for the statuses of a server that is unavailable, and `None` for all other ones.
+    pub fn of_status(answer: &RemoteResponse) -> Option<Self> {
+        matches!(answer.status, 502..=504).then_some(Self::Service)
+    }
+}
+
 /// Returns whether a retry may succeed: after a transport error, a 429 or a server error. A 501 is permanent.
 pub(super) fn is_retryable(result: &Result<RemoteResponse, RemoteError>) -> bool {
     match result {
         Ok(answer) => matches!(answer.status, 429 | 500 | 502..=504),
         Err(error) => error.is_transport_error(),
-    }
-}
-
-/// Returns whether another address of the service may succeed where this one failed.
-pub(super) fn should_fail_over(result: &Result<RemoteResponse, RemoteError>) -> bool {
-    match result {
-        Ok(answer) => matches!(answer.status, 502..=504),
-        Err(_) => is_retryable(result),
     }
 }
 

@@ -30,7 +30,7 @@ use crate::node::error::NodeError;
 use crate::node::listen::{self, listen_address};
 use crate::node::logs::Telemetry;
 use crate::node::migration::CurrentMigration;
-use crate::node::prepare::PreparedConfig;
+use crate::node::prepare::{AppliedSettings, PreparedConfig};
 use crate::node::sealed::SealedServer;
 use crate::node::{audit_log, pulse};
 use crate::telemetry::metrics::{MetricExport, MetricExportSettings, Metrics};
@@ -80,6 +80,12 @@ impl Node {
         telemetry: Telemetry,
     ) -> Result<Self, NodeError> {
         let at_start = StartupSettings::new(&prepared, address);
+        let applied = Published::new(AppliedSettings {
+            started_at: telemetry.started_at,
+            keystore: prepared.keystore.prints,
+            tls: prepared.tls_settings.clone(),
+            other_addresses: prepared.other_addresses.clone(),
+        });
         if let Some(settings) = prepared.exports.traces {
             telemetry.traces.start(settings, &Handle::current())?;
         }
@@ -177,6 +183,7 @@ impl Node {
             trail_settings: prepared.audit,
             cluster,
             at_start,
+            applied,
             migration,
         })
     }

@@ -12,7 +12,7 @@ use crate::base::limits::{
 };
 use crate::base::polling;
 use crate::keystore::remote::circuit::CircuitPhase;
-use crate::keystore::remote::fake::{FakeResponse, FakeServer, Fault};
+use crate::keystore::remote::fake::{FakeRequest, FakeResponse, FakeServer, Fault};
 use crate::keystore::remote::{ClientSettings, HttpClient, RemoteError, Request, RetryPolicy};
 
 /// Returns a client with a short attempt timeout, so that it retries a hanging request soon.
@@ -300,4 +300,54 @@ async fn concurrent_requests_are_limited() {
     // Count requests, not connections: a connection may return to the pool just after the next request has started.
     let most = server.peak_in_flight();
     assert!((2..=REMOTE_REQUESTS_MAX).contains(&most), "{most}");
+}
+
+#[tokio::test]
+async fn rejected_changes_do_not_stop_reads() {
+    let server = FakeServer::start(respond_ok);
+    let client = client(&[&server]);
+    let is_change = |request: &FakeRequest| request.method == "POST";
+    server.inject_for(is_change, &Fault::Answer(FakeResponse::empty(503)), 1000);
+    for _ in 0..2 * CIRCUIT_FAILURES {
+        let response = client.send(&Request::new(Method::POST, "/")).await;
+        assert_eq!(response.expect("a response").status, 503);
+    }
+    assert_eq!(
+        client.send(&get("/")).await.expect("a response").status,
+        200
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_has_waited_for_its_turn_does_not_time_out() {
+    let server = FakeServer::start(respond_ok);
+    // The fourth request gets its turn after 3.3 s, and ends after its request timeout.
+    let client = HttpClient::new(ClientSettings {
+        requests_max: 1,
+        request_timeout: Duration::from_secs(4),
+        ..settings(&[&server])
+    });
+    let (client, request) = (client.expect("a client"), get("/"));
+    server.inject(&Fault::Delay(Duration::from_millis(1100)), 6);
+    let results = futures_util::future::join_all((0..6).map(|_| client.send(&request))).await;
+    let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    assert!(
+        !errors.is_empty() && errors.iter().all(|error| *error == RemoteError::Overloaded),
+        "{errors:?}"
+    );
+    assert_eq!(client.circuit().failures, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_broken_connection_closes_all_idle_connections() {
+    let server = FakeServer::start(respond_ok);
+    let (client, request) = (client(&[&server]), get("/"));
+    server.inject(&Fault::Delay(Duration::from_millis(100)), 8);
+    futures_util::future::join_all((0..8).map(|_| client.send(&request))).await;
+    server.inject(&Fault::Reset, 1);
+    let create = Request::new(Method::POST, "/");
+    assert!(client.send(&create).await.is_err());
+    let before = server.connections();
+    client.send(&create).await.expect("a response");
+    assert_eq!(server.connections(), before + 1);
 }

@@ -1,0 +1,42 @@
+//! Lets an edge server make sure that all its requests reach the same cluster. See [`CLUSTER_ID_HEADER`].
+
+use super::context::Api;
+use super::error::ApiError;
+use super::incoming::RequestHead;
+use super::reply::Reply;
+use crate::crypto::at_rest::ClusterId;
+use crate::wire::cluster::CLUSTER_ID_HEADER;
+
+/// Checks that a request is not meant for another cluster.
+///
+/// Hot path: one header lookup, and no allocation.
+pub(super) fn check(api: &Api, head: &RequestHead<'_>) -> Result<(), ApiError> {
+    let expected = head
+        .headers
+        .text(CLUSTER_ID_HEADER)
+        .filter(|id| !id.is_empty());
+    match expected.and_then(|expected| Some((expected, own_id(api)?))) {
+        Some((expected, own))
+            if u128::from_str_radix(expected, 16) != Ok(u128::from_be_bytes(own.0)) =>
+        {
+            Err(ApiError::OtherCluster)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Adds the ID of this cluster to `reply`, if the request has asked for it.
+pub(super) fn report(api: &Api, head: &RequestHead<'_>, mut reply: Reply) -> Reply {
+    let own = head
+        .headers
+        .last(CLUSTER_ID_HEADER)
+        .and_then(|_| own_id(api));
+    reply
+        .headers
+        .extend(own.map(|id| (CLUSTER_ID_HEADER, id.to_string())));
+    reply
+}
+
+fn own_id(api: &Api) -> Option<ClusterId> {
+    api.cluster.as_ref()?.id_as_key_holder()
+}

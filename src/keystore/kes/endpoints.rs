@@ -1,0 +1,113 @@
+//! Keeps the requests at the central servers of one cluster, and returns to the first server after a failover.
+//!
+//! A cluster that stores its keys itself reports its ID in response to the readiness check. This server names that ID in
+//! each request, and a server of another cluster rejects the request instead of reporting the key as absent.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use http::{HeaderName, Method};
+
+use super::{KesStore, STORE};
+use crate::base::task;
+use crate::keystore::StoreError;
+use crate::keystore::remote::{RemoteResponse, Request};
+use crate::wire::cluster::CLUSTER_ID_HEADER;
+
+/// Time between two tests of the central servers that are configured before the one in use.
+pub(super) const FAIL_BACK_INTERVAL: Duration = Duration::from_secs(10);
+
+impl KesStore {
+    /// Returns the ID of the central cluster, or `None` if no central server has reported one.
+    pub fn cluster_id(&self) -> Option<String> {
+        (**self.shared.cluster_id.load()).clone()
+    }
+
+    /// Adds the ID of the central cluster to `request`. While the ID is unknown, the header is empty.
+    pub(super) fn for_cluster(&self, request: Request) -> Result<Request, StoreError> {
+        with_cluster_id(request, self.shared.cluster_id.load().as_deref())
+    }
+
+    /// Returns the readiness check for the servers of the central cluster.
+    pub(super) fn readiness_request(&self) -> Result<Request, StoreError> {
+        self.for_cluster(Request::new(Method::GET, "/v1/ready"))
+    }
+
+    /// Remembers the cluster ID in the response to a readiness check, unless an ID is known already.
+    pub(super) fn record_cluster_id(&self, answer: &RemoteResponse) {
+        if self.shared.cluster_id.load().is_none() {
+            self.shared.cluster_id.publish(cluster_id_in(answer));
+        }
+    }
+
+    /// Asks all central servers for their cluster. Returns whether all of them have been replaced by one other cluster, as
+    /// after the restore of a snapshot, which is then used. Otherwise logs the servers that are not used.
+    pub(super) async fn compare_clusters(&self) -> bool {
+        let (Some(known), Ok(request)) = (
+            self.cluster_id(),
+            with_cluster_id(Request::new(Method::GET, "/v1/ready"), None),
+        ) else {
+            return false;
+        };
+        let responses = self.shared.client.probe_all(&request).await.into_iter();
+        let ids: Vec<_> = responses
+            .map(|(endpoint, answer)| (endpoint, answer.ok().as_ref().and_then(cluster_id_in)))
+            .collect();
+        let mut others = ids
+            .iter()
+            .filter_map(|(endpoint, id)| Some((endpoint, id.as_ref().filter(|id| **id != known)?)));
+        let Some((endpoint, other)) = others.next() else {
+            return false;
+        };
+        let is_replaced = ids.iter().all(|(_, id)| id.as_ref() == Some(other));
+        if is_replaced {
+            tracing::warn!(
+                "all central servers now belong to cluster {other} instead of {known}; using that cluster"
+            );
+            self.shared.cluster_id.publish(Some(other.clone()));
+        } else if !self
+            .shared
+            .has_logged_other_cluster
+            .swap(true, Ordering::Relaxed)
+        {
+            tracing::error!(
+                "the central server {endpoint} is not used: it belongs to cluster {other}, and the keys are in cluster \
+                 {known}. List only the servers of one cluster in `keystore.kes.endpoint`"
+            );
+        }
+        is_replaced
+    }
+
+    /// Tests in the background whether a central server that is configured before the one in use has recovered.
+    pub(super) fn start_fail_back_if_due(&self) {
+        if self
+            .shared
+            .client
+            .is_fail_back_due(self.shared.fail_back_interval)
+            && let Ok(request) = self.readiness_request()
+        {
+            let shared = Arc::clone(&self.shared);
+            drop(task::spawn(async move {
+                shared.client.fail_back(&request, is_ready).await;
+            }));
+        }
+    }
+}
+
+pub(super) fn is_ready(answer: &RemoteResponse) -> bool {
+    answer.status == 200
+}
+
+fn with_cluster_id(request: Request, id: Option<&str>) -> Result<Request, StoreError> {
+    let request = request.header(
+        HeaderName::from_static(CLUSTER_ID_HEADER),
+        id.unwrap_or_default(),
+    );
+    request.map_err(|error| error.into_store(STORE))
+}
+
+fn cluster_id_in(answer: &RemoteResponse) -> Option<String> {
+    let id = answer.headers.get(CLUSTER_ID_HEADER)?.to_str().ok()?;
+    Some(id.to_owned())
+}

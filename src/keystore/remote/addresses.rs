@@ -1,0 +1,114 @@
+//! Tracks which of the addresses of a service requests try first.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use reqwest::Url;
+use tokio::time::Instant;
+
+/// The addresses of one service, in the configured order.
+pub(super) struct Addresses {
+    /// Short name of the keystore, for logs.
+    store: &'static str,
+    /// At least one address.
+    urls: Vec<Url>,
+    /// Index of the address that requests try first.
+    preferred: AtomicUsize,
+    /// Suppresses repeated failover warnings. Set when one is logged, and cleared when any address responds.
+    is_logged: AtomicBool,
+    /// When the addresses before the preferred one last failed or were tested.
+    tested_at: Mutex<Instant>,
+}
+
+impl Addresses {
+    /// Returns `None` if `urls` is empty.
+    pub(super) fn new(store: &'static str, urls: Vec<Url>) -> Option<Self> {
+        (!urls.is_empty()).then(|| Self {
+            store,
+            urls,
+            preferred: AtomicUsize::new(0),
+            is_logged: AtomicBool::new(false),
+            tested_at: Mutex::new(Instant::now()),
+        })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.urls.len()
+    }
+
+    /// Returns the address at `index`, which wraps around at the end of the list.
+    pub(super) fn get(&self, index: usize) -> &Url {
+        &self.urls[index % self.urls.len()]
+    }
+
+    /// Returns the index of the address that requests try first.
+    pub(super) fn preferred(&self) -> usize {
+        self.preferred.load(Ordering::Relaxed)
+    }
+
+    /// Prefers the address at `next` to the one at `failed`. Does nothing if another request has already switched.
+    pub(super) fn fail_over(&self, failed: usize, next: usize) {
+        let (failed, next) = (failed % self.count(), next % self.count());
+        if failed == next || !self.switch(failed, next) {
+            return;
+        }
+        *self
+            .tested_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        if !self.is_logged.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                store = self.store,
+                from = origin(self.get(failed)),
+                to = origin(self.get(next)),
+                "keystore endpoint failed; trying the next endpoint"
+            );
+        }
+    }
+
+    /// Prefers the address at `earlier` again, which has recovered, to the one at `current`.
+    pub(super) fn fail_back(&self, current: usize, earlier: usize) {
+        if self.switch(current, earlier) {
+            tracing::info!(
+                store = self.store,
+                to = origin(self.get(earlier)),
+                "keystore endpoint has recovered and is used again"
+            );
+        }
+    }
+
+    /// Records that an address has served a request, so that the next failover is logged.
+    pub(super) fn record_success(&self) {
+        self.is_logged.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns whether the caller should test the addresses before the preferred one now. Returns `true` at most once
+    /// within `interval`.
+    pub(super) fn begin_fail_back(&self, interval: Duration) -> bool {
+        if self.preferred() == 0 {
+            return false;
+        }
+        let mut tested_at = self
+            .tested_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let is_due = tested_at.elapsed() >= interval;
+        if is_due {
+            *tested_at = Instant::now();
+        }
+        is_due
+    }
+
+    fn switch(&self, from: usize, to: usize) -> bool {
+        let order = Ordering::Relaxed;
+        self.preferred
+            .compare_exchange(from, to, order, order)
+            .is_ok()
+    }
+}
+
+/// Returns the scheme, host and port of `url`, for messages. Omits the rest, which may contain a password.
+pub(super) fn origin(url: &Url) -> String {
+    url.origin().ascii_serialization()
+}

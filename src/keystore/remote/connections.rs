@@ -1,0 +1,90 @@
+//! The connections to a service: a pool for first attempts, and new connections for retries.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use reqwest::redirect::Policy;
+use reqwest::{Client, Url};
+
+use super::client::ClientSettings;
+use super::tls::SetUpError;
+
+/// How long an idle connection to an external keystore is kept.
+const REMOTE_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The HTTP clients for one service.
+pub(super) struct Connections {
+    tls: rustls::ClientConfig,
+    /// Client that reuses connections.
+    pooled: ArcSwap<Client>,
+    /// Client that opens a new connection for each request, which a load balancer can send to another server.
+    fresh: Arc<Client>,
+}
+
+impl Connections {
+    pub(super) fn new(
+        settings: &ClientSettings,
+        tls: rustls::ClientConfig,
+    ) -> Result<Self, SetUpError> {
+        Ok(Self {
+            pooled: ArcSwap::from_pointee(build_client(settings, &tls, settings.requests_max)?),
+            fresh: Arc::new(build_client(settings, &tls, 0)?),
+            tls,
+        })
+    }
+
+    /// Returns the client that reuses connections, or the one that doesn't if `is_fresh` is set.
+    pub(super) fn client(&self, is_fresh: bool) -> Arc<Client> {
+        match is_fresh {
+            true => Arc::clone(&self.fresh),
+            false => self.pooled.load_full(),
+        }
+    }
+
+    /// Closes all idle connections of the pool `failed`, unless it has been replaced already.
+    ///
+    /// What has broken one connection, such as the failover of a firewall, has usually broken the other ones too.
+    pub(super) fn discard_pool(&self, failed: &Arc<Client>, settings: &ClientSettings) {
+        // Keep the pool if no new one can be built. Its connections expire after some time.
+        if Arc::ptr_eq(failed, &self.pooled.load())
+            && let Ok(pool) = build_client(settings, &self.tls, settings.requests_max)
+        {
+            drop(self.pooled.compare_and_swap(failed, Arc::new(pool)));
+        }
+    }
+}
+
+fn build_client(
+    settings: &ClientSettings,
+    tls: &rustls::ClientConfig,
+    idle_max: usize,
+) -> Result<Client, SetUpError> {
+    let builder = Client::builder()
+        .tls_backend_preconfigured(tls.clone())
+        .http1_only()
+        .redirect(Policy::none())
+        .connect_timeout(settings.connect_timeout)
+        .tcp_keepalive(REMOTE_IDLE_TIMEOUT)
+        .pool_idle_timeout(REMOTE_IDLE_TIMEOUT)
+        .pool_max_idle_per_host(idle_max)
+        .user_agent(concat!("keswick/", env!("CARGO_PKG_VERSION")));
+    let uses_proxy = settings.uses_proxy && !settings.addresses.iter().all(is_loopback);
+    let builder = match uses_proxy {
+        true => builder,
+        false => builder.no_proxy(),
+    };
+    builder.build().map_err(SetUpError::new)
+}
+
+fn is_loopback(url: &Url) -> bool {
+    match url.host_str() {
+        Some("localhost") => true,
+        Some(host) => {
+            let host = host.trim_start_matches('[').trim_end_matches(']');
+            host.parse::<std::net::IpAddr>()
+                .is_ok_and(|ip| ip.is_loopback())
+        }
+        None => false,
+    }
+}
