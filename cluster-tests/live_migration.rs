@@ -424,4 +424,6 @@ async fn a_complete_migration_can_end_with_a_restart() {
     stop(journey);
     let said = refused_start(&run, &configuration(&new, Some(&old)));
     assert!(said.contains("have moved to Filesystem: "), "{said}");
+    let said = refused_start(&run, &configuration(&old, None));
+    assert!(said.contains("which may have newer keys"), "{said}");
 }

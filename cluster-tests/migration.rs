@@ -16,6 +16,7 @@ use crate::harness::access::Endpoints as _;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::http_access::NodeHttpConnections;
+use crate::harness::server::free_port;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
 /// Returns the number of keys to create before the migration: `KES_MIGRATION_KEYS`, or 100.
@@ -503,7 +504,26 @@ async fn a_migration_needs_all_nodes() {
     let begun = cluster.nodes[2].kes(&["cluster", "migrate", "into-cluster", "-k"]);
     assert!(begun.status.success());
     assert!(refused(&cluster, "into-cluster").contains("already"));
-    // During the migration, a node that can't take part refuses to start.
+    cluster.nodes[0]
+        .server()
+        .until_logged(&["remove `cluster.migrate` when the migration has ended"]);
+    // During the migration, a node that can't take part is not admitted.
+    cluster.add("node4", free_port(), "");
+    cluster.nodes[3].set_keystore(&keystore, false);
+    cluster.nodes[3].start();
+    let joined = cluster.nodes[0].kes(&[
+        "cluster",
+        "join",
+        "-k",
+        "node4",
+        &cluster.nodes[3].cluster_address(),
+    ]);
+    let text = String::from_utf8_lossy(&joined.stderr);
+    assert!(
+        text.contains("'node4' is not configured for that"),
+        "{joined:?}"
+    );
+    // A member that can't take part refuses to start.
     cluster.nodes[2].stop();
     let refused = cluster.nodes[2].start_without_keystore();
     let output = refused.err().expect("it does not start");

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::removed_keys::{succeeded, until_status};
 
 const NAMES: usize = 60;
 
@@ -196,6 +197,75 @@ async fn a_delete_reaches_the_caches_of_all_nodes() {
     }
 }
 
+/// The keystore is restored from a backup that lacks two keys.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_that_the_keystore_has_lost_never_has_two_values() {
+    let (cluster, directory) = start().await;
+    let (first, second) = (&cluster.nodes[0], &cluster.nodes[1]);
+    for name in ["in-use", "elsewhere"] {
+        assert_eq!(
+            first
+                .call("PUT", &format!("/v1/key/create/{name}"))
+                .await
+                .status,
+            200
+        );
+    }
+    // A node drops a key from its cache when it learns of the creation, so wait for that.
+    let deleted = second.call("DELETE", "/v1/key/delete/absent").await;
+    assert_eq!(deleted.status, 404);
+    let (in_use, elsewhere) = (hmac(first, "in-use").await, hmac(second, "elsewhere").await);
+    for name in ["in-use", "elsewhere"] {
+        std::fs::remove_file(directory.join(name)).expect("removed");
+    }
+    assert_eq!(first.call("PUT", "/v1/key/create/in-use").await.status, 400);
+    assert_eq!(hmac(first, "in-use").await, in_use);
+
+    assert_eq!(
+        first.call("PUT", "/v1/key/create/elsewhere").await.status,
+        200
+    );
+    // The limit tells an invalidation from the expiry of the cache.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while hmac(second, "elsewhere").await == elsewhere {
+        assert!(Instant::now() < deadline, "the former key is still in use");
+        pace(Duration::from_millis(10)).await;
+    }
+    assert_eq!(
+        hmac(second, "elsewhere").await,
+        hmac(first, "elsewhere").await
+    );
+
+    // Deleting another key leaves the last copy in the cache, and deleting the key itself frees its name.
+    assert_eq!(
+        first
+            .call("DELETE", "/v1/key/delete/elsewhere")
+            .await
+            .status,
+        200
+    );
+    assert_eq!(first.call("PUT", "/v1/key/create/in-use").await.status, 400);
+    assert_eq!(
+        second.call("DELETE", "/v1/key/delete/in-use").await.status,
+        404
+    );
+    assert_eq!(first.call("PUT", "/v1/key/create/in-use").await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_node_serves_no_keys_of_the_keystore() {
+    let (cluster, _) = start().await;
+    let (first, removed) = (&cluster.nodes[0], &cluster.nodes[2]);
+    assert_eq!(first.call("PUT", "/v1/key/create/k").await.status, 200);
+    assert_eq!(hmac(removed, "k").await.0, 200);
+    succeeded(&first.kes(&["cluster", "remove", "-k", &removed.name]));
+    until_status(503, async || removed.call("PUT", "/v1/key/hmac/k").await).await;
+    assert_eq!(
+        removed.call("GET", "/v1/key/describe/absent").await.status,
+        503
+    );
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_quorum_keys_are_read_and_nothing_is_changed() {
     let (mut cluster, directory) = start().await;
@@ -211,6 +281,7 @@ async fn without_a_quorum_keys_are_read_and_nothing_is_changed() {
     assert_eq!(absent.status, 404, "{}", absent.text());
     let create = last.call("PUT", "/v1/key/create/new").await;
     assert_eq!(create.status, 503, "{}", create.text());
+    assert_eq!(create.header("retry-after"), Some("1"));
     let delete = last.call("DELETE", "/v1/key/delete/k").await;
     assert_eq!(delete.status, 503, "{}", delete.text());
     assert!(

@@ -15,7 +15,7 @@ const NEVER_FORWARDED: &[(&str, &str)] = &[
         "only a keystore with `has_versions` needs it",
     ),
     (
-        "notifies_of_deletions",
+        "may_have_unseen_deletion",
         "only a cluster hears of them, and says so itself in front of whatever it is",
     ),
     (

@@ -174,8 +174,6 @@ impl KeyCache {
 
     /// Returns whether the cache holds the only remaining copy of the key `name`, because the keystore no longer has
     /// it. Creating a key with that name would drop this copy.
-    ///
-    /// Always returns `false` if the keystore notifies this node of deletions.
     pub async fn has_last_copy(&self, name: KeyName<'_>) -> bool {
         let CacheState { gateway, map, .. } = &*self.shared;
         let is_cached = |generation| {
@@ -184,7 +182,7 @@ impl KeyCache {
         };
         let store = gateway.store();
         // The gateway notices when another process removes key files.
-        if store.notifies_of_deletions() || store.files().is_some() {
+        if store.files().is_some() {
             return false;
         }
         let current = gateway.current();
@@ -201,8 +199,10 @@ impl KeyCache {
                     ..
                 })
         );
-        // Check again, because the key may have been evicted in the meantime.
-        is_lost && is_cached(gateway.generation())
+        // Check the cache again, because the key may have been evicted in the meantime.
+        is_lost
+            && matches!(store.may_have_unseen_deletion(name).await, Ok(false))
+            && is_cached(gateway.generation())
     }
 
     /// Drops any cached keys that `command` may have changed, so that the client sees the change in its next request.

@@ -288,7 +288,8 @@ impl Migration<'_> {
             names.retain(|name| !known.contains(name));
             self.copy_all(names).await?;
         }
-        if is_whole {
+        // A server would report an unread key as absent, and let clients create it again.
+        if is_whole && self.counts.unreadable.get() == 0 {
             mark_complete(self.to).await.map_err(MigrateError::Note)?;
         }
         Ok(())

@@ -83,6 +83,12 @@ pub(super) fn summary(migration: &Migration<'_>) -> String {
         "are listed in the source, but were deleted there",
     );
     tell(&counts.foreign, "have invalid names, and were skipped");
+    if counts.unreadable.get() > 0 && !migration.dry_run {
+        text.push_str(
+            "Make these keys readable and run this again with '--merge'. Until then, no server starts with a target that was \
+             empty, unless it has `allow_missing_keys: true`.\n",
+        );
+    }
     let lag = migration
         .from
         .properties()

@@ -233,7 +233,13 @@ impl KeyStore for FaultyKeyStore {
         command.create_or_delete(self, create, |name| self.inner.delete(name))
     }
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        self.inner.get(name)
+        match name.as_str() {
+            "unreadable" => Box::pin(async {
+                let (store, source) = ("faulty", "permission denied".into());
+                Err(StoreError::Failed { store, source })
+            }),
+            _ => self.inner.get(name),
+        }
     }
     fn list<'a>(
         &'a self,
@@ -259,6 +265,23 @@ async fn the_old_value_is_restored_if_the_new_one_cannot_be_written() {
     let failure = migrate(&from, &to, "*", OnConflict::Replace).await;
     assert_eq!(failure, Err("key 'a': faulty: disk full".to_owned()));
     assert_eq!(value(&to, "a").await.as_deref(), Some("old"));
+}
+
+#[tokio::test]
+async fn the_target_stays_incomplete_until_every_key_was_read() {
+    let from = FaultyKeyStore {
+        inner: store(&[("a", "1"), ("unreadable", "2")]).await,
+        refuses: None,
+        garbles: false,
+    };
+    let to = MemoryStore::new();
+    assert_eq!(migrate(&from, &to, "*", OnConflict::Fail).await, Ok(1));
+    assert!(crate::migration::check_in_use(&to).await.is_err());
+    assert_eq!(
+        migrate(&from.inner, &to, "*", OnConflict::Skip).await,
+        Ok(1)
+    );
+    crate::migration::check_in_use(&to).await.expect("complete");
 }
 
 #[tokio::test]

@@ -8,8 +8,8 @@
 //!   authoritative for reads, which need no quorum.
 //! * An interrupted creation is finished with the encrypted value stored in its claim. All nodes that finish it write
 //!   the same value.
-//! * An interrupted deletion is not finished by other nodes. They release its claim, which makes all nodes drop the key
-//!   from their caches.
+//! * An interrupted deletion is not finished by other nodes. They release its claim when the keystore responds.
+//! * All nodes drop a key from their caches when a claim on its name is released.
 
 mod deletions;
 mod spellings;
@@ -148,9 +148,12 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     /// Checks that the cluster is known to use the external keystore.
     ///
-    /// Also fails if this node rejects its leader: such a node receives no changes, and the leader may use another
-    /// keystore by now.
+    /// Also fails if this node was removed or rejects its leader: such a node receives no changes, and the leader may use
+    /// another keystore by now.
     fn check_key_location(&self) -> Result<(), StoreError> {
+        if self.claims.replica().is_removed() {
+            return Err(unavailable(ClusterError::NotMember));
+        }
         self.claims.replica().check_leader().map_err(unavailable)?;
         let place = |state: &State| state.cluster_id().map(|_| state.key_location());
         match self.claims.replica().with_state(place) {
@@ -351,6 +354,12 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         name: KeyName<'_>,
         holder: RequestId,
     ) -> Result<(), StoreError> {
+        // A node that can't take part in a migration would write to only one of the two keystores.
+        self.check_key_location()?;
+        let claim = self.claims.find(name.as_str());
+        if claim.is_some_and(|claim| claim.change == PendingKeyChange::Delete) {
+            self.check_reachable(name).await?;
+        }
         let Some(claim) = self.claims.take_over(name.as_str(), holder).await? else {
             return Ok(());
         };
@@ -374,6 +383,17 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 .or_else(ignore_conflict)?;
         }
         self.claims.release(&claim).await.map(drop)
+    }
+
+    /// Checks that the keystore responds before a deletion of `name` begins or is given up. Both end with all nodes dropping
+    /// the key from their caches, which have the only usable copies during an outage.
+    async fn check_reachable(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        match self.store.get(name).await {
+            Err(error @ (StoreError::Unreachable { .. } | StoreError::Unavailable { .. })) => {
+                Err(error)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Finishes an abandoned key creation by writing the value stored with its lock.
@@ -528,6 +548,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     async fn delete_claimed(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         self.check_key_location()?;
         let deadline = Instant::now() + CLAIM_WAIT_MAX;
+        self.check_reachable(name).await?;
         loop {
             self.wait_until_other_spellings_unclaimed(name, deadline)
                 .await?;
@@ -634,8 +655,17 @@ impl<R: Replica> KeyStore for CoordinatedKeyStore<R> {
         }
     }
 
-    fn notifies_of_deletions(&self) -> bool {
-        true
+    fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        Box::pin(async move {
+            let replica = self.claims.replica();
+            // A node claims a name before it deletes the key, so the state then has the claim or its release.
+            replica.read_barrier().await.map_err(unavailable)?;
+            let is_claimed = |state: &State| {
+                let mut claimed = state.reservations();
+                claimed.any(|(claimed, _)| claimed.eq_ignore_ascii_case(name.as_str()))
+            };
+            Ok(replica.with_state(is_claimed) || !replica.until_key_cache_is_current().await)
+        })
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {

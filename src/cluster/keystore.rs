@@ -408,8 +408,9 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
         KeystoreGuarantees::STRICT
     }
 
-    fn notifies_of_deletions(&self) -> bool {
-        true
+    /// Always returns `true`, because a cluster loses no key without a deletion.
+    fn may_have_unseen_deletion<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        Box::pin(async { Ok(true) })
     }
 
     fn has_versions(&self) -> bool {

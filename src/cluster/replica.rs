@@ -41,6 +41,16 @@ pub trait Replica: Send + Sync + 'static {
     /// Fails if this node refuses to follow the current leader. See [`RaftHandle::check_leader`].
     fn check_leader(&self) -> Result<(), ClusterError>;
 
+    /// Returns whether this node knows that it was removed from the cluster. See [`RaftHandle::is_removed`].
+    fn is_removed(&self) -> bool {
+        false
+    }
+
+    /// Waits until the key cache reflects this node's state. Returns `false` after a timeout.
+    fn until_key_cache_is_current(&self) -> impl Future<Output = bool> + Send {
+        std::future::ready(true)
+    }
+
     /// Returns an error if a second cluster with the same ID has been detected. See [`RaftHandle::duplicate_cluster_error`].
     fn duplicate_cluster_error(&self) -> Option<ClusterError> {
         None
@@ -140,6 +150,14 @@ impl Replica for RaftHandle {
 
     fn check_leader(&self) -> Result<(), ClusterError> {
         Self::check_leader(self)
+    }
+
+    fn is_removed(&self) -> bool {
+        Self::is_removed(self)
+    }
+
+    async fn until_key_cache_is_current(&self) -> bool {
+        Self::until_key_cache_is_current(self).await
     }
 
     async fn until_applied_by_all(&self) {

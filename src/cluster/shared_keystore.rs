@@ -1,8 +1,9 @@
 //! Verifies that all nodes in a cluster use the same external keystore.
 //!
 //! A path may point to a local disk on each node, or a volume may be missing on one node. Each node would then have its
-//! own keys under the same names, and all would look healthy. To detect this, a node writes a marker to the keystore or
-//! proves that it knows some keys. The other nodes check this evidence against their own keystore ([`SharedKeystoreChallenge`]).
+//! own keys under the same names, and all would look healthy. To detect this, a node writes a temporary entry to the
+//! keystore or, if that is rejected, proves that it knows some keys. The other nodes check this evidence against their own
+//! keystore ([`SharedKeystoreChallenge`]).
 //!
 //! Until a majority confirms the keystore, the node refuses to change keys or report them as missing. If other nodes
 //! see a different keystore, it serves no keys at all. Once confirmed, only a majority can overturn the result, so one
@@ -43,6 +44,9 @@ const KEYSTORE_VERIFY_ATTEMPTS: u32 = 4;
 /// Minimum delay before verifying the keystore again after another node's probe didn't match.
 const KEYSTORE_REVERIFY_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Time after which a node looks for a temporary entry again, in a keystore whose writes can take a moment to show.
+const ENTRY_RETRY_PAUSE: Duration = Duration::from_millis(500);
+
 /// Sends keystore probes to the other members of the cluster.
 pub trait MemberProber: Send + Sync + 'static {
     /// Sends `probe` to the other members and returns their names and responses. See [`RaftHandle::probe_members`].
@@ -77,6 +81,8 @@ pub struct SharedKeyStore<M: MemberProber = RaftHandle> {
 struct State {
     standing: VerificationStatus,
     asked_at: Option<Instant>,
+    /// When other nodes last had the same keys as this node, but not its temporary entry.
+    entry_missed_at: Option<Instant>,
 }
 
 /// Result of comparing this node's keystore with those of the other nodes.
@@ -119,6 +125,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
         let state = State {
             standing: VerificationStatus::Unproven,
             asked_at: None,
+            entry_missed_at: None,
         };
         Self {
             store,
@@ -246,10 +253,18 @@ impl<M: MemberProber> SharedKeyStore<M> {
             }
             tokio::time::sleep_until(next).await;
         }
-        let mut standing = self.probe_and_evaluate().await;
-        if matches!(standing, VerificationStatus::Apart(_)) {
-            // Probe again: keys that are created or deleted during a probe look like a different keystore.
-            standing = self.probe_and_evaluate().await;
+        let (mut standing, others) = self.probe_twice(SharedKeystoreEvidence::Keys).await;
+        // Two keystores can both be empty, or have copies of the same keys. A directory has been tested with a marker file.
+        if standing == VerificationStatus::Proven && others > 0 && self.store.files().is_none() {
+            // Create entries less often, because they cost money or leave records in some keystores.
+            let missed_at = self.state().entry_missed_at;
+            if missed_at.is_some_and(|at| at.elapsed() < KEYSTORE_REVERIFY_INTERVAL) {
+                self.state().asked_at = Some(Instant::now());
+                return;
+            }
+            (standing, _) = self.probe_twice(SharedKeystoreEvidence::Entry).await;
+            self.state().entry_missed_at =
+                matches!(standing, VerificationStatus::Apart(_)).then(Instant::now);
         }
         let mut state = self.state();
         state.asked_at = Some(Instant::now());
@@ -263,12 +278,18 @@ impl<M: MemberProber> SharedKeyStore<M> {
         }
     }
 
-    async fn probe_and_evaluate(&self) -> VerificationStatus {
+    /// Probes the other nodes, and repeats that if they seem to have another keystore: keys that are created or deleted
+    /// during a probe look the same. Also returns the number of the other nodes.
+    async fn probe_twice(&self, evidence: SharedKeystoreEvidence) -> (VerificationStatus, usize) {
         let was_proven = self.state().standing == VerificationStatus::Proven;
-        match self.send_probe(SharedKeystoreEvidence::Keys).await {
-            Some(answers) => evaluate_responses(&answers, was_proven),
-            None if was_proven => VerificationStatus::Proven,
-            None => VerificationStatus::Unproven,
+        let probe = async || match self.send_probe(evidence).await {
+            Some(answers) => (evaluate_responses(&answers, was_proven), answers.len()),
+            None if was_proven => (VerificationStatus::Proven, 0),
+            None => (VerificationStatus::Unproven, 0),
+        };
+        match probe().await {
+            (VerificationStatus::Apart(_), _) => probe().await,
+            result => result,
         }
     }
 
@@ -385,7 +406,14 @@ impl<M: MemberProber> SharedKeyStore<M> {
         if let Some((name, proof)) = probe.keys.first()
             && let Some(name) = KeyName::parse_proof(name)
         {
-            return match self.compare_key(&probe.nonce, name, proof).await {
+            let mut found = self.compare_key(&probe.nonce, name, proof).await;
+            if found == Some(KeyComparison::Absent)
+                && !self.store.properties().listing_lag.is_zero()
+            {
+                tokio::time::sleep(ENTRY_RETRY_PAUSE).await;
+                found = self.compare_key(&probe.nonce, name, proof).await;
+            }
+            return match found {
                 Some(KeyComparison::Same) => KeystoreProbeResult::Same,
                 Some(KeyComparison::Differs | KeyComparison::Absent) => KeystoreProbeResult::Other,
                 None => KeystoreProbeResult::Away,

@@ -215,10 +215,14 @@ pub trait KeyStore: Any + Send + Sync {
     /// Returns what the keystore guarantees.
     fn properties(&self) -> KeystoreGuarantees;
 
-    /// Returns whether this process learns when other servers delete a key, so that it can evict the key from its
-    /// cache.
-    fn notifies_of_deletions(&self) -> bool {
-        false
+    /// Returns whether the cluster may have deleted the key `name` although this node still has it in its cache. A server
+    /// without a cluster doesn't learn of the deletions of other servers, and returns `false`.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] if the cluster has no quorum.
+    fn may_have_unseen_deletion<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        Box::pin(async { Ok(false) })
     }
 
     /// Returns the key directory, or `None` if the keystore is not file-based.

@@ -20,8 +20,8 @@ pub type VersionChanges = RecentChanges<Versions>;
 
 /// A group of record kinds whose changes are tracked together.
 pub trait TrackedKinds {
-    /// Returns whether `kind` belongs to the group.
-    fn includes(kind: RecordKind) -> bool;
+    /// Returns whether `change` belongs to the group.
+    fn includes(change: &Change) -> bool;
 }
 
 /// Record kinds for access control: policies and their assignments.
@@ -29,24 +29,26 @@ pub trait TrackedKinds {
 pub struct Policies;
 
 impl TrackedKinds for Policies {
-    fn includes(kind: RecordKind) -> bool {
-        matches!(kind, RecordKind::Policy | RecordKind::Identity)
+    fn includes(change: &Change) -> bool {
+        matches!(change.id.kind, RecordKind::Policy | RecordKind::Identity)
     }
 }
 
-/// Record kinds that affect how a key can be used: versions, settings and removed keys.
+/// Record kinds that affect how a key can be used: versions, settings and removed keys. Also includes the
+/// release of a claim (lock on a key name), which follows each change of a key in an external keystore.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Versions;
 
 impl TrackedKinds for Versions {
-    fn includes(kind: RecordKind) -> bool {
-        matches!(
-            kind,
+    fn includes(change: &Change) -> bool {
+        match change.id.kind {
             RecordKind::Version
-                | RecordKind::Settings
-                | RecordKind::Deleted
-                | RecordKind::DeletedVersion
-        )
+            | RecordKind::Settings
+            | RecordKind::Deleted
+            | RecordKind::DeletedVersion => true,
+            RecordKind::Reservation => change.value.is_none(),
+            _ => false,
+        }
     }
 }
 
@@ -82,8 +84,8 @@ impl<K: TrackedKinds + Default> RecentChanges<K> {
 
     /// Adds `changes` to the history at `revision`, skipping record kinds that `K` doesn't track.
     pub fn record_changes(&mut self, revision: u64, changes: &[Change]) {
-        let ids = changes.iter().map(|change| &change.id);
-        let ids: Vec<RecordId> = ids.filter(|id| K::includes(id.kind)).cloned().collect();
+        let tracked = changes.iter().filter(|change| K::includes(change));
+        let ids: Vec<RecordId> = tracked.map(|change| change.id.clone()).collect();
         if ids.is_empty() {
             return;
         }

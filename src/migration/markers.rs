@@ -50,6 +50,18 @@ pub enum KeystoreUnusable {
         /// Kind and location of the keystore that now has the keys.
         to: String,
     },
+    /// A server was stopped when its migration was complete, and may have used the new keystore since.
+    #[error(
+        "all keys of {store} were migrated to {to}, which may have newer keys; configure {to} in the section `keystore`. \
+         To roll the migration back, start with both keystores and 'migrate' as before, and send SIGHUP with only the old \
+         one. If no server has used {to} alone, you can instead set `allow_missing_keys: true` in the section `keystore`"
+    )]
+    PerhapsMoved {
+        /// Kind and location of the old keystore.
+        store: String,
+        /// Kind and location of the new keystore.
+        to: String,
+    },
     /// The keystore's markers can't be read.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -163,7 +175,7 @@ async fn read_both(store: &dyn KeyStore) -> Result<[Option<SecretBytes>; 2], Sto
     Ok([incomplete, read(store, KeyName::MOVED).await?])
 }
 
-/// Fails if the markers in `notes` say that `store` is incomplete or has definitely moved.
+/// Fails if the markers in `notes` say that `store` is incomplete, or is the old keystore of a complete migration.
 fn check_markers(
     store: &dyn KeyStore,
     notes: &[Option<SecretBytes>; 2],
@@ -179,6 +191,11 @@ fn check_markers(
     }
     match moved {
         Some(note) if !note.is_perhaps => Err(KeystoreUnusable::Moved {
+            store: describe_store(store),
+            to: note.other,
+        }),
+        // Only the marker of the old keystore says that both are marked.
+        Some(note) if note.is_in_both => Err(KeystoreUnusable::PerhapsMoved {
             store: describe_store(store),
             to: note.other,
         }),

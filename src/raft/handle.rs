@@ -143,12 +143,13 @@ impl RaftHandle {
         (reachable, unreachable)
     }
 
-    /// Returns the names of the members that don't respond, or can't take part in a key migration.
-    pub async fn members_that_cannot_migrate(&self) -> Vec<String> {
+    /// Returns the names of the members that can't take part in a key migration. Members that don't respond are included
+    /// if `counts_unreachable` is set.
+    pub async fn members_that_cannot_migrate(&self, counts_unreachable: bool) -> Vec<String> {
         let asked = self.query_members().await.into_iter();
         let others = asked.filter(|(_, answer)| {
-            let can_migrate = |answer: &NodeDescription| answer.can_migrate;
-            !answer.as_ref().is_some_and(can_migrate)
+            let cannot_migrate = |answer: &NodeDescription| !answer.can_migrate;
+            answer.as_ref().map_or(counts_unreachable, cannot_migrate)
         });
         let own = (!**self.shared.can_migrate.load()).then(|| self.settings().name.clone());
         let others = others.map(|(member, _)| member.member.name);

@@ -25,7 +25,7 @@ use crate::base::limits::{
 };
 use crate::base::task;
 use crate::crypto::at_rest::RootKeyId;
-use crate::machine::MinimumRelease;
+use crate::machine::{KeyLocation, MinimumRelease};
 use crate::storage::{LogId, Member, NodeId};
 
 /// Lock that the leader holds while it changes the membership.
@@ -210,6 +210,14 @@ impl RaftHandle {
             )));
         }
         self.check_level(&described)?;
+        let is_migrating =
+            self.with_state(|state| matches!(state.key_location(), KeyLocation::Migrating(_)));
+        if is_migrating && !described.can_migrate {
+            return Err(MembershipError::Conflict(format!(
+                "keys are being migrated, and '{name}' is not configured for that; add the `keystore` there, set \
+                 `cluster.migrate: true`, reload it, and try again"
+            )));
+        }
         let can_join = described.can_join(self.with_state(|state| state.cluster_id()));
         let member = Member {
             cluster_address: address.to_owned(),

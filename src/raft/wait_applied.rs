@@ -24,6 +24,21 @@ impl RaftHandle {
             tokio::time::timeout(PROPAGATION_TIMEOUT, futures_util::future::join_all(all)).await;
     }
 
+    /// Waits until the key cache of this node reflects all entries that the node has applied. Returns `false` if that takes
+    /// longer than [`PROPAGATION_TIMEOUT`].
+    pub async fn until_key_cache_is_current(&self) -> bool {
+        let (index, Some(mut followed)) =
+            (self.applied_index(), self.shared.copies.keys.get().cloned())
+        else {
+            return true;
+        };
+        let current = followed.wait_for(|followed| *followed >= index);
+        matches!(
+            tokio::time::timeout(PROPAGATION_TIMEOUT, current).await,
+            Ok(Ok(_))
+        )
+    }
+
     /// Returns the names of members that lag behind this node, and so may still serve removed keys. Each member,
     /// including learners, has [`PROPAGATION_TIMEOUT`] to confirm that it has caught up.
     pub async fn members_behind(&self) -> Vec<String> {

@@ -112,6 +112,35 @@ async fn keeps_the_contract_whether_or_not_the_store_creates_atomically() {
     }
 }
 
+/// The end of a deletion makes all nodes drop the key from their caches, which have the only copies during an outage.
+#[tokio::test(start_paused = true)]
+async fn no_deletion_ends_while_the_keystore_is_down() {
+    let pair = TwoNodeCluster::new(QUICK);
+    pair.store.set_down(true);
+    assert!(pair.fronted[1].delete(name("absent")).await.is_err());
+    assert_eq!(pair.claims(), 0);
+    pair.abandon("k", None).await;
+    tokio::time::sleep(10 * CLAIM_TAKEOVER_AFTER).await;
+    assert_eq!((pair.claims(), pair.delete_epoch()), (1, 0));
+    pair.store.set_down(false);
+    until(|| pair.delete_epoch() == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_cannot_take_part_in_a_migration_finishes_no_creation() {
+    let pair = TwoNodeCluster::new(QUICK);
+    pair.nodes[0]
+        .change(Op::BeginMigration { into_cluster: true })
+        .await;
+    pair.abandon("k", Some(b"value")).await;
+    tokio::time::sleep(10 * CLAIM_TAKEOVER_AFTER).await;
+    assert_eq!(pair.claims(), 1);
+    assert!(matches!(
+        pair.store.get(name("k")).await,
+        Err(StoreError::NotFound)
+    ));
+}
+
 #[tokio::test(start_paused = true)]
 async fn two_nodes_that_race_for_500_names_create_each_once() {
     let pair = TwoNodeCluster::new(StoreBehavior {

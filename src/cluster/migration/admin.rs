@@ -76,7 +76,7 @@ impl ClusterAdmin {
     /// proposal is unknown.
     pub async fn begin_migration(&self, into_cluster: bool) -> Result<(), MigrationError> {
         let raft = self.raft();
-        let nodes = raft.members_that_cannot_migrate().await;
+        let nodes = raft.members_that_cannot_migrate(true).await;
         if !nodes.is_empty() {
             return Err(MigrationError::NotEverywhere(nodes));
         }
@@ -126,9 +126,9 @@ impl ClusterAdmin {
             MigrationStep::CuttingOver => return until_ended_or_timeout(raft, migration).await,
             _ => return Err(MigrationError::Incomplete),
         }
-        let own = &raft.settings().name;
-        if raft.members_that_cannot_migrate().await.contains(own) {
-            return Err(MigrationError::NotEverywhere(vec![own.clone()]));
+        let nodes = raft.members_that_cannot_migrate(false).await;
+        if !nodes.is_empty() {
+            return Err(MigrationError::NotEverywhere(nodes));
         }
         let progress = self.migration_progress();
         progress.request_cut_over(migration.id, force);

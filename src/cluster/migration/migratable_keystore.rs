@@ -124,8 +124,8 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
         }
     }
 
-    fn notifies_of_deletions(&self) -> bool {
-        true
+    fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        self.store(self.place()).may_have_unseen_deletion(name)
     }
 
     fn has_versions(&self) -> bool {

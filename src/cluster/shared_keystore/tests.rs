@@ -1,5 +1,6 @@
 //! Tests of keystore probes between nodes that have the same or different keystores.
 
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::atomic::AtomicU32;
 
@@ -169,22 +170,25 @@ async fn nodes_with_separate_directories_serve_no_keys() {
     }
 }
 
-/// A keystore that can't hold a marker file is identified by its keys.
+/// Each keystore is described by its letter and the value of its key. Keystores with the same keys can still differ.
 #[tokio::test]
-async fn keystore_services_are_distinguished_by_their_keys() {
-    for (values, expected) in [
-        (["1", "1", "1"], &[][..]),
-        (["", "", ""], &[]),
-        (["2", "1", "1"], &["node2", "node3"]),
-        (["", "1", "1"], &["node2", "node3"]),
-        (["1", "", ""], &["node2", "node3"]),
-        (["1", "1", "2"], &[]),
+async fn keystore_services_are_distinguished_by_a_temporary_entry() {
+    for (stores, expected) in [
+        (["a1", "a1", "a1"], &[][..]),
+        (["a", "a", "a"], &[]),
+        (["a2", "b1", "b1"], &["node2", "node3"]),
+        (["a", "b1", "b1"], &["node2", "node3"]),
+        (["a1", "b", "b"], &["node2", "node3"]),
+        (["a1", "b1", "b1"], &["node2", "node3"]),
+        (["a", "b", "b"], &["node2", "node3"]),
+        (["a1", "a1", "b2"], &[]),
     ] {
-        let fellows = FakePeers::default();
-        let first = fellows.add(memory(values[0]).await);
-        fellows.add(memory(values[1]).await);
-        fellows.add(memory(values[2]).await);
-        assert_eq!(mismatching_nodes(&first).await, expected, "{values:?}");
+        let (fellows, mut known, mut nodes) = (FakePeers::default(), HashMap::new(), Vec::new());
+        for store in stores {
+            let new = memory(&store[1..]).await;
+            nodes.push(fellows.add(Arc::clone(known.entry(store).or_insert(new))));
+        }
+        assert_eq!(mismatching_nodes(&nodes[0]).await, expected, "{stores:?}");
     }
 }
 
@@ -219,14 +223,22 @@ async fn a_migration_distinguishes_keystore_services_with_the_same_keys() {
 /// AWS and GCP may list a new key to one node but not yet to another.
 #[tokio::test]
 async fn a_lagging_listing_is_not_mistaken_for_a_different_keystore() {
-    for (lag, expected) in [(300, &[][..]), (0, &["node2"])] {
+    for (lag, expected) in [
+        (300, KeystoreProbeResult::Unknown),
+        (0, KeystoreProbeResult::Other),
+    ] {
         let [late, other] = [FaultStore::new(), FaultStore::new()];
         other.create(name("key"), value()).await.expect("created");
         other.set_lag(Duration::from_secs(lag));
         let fellows = FakePeers::default();
         let first = fellows.add(late);
         fellows.add(other);
-        assert_eq!(mismatching_nodes(&first).await, expected, "{lag}");
+        let responses = first.send_probe(SharedKeystoreEvidence::Keys).await;
+        assert_eq!(
+            responses.expect("asked"),
+            [("node2".to_owned(), expected)],
+            "{lag}"
+        );
     }
 }
 
@@ -303,13 +315,12 @@ async fn a_busy_node_is_probed_again() {
 #[tokio::test(start_paused = true)]
 async fn a_verification_is_revoked_when_a_majority_sees_another_keystore() {
     let fellows = FakePeers::default();
-    let last = fellows.add(memory("1").await);
-    let second = fellows.add(memory("1").await);
-    let third = fellows.add(memory("1").await);
+    let (old, new) = (memory("1").await, memory("2").await);
+    let [last, second, third] = [(); 3].map(|()| fellows.add(Arc::clone(&old)));
     assert_eq!(mismatching_nodes(&last).await, [""; 0]);
     for (at, node) in [(1, &second), (2, &third)] {
         let members = node.members.clone();
-        let moved = SharedKeyStore::new(memory("2").await, members, Vec::new());
+        let moved = SharedKeyStore::new(Arc::clone(&new), members, Vec::new());
         fellows.set(at, FakePeer::Node(Arc::new(moved)));
     }
     last.get(name("key")).await.expect("not heard of yet");

@@ -138,7 +138,7 @@ impl LiveMigration {
     }
 
     /// Stops all key changes at shutdown. If the keystores match, writes markers that allow the next start to use
-    /// either one.
+    /// the new one, or to resume the migration.
     pub async fn stop(&self) {
         let _no_change = self.turn.write().await;
         if self.is_cut_over() {

@@ -271,7 +271,7 @@ async fn keys_that_only_the_new_keystore_has_are_refused() {
 
 /// A process that stops can't know which keystore will be configured next.
 #[tokio::test(start_paused = true)]
-async fn after_an_orderly_stop_either_keystore_is_served() {
+async fn after_an_orderly_stop_the_migration_resumes_or_the_new_keystore_is_served() {
     let unfinished = bench();
     put(&*unfinished.migration, "key", "1").await;
     unfinished.migration.stop().await;
@@ -285,7 +285,8 @@ async fn after_an_orderly_stop_either_keystore_is_served() {
     let late = bench.migration.create(name("late"), value("1")).await;
     assert!(matches!(late, Err(StoreError::Unavailable { .. })));
     check_in_use(&**new).await.expect("complete");
-    check_in_use(&**old).await.expect("complete");
+    let alone = check_in_use(&**old).await;
+    assert!(matches!(alone, Err(KeystoreUnusable::PerhapsMoved { .. })));
     ensure_pair(&**old, &**new, false)
         .await
         .expect("nothing has changed");
@@ -326,7 +327,7 @@ async fn a_keystore_that_was_served_alone_after_a_stop_is_not_replaced_by_the_ol
     assert!(has(&**new, "key", "2").await);
 }
 
-/// A restart with only the old keystore aborts the migration. A second migration then succeeds.
+/// A restart with only the old keystore and `allow_missing_keys` aborts the migration. A second migration then succeeds.
 #[tokio::test(start_paused = true)]
 async fn keys_migrate_again_after_the_old_keystore_was_served_alone() {
     let bench = bench();
@@ -334,7 +335,7 @@ async fn keys_migrate_again_after_the_old_keystore_was_served_alone() {
     bench.until("").await;
     bench.migration.stop().await;
     let LiveMigrationFixture { old, new, .. } = &bench;
-    ensure_in_use(&**old, false).await.expect("served alone");
+    ensure_in_use(&**old, true).await.expect("served alone");
     put(&**old, "later", "2").await;
     ensure_pair(&**old, &**new, false).await.expect("again");
     let again = bench_with_stores(Arc::clone(old), Arc::clone(new));

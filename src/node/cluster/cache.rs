@@ -30,7 +30,9 @@ impl RunningCluster {
         let known = raft.clone();
         // Keys from an external keystore need no quorum. Cache expiry limits how stale they can get.
         let is_external = |state: &State| state.key_location() == KeyLocation::Elsewhere;
-        let is_outdated = move || known.has_lost_contact() && !known.with_state(is_external);
+        let is_outdated = move || {
+            known.has_lost_contact() && (known.is_removed() || !known.with_state(is_external))
+        };
         let cache = KeyCache::with_outdated_check(gateway.clone(), is_outdated);
         let (records, forgets) = (self.raft_keystore(), cache.clone());
         let uses = Arc::clone(cache.uses());
@@ -60,13 +62,20 @@ impl RunningCluster {
     }
 }
 
-/// Reloads all cached keys after a key deletion, and drops rotated keys from the cache. A change is applied before this
-/// task sees it, so later loads include the change.
+/// Drops changed keys from the cache, or all keys if their names are unknown. A change is applied before this task sees it,
+/// so later loads include the change.
 ///
 /// `followed` receives the index of the last log entry that the cache reflects.
 async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Sender<u64>) {
-    let seen = || raft.with_state(|state| state.delete_epoch());
-    let (mut index, mut epoch) = (raft.applied_index(), seen());
+    let seen = || {
+        raft.with_state(|state| {
+            (
+                state.delete_epoch(),
+                state.key_location() == KeyLocation::Elsewhere,
+            )
+        })
+    };
+    let (mut index, (mut epoch, mut was_external)) = (raft.applied_index(), seen());
     let mut revision = raft.version_changes().revision();
     loop {
         followed.send_replace(index);
@@ -77,12 +86,19 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
         let versions = raft.version_changes();
         let rotated = versions.keys_changed_since(revision);
         revision = versions.revision();
-        let now = seen();
+        let (now, is_external) = seen();
+        // Each deletion in an external keystore releases a claim on the name. The other keys must stay, because the
+        // keystore may be unreachable.
+        let has_all = |count: usize| {
+            now == epoch || (was_external && is_external && now.wrapping_sub(epoch) <= count as u64)
+        };
         match rotated {
-            Some(names) if now == epoch => names.iter().for_each(|name| cache.invalidate(name)),
+            Some(names) if has_all(names.len()) => {
+                names.iter().for_each(|name| cache.invalidate(name));
+            }
             _ => cache.gateway().start_new_generation(),
         }
-        epoch = now;
+        (epoch, was_external) = (now, is_external);
     }
 }
 
