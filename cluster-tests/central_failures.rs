@@ -13,11 +13,16 @@ use crate::rotation::{assert_decrypts, decrypt, encrypt, send, send_ok};
 
 /// Starts a cluster of one node at which the edge server has its documented rights, except for the optional listing.
 fn start_cluster() -> Server {
+    start_cluster_without("      - /v1/key/list/*\n")
+}
+
+/// Starts a cluster of one node at which the edge server has its documented rights, except for the line `rule`.
+fn start_cluster_without(rule: &str) -> Server {
     let run = TestDirectory::new();
     let (cluster, central) = (single_node_config(&run), central_config());
     let (_, section) = cluster.split_once("\ncluster:").expect("a cluster");
     let (before, _) = central.split_once("keystore:").expect("a keystore");
-    let config = format!("{before}cluster:{section}").replacen("      - /v1/key/list/*\n", "", 1);
+    let config = format!("{before}cluster:{section}").replacen(rule, "", 1);
     Server::with_config(&run, "server.yml", &config)
 }
 
@@ -74,6 +79,37 @@ async fn a_server_of_another_cluster_is_not_used() {
             .await
             .status,
         404
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reload_while_the_first_cluster_is_down_does_not_switch_to_the_other_one() {
+    let (mut first, other) = (start_cluster_without(""), start_cluster_without(""));
+    let (edge, admin) = start_edge(&[&first, &other]);
+    send_ok(&admin, "PUT", "/v1/key/create/k", &Value::Null).await;
+    let at_other = ClientSettings::named(other.port, "admin");
+    until_status(200, async || {
+        send(
+            &at_other,
+            "GET",
+            "/v1/key/describe/predefined-key",
+            &Value::Null,
+        )
+        .await
+    })
+    .await;
+    first.kill();
+    let refusal = reload_refused(&edge);
+    assert!(
+        refusal.contains("belongs to another cluster than the keystore in use"),
+        "{refusal}"
+    );
+    let response = send(&admin, "GET", "/v1/key/describe/k", &Value::Null).await;
+    assert!(
+        response.status >= 500,
+        "{} {}",
+        response.status,
+        response.text()
     );
 }
 

@@ -631,8 +631,8 @@ async fn policy_changes_require_a_cluster() {
     assert!(paths.iter().all(|path| routes.contains(path)), "{routes}");
 }
 
-/// With an external keystore, clients from the configuration are served without a quorum. Permissions stored in the
-/// cluster expire, because they may have been revoked.
+/// With an external keystore, clients from the configuration are served without a quorum, but not by a removed node.
+/// Permissions stored in the cluster expire, because they may have been revoked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_permissions_expire_on_a_removed_or_isolated_node() {
     let mut cluster = Cluster::prepare(3);
@@ -668,6 +668,6 @@ async fn cluster_permissions_expire_on_a_removed_or_isolated_node() {
         }
         assert_eq!(stranger.describe(port).await, 503);
         let described = admin.get("/v1/key/describe/predefined-key").await;
-        assert_eq!(described.expect("an answer").status, 200);
+        assert_eq!(described.expect("an answer").status, ready);
     }
 }

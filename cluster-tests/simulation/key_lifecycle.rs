@@ -149,7 +149,7 @@ fn send_change(
     });
     let result = match response {
         Some(Ok(_)) => ChangeResult::Done,
-        Some(Err(error)) if is_definite(&error) => ChangeResult::Rejected(error.to_string()),
+        Some(Err(error)) if !error.is_transient() => ChangeResult::Rejected(error.to_string()),
         _ => ChangeResult::Unknown,
     };
     trace::event(format_args!("{name} at node{node}: {step:?}: {result:?}"));
@@ -234,16 +234,9 @@ fn read(
     match response? {
         Ok(stored) => Some(Some(stored.decode().expect("a key")).filter(|key| !key.is_disabled())),
         Err(StoreError::NotFound) => Some(None),
-        Err(error) if is_definite(&error) => fail(Invariant::ResponsesAreValid, error),
+        Err(error) if !error.is_transient() => fail(Invariant::ResponsesAreValid, error),
         Err(_) => None,
     }
-}
-
-fn is_definite(error: &StoreError) -> bool {
-    !matches!(
-        error,
-        StoreError::Unavailable { .. } | StoreError::Overloaded { .. } | StoreError::Full { .. }
-    )
 }
 
 /// Returns the value of `checked`. Ends the run if the model doesn't allow the response of `node`.

@@ -23,19 +23,28 @@ const CLAIMS_CONCURRENCY: usize = 8;
 /// Maximum backoff before the leader tries again to finish abandoned keystore changes.
 const CLAIMS_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
+/// Time for which followers leave abandoned keystore changes to the leader, which may be unable to reach the keystore.
+const FOLLOWER_DELAY: Duration = Duration::from_secs(30);
+
 /// Finishes abandoned keystore changes and releases their locks, until `store` is closed or dropped.
 ///
-/// Only the leader does this in the background. Every node tracks the age of each lock, so that a blocked request knows
+/// The leader does this first, and the followers after [`FOLLOWER_DELAY`]. Every node tracks the age of each lock, so that a blocked request knows
 /// when to take the lock over.
 pub(super) async fn finish_abandoned_claims<R: Replica>(store: Weak<CoordinatedKeyStore<R>>) {
     let mut attempts = RetrySchedule::new(Instant::now(), CLAIMS_BACKOFF_MAX);
+    let mut last_without_overdue = Instant::now();
     loop {
         tokio::time::sleep(CLAIMS_INTERVAL).await;
         let Some(store) = store.upgrade().filter(|store| !store.is_closed()) else {
             return;
         };
         let overdue = store.claims().overdue();
-        if overdue.is_empty() || !store.claims().replica().is_leader() {
+        if overdue.is_empty() {
+            last_without_overdue = Instant::now();
+        }
+        let is_responsible = store.claims().replica().is_leader()
+            || last_without_overdue.elapsed() >= FOLLOWER_DELAY;
+        if overdue.is_empty() || !is_responsible {
             attempts.record_success();
             continue;
         }

@@ -17,9 +17,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::error::cluster_unavailable;
+use super::error::{cluster_unavailable, failed};
 use crate::base::limits::KEYS_COMPARED_MAX;
 use crate::base::name::KeyName;
 use crate::base::secret::{Key256, SecretBytes};
@@ -81,7 +82,9 @@ pub struct SharedKeyStore<M: MemberProber = RaftHandle> {
 struct State {
     standing: VerificationStatus,
     asked_at: Option<Instant>,
-    /// When other nodes last had the same keys as this node, but not its temporary entry.
+    /// Whether the keys of a majority have matched, and the probe with a temporary entry was then cancelled or has not ended.
+    is_entry_probe_pending: bool,
+    /// When the last probe with a temporary entry failed, if other nodes have missed such an entry and not seen one since.
     entry_missed_at: Option<Instant>,
 }
 
@@ -125,6 +128,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
         let state = State {
             standing: VerificationStatus::Unproven,
             asked_at: None,
+            is_entry_probe_pending: false,
             entry_missed_at: None,
         };
         Self {
@@ -253,21 +257,10 @@ impl<M: MemberProber> SharedKeyStore<M> {
             }
             tokio::time::sleep_until(next).await;
         }
-        let (mut standing, others) = self.probe_twice(SharedKeystoreEvidence::Keys).await;
-        // Two keystores can both be empty, or have copies of the same keys. A directory has been tested with a marker file.
-        if standing == VerificationStatus::Proven && others > 0 && self.store.files().is_none() {
-            // Create entries less often, because they cost money or leave records in some keystores.
-            let missed_at = self.state().entry_missed_at;
-            if missed_at.is_some_and(|at| at.elapsed() < KEYSTORE_REVERIFY_INTERVAL) {
-                self.state().asked_at = Some(Instant::now());
-                return;
-            }
-            (standing, _) = self.probe_twice(SharedKeystoreEvidence::Entry).await;
-            self.state().entry_missed_at =
-                matches!(standing, VerificationStatus::Apart(_)).then(Instant::now);
-        }
+        let standing = self.probe_keys_and_entry().await;
         let mut state = self.state();
         state.asked_at = Some(Instant::now());
+        let Some(standing) = standing else { return };
         if state.standing == standing {
             return;
         }
@@ -278,8 +271,38 @@ impl<M: MemberProber> SharedKeyStore<M> {
         }
     }
 
-    /// Probes the other nodes, and repeats that if they seem to have another keystore: keys that are created or deleted
-    /// during a probe look the same. Also returns the number of the other nodes.
+    /// Compares some keys with the other nodes and, if they match, a temporary entry. Returns `None` if the last result
+    /// still applies.
+    async fn probe_keys_and_entry(&self) -> Option<VerificationStatus> {
+        // A member with a slow keystore can delay each probe so much that a caller has time for only one of them.
+        let is_pending = self.state().is_entry_probe_pending;
+        if !is_pending {
+            let (standing, others) = self.probe_twice(SharedKeystoreEvidence::Keys).await;
+            // A directory has been tested with a marker file. Two services can both be empty, or have copies of the keys.
+            if standing != VerificationStatus::Proven || others == 0 || self.store.files().is_some()
+            {
+                return Some(standing);
+            }
+        }
+        // Create entries less often, because they cost money or leave records in some keystores.
+        let missed_at = self.state().entry_missed_at;
+        if missed_at.is_some_and(|at| at.elapsed() < KEYSTORE_REVERIFY_INTERVAL) {
+            return None;
+        }
+        self.state().is_entry_probe_pending = true;
+        let (standing, _) = self.probe_twice(SharedKeystoreEvidence::Entry).await;
+        let is_open = standing == VerificationStatus::Unproven;
+        let is_missed =
+            matches!(standing, VerificationStatus::Apart(_)) || (is_open && missed_at.is_some());
+        let mut state = self.state();
+        (state.is_entry_probe_pending, state.entry_missed_at) =
+            (false, is_missed.then(Instant::now));
+        // A keystore that has been found to be a copy stays rejected until the other nodes see an entry.
+        (!is_open || !is_missed).then_some(standing)
+    }
+
+    /// Probes the other nodes, and repeats that if they seem to have another keystore, because keys that are created or
+    /// deleted during a probe have the same effect. Also returns the number of the other nodes.
     async fn probe_twice(&self, evidence: SharedKeystoreEvidence) -> (VerificationStatus, usize) {
         let was_proven = self.state().standing == VerificationStatus::Proven;
         let probe = async || match self.send_probe(evidence).await {
@@ -302,7 +325,22 @@ impl<M: MemberProber> SharedKeyStore<M> {
         // An unreachable keystore can't provide evidence.
         self.store.status().await.ok()?;
         let entry = match (evidence, self.store.files()) {
-            (SharedKeystoreEvidence::Entry, None) => ProofEntry::create(&*self.store).await,
+            (SharedKeystoreEvidence::Entry, None) => match ProofEntry::create(&self.store).await {
+                Ok(entry) => Some(entry),
+                Err(problem)
+                    if problem.is_transient() || self.state().entry_missed_at.is_some() =>
+                {
+                    return None;
+                }
+                Err(problem) => {
+                    tracing::warn!(
+                        %problem,
+                        "failed to create a temporary entry in the keystore; only some keys are compared \
+                         to find out whether all nodes use the same keystore"
+                    );
+                    None
+                }
+            },
             _ => None,
         };
         let nonce = random::array::<16>().ok()?;
@@ -331,7 +369,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             files.remove_marker(mark).await;
         }
         if let Some(entry) = entry {
-            entry.remove(&*self.store).await;
+            entry.remove().await;
         }
         answers
     }
@@ -505,39 +543,60 @@ enum SharedKeystoreEvidence {
 struct ProofEntry {
     name: String,
     value: SecretBytes,
+    /// The keystore that may have the entry. `None` if the entry is known not to exist.
+    store: Option<Arc<dyn KeyStore>>,
 }
 
 impl ProofEntry {
-    /// Creates the entry. Returns `None` if the keystore rejects it, or does not respond.
-    async fn create(store: &dyn KeyStore) -> Option<Self> {
-        let [id, value] = [random::array::<16>().ok()?, random::array::<16>().ok()?];
-        let name = KeyName::proof_text(u128::from_be_bytes(id));
-        let value = format!("{:032x}", u128::from_be_bytes(value)).into_bytes();
-        let value = SecretBytes::new(value);
-        let created = store.create(KeyName::parse_proof(&name)?, value.clone());
-        match created.await {
-            Ok(()) => Some(Self { name, value }),
-            Err(problem) => {
-                tracing::warn!(
-                    %problem,
-                    "failed to create a temporary entry in the keystore; only some keys are compared \
-                     to find out whether all nodes use the same keystore"
-                );
-                None
-            }
+    async fn create(store: &Arc<dyn KeyStore>) -> Result<Self, StoreError> {
+        let random = || {
+            random::array::<16>()
+                .map(u128::from_be_bytes)
+                .map_err(failed)
+        };
+        let mut entry = Self {
+            name: KeyName::proof_text(random()?),
+            value: SecretBytes::new(format!("{:032x}", random()?).into_bytes()),
+            store: Some(Arc::clone(store)),
+        };
+        let name = KeyName::parse_proof(&entry.name).ok_or(StoreError::NotFound)?;
+        let created = store.create(name, entry.value.clone()).await;
+        if created.as_ref().is_err_and(|error| !error.is_transient()) {
+            entry.store = None;
         }
+        created.map(|()| entry)
     }
 
-    async fn remove(self, store: &dyn KeyStore) {
-        let Some(name) = KeyName::parse_proof(&self.name) else {
-            return;
-        };
-        if let Err(problem) = store.delete(name).await {
-            tracing::warn!(
-                %problem,
-                "failed to remove the temporary entry '{name}' from the keystore; it can be deleted"
-            );
+    async fn remove(mut self) {
+        if let Some(store) = &self.store {
+            remove_entry(&**store, &self.name).await;
         }
+        self.store = None;
+    }
+}
+
+impl Drop for ProofEntry {
+    /// Removes the entry of a probe that was cancelled.
+    fn drop(&mut self) {
+        if let (Some(store), Ok(runtime)) = (self.store.take(), Handle::try_current()) {
+            let name = std::mem::take(&mut self.name);
+            drop(task::spawn_on(&runtime, async move {
+                remove_entry(&*store, &name).await;
+            }));
+        }
+    }
+}
+
+async fn remove_entry(store: &dyn KeyStore, name: &str) {
+    let Some(name) = KeyName::parse_proof(name) else {
+        return;
+    };
+    match store.delete(name).await {
+        Ok(()) | Err(StoreError::NotFound) => {}
+        Err(problem) => tracing::warn!(
+            %problem,
+            "failed to remove the temporary entry '{name}' from the keystore; it can be deleted"
+        ),
     }
 }
 

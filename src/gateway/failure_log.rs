@@ -14,8 +14,8 @@ pub(super) struct FailureLog {
     episode: Mutex<Option<FailureSeries>>,
 }
 
-/// Number of requests between two summaries that are logged because the keystore has responded with an error. Unlike the
-/// failures of an outage, they can have different causes.
+/// Maximum number of error responses of the keystore that are logged in full between two summaries. Unlike the failures of
+/// an outage, they can have different causes.
 const ERRORS_LOGGED_MAX: u64 = 20;
 
 /// A series of failed requests, which lasts until requests stop failing.

@@ -11,7 +11,7 @@ use futures_util::future::{AbortHandle, Abortable};
 use super::request_handler::{Connection, RequestHandler};
 use crate::base::limits::KEEP_ALIVE;
 
-/// Minimum age of an idle connection that is closed. A new client needs some time for its handshake and its first request.
+/// Minimum time for which a connection is idle before it is closed. A new client needs some time for its first request.
 const IDLE_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// Pause between two searches for idle connections, while all connections are in use.
@@ -35,7 +35,6 @@ struct WorkerConnections {
 }
 
 struct OpenConnection {
-    accepted_at: Instant,
     /// State of the connection. Empty during the TLS handshake.
     state: ConnectionSlot,
     task: AbortHandle,
@@ -64,16 +63,9 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
     let ((task, abort), state) = (AbortHandle::new_pair(), ConnectionSlot::default());
     let served = Abortable::new(serve(Rc::clone(&state)), abort);
     let registration = CONNECTIONS.with(|all| {
-        let (id, accepted_at) = (all.next_id.replace(all.next_id.get() + 1), Instant::now());
+        let id = all.next_id.replace(all.next_id.get() + 1);
         let mut open = all.open.borrow_mut();
-        open.insert(
-            id,
-            OpenConnection {
-                accepted_at,
-                state,
-                task,
-            },
-        );
+        open.insert(id, OpenConnection { state, task });
         if open.len() >= limit && !all.is_searching.replace(true) {
             tokio::task::spawn_local(free_connections(Rc::clone(handler), limit));
         }
@@ -114,16 +106,19 @@ impl WorkerConnections {
                  in use. Raise the limit for open files, or add servers"
             );
         }
-        let now = Instant::now();
+        // Known clients give up no more connections while many handshakes are in progress, which may be from silent
+        // sockets. Handshakes are not closed, because they have their own timeout.
+        let handshakes = open
+            .values()
+            .filter(|connection| connection.state.get().is_none());
+        let (spares_known, now) = (handshakes.count() > limit.div_ceil(10), Instant::now());
         let idle = open.iter().filter_map(|(id, connection)| {
-            let state = connection.state.get();
+            let state = connection.state.get()?;
             let since = state
-                .and_then(|state| state.last_request())
-                .unwrap_or(connection.accepted_at);
-            let is_idle =
-                now - since >= IDLE_TIME_MIN && !state.is_some_and(|state| state.is_in_use());
-            let is_known = || state.is_some_and(|state| handler.keep_alive(state) == KEEP_ALIVE);
-            is_idle.then(|| (is_known(), since, *id))
+                .idle_since()
+                .filter(|since| now - *since >= IDLE_TIME_MIN)?;
+            let is_known = handler.keep_alive(state) == KEEP_ALIVE;
+            (!is_known || !spares_known).then_some((is_known, since, *id))
         });
         let mut idle: Vec<_> = idle.collect();
         idle.sort_unstable();

@@ -53,6 +53,8 @@ pub(super) struct Connection {
     last_request: Cell<Option<Instant>>,
     /// Whether the connection has been idle since the last call of `was_idle_since_last_check`.
     is_quiet: Cell<bool>,
+    /// When the handshake or the last request ended, or a write was last blocked.
+    active_at: Cell<Instant>,
     /// Whether the client has requested a streamed response, such as a log, which outlasts its request.
     has_stream: Cell<bool>,
 }
@@ -67,6 +69,7 @@ impl Connection {
             active: Cell::new(0),
             last_request: Cell::new(None),
             is_quiet: Cell::new(false),
+            active_at: Cell::new(Instant::now()),
             has_stream: Cell::new(false),
         }
     }
@@ -83,9 +86,9 @@ impl Connection {
         self.active.get() > 0
     }
 
-    /// Returns whether closing the connection would interrupt a request or a streamed response.
-    pub(super) fn is_in_use(&self) -> bool {
-        self.is_active() || self.has_stream.get()
+    /// Returns when the connection became idle, or `None` if it has a request in progress or a streamed response.
+    pub(super) fn idle_since(&self) -> Option<Instant> {
+        (!self.is_active() && !self.has_stream.get()).then(|| self.active_at.get())
     }
 
     /// Returns when the last request began, or `None` if there was no request.
@@ -102,6 +105,7 @@ impl Connection {
     /// Records activity on the connection.
     pub(super) fn touch(&self) {
         self.is_quiet.set(false);
+        self.active_at.set(Instant::now());
     }
 
     /// Returns whether the connection has been idle since the previous call.

@@ -153,6 +153,19 @@ pub enum StoreError {
     },
 }
 
+impl StoreError {
+    /// Returns whether the error is transient, so that a retry may succeed.
+    pub fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Self::Unreachable { .. }
+                | Self::Unavailable { .. }
+                | Self::Overloaded { .. }
+                | Self::Full { .. }
+        )
+    }
+}
+
 /// One page of a listing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Page {

@@ -43,7 +43,7 @@ enum Problem {
     #[error("is empty, and the keystore in use cannot tell whether it has keys ({0})")]
     Unknown(String),
     #[error(
-        "belongs to another cluster than the keystore in use, and its keys cannot be listed ({0})"
+        "belongs to another cluster than the keystore in use, and their keys cannot be compared ({0})"
     )]
     OtherCluster(String),
     #[error("does not have the key '{0}' of the keystore in use")]
@@ -147,7 +147,9 @@ pub async fn ensure_can_replace(
             Problem::Empty
         }
         (LookupResult::Absent, LookupResult::Unknown(reason)) => Problem::Unknown(reason),
-        (LookupResult::Unknown(reason), _) if other_central.is_some() => {
+        (LookupResult::Unknown(reason), _) | (_, LookupResult::Unknown(reason))
+            if other_central.is_some() =>
+        {
             Problem::OtherCluster(reason)
         }
         (_, LookupResult::There(names)) if other_central.is_some() => {

@@ -124,21 +124,10 @@ pub(super) async fn read(
     }
     match timeout(STORE_CALL_TIMEOUT, store.get(name)).await {
         Ok(Ok(text)) => Ok(Some(text)),
-        Ok(Err(error)) if is_transient(&error) => Err(error),
+        Ok(Err(error)) if error.is_transient() => Err(error),
         Ok(Err(_)) => Ok(None),
         Err(_elapsed) => Err(cluster_unavailable("keystore timed out")),
     }
-}
-
-/// Returns whether `error` is transient, so that a retry may succeed.
-pub(super) fn is_transient(error: &StoreError) -> bool {
-    matches!(
-        error,
-        StoreError::Unreachable { .. }
-            | StoreError::Unavailable { .. }
-            | StoreError::Overloaded { .. }
-            | StoreError::Full { .. }
-    )
 }
 
 /// Deletes the marker `name`. Succeeds if it is already gone.
@@ -194,7 +183,7 @@ fn check_markers(
             store: describe_store(store),
             to: note.other,
         }),
-        // Only the marker of the old keystore says that both are marked.
+        // `is_in_both` identifies the old keystore, whose marker is written after that of the new one.
         Some(note) if note.is_in_both => Err(KeystoreUnusable::PerhapsMoved {
             store: describe_store(store),
             to: note.other,
@@ -270,7 +259,7 @@ pub async fn mark_incomplete(store: &dyn KeyStore, from: &dyn KeyStore) -> Resul
         Err(error) => Err(error),
     };
     match noted {
-        Err(error) if is_transient(&error) => Err(error),
+        Err(error) if error.is_transient() => Err(error),
         _ => Ok(()),
     }
 }

@@ -127,6 +127,14 @@ async fn no_deletion_ends_while_the_keystore_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_follower_ends_a_deletion_if_the_leader_does_not() {
+    let pair = TwoNodeCluster::new(QUICK);
+    pair.fronted[0].close().await.expect("closed");
+    pair.abandon("k", None).await;
+    until(|| pair.delete_epoch() == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_cannot_take_part_in_a_migration_finishes_no_creation() {
     let pair = TwoNodeCluster::new(QUICK);
     pair.nodes[0]

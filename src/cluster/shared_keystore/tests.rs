@@ -16,6 +16,8 @@ enum FakePeer {
     /// Runs a release that doesn't support probes.
     Older,
     Away,
+    /// Times out after this time.
+    Hanging(Duration),
     /// Times out for this many probes, and then responds.
     Busy(Arc<AtomicU32>, Arc<SharedKeyStore<FakePeers>>),
 }
@@ -61,6 +63,10 @@ impl MemberProber for FakePeers {
                 FakePeer::Node(node) => node.respond_to_probe(probe.clone()).await,
                 FakePeer::Older => KeystoreProbeResult::Unknown,
                 FakePeer::Away => KeystoreProbeResult::Away,
+                FakePeer::Hanging(time) => {
+                    tokio::time::sleep(time).await;
+                    KeystoreProbeResult::Away
+                }
                 FakePeer::Busy(times, _) if take_one(&times) => KeystoreProbeResult::Away,
                 FakePeer::Busy(_, node) => node.respond_to_probe(probe.clone()).await,
             };
@@ -190,6 +196,28 @@ async fn keystore_services_are_distinguished_by_a_temporary_entry() {
         }
         assert_eq!(mismatching_nodes(&nodes[0]).await, expected, "{stores:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_stays_rejected_if_no_further_entry_can_be_created() {
+    let (copy, fellows) = (FaultStore::new(), FakePeers::default());
+    let first = fellows.add(Arc::clone(&copy) as Arc<dyn KeyStore>);
+    fellows.add(memory("").await);
+    assert_eq!(mismatching_nodes(&first).await, ["node2"]);
+    copy.set_refusing(true);
+    tokio::time::advance(KEYSTORE_REVERIFY_INTERVAL).await;
+    assert_eq!(mismatching_nodes(&first).await, ["node2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_with_a_hanging_keystore_does_not_prevent_the_verification() {
+    let (store, fellows) = (Arc::new(MemoryStore::new()), FakePeers::default());
+    let [first, ..] = [(); 3].map(|()| fellows.add(Arc::clone(&store) as Arc<dyn KeyStore>));
+    fellows.set(2, FakePeer::Hanging(Duration::from_secs(7)));
+    let verify = || tokio::time::timeout(Duration::from_secs(10), first.verify_shared());
+    assert!(verify().await.is_err());
+    verify().await.expect("in time").expect("verified");
+    assert_eq!(store.entry_count(), 0, "nothing is left behind");
 }
 
 /// Two prefixes of one service can both be empty, or have copies of the same keys.

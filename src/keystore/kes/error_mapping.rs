@@ -25,7 +25,8 @@ pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
     }
 }
 
-/// Returns what the failure that a response reports concerns, or `None` if all central servers would respond the same.
+/// Classifies a response as a failure of the request or of the whole server. Returns `None` if all central servers would
+/// respond the same.
 pub(super) fn failure_of(answer: &RemoteResponse) -> Option<FailureScope> {
     let is_failure = match answer.status {
         // Without a JSON body, the response is from a proxy that can't reach the central server.

@@ -177,8 +177,11 @@ async fn a_failure_or_a_denial_is_tried_at_the_next_server_but_a_result_is_final
 #[tokio::test]
 async fn requests_that_need_a_quorum_do_not_stop_the_others() {
     let pki = TempCertificateDirectory::new();
-    let server = fake(&pki);
-    let store = open(&pki, &[&server]).await;
+    let (server, second, third) = (fake(&pki), fake(&pki), fake(&pki));
+    let store = open(&pki, &[&server, &second, &third]).await;
+    for broken in [&second, &third] {
+        broken.inject(&Fault::Reset, 1000);
+    }
     let response = FakeResponse::json(503, &json!({ "message": "cluster has no quorum" }));
     let is_other_key = |request: &FakeRequest| request.path.ends_with("/other");
     server.inject_for(is_other_key, &Fault::Answer(response), 1000);
@@ -186,7 +189,17 @@ async fn requests_that_need_a_quorum_do_not_stop_the_others() {
     for failure in futures_util::future::join_all(failures).await {
         assert!(matches!(failure, Err(StoreError::Unavailable { .. })));
     }
+    assert!(create(&store, "other").await.is_err());
+    let before = second.count("POST");
     store.decrypt("key", b"", b"").await.expect("decrypted");
+    assert_eq!(
+        second.count("POST"),
+        before,
+        "reads stay at the first server"
+    );
+    // The next change tries another server.
+    second.clear_faults();
+    create(&store, "other").await.expect("created");
 }
 
 #[tokio::test]

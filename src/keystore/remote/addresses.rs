@@ -7,6 +7,8 @@ use std::time::Duration;
 use reqwest::Url;
 use tokio::time::Instant;
 
+const NO_ADDRESS: usize = usize::MAX;
+
 /// The addresses of one service, in the configured order.
 pub(super) struct Addresses {
     /// Short name of the keystore, for logs.
@@ -15,6 +17,8 @@ pub(super) struct Addresses {
     urls: Vec<Url>,
     /// Index of the address that requests try first.
     preferred: AtomicUsize,
+    /// Index of the address at which the last change has failed, or [`NO_ADDRESS`] if that change got a result.
+    failed_change: AtomicUsize,
     /// Suppresses repeated failover warnings. Set when one is logged, and cleared when any address responds.
     is_logged: AtomicBool,
     /// When the addresses before the preferred one last failed or were tested.
@@ -28,6 +32,7 @@ impl Addresses {
             store,
             urls,
             preferred: AtomicUsize::new(0),
+            failed_change: AtomicUsize::new(NO_ADDRESS),
             is_logged: AtomicBool::new(false),
             tested_at: Mutex::new(Instant::now()),
         })
@@ -45,6 +50,21 @@ impl Addresses {
     /// Returns the index of the address that requests try first.
     pub(super) fn preferred(&self) -> usize {
         self.preferred.load(Ordering::Relaxed)
+    }
+
+    /// Returns the index of the address that a change tries first. A failed change is not repeated, so the next change
+    /// goes to the next address instead.
+    pub(super) fn first_for_change(&self) -> usize {
+        match self.failed_change.load(Ordering::Relaxed) {
+            NO_ADDRESS => self.preferred(),
+            failed => failed + 1,
+        }
+    }
+
+    /// Records that a change has failed at a server that may still serve reads.
+    pub(super) fn record_failed_change(&self, index: usize) {
+        self.failed_change
+            .store(index % self.count(), Ordering::Relaxed);
     }
 
     /// Prefers the address at `next` to the one at `failed`. Does nothing if another request has already switched.
@@ -79,7 +99,10 @@ impl Addresses {
     }
 
     /// Records that an address has served a request, so that the next failover is logged.
-    pub(super) fn record_success(&self) {
+    pub(super) fn record_success(&self, is_read: bool) {
+        if !is_read {
+            self.failed_change.store(NO_ADDRESS, Ordering::Relaxed);
+        }
         self.is_logged.store(false, Ordering::Relaxed);
     }
 

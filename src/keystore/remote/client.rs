@@ -46,8 +46,8 @@ pub struct ClientSettings {
     /// Returns the effective status of a response. For example, some services respond with 400 when they are busy, and
     /// only the body shows the real cause.
     pub status_of: fn(&RemoteResponse) -> u16,
-    /// Returns what the failure that a response reports concerns. Returns `None` if the response is the result of the
-    /// request, which no other address would change.
+    /// Classifies a response as a failure of the request or of the whole server. Returns `None` if the response is the
+    /// result of the request, which no other address would change.
     pub failure_of: fn(&RemoteResponse) -> Option<FailureScope>,
     /// Maximum number of requests in flight. Further requests wait.
     pub requests_max: usize,
@@ -278,7 +278,12 @@ impl HttpClient {
             true => addresses,
             false => addresses.max(REMOTE_ATTEMPTS_MAX),
         };
-        let (mut at, mut may_have_been_done) = (first, false);
+        let mut at = match request.is_read() {
+            true => first,
+            false => self.addresses.first_for_change(),
+        };
+        // `rejection` is the last response of a server that works, but can't serve this request.
+        let (mut may_have_been_done, mut rejection) = (false, None);
         for attempt in 1.. {
             let address = self.addresses.get(at);
             let result = self
@@ -291,12 +296,13 @@ impl HttpClient {
             match failure {
                 None if result.is_ok() => {
                     self.addresses.fail_over(first, at);
-                    self.addresses.record_success();
+                    self.addresses.record_success(request.is_read());
                 }
                 None => {}
                 // Keep the preferred address until another one has done better, because all of them may fail this request.
                 Some(FailureScope::Request) if is_allowed => {}
-                Some(_) => self.addresses.fail_over(at, at + 1),
+                Some(FailureScope::Request) => self.addresses.record_failed_change(at),
+                Some(FailureScope::Service) => self.addresses.fail_over(at, at + 1),
             }
             at += usize::from(failure.is_some());
             let pause = match failure {
@@ -305,31 +311,39 @@ impl HttpClient {
                 Some(_) if attempt < addresses => Some(Duration::ZERO),
                 _ => retry::pause(attempt, &result).filter(|_| retry::is_retryable(&result)),
             };
-            match pause
+            let Some(again_at) = pause
                 .map(|pause| Instant::now() + pause)
                 .filter(|at| *at < deadline)
-            {
-                Some(again_at) => {
-                    may_have_been_done |= retry::may_have_been_done(&result);
-                    sleep_until(again_at).await;
-                    self.retries.fetch_add(1, Ordering::Relaxed);
-                }
-                None => {
-                    return match result {
-                        Ok(answer) => Ok(RemoteResponse {
-                            may_have_been_done,
-                            ..answer
-                        }),
-                        Err(error) => Err(error.after_earlier_attempts(may_have_been_done)),
+            else {
+                // The service as a whole is not down if one of its servers has responded.
+                let (result, may_have_been_done) =
+                    match rejection.filter(|_| failure == Some(FailureScope::Service)) {
+                        Some(answer) => (
+                            Ok(answer),
+                            may_have_been_done || retry::may_have_been_done(&result),
+                        ),
+                        None => (result, may_have_been_done),
                     };
-                }
+                return match result {
+                    Ok(answer) => Ok(RemoteResponse {
+                        may_have_been_done,
+                        ..answer
+                    }),
+                    Err(error) => Err(error.after_earlier_attempts(may_have_been_done)),
+                };
+            };
+            may_have_been_done |= retry::may_have_been_done(&result);
+            if failure == Some(FailureScope::Request) {
+                rejection = result.ok();
             }
+            sleep_until(again_at).await;
+            self.retries.fetch_add(1, Ordering::Relaxed);
         }
         // Unreachable: the loop always returns.
         Err(RemoteError::Unusable("no attempt".to_owned()))
     }
 
-    /// Returns what the failure of an attempt concerns, or `None` if no other address would change the result.
+    /// Classifies a failed attempt. Returns `None` if no other address would change the result.
     fn failure_of(&self, result: &Result<RemoteResponse, RemoteError>) -> Option<FailureScope> {
         match result {
             Ok(answer) => (self.settings.failure_of)(answer),

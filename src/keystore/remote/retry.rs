@@ -18,7 +18,7 @@ const REMOTE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// retry.
 const REMOTE_RETRY_AFTER_MAX: Duration = Duration::from_secs(3);
 
-/// What a failure at one address concerns. In both cases, another address of the service may succeed.
+/// Extent of a failure at one address. In both cases, another address of the service may succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FailureScope {
     /// The server can't serve this request. That says nothing about other requests.

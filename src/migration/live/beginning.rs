@@ -187,7 +187,7 @@ impl LiveMigration {
                     frees_itself: true, ..
                 },
             ) => return Err(cluster_unavailable(error)),
-            Err(error) if markers::is_transient(&error) => return Err(error),
+            Err(error) if error.is_transient() => return Err(error),
             Err(problem) => tracing::warn!(
                 %problem,
                 "failed to create the entry '{}' that marks the new keystore as incomplete; do not \

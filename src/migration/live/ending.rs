@@ -46,7 +46,7 @@ pub enum CutOverError {
 /// Removes the "incomplete" marker from `store`. A permanent failure is only logged.
 async fn remove_incomplete_marker(store: &dyn KeyStore) -> Result<(), StoreError> {
     match markers::erase(store, KeyName::INCOMPLETE).await {
-        Err(error) if !markers::is_transient(&error) => {
+        Err(error) if !error.is_transient() => {
             tracing::error!(
                 %error,
                 "the new keystore has all keys, but its entry '{}' could not be removed; remove \
