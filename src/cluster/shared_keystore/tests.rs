@@ -16,7 +16,7 @@ enum FakePeer {
     /// Runs a release that doesn't support probes.
     Older,
     Away,
-    /// Times out after this time.
+    /// Never responds, so that the probe times out after this time. Only for tests in paused time.
     Hanging(Duration),
     /// Times out for this many probes, and then responds.
     Busy(Arc<AtomicU32>, Arc<SharedKeyStore<FakePeers>>),
@@ -64,8 +64,8 @@ impl MemberProber for FakePeers {
                 FakePeer::Older => KeystoreProbeResult::Unknown,
                 FakePeer::Away => KeystoreProbeResult::Away,
                 FakePeer::Hanging(time) => {
-                    tokio::time::sleep(time).await;
-                    KeystoreProbeResult::Away
+                    let response = tokio::time::timeout(time, std::future::pending()).await;
+                    response.unwrap_or(KeystoreProbeResult::Away)
                 }
                 FakePeer::Busy(times, _) if take_one(&times) => KeystoreProbeResult::Away,
                 FakePeer::Busy(_, node) => node.respond_to_probe(probe.clone()).await,
