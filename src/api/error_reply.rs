@@ -218,6 +218,7 @@ fn migration_error(error: &MigrationError) -> (u16, Cow<'static, str>) {
         MigrationError::NotEverywhere(_)
         | MigrationError::NotShared(_)
         | MigrationError::Rotated(_)
+        | MigrationError::KeysNotKept
         | MigrationError::There
         | MigrationError::InProgress
         | MigrationError::None

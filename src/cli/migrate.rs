@@ -37,11 +37,9 @@ use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::config::{self, ConfigError};
 use crate::crypto::key_version::KeyVersion;
+use crate::keystore::comparison::{KeyComparison, PAGE_NAMES, find_keys, is_written_value};
 use crate::keystore::{KeyStore, StoreError};
-use crate::migration::{mark_complete, mark_incomplete};
-
-/// Number of names requested per page of a listing.
-const PAGE_NAMES: usize = 250;
+use crate::migration::{check_in_use, mark_complete, mark_incomplete};
 
 /// Time between two progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -85,6 +83,12 @@ pub(super) enum MigrateError {
         note = KeyName::INCOMPLETE
     )]
     Note(StoreError),
+    /// The target lacks a key at the end of the migration.
+    #[error(
+        "key '{0}' is not in the target: it was created in the source, or lost in the target, during the migration. The \
+         target stays marked as incomplete; run this again with '--merge'"
+    )]
+    Missing(String),
     /// Two source keys map to the same name in a case-insensitive target, so one would replace the other.
     #[error(
         "key '{0}': the target ignores the case of names, and the source has a different key whose name differs only in \
@@ -289,10 +293,21 @@ impl Migration<'_> {
             self.copy_all(names).await?;
         }
         // A server would report an unread key as absent, and let clients create it again.
-        if is_whole && self.counts.unreadable.get() == 0 {
+        if is_whole && self.counts.unreadable.get() == 0 && check_in_use(self.to).await.is_err() {
+            self.check_complete().await?;
             mark_complete(self.to).await.map_err(MigrateError::Note)?;
         }
         Ok(())
+    }
+
+    /// Checks that the target has every valid key that the source has now.
+    async fn check_complete(&self) -> Result<(), Failure> {
+        let is_missing = |key: &KeyComparison| matches!(key, KeyComparison::OnlyInOld(value) if KeyVersion::decode(value.expose()).is_ok());
+        let missing = find_keys(self.from, self.to, self.names().await?, is_missing, 1).await;
+        match missing.map_err(MigrateError::List)?.pop() {
+            Some((name, _)) => Err(MigrateError::Missing(name).into()),
+            None => Ok(()),
+        }
     }
 
     /// Copies the named keys concurrently, starting them in order. On failure, waits for the copies in flight and
@@ -411,13 +426,10 @@ impl Migration<'_> {
         if self.on_conflict == OnConflict::Fail && !self.dry_run {
             return Err(MigrateError::Exists);
         }
-        let is_same = match self.to.get_newest(name).await {
-            Ok(known) => known == value,
-            Err(
-                StoreError::NotFound | StoreError::Deleted { .. } | StoreError::NotAuthentic { .. },
-            ) => false,
-            Err(source) => return Err(key_error(name, source)),
-        };
+        let compared = KeyComparison::of(Ok(value.clone()), self.to.get_newest(name).await);
+        let is_same = !compared
+            .map_err(|source| key_error(name, source))?
+            .is_difference();
         if !is_same {
             self.counts.differing.borrow_mut().push(name.to_string());
         }
@@ -475,9 +487,9 @@ impl Migration<'_> {
 
     /// Reads the key back from the target keystore and checks that it equals `value`.
     async fn verify(&self, name: KeyName<'_>, value: &SecretBytes) -> Result<(), MigrateError> {
-        match self.to.get_newest(name).await {
-            Ok(read) if read == *value => Ok(()),
-            Ok(_) => Err(MigrateError::Verification(name.to_string())),
+        match is_written_value(self.to.get_newest(name).await, value) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(MigrateError::Verification(name.to_string())),
             Err(source) => Err(key_error(name, source)),
         }
     }

@@ -12,7 +12,9 @@
 //! * All nodes drop a key from their caches when a claim on its name is released.
 
 mod deletions;
+mod removed_keys;
 mod spellings;
+mod takeover;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +27,7 @@ use tokio::time::Instant;
 use self::deletions::{Deletions, track_deletions};
 use super::claims::{Claims, KeyNameLock, timeout_error};
 use super::error::{KeyLocationMismatch, cluster_unavailable, failed, propose_error, unavailable};
+use super::keystore::RaftKeyStore;
 use super::migration::MigrationProgress;
 use super::migration::copier::copy_keys;
 use super::migration::keystore_selector::{ActiveKeyStores, KeyStoreSelector};
@@ -40,14 +43,13 @@ use crate::base::limits::{
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::base::task;
-use crate::keystore::command::{ChangeOutcome, KeyCommand};
+use crate::keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use crate::keystore::remote::{CircuitView, WasDeleted};
+use crate::keystore::versions::DeletedPage;
 use crate::keystore::{
     KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
 };
-use crate::machine::{
-    KeyLocation, PendingKeyChange, Rejection, RequestId, Reservation, Sealed, State,
-};
+use crate::machine::{KeyLocation, PendingKeyChange, Rejection, Reservation, Sealed, State};
 use crate::migration::conflict::{Conflict, ReconcileOutcome, is_refusal};
 use crate::raft::{ClusterError, ProposeError, RaftHandle};
 
@@ -66,6 +68,8 @@ pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
     store: Arc<dyn KeyStore>,
     /// The `store` field as its concrete type. `None` if key migration is not configured.
     placed: Option<Arc<KeyStoreSelector<R>>>,
+    /// The removed keys that the cluster has kept from the time when it stored the keys itself.
+    removed: RaftKeyStore<R>,
     claims: Arc<Claims<R>>,
     deletions: Arc<Deletions>,
     seals: Arc<RecordSealer>,
@@ -79,53 +83,45 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
     ///
     /// During a migration, a background task copies the keys and reports to `progress`.
     pub fn open_migratable(
-        replica: R,
-        seals: Arc<RecordSealer>,
+        records: RaftKeyStore<R>,
         store: Arc<dyn KeyStore>,
         progress: Arc<MigrationProgress>,
         runtime: &Handle,
     ) -> Arc<Self> {
-        let placed = KeyStoreSelector::new(replica.clone(), Arc::clone(&seals), store);
+        let placed = KeyStoreSelector::new(records.clone(), store);
         let placed = Arc::new(placed);
         let store = Arc::clone(&placed) as Arc<dyn KeyStore>;
-        let fronted = Self::start(replica, seals, store, Some(placed), runtime);
+        let fronted = Self::start(records, store, Some(placed), runtime);
         drop(task::spawn_on(
             runtime,
             copy_keys(Arc::downgrade(&fronted), progress),
         ));
         fronted
     }
-}
 
-impl<R: Replica> CoordinatedKeyStore<R> {
-    /// Opens the external keystore `store`, with writes coordinated by the cluster.
+    /// Opens the external keystore `store`, with writes coordinated by the cluster of `records`.
     ///
     /// A background task on `runtime` finishes changes that nodes have abandoned. It runs until the keystore is closed
     /// or dropped.
-    pub fn open(
-        replica: R,
-        seals: Arc<RecordSealer>,
-        store: Arc<dyn KeyStore>,
-        runtime: &Handle,
-    ) -> Arc<Self> {
-        Self::start(replica, seals, store, None, runtime)
+    pub fn open(records: RaftKeyStore<R>, store: Arc<dyn KeyStore>, runtime: &Handle) -> Arc<Self> {
+        Self::start(records, store, None, runtime)
     }
 
     fn start(
-        replica: R,
-        seals: Arc<RecordSealer>,
+        records: RaftKeyStore<R>,
         store: Arc<dyn KeyStore>,
         placed: Option<Arc<KeyStoreSelector<R>>>,
         runtime: &Handle,
     ) -> Arc<Self> {
-        let claims = Arc::new(Claims::new(replica));
+        let claims = Arc::new(Claims::new(records.raft.clone()));
         let deletions = Arc::new(claims.replica().with_state(Deletions::starting_after));
         let fronted = Arc::new(Self {
             store,
             placed,
             claims: Arc::clone(&claims),
             deletions: Arc::clone(&deletions),
-            seals,
+            seals: Arc::clone(&records.seals),
+            removed: records.for_removed_keys(),
             copies: Semaphore::new(KEY_COPY_CONCURRENCY),
             is_closed: AtomicBool::new(false),
         });
@@ -137,7 +133,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         drop(task::spawn_on(runtime, followed));
         fronted
     }
+}
 
+impl<R: Replica> CoordinatedKeyStore<R> {
     pub(super) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }
@@ -321,70 +319,6 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
-    /// Waits until a key name is unlocked. If the lock holder takes too long, takes over the lock and finishes the
-    /// pending change.
-    async fn wait_until_unclaimed(
-        &self,
-        name: KeyName<'_>,
-        deadline: Instant,
-    ) -> Result<(), StoreError> {
-        loop {
-            // Read the applied index before checking the lock, so that no wakeup is missed.
-            let index = self.claims.replica().applied_index();
-            let Some(found) = self.claims.find(name.as_str()) else {
-                return Ok(());
-            };
-            let overdue_at = self.claims.overdue_at(name.as_str(), found.holder);
-            let now = Instant::now();
-            if now >= overdue_at {
-                with_deadline(deadline, self.take_over_and_finish(name, found.holder)).await?;
-            } else if now >= deadline {
-                return Err(timeout_error());
-            } else {
-                let until = overdue_at.min(deadline);
-                self.claims.wait_for_change(index, until).await?;
-            }
-        }
-    }
-
-    /// Takes over an abandoned key name lock, finishes any pending key creation, and releases the lock. Does nothing if
-    /// `holder` no longer holds the lock.
-    pub(super) async fn take_over_and_finish(
-        &self,
-        name: KeyName<'_>,
-        holder: RequestId,
-    ) -> Result<(), StoreError> {
-        // A node that can't take part in a migration would write to only one of the two keystores.
-        self.check_key_location()?;
-        let claim = self.claims.find(name.as_str());
-        if claim.is_some_and(|claim| claim.change == PendingKeyChange::Delete) {
-            self.check_reachable(name).await?;
-        }
-        let Some(claim) = self.claims.take_over(name.as_str(), holder).await? else {
-            return Ok(());
-        };
-        // Re-read the lock, because the key value stored with it may have been re-encrypted since.
-        let Some(held) = self.claims.held_reservation(&claim) else {
-            return Ok(());
-        };
-        if let Some(sealed) = held.sealed() {
-            let open = |state: &State| {
-                self.seals
-                    .open(state, CLAIM_KIND, name.as_str(), sealed)
-                    .map_err(failed)
-            };
-            let value = self.claims.replica().with_state(open)?;
-            self.write_or_abandon(&claim, name, &value).await?;
-        } else if let Some(pair) = self.active_keystores_for_holder(&claim)?.pair() {
-            let may_remove = held.change == PendingKeyChange::Delete;
-            pair.reconcile(&claim, name, may_remove)
-                .await
-                .map(drop)
-                .or_else(ignore_conflict)?;
-        }
-        self.claims.release(&claim).await.map(drop)
-    }
-
     /// Checks that the keystore responds before a deletion of `name` begins or is given up. Both end with all nodes dropping
     /// the key from their caches, which have the only usable copies during an outage.
     async fn check_reachable(&self, name: KeyName<'_>) -> Result<(), StoreError> {
@@ -393,43 +327,6 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 Err(error)
             }
             _ => Ok(()),
-        }
-    }
-
-    /// Finishes an abandoned key creation by writing the value stored with its lock.
-    ///
-    /// Gives up if the keystore rejects the value and doesn't have the key. This is safe because no client has learned
-    /// that the key exists.
-    async fn write_or_abandon(
-        &self,
-        claim: &KeyNameLock,
-        name: KeyName<'_>,
-        value: &SecretBytes,
-    ) -> Result<(), StoreError> {
-        let Err(error) = self.write(claim, name, value).await else {
-            return Ok(());
-        };
-        let is_answer = is_refusal(&error) || matches!(error, StoreError::Failed { .. });
-        if is_answer && self.try_abandon_creation(claim, name, value).await? {
-            tracing::warn!(key = %name, %error, "key creation abandoned: rejected by the keystore");
-            return Ok(());
-        }
-        Err(error)
-    }
-
-    /// Tries to abandon a failed key creation. Returns `true` if no key is left behind.
-    async fn try_abandon_creation(
-        &self,
-        claim: &KeyNameLock,
-        name: KeyName<'_>,
-        value: &SecretBytes,
-    ) -> Result<bool, StoreError> {
-        if let Some(pair) = self.active_keystores_for_holder(claim)?.pair() {
-            return pair.abandon_creation(claim, name, value).await;
-        }
-        match claim.run_within_lease(self.store.get_newest(name)).await {
-            Err(StoreError::NotFound | StoreError::Deleted { .. }) => Ok(true),
-            _ => Ok(false),
         }
     }
 
@@ -626,15 +523,6 @@ fn reservation(change: PendingKeyChange) -> Reservation {
     }
 }
 
-/// Ignores the error if the migration target has a different key with the same name. The background copy task reports
-/// such conflicts.
-fn ignore_conflict(error: StoreError) -> Result<(), StoreError> {
-    match Conflict::of(&error) {
-        Some(_) => Ok(()),
-        None => Err(error),
-    }
-}
-
 fn claim_error(error: ProposeError) -> StoreError {
     match error {
         // The lock was granted, but another node released it before this node learned of the grant.
@@ -680,12 +568,39 @@ impl<R: Replica> KeyStore for CoordinatedKeyStore<R> {
     }
 
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        match &command.change {
+            Change::Restore(Deleted::Key(id), how) => {
+                return Box::pin(self.restore(command.name(), *id, how));
+            }
+            Change::Purge(Deleted::Key(_), _) => {
+                return Box::pin(async { self.removed_keys().await?.change(command).await });
+            }
+            _ => {}
+        }
         let create = |name, value| self.create_claimed(name, value);
         command.create_or_delete(self, create, |name| self.delete_claimed(name))
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         Box::pin(self.load(name))
+    }
+
+    fn retention_hours(&self) -> u32 {
+        self.removed.retention_hours_during_migration()
+    }
+
+    fn list_deleted<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, DeletedPage> {
+        Box::pin(async move {
+            self.removed_keys()
+                .await?
+                .list_deleted(prefix, start, limit)
+                .await
+        })
     }
 
     fn list<'a>(

@@ -10,6 +10,8 @@ use super::seals::{RecordSealer, SealError};
 use super::versions::{open_version, seal_version};
 use crate::base::clock::Timestamp;
 use crate::base::limits::KEY_DELETED_MAX;
+use crate::base::secret::SecretBytes;
+use crate::crypto::version_mark::FIRST_VERSION;
 use crate::keystore::StoreError;
 use crate::keystore::command::{PurgePrecondition, RestoreMode};
 use crate::keystore::versions::{DeletedKey, DeletedPage, not_restorable};
@@ -145,6 +147,28 @@ impl<R: Replica> RaftKeyStore<R> {
         // Wait for the other members, because a lagging member would reject ciphertexts of the restored key.
         self.raft.until_applied_by_all().await;
         Ok(())
+    }
+
+    /// Returns the value of a removed key, to restore it in an external keystore.
+    pub(super) async fn removed_key_value(
+        &self,
+        name: &str,
+        id: RequestId,
+    ) -> Result<SecretBytes, StoreError> {
+        self.check_deleted_key_exists(name, id).await?;
+        self.raft.with_state(|state| {
+            let all = state.named_keys(name).removed;
+            let found = all.iter().find(|removed| removed.key.id() == id && removed.stage.added_to().is_none());
+            let key = &found.ok_or(StoreError::NotFound)?.key;
+            match key.record.latest().filter(|_| key.fits_one_value(&all)) {
+                Some(first) => open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed).map_err(failed),
+                None => Err(StoreError::Refused(
+                    "the removed key is disabled or has several versions, which an external keystore cannot store; \
+                     migrate the keys into the cluster first"
+                        .to_owned(),
+                )),
+            }
+        })
     }
 
     pub(super) async fn purge_key(

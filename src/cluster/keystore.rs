@@ -25,7 +25,7 @@ use crate::keystore::versions::{DeletedPage, StoredKey};
 use crate::keystore::{
     KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing,
 };
-use crate::machine::level::KEY_VERSIONS_LEVEL;
+use crate::machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
 use crate::machine::{
     KeyLocation, KeyRecord, Op, Outcome, Proposal, Rejection, RequestId, Sealed, SealedVersion,
     SettingChange, State, VersionChange,
@@ -66,13 +66,15 @@ impl Default for KeyLifecycleSettings {
     }
 }
 
-/// Whether the cluster is the only keystore or one side of a migration.
+/// What a [`RaftKeyStore`] is used for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     /// The cluster is the only keystore.
     Only,
     /// The cluster is the source or target of a migration. Changing a key requires a lock on its name.
     Migrating,
+    /// Only the removed keys are used. They stay in the cluster wherever the current keys are.
+    RemovedKeys,
 }
 
 impl<R: Replica> RaftKeyStore<R> {
@@ -91,11 +93,19 @@ impl<R: Replica> RaftKeyStore<R> {
         Self { rules, ..self }
     }
 
-    /// Creates a keystore for use as the source or target of a migration.
-    pub(super) fn for_migration(raft: R, seals: Arc<RecordSealer>) -> Self {
+    /// Converts the keystore for use as the source or target of a migration.
+    pub(super) fn for_migration(self) -> Self {
         Self {
             role: Role::Migrating,
-            ..Self::new(raft, seals)
+            ..self
+        }
+    }
+
+    /// Converts the keystore for use with removed keys only.
+    pub(super) fn for_removed_keys(self) -> Self {
+        Self {
+            role: Role::RemovedKeys,
+            ..self
         }
     }
 
@@ -103,9 +113,9 @@ impl<R: Replica> RaftKeyStore<R> {
     /// to be missing may exist in the external keystore.
     pub(super) fn check_key_location(&self, state: &State) -> Result<(), StoreError> {
         match (state.key_location(), self.role) {
-            (KeyLocation::InCluster, Role::Only) | (KeyLocation::Migrating(_), Role::Migrating) => {
-                Ok(())
-            }
+            (KeyLocation::InCluster, Role::Only)
+            | (KeyLocation::Migrating(_), Role::Migrating)
+            | (_, Role::RemovedKeys) => Ok(()),
             (KeyLocation::Elsewhere, Role::Only) => {
                 Err(cluster_unavailable(KeyLocationMismatch::Elsewhere))
             }
@@ -201,7 +211,29 @@ impl<R: Replica> RaftKeyStore<R> {
         name: KeyName<'_>,
     ) -> Result<(), StoreError> {
         let name = name.as_str().to_owned();
-        self.remove(Op::DeleteCopy { holder, name }).await
+        let op = match self.retention_hours_during_migration() {
+            0 => Op::DeleteCopy { holder, name },
+            hours => Op::RetireCopy {
+                holder,
+                name,
+                deleted_at: Timestamp::now(),
+                hours,
+            },
+        };
+        self.remove(op).await
+    }
+
+    /// Returns for how many hours a key that is removed during a migration out of the cluster can be restored. Returns 0 if
+    /// no such migration is in progress.
+    pub(super) fn retention_hours_during_migration(&self) -> u32 {
+        let keeps_keys = |state: &State| {
+            matches!(state.key_location(), KeyLocation::Migrating(migration) if !migration.into_cluster)
+                && state.level() >= KEPT_AFTER_MIGRATION_LEVEL
+        };
+        match self.raft.with_state(keeps_keys) {
+            true => self.configured_retention(),
+            false => 0,
+        }
     }
 
     async fn create_sealed(

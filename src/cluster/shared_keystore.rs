@@ -17,10 +17,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
-use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::error::{cluster_unavailable, failed};
+use super::error::cluster_unavailable;
 use crate::base::limits::KEYS_COMPARED_MAX;
 use crate::base::name::KeyName;
 use crate::base::secret::{Key256, SecretBytes};
@@ -29,6 +28,7 @@ use crate::crypto::hmac::HmacKey;
 use crate::crypto::random;
 use crate::keystore::command::{ChangeOutcome, KeyCommand};
 use crate::keystore::fs::AsyncDirectory;
+use crate::keystore::proof_entry::{ProofEntry, read_entry};
 use crate::keystore::remote::CircuitView;
 use crate::keystore::replacement::{LookupResult, sample_names};
 use crate::keystore::{
@@ -44,9 +44,6 @@ const KEYSTORE_VERIFY_ATTEMPTS: u32 = 4;
 
 /// Minimum delay before verifying the keystore again after another node's probe didn't match.
 const KEYSTORE_REVERIFY_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Time after which a node looks for a temporary entry again, in a keystore whose writes can take a moment to show.
-const ENTRY_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Sends keystore probes to the other members of the cluster.
 pub trait MemberProber: Send + Sync + 'static {
@@ -291,14 +288,14 @@ impl<M: MemberProber> SharedKeyStore<M> {
         }
         self.state().is_entry_probe_pending = true;
         let (standing, _) = self.probe_twice(SharedKeystoreEvidence::Entry).await;
-        let is_open = standing == VerificationStatus::Unproven;
-        let is_missed =
-            matches!(standing, VerificationStatus::Apart(_)) || (is_open && missed_at.is_some());
+        let is_unproven = standing == VerificationStatus::Unproven;
+        let is_missed = matches!(standing, VerificationStatus::Apart(_))
+            || (is_unproven && missed_at.is_some());
         let mut state = self.state();
         (state.is_entry_probe_pending, state.entry_missed_at) =
             (false, is_missed.then(Instant::now));
         // A keystore that has been found to be a copy stays rejected until the other nodes see an entry.
-        (!is_open || !is_missed).then_some(standing)
+        (!is_unproven || !is_missed).then_some(standing)
     }
 
     /// Probes the other nodes, and repeats that if they seem to have another keystore, because keys that are created or
@@ -444,17 +441,14 @@ impl<M: MemberProber> SharedKeyStore<M> {
         if let Some((name, proof)) = probe.keys.first()
             && let Some(name) = KeyName::parse_proof(name)
         {
-            let mut found = self.compare_key(&probe.nonce, name, proof).await;
-            if found == Some(KeyComparison::Absent)
-                && !self.store.properties().listing_lag.is_zero()
-            {
-                tokio::time::sleep(ENTRY_RETRY_PAUSE).await;
-                found = self.compare_key(&probe.nonce, name, proof).await;
-            }
-            return match found {
-                Some(KeyComparison::Same) => KeystoreProbeResult::Same,
-                Some(KeyComparison::Differs | KeyComparison::Absent) => KeystoreProbeResult::Other,
-                None => KeystoreProbeResult::Away,
+            return match read_entry(&*self.store, name).await {
+                Ok(value) if is_proof_of(&probe.nonce, name, &value, proof) => {
+                    KeystoreProbeResult::Same
+                }
+                Ok(_) | Err(StoreError::NotFound | StoreError::NotAuthentic { .. }) => {
+                    KeystoreProbeResult::Other
+                }
+                Err(_) => KeystoreProbeResult::Away,
             };
         }
         let found = probe.keys.iter().map(|(name, proof)| async move {
@@ -464,10 +458,10 @@ impl<M: MemberProber> SharedKeyStore<M> {
         let found = join_all(found).await;
         let has = |answer| found.contains(&Some(answer));
         match () {
-            () if has(KeyComparison::Same) => KeystoreProbeResult::Same,
-            () if has(KeyComparison::Differs) => KeystoreProbeResult::Other,
+            () if has(ProbedKey::Same) => KeystoreProbeResult::Same,
+            () if has(ProbedKey::Differs) => KeystoreProbeResult::Other,
             () if has_mark => KeystoreProbeResult::Same,
-            () if has(KeyComparison::Absent) => KeystoreProbeResult::Other,
+            () if has(ProbedKey::Absent) => KeystoreProbeResult::Other,
             () if !probe.is_empty => KeystoreProbeResult::Unknown,
             () => match sample_names(&*self.store).await {
                 // The other node's key listing may not show these keys yet.
@@ -486,22 +480,19 @@ impl<M: MemberProber> SharedKeyStore<M> {
         nonce: &[u8],
         name: KeyName<'_>,
         expected: &[u8],
-    ) -> Option<KeyComparison> {
-        let is_same = |value: &SecretBytes| -> bool {
-            let proof = proof(nonce, name.as_str(), value);
-            proof.ct_eq(expected).into()
-        };
+    ) -> Option<ProbedKey> {
+        let is_same = |value: &SecretBytes| is_proof_of(nonce, name, value, expected);
         let found = match self.store.get(name).await {
             // A replica may have an older key with this name, so query the primary.
             Ok(value) if !is_same(&value) => self.store.get_newest(name).await,
-            Ok(_) => return Some(KeyComparison::Same),
+            Ok(_) => return Some(ProbedKey::Same),
             absent => absent,
         };
         match found {
-            Ok(value) if is_same(&value) => Some(KeyComparison::Same),
-            Ok(_) => Some(KeyComparison::Differs),
-            Err(StoreError::NotAuthentic { .. }) => Some(KeyComparison::Differs),
-            Err(StoreError::NotFound) => Some(KeyComparison::Absent),
+            Ok(value) if is_same(&value) => Some(ProbedKey::Same),
+            Ok(_) => Some(ProbedKey::Differs),
+            Err(StoreError::NotAuthentic { .. }) => Some(ProbedKey::Differs),
+            Err(StoreError::NotFound) => Some(ProbedKey::Absent),
             Err(_) => None,
         }
     }
@@ -532,77 +523,14 @@ impl<M: MemberProber> SharedKeyStore<M> {
 enum SharedKeystoreEvidence {
     /// Proof that the node knows some existing keys. A copy of the keystore would also pass this check.
     Keys,
-    /// Proof that the node knows an entry created just for this probe. A copy of the keystore would fail this check.
+    /// Proof that the node knows an entry created just for this probe. A copy of the keystore would fail this check. Older
+    /// releases ignore the entry, and compare the existing keys that are sent with it.
     Entry,
-}
-
-/// A temporary keystore entry with a random name and value. Other nodes look it up to confirm that they use the same
-/// keystore.
-///
-/// Older releases ignore this entry, and compare the existing keys in the probe instead.
-struct ProofEntry {
-    name: String,
-    value: SecretBytes,
-    /// The keystore that may have the entry. `None` if the entry is known not to exist.
-    store: Option<Arc<dyn KeyStore>>,
-}
-
-impl ProofEntry {
-    async fn create(store: &Arc<dyn KeyStore>) -> Result<Self, StoreError> {
-        let random = || {
-            random::array::<16>()
-                .map(u128::from_be_bytes)
-                .map_err(failed)
-        };
-        let mut entry = Self {
-            name: KeyName::proof_text(random()?),
-            value: SecretBytes::new(format!("{:032x}", random()?).into_bytes()),
-            store: Some(Arc::clone(store)),
-        };
-        let name = KeyName::parse_proof(&entry.name).ok_or(StoreError::NotFound)?;
-        let created = store.create(name, entry.value.clone()).await;
-        if created.as_ref().is_err_and(|error| !error.is_transient()) {
-            entry.store = None;
-        }
-        created.map(|()| entry)
-    }
-
-    async fn remove(mut self) {
-        if let Some(store) = &self.store {
-            remove_entry(&**store, &self.name).await;
-        }
-        self.store = None;
-    }
-}
-
-impl Drop for ProofEntry {
-    /// Removes the entry of a probe that was cancelled.
-    fn drop(&mut self) {
-        if let (Some(store), Ok(runtime)) = (self.store.take(), Handle::try_current()) {
-            let name = std::mem::take(&mut self.name);
-            drop(task::spawn_on(&runtime, async move {
-                remove_entry(&*store, &name).await;
-            }));
-        }
-    }
-}
-
-async fn remove_entry(store: &dyn KeyStore, name: &str) {
-    let Some(name) = KeyName::parse_proof(name) else {
-        return;
-    };
-    match store.delete(name).await {
-        Ok(()) | Err(StoreError::NotFound) => {}
-        Err(problem) => tracing::warn!(
-            %problem,
-            "failed to remove the temporary entry '{name}' from the keystore; it can be deleted"
-        ),
-    }
 }
 
 /// Result of comparing a key in another node's probe with this node's keystore.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum KeyComparison {
+enum ProbedKey {
     Same,
     Differs,
     Absent,
@@ -616,6 +544,11 @@ fn proof(nonce: &[u8], name: &str, value: &SecretBytes) -> Vec<u8> {
     };
     let message = [nonce, name.as_bytes()].concat();
     HmacKey::new(key).sum(&message).to_vec()
+}
+
+/// Returns whether another node's proof `expected` was made with `value`.
+fn is_proof_of(nonce: &[u8], name: KeyName<'_>, value: &SecretBytes, expected: &[u8]) -> bool {
+    proof(nonce, name.as_str(), value).ct_eq(expected).into()
 }
 
 fn majority(others: usize) -> usize {

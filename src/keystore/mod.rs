@@ -8,6 +8,7 @@ pub(crate) mod attempts;
 pub mod aws;
 pub mod azure;
 pub mod command;
+pub(crate) mod comparison;
 #[cfg(test)]
 pub(crate) mod contract;
 mod directory;
@@ -34,6 +35,7 @@ pub(crate) mod memory;
 pub(crate) mod minio_compatibility;
 #[cfg(feature = "pkcs11")]
 pub mod pkcs11;
+pub(crate) mod proof_entry;
 pub mod recent_uses;
 pub mod remote;
 pub mod replacement;

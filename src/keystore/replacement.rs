@@ -3,6 +3,7 @@
 //! Only a key comparison can show this: an unmounted volume, a mistyped path and a wrong prefix all look like a new,
 //! empty keystore.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -10,7 +11,9 @@ use tokio::time::timeout;
 use crate::base::limits::KEYS_COMPARED_MAX;
 use crate::base::name::KeyName;
 use crate::base::redaction::redact_urls;
+use crate::keystore::comparison::{KeyComparison, all_names, find_keys};
 use crate::keystore::kes::KesStore;
+use crate::keystore::proof_entry::is_same_keystore;
 use crate::keystore::{KeyStore, StoreError};
 
 /// Timeout for each request when keystores are compared. After a timeout, the result counts as unknown.
@@ -174,6 +177,48 @@ pub async fn ensure_can_replace(
     Err(loses(problem))
 }
 
+/// Checks that `next`, whose settings differ from those of `current`, is the same keystore or has all of its keys.
+///
+/// Only logs a warning if the keystores can't be compared, because the settings may have been changed to end an outage.
+///
+/// # Errors
+///
+/// [`KeystoreMismatch`] if `next` lacks a key of `current`, or has another value for it.
+pub async fn ensure_same_or_complete(
+    current: &dyn KeyStore,
+    next: &Arc<dyn KeyStore>,
+) -> Result<(), KeystoreMismatch> {
+    // A central server doesn't export key values. `ensure_can_replace` compares the IDs of its cluster.
+    if KesStore::downcast(current).is_some() || KesStore::downcast(&**next).is_some() {
+        return Ok(());
+    }
+    let first_lost_key = async {
+        match is_same_keystore(next, current).await {
+            Ok(true) => return Ok(None),
+            Err(error) if error.is_transient() => return Err(error),
+            Ok(false) | Err(_) => {}
+        }
+        let names = Vec::from_iter(all_names(current).await?);
+        let is_lost = |key: &KeyComparison| {
+            matches!(key, KeyComparison::Differs | KeyComparison::OnlyInOld(_))
+        };
+        Ok(find_keys(current, &**next, names, is_lost, 1).await?.pop())
+    };
+    let problem = match first_lost_key.await {
+        Ok(None) => return Ok(()),
+        Ok(Some((name, KeyComparison::Differs))) => Problem::Differs(name),
+        Ok(Some((name, _))) => Problem::Missing(name),
+        Err(problem) => {
+            tracing::warn!(%problem, "failed to verify that the new keystore has all keys of the keystore in use");
+            return Ok(());
+        }
+    };
+    Err(KeystoreMismatch {
+        next: redact_urls(&next.describe().to_string()),
+        problem,
+    })
+}
+
 /// Returns the first of `names` if `central` reports all of them as absent.
 async fn first_if_all_are_missing(central: Option<&KesStore>, names: &[String]) -> Option<String> {
     for name in names {
@@ -191,7 +236,7 @@ fn parse_names(names: &[String]) -> Vec<KeyName<'_>> {
 }
 
 #[derive(Default)]
-struct KeyComparison {
+struct SampleComparison {
     is_any_same: bool,
     problems: Vec<Problem>,
 }
@@ -201,8 +246,8 @@ async fn compare(
     current: &dyn KeyStore,
     next: &dyn KeyStore,
     names: &[KeyName<'_>],
-) -> KeyComparison {
-    let mut compared = KeyComparison::default();
+) -> SampleComparison {
+    let mut compared = SampleComparison::default();
     for name in names {
         let (old, new) = tokio::join!(
             LookupResult::of(current.get(*name)),
@@ -274,6 +319,34 @@ mod tests {
         check(&other, &[name("a")]).await.expect("the same a");
         let text = refused(&other, &[name("a"), name("b")]).await;
         assert_eq!(text, "has a different key 'b' than the keystore in use");
+    }
+
+    #[tokio::test]
+    async fn a_copy_must_have_every_key_with_the_same_value() {
+        let names = Vec::from_iter((10..30).map(|number| format!("k{number}")));
+        let keys = Vec::from_iter(names.iter().map(|name| (name.as_str(), "1")));
+        let current: Arc<dyn KeyStore> = Arc::new(store(&keys).await);
+        ensure_same_or_complete(&*current, &current)
+            .await
+            .expect("the same keystore");
+        let copy: Arc<dyn KeyStore> = Arc::new(store(&keys).await);
+        let check = async || {
+            let checked = ensure_same_or_complete(&*current, &copy).await;
+            checked.map_err(|error| error.problem.to_string())
+        };
+        check().await.expect("a complete copy");
+        copy.delete(name("k29")).await.expect("deleted");
+        assert_eq!(
+            check().await.expect_err("refused"),
+            "does not have the key 'k29' of the keystore in use"
+        );
+        copy.create(name("k29"), SecretBytes::new(b"2".to_vec()))
+            .await
+            .expect("created");
+        assert_eq!(
+            check().await.expect_err("refused"),
+            "has a different key 'k29' than the keystore in use"
+        );
     }
 
     #[tokio::test]

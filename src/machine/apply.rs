@@ -18,6 +18,7 @@ use super::record::{
     RootKeyInfo, Sealed, SealedVersion, StoredRequestOutcome, VersionRecord,
 };
 use super::state::{self, Change, Map, Record, State};
+use crate::base::clock::Timestamp;
 use crate::base::limits::RECORD_BYTES_MAX;
 use crate::crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH};
 
@@ -115,7 +116,10 @@ impl Batch<'_> {
             Op::EndRestore { restore_id, digest } => self.end_restore(*restore_id, digest),
             Op::BeginMigration { into_cluster } => self.begin_migration(id, *into_cluster),
             Op::CompleteMigration { id } => self.complete_migration(*id),
-            Op::EndMigration { id, cut_over } => self.end_migration(*id, *cut_over),
+            Op::EndMigration { id, cut_over } => {
+                self.end_migration(*id, *cut_over, Timestamp::ZERO)
+            }
+            Op::CutOver { id, at } => self.cut_over(*id, *at),
             Op::RaiseLevel { level } => Ok(self.raise_level(*level)),
             Op::Exclude { nodes } => self.exclude(nodes),
             Op::AddVersion {
@@ -170,6 +174,12 @@ impl Batch<'_> {
                 name,
                 deleted_at,
                 hours,
+            }
+            | Op::RetireCopy {
+                name,
+                deleted_at,
+                hours,
+                ..
             } => self.retire_key(name, *deleted_at, *hours),
             Op::RetireKeyRestorably {
                 name,

@@ -579,6 +579,32 @@ pub enum Op {
         /// Whether all nodes must also wipe leftover data of the version from their disks.
         wipes: bool,
     },
+    /// Cuts a migration over like [`Self::EndMigration`]. The keys that leave the cluster become removed keys. Requires
+    /// level 3.
+    ///
+    /// Rejections: those of [`Self::EndMigration`], `TooMany` if there is no space for that many removed keys.
+    CutOver {
+        /// Request ID of the proposal that started the migration.
+        id: RequestId,
+        /// When the cut-over was requested, by the proposer's clock.
+        #[serde(with = "StoredTimestamp")]
+        at: Timestamp,
+    },
+    /// Removes a key like [`Self::RetireKey`], during a migration. The proposer must hold the claim (lock) on the key
+    /// name. Requires level 3.
+    ///
+    /// Rejections: those of [`Self::DeleteCopy`].
+    RetireCopy {
+        /// Current lock holder, identified by the request ID that acquired or last took over the lock.
+        holder: RequestId,
+        /// Name of the key.
+        name: String,
+        /// When the removal was requested, by the proposer's clock.
+        #[serde(with = "StoredTimestamp")]
+        deleted_at: Timestamp,
+        /// Retention period in hours.
+        hours: u32,
+    },
     /// Stores a dummy text. Only available at the test-only feature level.
     #[cfg(debug_assertions)]
     Note {

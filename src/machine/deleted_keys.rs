@@ -238,23 +238,40 @@ impl Batch<'_> {
         deleted_at: Timestamp,
         hours: u32,
     ) -> Result<Outcome, Rejection> {
+        match self.keep_as_removed(name, deleted_at, hours) {
+            // Delete the key permanently, because a deletion must not fail for lack of space.
+            Err(Rejection::TooMany) => self.delete_key(name),
+            kept => kept.and_then(|()| self.remove_key(name)),
+        }
+    }
+
+    /// Stores every current key as a removed key. The caller must remove the current keys.
+    pub(super) fn keep_all_keys_as_removed(&mut self, now: Timestamp, hours: u32) {
+        for (name, key) in &self.state.keys.clone() {
+            // Ignore the error: space is lacking only if the operator has forced the cut-over.
+            let _ = self.keep_as_removed(name, now.max(key.created_at), hours);
+        }
+    }
+
+    /// Stores the current key `name` as a removed key. The caller must remove the current key.
+    fn keep_as_removed(
+        &mut self,
+        name: &str,
+        deleted_at: Timestamp,
+        hours: u32,
+    ) -> Result<(), Rejection> {
         let key = self.state.whole_key(name).ok_or(Rejection::NotFound)?;
         let deleted_at = self.time_of_removal(name, deleted_at);
         self.purge_one_if_full(name)?;
-        let has_room = check_capacity::<DeletedKey>(self.state, 1)
-            .and_then(|()| check_capacity::<DeletedVersion>(self.state, key.versions.len()));
-        if has_room.is_err() {
-            // Delete the key permanently, because a deletion must not fail for lack of space.
-            return self.delete_key(name);
-        }
+        check_capacity::<DeletedKey>(self.state, 1)?;
+        check_capacity::<DeletedVersion>(self.state, key.versions.len())?;
         let until = self.state.hour_after(hours);
         let removed = RemovedKey {
             key,
             removed_at: deleted_at,
             stage: DeletedStage::Kept { until },
         };
-        self.put_removed(name, removed)?;
-        self.remove_key(name)
+        self.put_removed(name, removed)
     }
 
     pub(super) fn retire_key_restorably(

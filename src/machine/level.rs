@@ -38,6 +38,9 @@ pub const FINAL_REJECTIONS_LEVEL: Level = 3;
 /// key is purged at the limit, and changes to removed keys that are part of another key.
 pub const REMOVED_KEY_RULES_LEVEL: Level = 3;
 
+/// Feature level from which a migration out of the cluster keeps the keys as removed keys.
+pub const KEPT_AFTER_MIGRATION_LEVEL: Level = 3;
+
 /// Feature level from which only nodes that prove to have a root key may change policies.
 pub const ROOT_KEY_PROOFS_LEVEL: Level = 3;
 

@@ -8,8 +8,26 @@ use super::apply::Batch;
 use super::command::{Op, RequestId};
 use super::key_settings::KeySettings;
 use super::key_uses::LastUse;
+use super::level::KEPT_AFTER_MIGRATION_LEVEL;
 use super::outcome::{Outcome, Rejection};
 use super::record::{Header, KeyLocation, KeyRecord, Migration, MigrationStep};
+use super::state::State;
+use crate::base::clock::Timestamp;
+use crate::base::limits::CLUSTER_DELETED_MAX;
+
+/// Number of hours for which a key can be restored after it has been migrated out of the cluster. All members must use
+/// the same value, so a change needs a new feature level.
+const KEPT_AFTER_MIGRATION_HOURS: u32 = 30 * 24;
+
+impl State {
+    /// Returns whether a cut-over to the external keystore would keep all keys of the cluster as removed keys.
+    pub fn can_keep_keys_after_migration(&self) -> bool {
+        // Each claim (lock on a key name) may still create a key before the migration ends.
+        let counts = self.counts();
+        self.level() >= KEPT_AFTER_MIGRATION_LEVEL
+            && counts.deleted + counts.keys + counts.reservations <= CLUSTER_DELETED_MAX
+    }
+}
 
 impl Batch<'_> {
     /// Checks that the current key location (cluster or external keystore) allows `op`. The keys may have been migrated
@@ -39,7 +57,9 @@ impl Batch<'_> {
             Op::Reserve { name, .. } => {
                 place != KeyLocation::InCluster || self.state.reservation(name).is_some()
             }
-            Op::CreateCopy { holder, name, .. } | Op::DeleteCopy { holder, name } => {
+            Op::CreateCopy { holder, name, .. }
+            | Op::DeleteCopy { holder, name }
+            | Op::RetireCopy { holder, name, .. } => {
                 let is_migrating = matches!(place, KeyLocation::Migrating(_));
                 let claim = self.state.reservation(name);
                 if is_migrating && claim.is_none_or(|claim| claim.holder != *holder) {
@@ -66,6 +86,7 @@ impl Batch<'_> {
             | Op::BeginMigration { .. }
             | Op::CompleteMigration { .. }
             | Op::EndMigration { .. }
+            | Op::CutOver { .. }
             | Op::RaiseLevel { .. }
             | Op::Exclude { .. }
             | Op::RestoreVersion { .. }
@@ -112,7 +133,7 @@ impl Batch<'_> {
             _ => return Err(Rejection::OtherPlace),
         }
         self.set_key_location(begun);
-        self.advance_migration_if_no_claims();
+        self.advance_migration_if_no_claims(Timestamp::ZERO);
         Ok(Outcome::Done)
     }
 
@@ -126,10 +147,18 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
+    pub(super) fn cut_over(&mut self, id: RequestId, at: Timestamp) -> Result<Outcome, Rejection> {
+        match self.migration(id)?.into_cluster || self.state.can_keep_keys_after_migration() {
+            true => self.end_migration(id, true, at),
+            false => Err(Rejection::TooMany),
+        }
+    }
+
     pub(super) fn end_migration(
         &mut self,
         id: RequestId,
         cut_over: bool,
+        now: Timestamp,
     ) -> Result<Outcome, Rejection> {
         let known = self.migration(id)?;
         let next = match (known.step, cut_over) {
@@ -140,12 +169,13 @@ impl Batch<'_> {
             (_, false) => MigrationStep::RollingBack,
         };
         self.set_step(known, next);
-        self.advance_migration_if_no_claims();
+        self.advance_migration_if_no_claims(now);
         Ok(Outcome::Done)
     }
 
-    /// Advances a waiting migration once all claims (locks on key names) have been released.
-    pub(super) fn advance_migration_if_no_claims(&mut self) {
+    /// Advances a waiting migration once all claims (locks on key names) have been released. `now` is recorded as the
+    /// time of removal of the keys that leave the cluster.
+    pub(super) fn advance_migration_if_no_claims(&mut self, now: Timestamp) {
         let KeyLocation::Migrating(migration) = self.state.key_location() else {
             return;
         };
@@ -163,8 +193,10 @@ impl Batch<'_> {
         if into_cluster {
             self.set_key_location(KeyLocation::InCluster);
         } else {
-            // The external keystore has all keys now. Drop the cluster's copies, so that they don't outlive a later
-            // deletion.
+            // A migration into the cluster that is rolled back leaves only copies, which need not be kept.
+            if !migration.into_cluster && self.state.level() >= KEPT_AFTER_MIGRATION_LEVEL {
+                self.keep_all_keys_as_removed(now, KEPT_AFTER_MIGRATION_HOURS);
+            }
             self.clear::<KeyRecord>();
             self.clear::<KeySettings>();
             self.clear::<LastUse>();

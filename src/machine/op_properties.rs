@@ -5,7 +5,10 @@
 use super::command::{Op, RequestId};
 #[cfg(debug_assertions)]
 use super::level::TEST_ONLY_LEVEL;
-use super::level::{KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL, Level, REMOVED_KEY_RULES_LEVEL};
+use super::level::{
+    KEPT_AFTER_MIGRATION_LEVEL, KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL, Level,
+    REMOVED_KEY_RULES_LEVEL,
+};
 use super::merge::MergedKey;
 use super::record::{Sealed, SealedVersion};
 
@@ -38,6 +41,7 @@ impl Op {
             | Self::MoveDeletedKeys { .. }
             | Self::RestoreAddedVersion { .. }
             | Self::EraseAddedVersion { .. } => REMOVED_KEY_RULES_LEVEL,
+            Self::CutOver { .. } | Self::RetireCopy { .. } => KEPT_AFTER_MIGRATION_LEVEL,
             #[cfg(debug_assertions)]
             Self::Note { .. } => TEST_ONLY_LEVEL,
             Self::Found { .. }
@@ -128,6 +132,8 @@ impl Op {
             | Self::NoteUses { .. }
             | Self::RetireKeyRestorably { .. }
             | Self::RestoreAddedVersion { .. }
+            | Self::CutOver { .. }
+            | Self::RetireCopy { .. }
             | Self::PassHour { .. } => (&[], None),
             #[cfg(debug_assertions)]
             Self::Note { .. } => (&[], None),
@@ -216,6 +222,8 @@ impl Op {
                 | Self::PassHour { .. }
                 | Self::RetireKeyRestorably { .. }
                 | Self::RestoreAddedVersion { .. }
+                | Self::CutOver { .. }
+                | Self::RetireCopy { .. }
                 | Self::EndRestore { .. } => FIXED,
                 #[cfg(debug_assertions)]
                 Self::Note { text } => FIXED + text.len(),

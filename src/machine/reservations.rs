@@ -45,7 +45,7 @@ impl Batch<'_> {
         if known.change == PendingKeyChange::Delete {
             self.count_deletion();
         }
-        self.advance_migration_if_no_claims();
+        self.advance_migration_if_no_claims(known.created_at);
         Ok(Outcome::Done)
     }
 

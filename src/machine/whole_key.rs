@@ -87,14 +87,12 @@ impl WholeKey {
         let used = versions.rfind(|(_, version)| version.stage == VersionStage::Used);
         used.map_or(FIRST_VERSION, |(number, _)| *number)
     }
-}
 
-impl NamedKeys {
-    /// Returns whether the current key fits into a keystore that stores only one value per name.
-    fn fits_one_value(&self) -> bool {
-        let Self { current, removed } = self;
-        // Ignore the rotation schedule, the last uses and restorable keys, because a migration drops them.
-        let Some(WholeKey {
+    /// Returns whether the key fits into a keystore that stores only one value per name. `removed` are the removed keys
+    /// with the same name.
+    pub fn fits_one_value(&self, removed: &[RemovedKey]) -> bool {
+        // Ignore the rotation schedule and the last uses, because a migration drops them.
+        let Self {
             record,
             versions,
             settings:
@@ -103,12 +101,19 @@ impl NamedKeys {
                     schedule: _,
                 },
             last_uses: _,
-        }) = current
-        else {
-            return true;
-        };
+        } = self;
         let is_added = |key: &RemovedKey| key.stage.added_to() == Some(record.request_id);
         versions.is_empty() && !is_disabled && !removed.iter().any(is_added)
+    }
+}
+
+impl NamedKeys {
+    /// Returns whether the current key fits into a keystore that stores only one value per name.
+    fn fits_one_value(&self) -> bool {
+        let Self { current, removed } = self;
+        current
+            .as_ref()
+            .is_none_or(|key| key.fits_one_value(removed))
     }
 }
 

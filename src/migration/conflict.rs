@@ -1,6 +1,8 @@
 //! Outcomes of comparing one key between the old and the new keystore of a migration.
 
+use crate::base::secret::SecretBytes;
 use crate::keystore::StoreError;
+use crate::keystore::comparison::KeyComparison;
 use crate::keystore::unavailable::CLUSTER_STORE;
 
 /// Result of comparing one key between the old and the new keystore.
@@ -13,6 +15,41 @@ pub(crate) enum ReconcileOutcome {
     /// Neither keystore has the key, although its name was listed. The key was deleted by another program or after the
     /// listing.
     Absent,
+}
+
+/// The change that makes the new keystore match the old one for one key.
+pub(crate) enum ReconcileStep {
+    /// No change is needed.
+    None(ReconcileOutcome),
+    /// Copy this value to the new keystore.
+    Copy(SecretBytes),
+    /// Remove the key from the new keystore.
+    Remove(SecretBytes),
+}
+
+impl ReconcileStep {
+    /// Decides what to do about one key. A key is never overwritten, and is removed only if `is_own_copy` confirms that this
+    /// migration has written its value.
+    ///
+    /// # Errors
+    ///
+    /// A [`Conflict`] for any other difference, or the error of an old entry that can't be decrypted.
+    pub(crate) fn of(
+        compared: KeyComparison,
+        is_own_copy: impl FnOnce(&SecretBytes) -> bool,
+    ) -> Result<Self, StoreError> {
+        match compared {
+            KeyComparison::Absent => Ok(Self::None(ReconcileOutcome::Absent)),
+            KeyComparison::Same => Ok(Self::None(ReconcileOutcome::Same)),
+            KeyComparison::OnlyInOld(value) => Ok(Self::Copy(value)),
+            KeyComparison::OnlyInNew(value) => match is_own_copy(&value) {
+                true => Ok(Self::Remove(value)),
+                false => Err(Conflict::Extra.error()),
+            },
+            KeyComparison::Differs => Err(Conflict::Differs.error()),
+            KeyComparison::OldUndecryptable(error) => Err(error),
+        }
+    }
 }
 
 /// Reason why a key can't be migrated: the new keystore has a key that didn't come from the old one, or the old key is

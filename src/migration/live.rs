@@ -27,7 +27,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, RwLock};
 use tokio::time::timeout;
 
-pub use self::beginning::{MigrationStartError, ensure_pair};
+pub use self::beginning::{
+    MigrationStartError, can_serve_alone, check_pair, ensure_distinct, ensure_pair,
+};
 pub use self::ending::CutOverError;
 use self::suspects::{Fingerprint, UnsettledKeys};
 use self::uses::KeyUseTracker;
@@ -39,6 +41,7 @@ use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::base::task;
 use crate::keystore::command::{ChangeOutcome, KeyCommand};
+use crate::keystore::comparison::is_written_value;
 use crate::keystore::fs::AsyncDirectory;
 use crate::keystore::remote::{CircuitView, NameLocks};
 use crate::keystore::unavailable::cluster_unavailable;
@@ -251,10 +254,9 @@ impl LiveMigration {
             Ok(()) | Err(StoreError::Exists) => {}
             Err(error) => return Err(error),
         }
-        match self.to.get_newest(name).await {
-            Ok(stored) if stored == *value => Ok(()),
-            Ok(_) | Err(StoreError::NotAuthentic { .. }) => Err(Conflict::Differs.error()),
-            Err(error) => Err(error),
+        match is_written_value(self.to.get_newest(name).await, value)? {
+            true => Ok(()),
+            false => Err(Conflict::Differs.error()),
         }
     }
 

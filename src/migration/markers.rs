@@ -159,7 +159,9 @@ impl MigrationMarker {
 }
 
 /// Reads the "incomplete" and the "moved" marker of `store`, in this order.
-async fn read_both(store: &dyn KeyStore) -> Result<[Option<SecretBytes>; 2], StoreError> {
+pub(super) async fn read_both(
+    store: &dyn KeyStore,
+) -> Result<[Option<SecretBytes>; 2], StoreError> {
     let incomplete = read(store, KeyName::INCOMPLETE).await?;
     Ok([incomplete, read(store, KeyName::MOVED).await?])
 }

@@ -6,6 +6,9 @@ mod markers;
 pub(crate) mod progress;
 pub(crate) mod rounds;
 
-pub use live::{CutOverError, LiveMigration, MigrationStartError, MigrationView, ensure_pair};
+pub use live::{
+    CutOverError, LiveMigration, MigrationStartError, MigrationView, can_serve_alone, check_pair,
+    ensure_distinct, ensure_pair,
+};
 pub use markers::{KeystoreUnusable, check_in_use, ensure_in_use, mark_complete, mark_incomplete};
 pub use progress::{CopyProgress, CopyState};

@@ -11,11 +11,9 @@ use super::markers::describe_store;
 use super::progress::{CopyProgress, CopyState};
 use crate::base::limits::KEY_COPY_CONCURRENCY;
 use crate::base::name::KeyName;
+use crate::keystore::comparison::{PAGE_NAMES, list_all};
 use crate::keystore::unavailable::cluster_unavailable;
 use crate::keystore::{KeyStore, StoreError};
-
-/// Page size for listing the keys to copy.
-const COPY_PAGE_NAMES: usize = 250;
 
 /// Interval at which a migration logs its progress.
 const COPY_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -127,22 +125,6 @@ pub(crate) fn report_listing_lag(store: &dyn KeyStore) -> String {
     text
 }
 
-/// Lists all key names of `store`, and passes each page to `take`.
-pub(crate) async fn list_all(
-    store: &dyn KeyStore,
-    mut take: impl FnMut(Vec<String>),
-) -> Result<(), StoreError> {
-    let mut start: Option<String> = None;
-    loop {
-        let page = store.list("", start.as_deref(), COPY_PAGE_NAMES).await?;
-        take(page.names);
-        match page.next {
-            Some(next) => start = Some(next),
-            None => return Ok(()),
-        }
-    }
-}
-
 /// Returns the names in the new keystore that differ from `name` only in case. They are copies made for the spellings
 /// that clients use, and only exist if the old keystore is case-insensitive and the new one is case-sensitive.
 pub(crate) async fn other_spellings(
@@ -175,7 +157,7 @@ impl<C: KeyCopier> Round<'_, C> {
         let mut start: Option<String> = None;
         loop {
             let from = self.copying.source();
-            let page = from.list("", start.as_deref(), COPY_PAGE_NAMES).await?;
+            let page = from.list("", start.as_deref(), PAGE_NAMES).await?;
             take(page.names.clone());
             self.copy(page.names).await?;
             match page.next {

@@ -97,6 +97,8 @@ fn creates_key_or_version(proposal: &Proposal) -> bool {
         | Op::BeginMigration { .. }
         | Op::CompleteMigration { .. }
         | Op::EndMigration { .. }
+        | Op::CutOver { .. }
+        | Op::RetireCopy { .. }
         | Op::CreateCopy { .. }
         | Op::DeleteCopy { .. }
         | Op::RaiseLevel { .. }

@@ -90,7 +90,7 @@ pub(in crate::cli) enum MigrateCommand {
 /// Flags of `kes cluster migrate cut-over`.
 #[derive(Args)]
 pub(in crate::cli) struct CutOverArgs {
-    /// Switch to the cluster even if the old keystore is lost and the keys cannot be compared
+    /// Switch to the cluster even if the old keystore is lost, or to the keystore even if the cluster cannot keep copies
     #[arg(long)]
     pub(in crate::cli) force: bool,
     #[command(flatten)]

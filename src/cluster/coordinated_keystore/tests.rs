@@ -80,7 +80,11 @@ impl TwoNodeCluster {
 
 fn open(node: Node, seals: &Arc<RecordSealer>, store: &Store) -> Arc<CoordinatedKeyStore<Node>> {
     let store = Arc::new(store.clone());
-    CoordinatedKeyStore::open(node, Arc::clone(seals), store, &Handle::current())
+    CoordinatedKeyStore::open(
+        RaftKeyStore::new(node, Arc::clone(seals)),
+        store,
+        &Handle::current(),
+    )
 }
 
 fn name(name: &str) -> KeyName<'_> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::cut_over::{CutOverError, join_truncated};
 use crate::cluster::admin::ClusterAdmin;
+use crate::machine::level::KEPT_AFTER_MIGRATION_LEVEL;
 use crate::machine::{KeyLocation, Migration, MigrationStep, Op, Rejection, State};
 use crate::raft::{ClusterError, ProposeError, RaftHandle};
 
@@ -35,6 +36,13 @@ pub enum MigrationError {
         .0.len(), join_truncated(.0)
     )]
     Rotated(Vec<String>),
+    /// The cluster can't keep its keys as removed keys after a cut-over to the external keystore.
+    #[error(
+        "the cluster cannot keep its keys for 30 days after the cut-over: that needs feature level \
+         {KEPT_AFTER_MIGRATION_LEVEL}, and space for as many removed keys. Run 'kes cluster upgrade', or purge removed \
+         keys. To cut over anyway, save a snapshot and use --force"
+    )]
+    KeysNotKept,
     /// The keys are already in the requested location.
     #[error("keys are already stored there; nothing to migrate")]
     There,
@@ -110,8 +118,8 @@ impl ClusterAdmin {
 
     /// Compares all keys, then switches to the new keystore. Waits until the switch is complete.
     ///
-    /// `force` applies only to a migration into the cluster. It skips the comparison if the old keystore is
-    /// unreachable.
+    /// In a migration into the cluster, `force` skips the comparison if the old keystore is unreachable. In the other
+    /// direction, it allows a cut-over after which the cluster can't keep its keys.
     ///
     /// # Errors
     ///
@@ -129,6 +137,12 @@ impl ClusterAdmin {
         let nodes = raft.members_that_cannot_migrate(false).await;
         if !nodes.is_empty() {
             return Err(MigrationError::NotEverywhere(nodes));
+        }
+        if !migration.into_cluster
+            && !force
+            && !raft.with_state(State::can_keep_keys_after_migration)
+        {
+            return Err(MigrationError::KeysNotKept);
         }
         let progress = self.migration_progress();
         progress.request_cut_over(migration.id, force);

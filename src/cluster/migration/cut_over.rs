@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use super::copier::ClusterKeyCopier;
 use super::pair::MigrationPair;
+use crate::base::clock::Timestamp;
 use crate::base::task;
 use crate::cluster::coordinated_keystore::CoordinatedKeyStore;
 use crate::cluster::error::{cluster_unavailable, propose_error};
@@ -179,12 +180,14 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
 
 async fn end(replica: &impl Replica, migration: Migration) -> Result<(), CutOverError> {
     let (id, cut_over) = (migration.id, true);
-    let ended = async {
-        let request_id = request_id()?;
-        replica
-            .propose(request_id, Op::EndMigration { id, cut_over })
-            .await
+    let op = match replica.with_state(State::can_keep_keys_after_migration) {
+        true => Op::CutOver {
+            id,
+            at: Timestamp::now(),
+        },
+        false => Op::EndMigration { id, cut_over },
     };
+    let ended = async { replica.propose(request_id()?, op).await };
     match ended.await {
         Ok(_) => Ok(()),
         Err(error) => Err(CutOverError::NotCompared(propose_error(error).to_string())),

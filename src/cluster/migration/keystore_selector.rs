@@ -10,7 +10,6 @@ use crate::base::secret::SecretBytes;
 use crate::cluster::error::{KeyLocationMismatch, cluster_unavailable};
 use crate::cluster::keystore::RaftKeyStore;
 use crate::cluster::replica::Replica;
-use crate::cluster::seals::RecordSealer;
 use crate::keystore::command::{ChangeOutcome, KeyCommand};
 use crate::keystore::remote::CircuitView;
 use crate::keystore::{
@@ -47,14 +46,10 @@ impl<'a, R: Replica> ActiveKeyStores<'a, R> {
 }
 
 impl<R: Replica + Clone> KeyStoreSelector<R> {
-    pub(in crate::cluster) fn new(
-        replica: R,
-        seals: Arc<RecordSealer>,
-        external: Arc<dyn KeyStore>,
-    ) -> Self {
+    pub(in crate::cluster) fn new(records: RaftKeyStore<R>, external: Arc<dyn KeyStore>) -> Self {
         Self {
-            records: RaftKeyStore::for_migration(replica.clone(), seals),
-            replica,
+            replica: records.raft.clone(),
+            records: records.for_migration(),
             external,
         }
     }

@@ -14,7 +14,7 @@ use crate::cluster::error::{
 };
 use crate::cluster::keystore::RaftKeyStore;
 use crate::cluster::replica::Replica;
-use crate::keystore::command::{Change, ChangeOutcome, KeyCommand};
+use crate::keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use crate::keystore::remote::CircuitView;
 use crate::keystore::versions::{DeletedPage, StoredKey, not_restorable, versions_unsupported};
 use crate::keystore::{
@@ -143,7 +143,10 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
         Box::pin(async move {
             match command.change {
-                Change::Create(..) | Change::Delete => {
+                Change::Create(..)
+                | Change::Delete
+                | Change::Restore(Deleted::Key(_), _)
+                | Change::Purge(Deleted::Key(_), _) => {
                     self.change_at_current_location(command).await
                 }
                 Change::DeleteRestorably if matches!(self.place(), KeyLocation::Migrating(_)) => {
@@ -184,12 +187,10 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
         start: Option<&'a str>,
         limit: usize,
     ) -> StoreFuture<'a, DeletedPage> {
-        Box::pin(async move {
-            self.records()
-                .await?
-                .list_deleted(prefix, start, limit)
-                .await
-        })
+        Box::pin(self.read(
+            move |store| store.list_deleted(prefix, start, limit),
+            |_| true,
+        ))
     }
 
     fn list<'a>(
@@ -223,7 +224,7 @@ impl<R: Replica> MigratableKeyStore<R> {
                 }
             }
             KeyLocation::Migrating(_) => Err(cluster_unavailable(
-                "keys cannot be rotated, disabled or restored while they are being migrated",
+                "keys cannot be rotated or disabled while they are being migrated",
             )),
         }
     }

@@ -14,8 +14,9 @@ use crate::cluster::claims::KeyNameLock;
 use crate::cluster::error::cluster_unavailable;
 use crate::cluster::keystore::RaftKeyStore;
 use crate::cluster::replica::Replica;
+use crate::keystore::comparison::{KeyComparison, is_written_value};
 use crate::keystore::{KeyStore, StoreError};
-use crate::migration::conflict::{Conflict, ReconcileOutcome, is_refusal};
+use crate::migration::conflict::{Conflict, ReconcileOutcome, ReconcileStep, is_refusal};
 
 /// The source or target keystore of a migration. Changing a key requires a lock on its name.
 pub(in crate::cluster) enum MigrationSide<'a, R: Replica> {
@@ -98,10 +99,9 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
             Ok(()) | Err(StoreError::Exists) => {}
             Err(error) => return Err(error),
         }
-        match self.get(claim, name).await {
-            Ok(stored) if stored == *value => Ok(KeyCreationOutcome::Value),
-            // An unreadable value can't be the one that was just written.
-            Ok(_) | Err(StoreError::NotAuthentic { .. }) => Ok(KeyCreationOutcome::Other),
+        match is_written_value(self.get(claim, name).await, value) {
+            Ok(true) => Ok(KeyCreationOutcome::Value),
+            Ok(false) => Ok(KeyCreationOutcome::Other),
             // The key was deleted again, or the read returned stale data.
             Err(StoreError::NotFound | StoreError::Deleted { .. }) => Err(cluster_unavailable(
                 "the key disappeared while it was being created",
@@ -237,36 +237,24 @@ impl<R: Replica> MigrationPair<'_, R> {
         name: KeyName<'_>,
         may_remove: bool,
     ) -> Result<ReconcileOutcome, StoreError> {
-        let wanted = match self.from.get(claim, name).await {
-            Ok(wanted) => Some(wanted),
-            Err(StoreError::NotFound | StoreError::Deleted { .. }) => None,
-            Err(error) => return Err(error),
-        };
-        let found = match self.to.get(claim, name).await {
-            Ok(found) => Some(found),
-            Err(StoreError::NotFound | StoreError::Deleted { .. }) => None,
-            Err(StoreError::NotAuthentic { .. }) => return Err(Conflict::Differs.error()),
-            Err(error) => return Err(error),
-        };
-        match (wanted, found) {
-            (None, None) => Ok(ReconcileOutcome::Absent),
-            (Some(wanted), Some(found)) if wanted == found => Ok(ReconcileOutcome::Same),
-            (Some(_), Some(_)) => Err(Conflict::Differs.error()),
-            (None, Some(_)) if may_remove && self.target_has_only_copies => {
-                ignore_not_found(self.to.delete(claim, name).await)?;
-                Ok(ReconcileOutcome::Copied)
-            }
-            (None, Some(_)) => Err(Conflict::Extra.error()),
-            (Some(wanted), None) => {
-                let written = self.to.write(claim, name, &wanted).await?;
+        let (old, new) = (
+            self.from.get(claim, name).await,
+            self.to.get(claim, name).await,
+        );
+        match ReconcileStep::of(KeyComparison::of(old, new)?, |_| {
+            may_remove && self.target_has_only_copies
+        })? {
+            ReconcileStep::None(outcome) => return Ok(outcome),
+            ReconcileStep::Remove(_) => ignore_not_found(self.to.delete(claim, name).await)?,
+            ReconcileStep::Copy(value) => {
+                self.to.write(claim, name, &value).await?;
                 // Read back even after an atomic create, because this will soon be the only copy.
-                let read = self.to.get(claim, name).await?;
-                match written == KeyCreationOutcome::Value && read == wanted {
-                    true => Ok(ReconcileOutcome::Copied),
-                    false => Err(Conflict::Differs.error()),
+                if !is_written_value(self.to.get(claim, name).await, &value)? {
+                    return Err(Conflict::Differs.error());
                 }
             }
         }
+        Ok(ReconcileOutcome::Copied)
     }
 
     /// Returns whether both keystores have the same key under `name`. Doesn't lock the name, so it may observe a
@@ -275,18 +263,7 @@ impl<R: Replica> MigrationPair<'_, R> {
         &self,
         name: KeyName<'_>,
     ) -> Result<bool, StoreError> {
-        let wanted = match self.from.store().get_newest(name).await {
-            Ok(wanted) => wanted,
-            // If the source lacks the key, leave the decision to `reconcile`, which locks the name.
-            Err(StoreError::NotFound | StoreError::Deleted { .. }) => return Ok(false),
-            Err(error) => return Err(error),
-        };
-        match self.to.store().get_newest(name).await {
-            Ok(found) => Ok(found == wanted),
-            Err(
-                StoreError::NotFound | StoreError::Deleted { .. } | StoreError::NotAuthentic { .. },
-            ) => Ok(false),
-            Err(error) => Err(error),
-        }
+        let compared = KeyComparison::read(self.from.store(), self.to.store(), name).await?;
+        Ok(matches!(compared, KeyComparison::Same))
     }
 }

@@ -149,8 +149,17 @@ impl Planner<'_> {
         plan: &mut Plan,
     ) -> Result<(), SealError> {
         let (id, current) = (entry.key.id(), self.own.iter().find(|own| own.is_current()));
-        // Fall back to the current key, because a key's ID changes when it is migrated out of the cluster and back.
-        let own = self.find(id).or(current.filter(|_| entry.is_current()));
+        // A key's ID changes when it is migrated out of the cluster and back. The former ID is then unknown, or belongs to
+        // the copy that the cluster has kept as a removed key.
+        let own = match (self.find(id), current.filter(|_| entry.is_current())) {
+            (Some(copy), Some(current))
+                if copy.owner().is_none()
+                    && self.has_same_first_version(&entry.key, &current.key)? =>
+            {
+                Some(current)
+            }
+            (own, current) => own.or(current),
+        };
         let target = own.map_or(id, |own| own.owner().unwrap_or(own.key.id()));
         let is_current = match own {
             Some(_) => current.is_some_and(|current| current.key.id() == target),

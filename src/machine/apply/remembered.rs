@@ -106,6 +106,8 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::DeleteCopy { .. }
         | Op::BeginMigration { .. }
         | Op::EndMigration { .. }
+        | Op::CutOver { .. }
+        | Op::RetireCopy { .. }
         | Op::PutPolicy { .. }
         | Op::DeletePolicy { .. }
         | Op::AssignIdentity { .. }

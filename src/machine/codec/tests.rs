@@ -456,7 +456,16 @@ fn check_removed_key_rules(golden: &mut Golden) {
         first: Some(sealed(1, 2)),
         wipes: true,
     };
+    let (id, at) = (key_id, key(1, 3).created_at);
+    let retire_copy = Op::RetireCopy {
+        holder: id,
+        name: name(),
+        deleted_at: at,
+        hours: 720,
+    };
     for (what, op) in [
+        ("CutOver", Op::CutOver { id, at }),
+        ("RetireCopy", retire_copy),
         ("RetireKeyRestorably", retire),
         ("MoveDeletedKeys", moved),
         ("RestoreAddedVersion", restore),

@@ -1,19 +1,18 @@
 //! Start of a migration: checks that the two keystores are a valid pair, and marks the new one as incomplete.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures_util::{StreamExt as _, stream};
-
 use super::LiveMigration;
-use crate::base::limits::KEY_COPY_CONCURRENCY;
 use crate::base::name::KeyName;
+use crate::keystore::comparison::{KeyComparison, all_names, find_keys};
+use crate::keystore::proof_entry::is_same_keystore;
+use crate::keystore::replacement::{LookupResult, sample_names};
 use crate::keystore::unavailable::cluster_unavailable;
 use crate::keystore::{KeyStore, StoreError};
 use crate::migration::markers::{
     self, KeystoreUnusable, MigrationMarker, SuccessorStatus, describe_store,
 };
-use crate::migration::rounds::list_all;
 
 /// Maximum number of key names in an error message.
 const REPORTED_NAMES_MAX: usize = 10;
@@ -54,16 +53,48 @@ pub enum MigrationStartError {
         /// Names of some of the affected keys.
         names: String,
     },
+    /// Both configuration sections refer to this keystore.
+    #[error(
+        "`keystore` and 'migrate: from:' are the same keystore ({0}); remove 'migrate' from the configuration"
+    )]
+    SameKeystore(String),
     /// A keystore can't be read.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// Checks that the old keystore (`from`) is safe to serve during a migration. It must contain every key in the new
-/// keystore (`to`).
+/// Checks that the two keystores of a migration are not the same. The cut-over would mark that keystore as moved.
 ///
-/// This holds when a migration starts or resumes, but not after the cut-over, with a wrong path, or with the keystores
-/// swapped. `allows_missing_keys` skips the check.
+/// # Errors
+///
+/// [`MigrationStartError`] if they are the same, or a keystore is unavailable.
+pub async fn ensure_distinct(
+    from: &dyn KeyStore,
+    to: &Arc<dyn KeyStore>,
+) -> Result<(), MigrationStartError> {
+    match is_same_keystore(to, from).await {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(MigrationStartError::SameKeystore(describe_store(from))),
+        Err(error) if error.is_transient() => Err(error.into()),
+        Err(problem) => {
+            tracing::warn!(%problem, "failed to verify that `keystore` and 'migrate: from:' are different keystores");
+            Ok(())
+        }
+    }
+}
+
+/// Returns whether the old keystore of a migration can be served before the new one responds. That is the case if it has
+/// keys, and no marker says that the new one may have been in use.
+///
+/// # Errors
+///
+/// [`StoreError`] if the old keystore is unavailable.
+pub async fn can_serve_alone(from: &dyn KeyStore) -> Result<bool, StoreError> {
+    let has_marker = markers::read_both(from).await?.iter().any(Option::is_some);
+    Ok(!has_marker && matches!(sample_names(from).await, LookupResult::There(_)))
+}
+
+/// Runs [`check_pair`], and removes the markers of an earlier shutdown, because the old keystore is about to be served.
 ///
 /// # Errors
 ///
@@ -73,94 +104,95 @@ pub async fn ensure_pair(
     to: &dyn KeyStore,
     allows_missing_keys: bool,
 ) -> Result<(), MigrationStartError> {
-    // If both keystores were equal at the last shutdown, they are marked as "perhaps moved", because either could be
-    // served next.
-    let moved = markers::read(from, KeyName::MOVED).await?;
-    let moved = moved.as_ref().map(MigrationMarker::parse);
-    let is_perhaps = moved.as_ref().is_some_and(|note| note.is_perhaps);
-    if !is_perhaps {
-        markers::ensure_in_use(from, allows_missing_keys).await?;
-    } else if moved.is_some_and(|note| note.is_in_both)
-        && markers::read(to, KeyName::MOVED).await?.is_none()
-        && !allows_missing_keys
-    {
-        // The new keystore's marker is gone, so a server has used that keystore on its own. A key may have been deleted
-        // and recreated in it.
-        let (store, to) = (describe_store(from), describe_store(to));
-        return Err(KeystoreUnusable::Moved { store, to }.into());
-    }
     if !allows_missing_keys {
-        let (old, new) = tokio::try_join!(names(from), names(to))?;
-        let told =
-            |names: Vec<String>| (describe_store(from), describe_store(to), names.join(", "));
-        let extra = only_in(to, from, new.difference(&old).cloned()).await?;
-        if !extra.is_empty() {
-            let (from, to, names) = told(extra);
-            return Err(MigrationStartError::OnlyInNew { from, to, names });
-        }
-        if is_perhaps {
-            let gone = only_in(from, to, old.difference(&new).cloned()).await?;
-            if !gone.is_empty() {
-                let (from, to, names) = told(gone);
-                return Err(MigrationStartError::OnlyInOld { from, to, names });
-            }
-        }
+        check_pair(from, to).await?;
     }
-    if is_perhaps {
+    if perhaps_moved_marker(from).await?.is_some() {
         // Remove the old keystore's marker first. If it were the only marker left, it would indicate that the keys have
         // moved.
         markers::remove(from, KeyName::MOVED).await?;
         markers::remove(to, KeyName::MOVED).await?;
-        markers::ensure_in_use(from, allows_missing_keys).await?;
+    }
+    Ok(markers::ensure_in_use(from, allows_missing_keys).await?)
+}
+
+/// Checks that the old keystore (`from`) is safe to serve during a migration. It must contain every key in the new
+/// keystore (`to`). Changes nothing.
+///
+/// This holds when a migration starts or resumes, but not after the cut-over, with a wrong path, or with the keystores
+/// swapped.
+///
+/// # Errors
+///
+/// [`MigrationStartError`] if the check fails or a keystore can't be read. The message says what to do.
+pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), MigrationStartError> {
+    let (from_text, to_text) = (describe_store(from), describe_store(to));
+    let marker = perhaps_moved_marker(from).await?;
+    match &marker {
+        None => markers::check_in_use(from).await?,
+        // The new keystore's marker is gone, so a server has used that keystore on its own. A key may have been deleted
+        // and recreated in it.
+        Some(marker) if marker.is_in_both && markers::read(to, KeyName::MOVED).await?.is_none() => {
+            return Err(KeystoreUnusable::Moved {
+                store: from_text,
+                to: to_text,
+            }
+            .into());
+        }
+        Some(_) => {}
+    }
+    let (old, new) = tokio::try_join!(all_names(from), all_names(to))?;
+    let is_extra =
+        |key: &KeyComparison| matches!(key, KeyComparison::OnlyInNew(_) | KeyComparison::Differs);
+    if let Some(names) =
+        find_names(from, to, new.difference(&old).cloned().collect(), is_extra).await?
+    {
+        return Err(MigrationStartError::OnlyInNew {
+            from: from_text,
+            to: to_text,
+            names,
+        });
+    }
+    if marker.is_some()
+        && let Some(names) = find_names(
+            from,
+            to,
+            old.difference(&new).cloned().collect(),
+            KeyComparison::is_difference,
+        )
+        .await?
+    {
+        return Err(MigrationStartError::OnlyInOld {
+            from: from_text,
+            to: to_text,
+            names,
+        });
     }
     Ok(())
 }
 
-/// Returns all key names that `store` lists.
-pub(super) async fn names(store: &dyn KeyStore) -> Result<BTreeSet<String>, StoreError> {
-    let mut names = BTreeSet::new();
-    list_all(store, |page| names.extend(page)).await?;
-    Ok(names)
+/// Returns the marker that a server leaves if it stops while both keystores are equal, so that either can be served next.
+async fn perhaps_moved_marker(from: &dyn KeyStore) -> Result<Option<MigrationMarker>, StoreError> {
+    let text = markers::read(from, KeyName::MOVED).await?;
+    Ok(text
+        .as_ref()
+        .map(MigrationMarker::parse)
+        .filter(|marker| marker.is_perhaps))
 }
 
-/// Filters `names` down to the keys that exist in `store` but not in `other`. A long result is truncated. Each key is
-/// read, because listings can lag and can contain names without a value.
-async fn only_in(
-    store: &dyn KeyStore,
-    other: &dyn KeyStore,
-    names: impl Iterator<Item = String>,
-) -> Result<Vec<String>, StoreError> {
-    let looked_up = stream::iter(names).map(|name| async move {
-        let Some(key) = KeyName::parse(&name) else {
-            // Skip an invalid name, which no request can refer to.
-            return Ok(None);
-        };
-        match store.get_newest(key).await {
-            Err(error) if is_key_missing(&error) => return Ok(None),
-            Ok(_) | Err(StoreError::NotAuthentic { .. }) => {}
-            Err(error) => return Err(error),
-        }
-        match other.get_newest(key).await {
-            Err(error) if is_key_missing(&error) => Ok(Some(name)),
-            Ok(_) | Err(StoreError::NotAuthentic { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
-    });
-    let mut looked_up = looked_up.buffered(KEY_COPY_CONCURRENCY);
-    let mut found = Vec::new();
-    while let Some(name) = looked_up.next().await {
-        found.extend(name?);
-        if found.len() == REPORTED_NAMES_MAX {
-            found.push("...".to_owned());
-            break;
-        }
+/// Returns a list of some of the `names` whose keys `is_wanted` accepts, or `None` if there are none.
+async fn find_names(
+    from: &dyn KeyStore,
+    to: &dyn KeyStore,
+    names: Vec<String>,
+    is_wanted: fn(&KeyComparison) -> bool,
+) -> Result<Option<String>, StoreError> {
+    let found = find_keys(from, to, names, is_wanted, REPORTED_NAMES_MAX).await?;
+    let mut names = Vec::from_iter(found.iter().map(|(name, _)| name.as_str()));
+    if names.len() == REPORTED_NAMES_MAX {
+        names.push("...");
     }
-    Ok(found)
-}
-
-/// Returns whether `error` means that the key doesn't exist.
-pub(super) fn is_key_missing(error: &StoreError) -> bool {
-    matches!(error, StoreError::NotFound | StoreError::Deleted { .. })
+    Ok((!names.is_empty()).then(|| names.join(", ")))
 }
 
 impl LiveMigration {

@@ -7,16 +7,16 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::LiveMigration;
-use super::beginning::is_key_missing;
 use super::suspects::Fingerprint;
 use crate::base::limits::{CLAIMS_INTERVAL, COPY_PAUSE_MAX, STORE_CALL_TIMEOUT};
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::crypto::key_version::KeyVersion;
 use crate::keystore::attempts::RetrySchedule;
+use crate::keystore::comparison::KeyComparison;
 use crate::keystore::unavailable::cluster_unavailable;
 use crate::keystore::{KeyStore, StoreError};
-use crate::migration::conflict::{Conflict, ReconcileOutcome};
+use crate::migration::conflict::{Conflict, ReconcileOutcome, ReconcileStep};
 use crate::migration::rounds::{KeyCopier, compare_all, report_listing_lag};
 
 /// Copies keys until the migration is closed, dropped or cut over.
@@ -158,28 +158,23 @@ impl LiveMigration {
         {
             return wanted.map(|_| ReconcileOutcome::Absent);
         }
-        let wanted = match wanted {
-            Ok(wanted) => Some(wanted),
-            Err(error) if is_key_missing(&error) => None,
-            Err(error) => return Err(error),
-        };
-        match (wanted, found) {
-            (None, Err(error)) if is_key_missing(&error) => Ok(ReconcileOutcome::Absent),
-            (Some(wanted), Ok(found)) if wanted == found => Ok(ReconcileOutcome::Same),
-            // A damaged key must not replace whatever the new keystore has.
-            (Some(wanted), _) if KeyVersion::decode(wanted.expose()).is_err() => {
-                Err(Conflict::Damaged.error())
-            }
-            (Some(_), Ok(_)) | (_, Err(StoreError::NotAuthentic { .. })) => {
-                Err(Conflict::Differs.error())
-            }
-            (None, Ok(found)) if self.suspects.may_have_written(name, &found) => {
+        let is_damaged = wanted
+            .as_ref()
+            .is_ok_and(|value| KeyVersion::decode(value.expose()).is_err());
+        let compared = KeyComparison::of(wanted, found)?;
+        // A damaged key must not replace whatever the new keystore has.
+        if is_damaged && compared.is_difference() {
+            return Err(Conflict::Damaged.error());
+        }
+        match ReconcileStep::of(compared, |found| {
+            self.suspects.may_have_written(name, found)
+        })? {
+            ReconcileStep::None(outcome) => Ok(outcome),
+            ReconcileStep::Copy(value) => self.copy(name, &value).await,
+            ReconcileStep::Remove(found) => {
                 self.remove_copy(name, |again| *again == found).await?;
                 Ok(ReconcileOutcome::Copied)
             }
-            (None, Ok(_)) => Err(Conflict::Extra.error()),
-            (Some(wanted), Err(error)) if is_key_missing(&error) => self.copy(name, &wanted).await,
-            (_, Err(error)) => Err(error),
         }
     }
 }

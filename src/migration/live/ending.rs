@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures_util::{StreamExt as _, stream};
 use tokio::time::timeout;
 
 use super::LiveMigration;
-use super::beginning::{is_key_missing, names};
 use super::fallback::FallbackKeyStore;
-use crate::base::limits::{KEY_COPY_CONCURRENCY, LIVE_COPY_TIMEOUT, LIVE_CUT_OVER_TIMEOUT};
+use crate::base::limits::{LIVE_COPY_TIMEOUT, LIVE_CUT_OVER_TIMEOUT};
 use crate::base::name::KeyName;
+use crate::base::secret::SecretBytes;
+use crate::keystore::comparison::{KeyComparison, all_names, find_keys};
 use crate::keystore::{KeyStore, StoreError};
 use crate::migration::markers::{self, SuccessorStatus};
 
@@ -21,7 +21,9 @@ pub enum CutOverError {
     #[error("migration incomplete: the new keystore does not have all keys yet; see 'kes status'")]
     Incomplete,
     /// The keystores do not have the same keys.
-    #[error("the old and the new keystore do not have the same keys: '{0}' is in only one of them")]
+    #[error(
+        "the old and the new keystore do not have the same keys: '{0}' is in only one of them, or differs"
+    )]
     Differs(String),
     /// The configured keystore is neither the old nor the new one.
     #[error(
@@ -42,6 +44,9 @@ pub enum CutOverError {
     #[error(transparent)]
     Store(#[from] StoreError),
 }
+
+/// Maximum number of differing keys that are compared again while key changes wait. Changes in progress explain only a few.
+const RECHECKED_KEYS_MAX: usize = 1000;
 
 /// Removes the "incomplete" marker from `store`. A permanent failure is only logged.
 async fn remove_incomplete_marker(store: &dyn KeyStore) -> Result<(), StoreError> {
@@ -90,24 +95,36 @@ async fn mark_moved(
 }
 
 impl LiveMigration {
-    /// Makes the new keystore authoritative. `next` is a newly opened handle to that keystore. Key changes wait during
-    /// the cut-over.
+    /// Makes the new keystore authoritative. `next` is a newly opened handle to that keystore. All keys are
+    /// compared first. Key changes wait only while the names, and the keys that seemed to differ, are compared again.
     ///
     /// # Errors
     ///
     /// [`CutOverError`] if the cut-over is not possible now. The old keystore then stays authoritative.
     pub async fn cut_over(&self, next: &dyn KeyStore) -> Result<(), CutOverError> {
+        let checked = async {
+            self.check_cut_over(next, self.note.lock().await.as_ref())
+                .await
+        };
+        timeout(LIVE_CUT_OVER_TIMEOUT, checked)
+            .await
+            .unwrap_or(Err(CutOverError::Busy))?;
+        let names = Vec::from_iter(all_names(&*self.from).await?);
+        let doubtful = find_keys(
+            &*self.from,
+            next,
+            names,
+            KeyComparison::is_difference,
+            RECHECKED_KEYS_MAX,
+        )
+        .await?;
+        let doubtful = Vec::from_iter(doubtful.into_iter().map(|(name, _)| name));
         let cut_over = async {
             let _no_change = self.turn.write().await;
             // Hold the lock, so that the "incomplete" marker can't be written again during the cut-over.
             let note = self.note.lock().await;
-            if note.is_some() && markers::read(next, KeyName::INCOMPLETE).await? != *note {
-                return Err(CutOverError::Another);
-            }
-            if !self.is_complete() {
-                return Err(CutOverError::Incomplete);
-            }
-            if let Some(name) = self.find_differing_key(next).await? {
+            self.check_cut_over(next, note.as_ref()).await?;
+            if let Some(name) = self.find_differing_key(next, doubtful).await? {
                 // Another program has changed one of the keystores.
                 self.mark_incomplete();
                 return Err(CutOverError::Differs(name));
@@ -172,30 +189,32 @@ impl LiveMigration {
         }
     }
 
-    /// Returns the name of a key that differs between the old keystore and `next`, or `None` if there is none. Reads
-    /// each key that only one keystore lists, because listings can lag and can contain names without a value.
-    async fn find_differing_key(&self, next: &dyn KeyStore) -> Result<Option<String>, StoreError> {
-        let (old, new) = tokio::try_join!(names(&*self.from), names(next))?;
-        let differing = old.symmetric_difference(&new).cloned();
-        let compared = stream::iter(differing).map(|name| async move {
-            let Some(key) = KeyName::parse(&name) else {
-                // Skip an invalid name, which no request can refer to.
-                return Ok(None);
-            };
-            let is_same = match tokio::join!(self.from.get_newest(key), next.get_newest(key)) {
-                (Ok(old), Ok(new)) => old == new,
-                (Err(old), Err(new)) if is_key_missing(&old) && is_key_missing(&new) => true,
-                (Err(error), _) | (_, Err(error)) if !is_key_missing(&error) => return Err(error),
-                _ => false,
-            };
-            Ok((!is_same).then_some(name))
-        });
-        let mut compared = compared.buffered(KEY_COPY_CONCURRENCY);
-        while let Some(name) = compared.next().await {
-            if let Some(name) = name? {
-                return Ok(Some(name));
-            }
+    /// Checks that the migration is complete, and that `next` is its new keystore, which has the "incomplete" `marker`.
+    async fn check_cut_over(
+        &self,
+        next: &dyn KeyStore,
+        marker: Option<&SecretBytes>,
+    ) -> Result<(), CutOverError> {
+        if marker.is_some() && markers::read(next, KeyName::INCOMPLETE).await?.as_ref() != marker {
+            return Err(CutOverError::Another);
         }
-        Ok(None)
+        match self.is_complete() {
+            true => Ok(()),
+            false => Err(CutOverError::Incomplete),
+        }
+    }
+
+    /// Returns the name of a key that differs between the old keystore and `next`, or `None` if there is none. Compares the
+    /// `doubtful` keys, and those that only one keystore lists.
+    async fn find_differing_key(
+        &self,
+        next: &dyn KeyStore,
+        mut doubtful: Vec<String>,
+    ) -> Result<Option<String>, StoreError> {
+        let (old, new) = tokio::try_join!(all_names(&*self.from), all_names(next))?;
+        doubtful.extend(old.symmetric_difference(&new).cloned());
+        let mut found =
+            find_keys(&*self.from, next, doubtful, KeyComparison::is_difference, 1).await?;
+        Ok(found.pop().map(|(name, _)| name))
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use super::{CutOverError, LiveMigration, MigrationStartError, ensure_pair};
+use super::{CutOverError, LiveMigration, MigrationStartError, ensure_distinct, ensure_pair};
 use crate::base::limits::{LIVE_CUT_OVER_TIMEOUT, STORE_CALL_TIMEOUT};
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
@@ -106,6 +106,41 @@ async fn existing_keys_are_copied_and_changes_reach_both_keystores() {
     put(&**migration, "after", "4").await;
     assert!(has(&**new, "after", "4").await && has(&**migration, "after", "4").await);
     assert!(!has(&**old, "after", "4").await, "the new one counts alone");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cut_over_compares_the_values_again() {
+    let bench = bench();
+    put(&*bench.old, "key", "1").await;
+    bench.until("").await;
+    bench.new.delete(name("key")).await.expect("deleted");
+    put(&*bench.new, "key", "restored from a backup").await;
+    let refused = bench.migration.cut_over(&*bench.new).await;
+    assert!(
+        matches!(&refused, Err(CutOverError::Differs(name)) if name == "key"),
+        "{refused:?}"
+    );
+    assert!(has(&*bench.migration, "key", "1").await);
+}
+
+#[tokio::test]
+async fn keys_do_not_migrate_to_the_keystore_that_they_are_in() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let directory =
+        |name: &str| Arc::new(FsStore::open(&folder.path().join(name)).expect("a keystore"));
+    let service = FaultStore::new();
+    let stores: [[Arc<dyn KeyStore>; 3]; 2] = [
+        [directory("one"), directory("one"), directory("other")],
+        [Arc::clone(&service) as _, service, FaultStore::new()],
+    ];
+    for [one, same, other] in stores {
+        ensure_distinct(&*one, &other).await.expect("two keystores");
+        let refused = ensure_distinct(&*one, &same).await;
+        assert!(
+            matches!(refused, Err(MigrationStartError::SameKeystore(_))),
+            "{refused:?}"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -35,22 +35,20 @@ impl RunningCluster {
         external: Option<Arc<SharedKeyStore>>,
         can_migrate: bool,
     ) -> Arc<dyn KeyStore> {
-        let (raft, seals) = (self.node.handle().clone(), Arc::clone(&self.seals));
+        let (raft, records) = (self.node.handle().clone(), self.raft_keystore());
         match external {
             Some(external) if can_migrate => {
-                let records = self.raft_keystore();
                 let copying = Arc::clone(&self.copying);
                 let fronted = CoordinatedKeyStore::open_migratable(
-                    raft.clone(),
-                    seals,
+                    records.clone(),
                     external,
                     copying,
                     &Handle::current(),
                 );
                 Arc::new(MigratableKeyStore::new(raft, records, fronted))
             }
-            Some(external) => CoordinatedKeyStore::open(raft, seals, external, &Handle::current()),
-            None => Arc::new(self.raft_keystore()),
+            Some(external) => CoordinatedKeyStore::open(records, external, &Handle::current()),
+            None => Arc::new(records),
         }
     }
 

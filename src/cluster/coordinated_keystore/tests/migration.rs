@@ -6,11 +6,10 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::base::task;
-use crate::cluster::keystore::RaftKeyStore;
 use crate::cluster::migration::{CutOverError, MigratableKeyStore, MigrationProgress};
-use crate::keystore::command::{Change, KeyCommand};
+use crate::keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition, RestoreMode};
 use crate::keystore::memory::Rotate as _;
-use crate::machine::level::KEY_VERSIONS_LEVEL;
+use crate::machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
 use crate::machine::{KeyLocation, MigrationStep};
 use crate::raft::request_id;
 
@@ -27,15 +26,10 @@ fn open_with_progress(
     progress: &Arc<MigrationProgress>,
 ) -> Arc<Migratable> {
     let records = RaftKeyStore::new(node.clone(), Arc::clone(seals));
-    let (seals, store) = (Arc::clone(seals), Arc::new(store.clone()));
+    let store = Arc::new(store.clone());
     let progress = Arc::clone(progress);
-    let fronted = CoordinatedKeyStore::open_migratable(
-        node.clone(),
-        seals,
-        store,
-        progress,
-        &Handle::current(),
-    );
+    let fronted =
+        CoordinatedKeyStore::open_migratable(records.clone(), store, progress, &Handle::current());
     Arc::new(MigratableKeyStore::new(node.clone(), records, fronted))
 }
 
@@ -176,6 +170,68 @@ async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() 
         "{refused:?}"
     );
     store.get(name).await.expect("the key");
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() {
+    let both = MigrationFixture::new(false, SLOW);
+    let level = KEPT_AFTER_MIGRATION_LEVEL;
+    propose(&both.nodes[0], Op::RaiseLevel { level })
+        .await
+        .expect("raised");
+    let store = &both.stores[0];
+    let keys = ["before", "during", "lost", "rotated"];
+    for key in keys {
+        store
+            .create(name(key), value(key.as_bytes()))
+            .await
+            .expect("created");
+    }
+    let rotate = KeyCommand::new(name("rotated"), Change::Rotate(value(b"2")));
+    store.change(&rotate).await.expect("rotated");
+    for key in ["before", "rotated"] {
+        store.delete(name(key)).await.expect("removed");
+    }
+    begin(&both.nodes[0], false).await;
+    store.delete(name("during")).await.expect("removed");
+    both.until_complete().await;
+    both.cut_over(false).await.expect("cut over");
+    both.store.delete(name("lost")).await.expect("lost");
+
+    let (removed, _) = store
+        .list_deleted("", None, 10)
+        .await
+        .expect("removed keys");
+    assert_eq!(Vec::from_iter(removed.iter().map(|key| &*key.name)), keys);
+    let change = async |at: usize, change: fn(Deleted) -> Change| {
+        let command = KeyCommand::new(name(keys[at]), change(Deleted::Key(removed[at].id)));
+        store.change(&command).await
+    };
+    let restore = |key| Change::Restore(key, RestoreMode::OriginalName);
+    // Restoring a key again has no effect.
+    for at in [0, 1, 2, 2] {
+        change(at, restore).await.expect("restored");
+        let stored = both.store.get(name(keys[at])).await.expect("a key");
+        assert!(stored == value(keys[at].as_bytes()), "{}", keys[at]);
+    }
+    assert!(matches!(
+        change(3, restore).await,
+        Err(StoreError::Refused(_))
+    ));
+
+    store.delete(name("before")).await.expect("deleted");
+    store
+        .create(name("before"), value(b"other"))
+        .await
+        .expect("created");
+    assert!(matches!(change(0, restore).await, Err(StoreError::Exists)));
+    change(0, |key| Change::Purge(key, PurgePrecondition::Required))
+        .await
+        .expect("purged");
+    assert!(matches!(
+        change(0, restore).await,
+        Err(StoreError::NotFound)
+    ));
 }
 
 #[tokio::test(start_paused = true)]

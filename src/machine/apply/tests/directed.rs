@@ -657,18 +657,51 @@ fn key_changes_must_match_the_location_of_the_keys() {
 }
 
 #[test]
-fn keys_migrated_out_are_removed_from_the_cluster() {
+fn keys_migrated_out_are_kept_as_removed_keys_from_level_3_on() {
+    for (level, kept) in [(2, 0), (3, 1)] {
+        let mut state = bootstrapped_state();
+        run(&mut state, Op::RaiseLevel { level });
+        run(&mut state, create("k", key(1, 1)));
+        begin(&mut state, 2, false);
+        run(&mut state, Op::CompleteMigration { id: 2 });
+        let end = Op::EndMigration {
+            id: 2,
+            cut_over: true,
+        };
+        assert_eq!(run(&mut state, end), Outcome::Done);
+        assert_eq!(state.key_location(), KeyLocation::Elsewhere);
+        assert_eq!((state.counts().keys, state.counts().deleted), (0, kept));
+    }
+}
+
+#[test]
+fn a_cut_over_that_waits_for_a_claim_keeps_the_key_that_its_holder_creates() {
     let mut state = bootstrapped_state();
-    run(&mut state, create("k", key(1, 1)));
+    run(&mut state, Op::RaiseLevel { level: 3 });
     begin(&mut state, 2, false);
     run(&mut state, Op::CompleteMigration { id: 2 });
-    let end = Op::EndMigration {
-        id: 2,
-        cut_over: true,
-    };
-    assert_eq!(run(&mut state, end), Outcome::Done);
-    assert_eq!(state.key_location(), KeyLocation::Elsewhere);
-    assert_eq!(state.counts().keys, 0);
+    acquire_claim(&mut state, 3);
+    let (name, holder, record) = (|| "k".to_owned(), 3, key(1, 1));
+    let at = record.created_at;
+    assert_eq!(run(&mut state, Op::CutOver { id: 2, at }), Outcome::Done);
+    run(
+        &mut state,
+        Op::CreateCopy {
+            holder,
+            name: name(),
+            record,
+        },
+    );
+    run(
+        &mut state,
+        Op::Release {
+            name: name(),
+            holder,
+        },
+    );
+    let (_, kept) = state.deleted_keys_of("k").next().expect("a removed key");
+    let until = state.hour_after(30 * 24);
+    assert_eq!(kept.stage, crate::machine::DeletedStage::Kept { until });
 }
 
 #[test]

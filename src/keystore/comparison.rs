@@ -1,0 +1,158 @@
+//! Compares the keys of two keystores by their values. Reloads and all kinds of migrations use this module.
+//!
+//! Keys are always read from the primary server, because a replica may still have a key that was deleted.
+
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt as _, stream};
+use tokio::time::timeout;
+
+use super::{KeyStore, StoreError};
+use crate::base::limits::{KEY_COPY_CONCURRENCY, STORE_CALL_TIMEOUT};
+use crate::base::name::KeyName;
+use crate::base::secret::SecretBytes;
+
+/// Number of names that are requested per page of a listing.
+pub(crate) const PAGE_NAMES: usize = 250;
+
+/// How the entries with one name compare in an old and a new keystore.
+pub(crate) enum KeyComparison {
+    /// Neither keystore has the key.
+    Absent,
+    /// Both keystores have the same value.
+    Same,
+    /// The new keystore has another value than the old one, or a value that can't be decrypted.
+    Differs,
+    /// Only the old keystore has the key, with this value.
+    OnlyInOld(SecretBytes),
+    /// Only the new keystore has the key, with this value.
+    OnlyInNew(SecretBytes),
+    /// The entry in the old keystore can't be decrypted, for this reason.
+    OldUndecryptable(StoreError),
+}
+
+impl KeyComparison {
+    /// Compares the results of reading one name from both keystores.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`] if a keystore has failed.
+    pub(crate) fn of(
+        old: Result<SecretBytes, StoreError>,
+        new: Result<SecretBytes, StoreError>,
+    ) -> Result<Self, StoreError> {
+        Ok(match (value_if_present(old), value_if_present(new)) {
+            (Err(error @ StoreError::NotAuthentic { .. }), _) => Self::OldUndecryptable(error),
+            (Ok(_), Err(StoreError::NotAuthentic { .. })) => Self::Differs,
+            (Err(error), _) | (_, Err(error)) => return Err(error),
+            (Ok(None), Ok(None)) => Self::Absent,
+            (Ok(Some(old)), Ok(Some(new))) if old == new => Self::Same,
+            (Ok(Some(_)), Ok(Some(_))) => Self::Differs,
+            (Ok(Some(old)), Ok(None)) => Self::OnlyInOld(old),
+            (Ok(None), Ok(Some(new))) => Self::OnlyInNew(new),
+        })
+    }
+
+    /// Reads the key `name` from both keystores, and compares the values.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`] if a keystore fails.
+    pub(crate) async fn read(
+        old: &dyn KeyStore,
+        new: &dyn KeyStore,
+        name: KeyName<'_>,
+    ) -> Result<Self, StoreError> {
+        let (old, new) = tokio::join!(old.get_newest(name), new.get_newest(name));
+        Self::of(old, new)
+    }
+
+    /// Returns whether clients would notice a switch from one keystore to the other.
+    pub(crate) fn is_difference(&self) -> bool {
+        !matches!(self, Self::Absent | Self::Same)
+    }
+}
+
+fn value_if_present(
+    read: Result<SecretBytes, StoreError>,
+) -> Result<Option<SecretBytes>, StoreError> {
+    match read {
+        Err(StoreError::NotFound | StoreError::Deleted { .. }) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// Returns whether the result of reading a key back from a keystore is the `value` that was written.
+///
+/// # Errors
+///
+/// [`StoreError`] if the keystore has failed, or doesn't have the key.
+pub(crate) fn is_written_value(
+    read: Result<SecretBytes, StoreError>,
+    value: &SecretBytes,
+) -> Result<bool, StoreError> {
+    match read {
+        Err(StoreError::NotAuthentic { .. }) => Ok(false),
+        read => Ok(read? == *value),
+    }
+}
+
+/// Compares the keys `names` in both keystores, several at a time. Returns the first `limit` keys that `is_wanted` accepts.
+///
+/// Listings can lag and can contain names without a value, so only reading a key shows that it is missing.
+///
+/// # Errors
+///
+/// [`StoreError`] if a keystore fails or times out.
+pub(crate) async fn find_keys(
+    old: &dyn KeyStore,
+    new: &dyn KeyStore,
+    names: Vec<String>,
+    is_wanted: fn(&KeyComparison) -> bool,
+    limit: usize,
+) -> Result<Vec<(String, KeyComparison)>, StoreError> {
+    let compared = stream::iter(names).map(|name| async move {
+        // Skip an invalid name, which no request can refer to.
+        let Some(key) = KeyName::parse(&name) else {
+            return Ok(None);
+        };
+        let compared = timeout(STORE_CALL_TIMEOUT, KeyComparison::read(old, new, key)).await;
+        let compared = compared.map_err(|elapsed| StoreError::Unreachable {
+            store: "keystore",
+            source: elapsed.into(),
+        })??;
+        Ok(is_wanted(&compared).then_some((name, compared)))
+    });
+    let mut compared = compared.buffered(KEY_COPY_CONCURRENCY);
+    let mut found = Vec::new();
+    while found.len() < limit
+        && let Some(key) = compared.next().await
+    {
+        let key: Result<_, StoreError> = key;
+        found.extend(key?);
+    }
+    Ok(found)
+}
+
+/// Lists all key names of `store`, and passes each page to `take`.
+pub(crate) async fn list_all(
+    store: &dyn KeyStore,
+    mut take: impl FnMut(Vec<String>),
+) -> Result<(), StoreError> {
+    let mut start: Option<String> = None;
+    loop {
+        let page = store.list("", start.as_deref(), PAGE_NAMES).await?;
+        take(page.names);
+        match page.next {
+            Some(next) => start = Some(next),
+            None => return Ok(()),
+        }
+    }
+}
+
+/// Returns all key names that `store` lists.
+pub(crate) async fn all_names(store: &dyn KeyStore) -> Result<BTreeSet<String>, StoreError> {
+    let mut names = BTreeSet::new();
+    list_all(store, |page| names.extend(page)).await?;
+    Ok(names)
+}

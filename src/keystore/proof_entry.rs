@@ -1,0 +1,130 @@
+//! Finds out whether two configurations refer to the same keystore. Equal keys don't prove that, because a copy has them too.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+
+use super::{KeyStore, StoreError};
+use crate::base::name::KeyName;
+use crate::base::secret::SecretBytes;
+use crate::base::task;
+use crate::crypto::random;
+
+/// Time after which a temporary entry is looked up again, in a keystore whose writes can take a moment to show.
+const ENTRY_RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Returns whether what is written to `one` can be read from `other`. Leaves nothing behind in either keystore.
+///
+/// # Errors
+///
+/// [`StoreError`] if a keystore fails, or `one` rejects the temporary entry.
+pub(crate) async fn is_same_keystore(
+    one: &Arc<dyn KeyStore>,
+    other: &dyn KeyStore,
+) -> Result<bool, StoreError> {
+    match (one.files(), other.files()) {
+        (None, None) => {}
+        (Some(one), Some(other)) => {
+            let marker = one
+                .create_marker()
+                .await
+                .ok_or_else(|| StoreError::Failed {
+                    store: "keystore",
+                    source: "failed to create a file in the directory".into(),
+                })?;
+            let is_seen = other.has_marker(&marker).await;
+            one.remove_marker(marker).await;
+            return is_seen;
+        }
+        _ => return Ok(false),
+    }
+    let entry = ProofEntry::create(one).await?;
+    let name = KeyName::parse_proof(&entry.name).ok_or(StoreError::NotFound)?;
+    let is_seen = match read_entry(other, name).await {
+        Err(StoreError::NotFound | StoreError::NotAuthentic { .. }) => Ok(false),
+        read => read.map(|value| value == entry.value),
+    };
+    entry.remove().await;
+    is_seen
+}
+
+/// Reads a temporary entry that has just been created.
+pub(crate) async fn read_entry(
+    store: &dyn KeyStore,
+    name: KeyName<'_>,
+) -> Result<SecretBytes, StoreError> {
+    match store.get(name).await {
+        Err(StoreError::NotFound) if !store.properties().listing_lag.is_zero() => {
+            tokio::time::sleep(ENTRY_RETRY_PAUSE).await;
+            store.get(name).await
+        }
+        read => read,
+    }
+}
+
+/// A temporary keystore entry with a random name and value. It is removed when it is dropped.
+pub(crate) struct ProofEntry {
+    pub(crate) name: String,
+    pub(crate) value: SecretBytes,
+    /// The keystore that may have the entry. `None` if the entry is known not to exist.
+    store: Option<Arc<dyn KeyStore>>,
+}
+
+impl ProofEntry {
+    /// Creates an entry in `store`.
+    pub(crate) async fn create(store: &Arc<dyn KeyStore>) -> Result<Self, StoreError> {
+        let random = || {
+            random::array::<16>()
+                .map(u128::from_be_bytes)
+                .map_err(|error| StoreError::Failed {
+                    store: "keystore",
+                    source: error.into(),
+                })
+        };
+        let mut entry = Self {
+            name: KeyName::proof_text(random()?),
+            value: SecretBytes::new(format!("{:032x}", random()?).into_bytes()),
+            store: Some(Arc::clone(store)),
+        };
+        let name = KeyName::parse_proof(&entry.name).ok_or(StoreError::NotFound)?;
+        let created = store.create(name, entry.value.clone()).await;
+        if created.as_ref().is_err_and(|error| !error.is_transient()) {
+            entry.store = None;
+        }
+        created.map(|()| entry)
+    }
+
+    /// Removes the entry. A failure is only logged.
+    pub(crate) async fn remove(mut self) {
+        if let Some(store) = &self.store {
+            remove_entry(&**store, &self.name).await;
+        }
+        self.store = None;
+    }
+}
+
+impl Drop for ProofEntry {
+    /// Removes the entry of a probe that was cancelled.
+    fn drop(&mut self) {
+        if let (Some(store), Ok(runtime)) = (self.store.take(), Handle::try_current()) {
+            let name = std::mem::take(&mut self.name);
+            drop(task::spawn_on(&runtime, async move {
+                remove_entry(&*store, &name).await;
+            }));
+        }
+    }
+}
+
+async fn remove_entry(store: &dyn KeyStore, name: &str) {
+    let Some(name) = KeyName::parse_proof(name) else {
+        return;
+    };
+    match store.delete(name).await {
+        Ok(()) | Err(StoreError::NotFound) => {}
+        Err(problem) => tracing::warn!(
+            %problem,
+            "failed to remove the temporary entry '{name}' from the keystore; it can be deleted"
+        ),
+    }
+}
