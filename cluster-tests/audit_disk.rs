@@ -1,86 +1,21 @@
 //! Tests the audit log on a separate disk that fills up, becomes read-only, or loses the file. No request may succeed
 //! without a record.
-//!
-//! Only root may mount file systems, so for other users each test reruns itself as root in a user namespace.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use rustix::process::geteuid;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::audit::{config_at, requests_in};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::server::{Server, TestDirectory, output_within};
+use crate::harness::mount::{Mount, rerun_in_namespace};
+use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
-use crate::isolation::assert_isolated;
 use crate::shared_keystore::request_with_retries;
-
-/// Reruns the test `name` in its own user and mount namespace, and asserts that it passes. Returns `false` without
-/// doing so if the process is already root.
-fn rerun_in_namespace(name: &str) -> bool {
-    if geteuid().is_root() {
-        return false;
-    }
-    let mut command = Command::new("unshare");
-    command
-        .args(["--user", "--map-root-user", "--mount"])
-        .arg(std::env::current_exe().expect("this program"))
-        .args(["--exact", name, "--nocapture"]);
-    let output = output_within(&mut command, 15 * WAIT_TIMEOUT);
-    let told = [output.stdout, output.stderr].concat();
-    let told = String::from_utf8_lossy(&told);
-    assert!(
-        told.contains("running "),
-        "this test mounts file systems, and this host does not let an ordinary user create the namespaces for that: \
-         run the test as root, or allow them (sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone, \
-         kernel.apparmor_restrict_unprivileged_userns): {told}"
-    );
-    // Check the number of passed tests, because the run also succeeds if the name matches no test.
-    let has_passed = output.status.success() && told.contains("1 passed");
-    assert!(has_passed, "{name}, in a namespace of its own: {told}");
-    eprintln!("{told}");
-    true
-}
-
-/// A mount that is unmounted on drop.
-struct Mount(PathBuf);
-
-impl Mount {
-    fn tmpfs(at: &Path, options: &str) -> Self {
-        Self::new(&["-t", "tmpfs", "-o", options, "tmpfs"], at)
-    }
-
-    /// Makes the directory `at` read-only, with its content.
-    fn read_only(at: &Path) -> Self {
-        Self::new(&["--bind", "-o", "ro", at.to_str().expect("a path")], at)
-    }
-
-    fn new(arguments: &[&str], at: &Path) -> Self {
-        assert_isolated();
-        let mut command = Command::new("mount");
-        command.args(arguments).arg(at);
-        let output = output_within(&mut command, WAIT_TIMEOUT);
-        assert!(
-            output.status.success(),
-            "this test mounts file systems, and this host does not allow it; run the test as root, in a container \
-             with CAP_SYS_ADMIN: {output:?}"
-        );
-        Self(at.to_owned())
-    }
-}
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        let mut command = Command::new("umount");
-        output_within(command.arg("--lazy").arg(&self.0), WAIT_TIMEOUT);
-    }
-}
 
 /// Clients that send requests continuously, and the counts of their outcomes.
 struct Load {

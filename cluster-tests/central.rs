@@ -323,13 +323,6 @@ async fn an_edge_server_reports_that_the_central_server_rejects_its_identity() {
             good.replace("https://127", "http://127"),
             "keystore.kes.endpoint: 'http' cannot be used".to_owned(),
         ),
-        (
-            good.replace(
-                &format!("127.0.0.1:{}", central.port),
-                &format!("127.0.0.1:{}", free_port()),
-            ),
-            "failed to connect".to_owned(),
-        ),
     ];
     for (config, expected) in cases {
         let said = startup_error(&TestDirectory::new(), &config);

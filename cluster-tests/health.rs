@@ -293,3 +293,21 @@ fn status_watch_restores_the_terminal_when_interrupted() {
     assert!(screen.contains("\x1b[?25h") && screen.contains("\x1b[?7h"));
     assert!(after.contains("ready"), "{after}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn load_balancers_can_check_with_head_or_a_bare_connection() {
+    let server = Server::with_recorded_config("http.yml");
+    for _ in 0..3 {
+        std::net::TcpStream::connect(server.address()).expect("a connection");
+    }
+    for path in ["/version", "/v1/live", "/v1/ready"] {
+        let response = ClientSettings::named(server.port, "admin")
+            .request(&Request::new("HEAD", path))
+            .await;
+        assert_eq!(response.expect("a response").status, 200, "{path}");
+    }
+    // Cause a line that is logged after those for the bare connections would have been.
+    drop(ClientSettings::anonymous(server.port).get("/version").await);
+    server.until_logged(&["didn't provide a certificate"]);
+    assert_eq!(server.stderr().matches("TLS handshake error").count(), 1);
+}

@@ -389,3 +389,25 @@ fn shares_reconstruct_the_root_key() {
         "{too_few:?}"
     );
 }
+
+#[test]
+fn a_share_of_an_earlier_split_is_named_and_left_out() {
+    let run = TestDirectory::new();
+    let shell = |script: &str| {
+        let script = format!(
+            "kes() {{ '{}' cluster root-key \"$@\"; }}; {script}",
+            env!("CARGO_BIN_EXE_kes")
+        );
+        output_within(&mut run.program("sh", &["-ec", &script]), WAIT_TIMEOUT)
+    };
+    let combined = shell(
+        "kes new --out plain.key
+        for set in old new; do kes split --key plain.key --shares 4 --threshold 3 --out $set.key >$set; done
+        { tail -n 1 old; head -n 3 new; } | kes combine --out combined.key",
+    );
+    assert!(
+        String::from_utf8_lossy(&combined.stderr).contains("share 4 does not belong"),
+        "{combined:?}"
+    );
+    assert_eq!(run.read("combined.key"), run.read("plain.key"));
+}

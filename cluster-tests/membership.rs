@@ -329,3 +329,25 @@ async fn a_node_that_was_replaced_does_not_remove_its_successor() {
     let members = status["members"].as_array().map(Vec::len);
     assert_eq!(members, Some(2), "{status}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_cluster_cannot_confirm_that_a_member_was_removed() {
+    let mut own = Cluster::start(1).await;
+    own.nodes[0].stop();
+    let data = own.nodes[0].run.path("data");
+    own.add("other", free_port(), "");
+    let other = &mut own.nodes[1];
+    let members = format!(
+        "  members:\n    other: {}\n  root_key:",
+        other.cluster_address()
+    );
+    other.replace_in_config("  root_key:", &members);
+    other.start();
+    other.until_ready().await;
+    let reset = other.kes(&["cluster", "reset", "-k", data.to_str().expect("text")]);
+    let error = String::from_utf8_lossy(&reset.stderr);
+    assert!(
+        error.contains("the data belongs to cluster") && data.exists(),
+        "{error}"
+    );
+}

@@ -531,8 +531,8 @@ async fn a_migration_needs_all_nodes() {
 }
 
 /// After the last key was copied, the external keystore is restored from an older backup: one key is missing and
-/// another has a different value. The cut-over must notice this, because it deletes the cluster's copies, which are the
-/// only good ones.
+/// another has a different value. The cut-over must notice this, because the cluster's copies are the only
+/// good ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_over_compares_all_keys_again() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -573,6 +573,14 @@ async fn a_cut_over_compares_all_keys_again() {
     assert!(refused.contains("roll back"), "{refused}");
     std::fs::write(path("replaced"), replaced).expect("restored");
     operate(&cluster, "cut-over").expect("cut over");
+    // The keystore loses a key after the migration has ended. The cluster still has a copy.
+    for node in &mut cluster.nodes {
+        node.set_keystore(&keystore, false);
+        node.reload();
+    }
+    std::fs::remove_file(path("lost")).expect("a key");
+    let restored = cluster.nodes[0].kes(&["key", "restore", "lost", "-k"]);
+    assert!(restored.status.success(), "{restored:?}");
     for (name, made) in data_keys {
         let body = json!({ "ciphertext": made["ciphertext"] }).to_string();
         let decrypt = Request::new("PUT", &format!("/v1/key/decrypt/{name}")).body(body);

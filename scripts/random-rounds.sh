@@ -3,7 +3,7 @@
 #
 #     scripts/random-rounds.sh [SUITE]...
 #
-# Suites (default: all): faults mishaps crashes races leaders migrations protocol procedures power-cuts
+# Suites (default: all): faults mishaps crashes races leaders keystores migrations protocol procedures power-cuts
 # A failure prints the command that reproduces it. Set KES_FAULT_SEED to run the rounds of a specific seed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -23,6 +23,7 @@ run() {
     crashes) KES_CRASH_ROUNDS=100 play crash ;;
     races) KES_RACE_NAMES=500 play azure_race ;;
     leaders) KES_MISHAP_ROUNDS=50 play openbao_leaders ;;
+    keystores) KES_MISHAP_ROUNDS=100 play keystore_rounds ;;
     migrations) KES_MIGRATION_KEYS=800 play migration:: ;;
     protocol) PROPTEST_CASES=6000 scripts/test-filter.sh lib every_order_of_calls ;;
     procedures) KES_PROCEDURES=/ play procedures:: ;;
@@ -31,7 +32,7 @@ run() {
     esac
 }
 
-[ $# -gt 0 ] || set -- faults mishaps crashes races leaders migrations protocol procedures power-cuts
+[ $# -gt 0 ] || set -- faults mishaps crashes races leaders keystores migrations protocol procedures power-cuts
 for suite in "$@"; do
     printf '\n== %s\n' "$suite"
     run "$suite"

@@ -4,10 +4,12 @@
 
 mod azure_race;
 mod fake_services;
+mod keystore_rounds;
 mod live_migration;
 mod moto;
 mod openbao;
 mod openbao_leaders;
 mod openbao_migration;
 mod openbao_standbys;
+mod openbao_start;
 mod unseal_services;

@@ -212,10 +212,6 @@ async fn wrong_settings_are_reported_at_startup() {
     let right = documented_config(&moto);
     let cases = [
         (
-            right.replace(&moto.url(), "http://127.0.0.1:1"),
-            "keystore.aws.secretsmanager.endpoint: aws: keystore unreachable: http://127.0.0.1:1: failed to connect",
-        ),
-        (
             right.replace("accesskey: AKID", "accesskey: ''"),
             "keystore.aws.secretsmanager.credentials: access key and secret key must both be set",
         ),

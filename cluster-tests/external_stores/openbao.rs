@@ -42,7 +42,7 @@ pub(super) fn config(store: &str) -> String {
 }
 
 /// Sets up OpenBao as documented, with the settings `role`. Returns `None` if OpenBao is not available.
-fn set_up(role: &Value) -> Option<(Arc<TestDirectory>, Bao, String)> {
+pub(super) fn set_up(role: &Value) -> Option<(Arc<TestDirectory>, Bao, String)> {
     let run = TestDirectory::new();
     let bao = Bao::start(&run)?;
     bao.mount("kv", "2");
@@ -51,7 +51,7 @@ fn set_up(role: &Value) -> Option<(Arc<TestDirectory>, Bao, String)> {
     Some((run, bao, config))
 }
 
-fn usual_role() -> Value {
+pub(super) fn usual_role() -> Value {
     json!({ "token_policies": "kes", "token_ttl": "20m" })
 }
 
@@ -505,10 +505,6 @@ async fn wrong_settings_are_reported_at_startup_or_reload() {
         (
             config.replace("approle:", "approle:\n      engine: none"),
             "keystore.vault.approle: failed to log in: log in: HTTP 403",
-        ),
-        (
-            config.replace(&bao.url(), "http://127.0.0.1:1"),
-            "keystore.vault.endpoint: failed to log in: http://127.0.0.1:1: failed to connect: connection refused",
         ),
     ];
     for (wrong, expected) in &cases {

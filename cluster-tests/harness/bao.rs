@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use super::server::{TestDirectory, free_port};
+use super::server::{TestDirectory, free_port, output_within};
 use super::wait::{WAIT_TIMEOUT, wait_for};
 
 /// An OpenBao server with on-disk storage. Killed when dropped.
@@ -191,6 +191,21 @@ cluster_addr = "http://127.0.0.1:{cluster}"
         let answer = self.try_root_request("GET", "sys/leader", &json!(null));
         let leader = answer.and_then(|(_, body)| serde_json::from_str::<Value>(&body).ok());
         leader.is_some_and(|leader| leader["is_self"] == true)
+    }
+
+    /// Runs `bao operator raft snapshot COMMAND FILE` against this server. Returns whether it succeeded.
+    pub(crate) fn snapshot(&self, command: &str, file: &str) -> bool {
+        let mut tool = self.run.program(
+            &self.program,
+            &["operator", "raft", "snapshot", command, file],
+        );
+        tool.env("BAO_ADDR", self.url())
+            .env("BAO_TOKEN", &self.token);
+        output_within(&mut tool, WAIT_TIMEOUT).status.success()
+    }
+
+    pub(crate) fn port(&self) -> u16 {
+        self.port
     }
 
     /// Returns the server's base URL.

@@ -22,6 +22,7 @@ pub(crate) mod key_group;
 pub(crate) mod key_model;
 pub(crate) mod load;
 pub(crate) mod moto;
+pub(crate) mod mount;
 pub(crate) mod otlp;
 pub(crate) mod policy_register;
 pub(crate) mod ports;

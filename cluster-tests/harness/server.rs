@@ -277,35 +277,20 @@ impl Server {
         port: u16,
         mut command: Command,
     ) -> Result<Self, String> {
-        let (stdout, stderr) = (format!("{port}.out"), format!("{port}.err"));
         let began = Instant::now();
-        let mut child = command
-            .stdout(File::create(run.path(&stdout)).expect("stdout"))
-            .stderr(File::create(run.path(&stderr)).expect("stderr"))
-            .spawn()
-            .expect("start kes");
+        let mut server = Self::spawn(run, port, &mut command);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let mut started_in = None;
         let listening = poll(WAIT_TIMEOUT, || {
-            if let Some(status) = child.try_wait().expect("wait") {
+            if let Some(status) = server.exit_status() {
                 return Some(Err(status));
             }
             // The port is bound before the server can handle requests, so also wait for the startup message.
             TcpStream::connect_timeout(&address, Duration::from_secs(1)).ok()?;
             started_in.get_or_insert_with(|| began.elapsed());
-            run.read(&stdout)
-                .contains("up and running")
-                .then_some(Ok(()))
+            server.stdout().contains("up and running").then_some(Ok(()))
         });
-        let started_in = started_in.unwrap_or_default();
-        let mut server = Self {
-            child,
-            port,
-            run: Arc::clone(run),
-            stdout,
-            stderr,
-            started_in,
-        };
+        server.started_in = started_in.unwrap_or_default();
         let alive = server.child.try_wait().expect("wait").is_none();
         if listening == Some(Ok(())) && alive {
             return Ok(server);
@@ -314,6 +299,45 @@ impl Server {
         Err(format!(
             "{listening:?}\nstderr:\n{err}\nstdout:\n{out}\ncommand: {command:?}"
         ))
+    }
+
+    fn spawn(run: &Arc<TestDirectory>, port: u16, command: &mut Command) -> Self {
+        let (stdout, stderr) = (format!("{port}.out"), format!("{port}.err"));
+        let child = command
+            .stdout(File::create(run.path(&stdout)).expect("stdout"))
+            .stderr(File::create(run.path(&stderr)).expect("stderr"))
+            .spawn()
+            .expect("start kes");
+        Self {
+            child,
+            port,
+            run: Arc::clone(run),
+            stdout,
+            stderr,
+            started_in: Duration::ZERO,
+        }
+    }
+
+    /// Starts a server with the configuration `server.yml` in `run`, and returns when it waits for something unavailable.
+    pub(crate) fn start_blocked(run: &Arc<TestDirectory>, port: u16) -> Self {
+        let address = format!("127.0.0.1:{port}");
+        let server = Self::spawn(
+            run,
+            port,
+            &mut run.command(&["server", "--config", "server.yml", "--addr", &address]),
+        );
+        server.until_logged(&["the node waits"]);
+        wait_for("an open port", WAIT_TIMEOUT, || {
+            TcpStream::connect(server.address()).ok()
+        });
+        server
+    }
+
+    /// Waits until a server from [`Self::start_blocked`] has started.
+    pub(crate) fn until_up(&self) {
+        wait_for("the start", WAIT_TIMEOUT, || {
+            self.stdout().contains("up and running").then_some(())
+        });
     }
 
     pub(crate) fn stdout(&self) -> String {

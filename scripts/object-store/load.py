@@ -2,11 +2,13 @@
 """Puts and gets small objects until SIGTERM, then prints a summary: load.py URL FAILURES STALL WHAT
 
 URL is a publicly writable bucket, and WHAT is a title for the output. The exit code is 1 if more than FAILURES
-operations failed, or if one took more than STALL seconds.
+operations failed, or if one took more than STALL seconds. With LOAD_KEYS=N in the environment, each object is encrypted with
+one of the keys minio-0 to minio-(N-1) instead of the default key.
 """
 
 import http.client
 import os
+import random
 import re
 import signal
 import sys
@@ -17,6 +19,7 @@ import urllib.parse
 WORKERS = 16
 PAUSE = 0.1  # seconds between the operations of a worker
 TIMEOUT = 60
+KEYS = int(os.environ.get("LOAD_KEYS", "0"))
 
 
 def message(error):
@@ -36,7 +39,11 @@ def main(url, failures_max, stall_max, what):
         started = time.monotonic()
         wrong, content = None, None
         try:
-            connection.request(method, path, body)
+            headers = {}
+            if KEYS and method == "PUT":
+                headers["x-amz-server-side-encryption"] = "aws:kms"
+                headers["x-amz-server-side-encryption-aws-kms-key-id"] = f"minio-{random.randrange(KEYS)}"
+            connection.request(method, path, body, headers)
             answer = connection.getresponse()
             content = answer.read()
             if answer.status != 200:

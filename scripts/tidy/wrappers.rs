@@ -26,6 +26,7 @@ const NEVER_FORWARDED: &[(&str, &str)] = &[
 
 /// Methods that a particular wrapper doesn't forward: wrapper, method and reason.
 const NOT_FORWARDED: &[(&str, &str, &str)] = &[
+    ("ConnectingKeyStore", "has_versions", ONE_VERSION),
     ("CoordinatedKeyStore", "files", NODES_REPLICATE_DELETIONS),
     ("CoordinatedKeyStore", "get_newest", OUTERMOST),
     ("CoordinatedKeyStore", "has_versions", ONE_VERSION),

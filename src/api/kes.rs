@@ -54,7 +54,12 @@ pub(super) async fn respond(
     };
     let mut request = RoutedRequest::new(api, head, &peer, index, path);
     let (operation, expected) = (request.route.operation, request.route.method);
-    let is_method_allowed = head.method == expected || (head.method == "POST" && expected == "PUT");
+    let is_method_allowed = head.method == expected
+        || match head.method {
+            "POST" => expected == "PUT",
+            "HEAD" => is_health_check(operation),
+            _ => false,
+        };
     if let Some(error) = peer_error {
         if is_method_allowed && request.settings.access != Access::Public {
             api.guard().mark_unidentified(&mut request.common);

@@ -315,7 +315,7 @@ pub const ROOT_KEY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Initial pause before a node retries unwrapping its root key.
 pub const UNSEAL_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum pause before a node retries unwrapping its root key. The first pause is [`UNSEAL_PAUSE_MIN`].
-pub const UNSEAL_PAUSE_MAX: Duration = Duration::from_secs(30);
+pub const UNSEAL_PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// Timeout for a membership change, including the time that a new member needs to catch up.
 pub const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(90);

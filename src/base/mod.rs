@@ -29,3 +29,4 @@ pub mod trace;
 pub mod unwritten;
 pub mod user_input;
 pub mod version;
+pub mod watched_files;

@@ -124,6 +124,22 @@ pub(super) fn connect(insecure: InsecureFlag) -> Result<Connection, Failure> {
     connect_with(insecure, &ConnectionFlagOverrides::default())
 }
 
+/// Builds a client like [`connect`] for a process that runs for months. It uses a renewed client certificate, unless the
+/// private key is encrypted.
+pub(super) fn connect_for_service(insecure: InsecureFlag) -> Result<Connection, Failure> {
+    let settings = Settings::from_environment(&ConnectionFlagOverrides::default());
+    let is_plain =
+        files::read(&settings.key_file).is_ok_and(|key| !pem::is_encrypted(key.expose()));
+    let credentials = match settings.credentials()? {
+        Credentials::Certificate { .. } if is_plain => Credentials::Files {
+            chain: settings.cert_file.clone(),
+            key: settings.key_file.clone(),
+        },
+        credentials => credentials,
+    };
+    connection(insecure, &settings, credentials)
+}
+
 /// Builds a client from flags and the environment. Uses a random API key if no credentials are configured.
 pub(super) fn connect_with_optional_credentials(
     insecure: InsecureFlag,

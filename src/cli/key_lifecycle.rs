@@ -267,7 +267,7 @@ pub(super) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
         Err(error) if error.is_api(400, KEY_EXISTS) && args.to.is_none() => {
             Err(Failure::Refused(format!(
                 "{context}there is another key of this name. Use --add to have that one decrypt what the removed key has \
-             encrypted, or --as to restore the removed key under another name"
+             encrypted, --add --hmac to also get the former HMACs back (AWS KMS clients need them), or --as to restore the removed key under another name"
             )))
         }
         restored => restored.or_failure(&context),

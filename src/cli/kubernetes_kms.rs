@@ -20,7 +20,7 @@ pub(super) async fn run(args: &KubernetesKmsArgs) -> Result<(), Failure> {
     };
     let mut interrupt = signal(SignalKind::interrupt()).map_err(signals)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(signals)?;
-    let client = connect::connect(args.insecure)?.client;
+    let client = connect::connect_for_service(args.insecure)?.client;
     let path = Path::new(args.socket.trim_start_matches("unix://"));
     let socket = Socket::bind(path).map_err(|error| Failure::Refused(error.to_string()))?;
     print_stderr(&format!("Listening on {}\n", path.display()));

@@ -276,12 +276,12 @@ async fn the_target_stays_incomplete_until_every_key_was_read() {
     };
     let to = MemoryStore::new();
     assert_eq!(migrate(&from, &to, "*", OnConflict::Fail).await, Ok(1));
-    assert!(crate::migration::check_in_use(&to).await.is_err());
+    assert!(check_in_use(&to).await.is_err());
     assert_eq!(
         migrate(&from.inner, &to, "*", OnConflict::Skip).await,
         Ok(1)
     );
-    crate::migration::check_in_use(&to).await.expect("complete");
+    check_in_use(&to).await.expect("complete");
 }
 
 #[tokio::test]
@@ -432,14 +432,12 @@ async fn a_new_target_is_marked_incomplete_until_all_keys_are_copied() {
     };
     let stopped = migrate(&from, &to, "*", OnConflict::Fail).await;
     assert!(stopped.is_err());
-    crate::migration::check_in_use(&to)
-        .await
-        .expect_err("incomplete");
+    check_in_use(&to).await.expect_err("incomplete");
     let to = to.inner;
     migrate(&from, &to, "*", OnConflict::Skip)
         .await
         .expect("migrated");
-    crate::migration::check_in_use(&to).await.expect("complete");
+    check_in_use(&to).await.expect("complete");
 }
 
 #[test]

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::{Instant, interval_at};
 
 use super::args::ServerArgs;
 use super::dev_trust;
@@ -22,6 +21,7 @@ use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::redaction::redact_keys;
 use crate::base::task;
 use crate::crypto::api_key::ApiKey;
+use crate::keystore::rejected_credentials;
 use crate::node::{
     AppliedSettings, DEFAULT_ADDRESS, DevCredentials, EnabledProtections, FatalFailure, Node,
     NodeError, PreparedConfig, Telemetry, harden, listen_address, local_addresses, run_system,
@@ -34,9 +34,6 @@ use crate::telemetry::traces::TracingState;
 
 /// Lowest acceptable open file limit. Enough for the server's and the cluster's files, plus a few connections.
 const OPEN_FILES_MIN: u64 = 64;
-
-/// Interval at which the TLS files are reloaded automatically.
-const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
 /// Exit code used when an actor (a long-running server task) dies. MinIO KES doesn't use this code, so orchestrators
 /// can recognize the cause.
@@ -56,6 +53,7 @@ pub(super) fn run(args: &ServerArgs) -> ExitCode {
     if args.check {
         return server_check::run(args);
     }
+    rejected_credentials::remember_on_disk();
     let hardening = harden(!args.dev);
     if let Some(files) = hardening.open_files
         && files < OPEN_FILES_MIN
@@ -184,11 +182,20 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
             let address = listen_address(&text)?;
             banner.addresses = banner_addresses(&text, address)?;
             banner.fill(&prepared);
-            // Startup may block until an unseal service or the key share holders provide the root key.
-            let node = tokio::select! {
-                node = Node::start(prepared, address, telemetry) => node?,
-                () = signals.stop() => return Ok(StopReason::Signal),
+            // Startup may block until the keystore, disk space or the root key is available.
+            let (mut starting, mut has_postponed_reload) =
+                (Box::pin(Node::start(prepared, address, telemetry)), false);
+            let node = loop {
+                tokio::select! {
+                    node = &mut starting => break node?,
+                    () = wait_for_stop_signal(&mut signals.interrupt, &mut signals.terminate) => return Ok(StopReason::Signal),
+                    () = signals.hangup.received() => {
+                        consoles.print_stderr("SIGHUP signal received. The configuration is reloaded when the server has started.\n");
+                        has_postponed_reload = true;
+                    }
+                }
             };
+            signals.hangup.is_pending = has_postponed_reload;
             (node, None)
         }
     };
@@ -270,8 +277,29 @@ fn write_private(path: &Path, api_key: &ApiKey) -> std::io::Result<()> {
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
-    /// SIGHUP listener. `None` for a development server, which exits on SIGHUP.
-    hangup: Option<Signal>,
+    hangup: ReloadSignal,
+}
+
+/// The signal SIGHUP, which requests a reload of the configuration.
+struct ReloadSignal {
+    /// `None` for a development server, which exits on SIGHUP.
+    signal: Option<Signal>,
+    /// Whether the signal arrived during startup and has not been acted on.
+    is_pending: bool,
+}
+
+impl ReloadSignal {
+    /// Waits for the signal. It also allows rejected logins again, because the operator may have fixed their cause.
+    async fn received(&mut self) {
+        match &mut self.signal {
+            Some(_) if self.is_pending => self.is_pending = false,
+            Some(signal) => {
+                signal.recv().await;
+                rejected_credentials::forget_logins();
+            }
+            None => std::future::pending().await,
+        }
+    }
 }
 
 impl Signals {
@@ -290,25 +318,17 @@ impl Signals {
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
-            hangup: if is_development {
-                None
-            } else {
-                Some(listen(SignalKind::hangup())?)
+            hangup: ReloadSignal {
+                signal: (!is_development)
+                    .then(|| listen(SignalKind::hangup()))
+                    .transpose()?,
+                is_pending: false,
             },
         })
     }
 
     async fn stop(&mut self) {
         wait_for_stop_signal(&mut self.interrupt, &mut self.terminate).await;
-    }
-
-    async fn reload(hangup: &mut Option<Signal>) {
-        match hangup {
-            Some(hangup) => {
-                hangup.recv().await;
-            }
-            None => std::future::pending().await,
-        }
     }
 }
 
@@ -319,7 +339,6 @@ async fn handle_signals(
     banner: &mut Banner,
     consoles: &OutputStreams,
 ) -> Result<StopReason, NodeError> {
-    let mut tls_timer = interval_at(Instant::now() + TLS_RELOAD_INTERVAL, TLS_RELOAD_INTERVAL);
     let Signals {
         interrupt,
         terminate,
@@ -328,18 +347,11 @@ async fn handle_signals(
     loop {
         tokio::select! {
             () = wait_for_stop_signal(interrupt, terminate) => break,
-            () = Signals::reload(hangup) => {
+            () = hangup.received() => {
                 let Some(path) = config else { continue };
                 // A hanging file system must not keep the node from stopping.
                 tokio::select! {
                     () = reload(&node, path, banner, consoles) => {}
-                    () = wait_for_stop_signal(interrupt, terminate) => break,
-                    death = node.until_fatal_failure() => return shut_down_after_actor_death(node, death).await,
-                }
-            }
-            _ = tls_timer.tick() => {
-                tokio::select! {
-                    () = reload_tls(&node, consoles) => {}
                     () = wait_for_stop_signal(interrupt, terminate) => break,
                     death = node.until_fatal_failure() => return shut_down_after_actor_death(node, death).await,
                 }
@@ -407,26 +419,6 @@ async fn prepare_off_thread(
     task::spawn_blocking(move || runtime.block_on(PreparedConfig::load(&path, &applied)))
         .await
         .unwrap_or(Err(NodeError::ActorUnresponsive("configuration")))
-}
-
-/// Reads the TLS files again. The configuration file is not read, because only a signal applies changes to it.
-async fn reload_tls(node: &Node, consoles: &OutputStreams) {
-    let Some(settings) = node.applied_settings().tls.clone() else {
-        return;
-    };
-    let loaded = task::spawn_blocking(move || settings.load())
-        .await
-        .unwrap_or(Err(NodeError::ActorUnresponsive("configuration")));
-    match loaded {
-        Ok(tls) => {
-            if let Err(error) = node.reload_tls(tls).await {
-                consoles.print_stderr(&format!("Failed to update TLS configuration: {error}\n"));
-            }
-        }
-        Err(error) => {
-            consoles.print_stderr(&format!("Failed to reload TLS configuration: {error}\n"));
-        }
-    }
 }
 
 /// Formats the listen addresses for the banner.

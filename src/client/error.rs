@@ -111,6 +111,9 @@ pub enum ClientError {
     /// The client cannot be set up.
     #[error("kes: failed to set up the client: {0}")]
     Setup(String),
+    /// A file with certificates or a private key is unreadable or invalid.
+    #[error("{0}")]
+    TlsFile(String),
 }
 
 impl ClientError {

@@ -92,6 +92,13 @@ pub enum Credentials {
         /// Private key of the client certificate.
         key: PrivateKeyDer<'static>,
     },
+    /// PEM files, which a new connection reads again if they have changed.
+    Files {
+        /// File with the client certificate, followed by any intermediate certificates.
+        chain: std::path::PathBuf,
+        /// File with the unencrypted private key.
+        key: std::path::PathBuf,
+    },
     /// No client certificate. Most servers reject the connection.
     None,
 }

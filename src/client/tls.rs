@@ -2,22 +2,27 @@
 //!
 //! Pinned certificates are trusted in addition to the system's roots, but only for servers at a loopback address.
 
+mod files;
+mod reloading;
+
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
+use self::reloading::{ReloadingCertificate, ReloadingVerifier};
 use super::error::ClientError;
 use super::{Credentials, TrustedServerCertificates};
+use crate::base::watched_files::Reloaded;
 use crate::crypto::certificate::{self, CertificateRequest};
 use crate::crypto::pem::PemError;
 use crate::crypto::server_verifier::TrustedServerVerifier;
-use crate::crypto::system_roots::system_roots;
+use crate::crypto::system_roots::{system_root_paths, system_roots};
 
 /// Validity of the certificate that is generated for an API key.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
@@ -35,7 +40,7 @@ impl TlsConfigs {
         trust: TrustedServerCertificates,
     ) -> Result<Self, ClientError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let certified_key = certified_key(credentials, &provider)?;
+        let certificate = client_certificate(credentials, &provider)?;
         let (loopback, remote): (Arc<dyn ServerCertVerifier>, Arc<dyn ServerCertVerifier>) =
             match trust {
                 TrustedServerCertificates::Insecure => {
@@ -43,25 +48,31 @@ impl TlsConfigs {
                     (any.clone(), any)
                 }
                 TrustedServerCertificates::Pinned(pinned) => {
-                    let roots = system_roots();
+                    let roots = TrustedRoots {
+                        system: true,
+                        others: None,
+                    };
                     let remote = server_verifier(roots.clone(), Vec::new(), &provider)?;
-                    let loopback = server_verifier(roots, pinned, &provider)?;
-                    (Arc::new(loopback), Arc::new(remote))
+                    match pinned.is_empty() {
+                        true => (Arc::clone(&remote), remote),
+                        false => (server_verifier(roots, pinned, &provider)?, remote),
+                    }
                 }
             };
         Ok(Self {
-            loopback: config(loopback, certified_key.clone(), &provider)?,
-            remote: config(remote, certified_key, &provider)?,
+            loopback: config(loopback, certificate.clone(), &provider)?,
+            remote: config(remote, certificate, &provider)?,
         })
     }
 }
 
-/// Root certificates for verifying a third-party service.
-pub(crate) struct ServiceRootCertificates {
+/// Root certificates for verifying a server.
+#[derive(Clone)]
+pub(crate) struct TrustedRoots {
     /// Whether to trust the system's root certificates.
     pub(crate) system: bool,
-    /// Additional root certificates.
-    pub(crate) others: Vec<CertificateDer<'static>>,
+    /// File or directory with additional root certificates.
+    pub(crate) others: Option<PathBuf>,
 }
 
 /// Builds the TLS configuration for a third-party service, with `credentials` as the client certificate. The caller
@@ -71,31 +82,47 @@ pub(crate) struct ServiceRootCertificates {
 ///
 /// [`ClientError`] if the credentials are invalid, or the private key doesn't match the certificate.
 pub(crate) fn config_for_service(
-    roots: ServiceRootCertificates,
+    roots: TrustedRoots,
     credentials: Credentials,
 ) -> Result<rustls::ClientConfig, ClientError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
-    let certified_key = certified_key(credentials, &provider)?;
-    let mut trusted = roots.others;
-    if roots.system {
-        trusted.extend(system_roots());
-    }
-    let verifier = server_verifier(trusted, Vec::new(), &provider)?;
-    config(Arc::new(verifier), certified_key, &provider)
+    let certificate = client_certificate(credentials, &provider)?;
+    config(
+        server_verifier(roots, Vec::new(), &provider)?,
+        certificate,
+        &provider,
+    )
 }
 
 fn server_verifier(
-    roots: Vec<CertificateDer<'static>>,
+    roots: TrustedRoots,
     pinned: Vec<CertificateDer<'static>>,
     provider: &Arc<CryptoProvider>,
-) -> Result<TrustedServerVerifier, ClientError> {
-    let server = TrustedServerVerifier::new(roots, pinned, provider);
-    server.map_err(|error| ClientError::Setup(error.to_string()))
+) -> Result<Arc<dyn ServerCertVerifier>, ClientError> {
+    let mut paths = Vec::from_iter(roots.others.clone());
+    if roots.system {
+        paths.extend(system_root_paths());
+    }
+    let own_provider = Arc::clone(provider);
+    let read = move || {
+        let mut trusted = roots
+            .others
+            .as_deref()
+            .map_or(Ok(Vec::new()), files::load_ca_certificates)?;
+        if roots.system {
+            trusted.extend(system_roots());
+        }
+        let verifier = TrustedServerVerifier::new(trusted, pinned.clone(), &own_provider);
+        verifier
+            .map(Arc::new)
+            .map_err(|error| ClientError::Setup(error.to_string()))
+    };
+    Ok(Arc::new(ReloadingVerifier(Reloaded::new(paths, read)?)))
 }
 
 fn config(
     verifier: Arc<dyn ServerCertVerifier>,
-    certified_key: Option<Arc<CertifiedKey>>,
+    certificate: Option<Arc<ReloadingCertificate>>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<rustls::ClientConfig, ClientError> {
     let builder = rustls::ClientConfig::builder_with_provider(Arc::clone(provider))
@@ -103,23 +130,32 @@ fn config(
         .map_err(|error| ClientError::Setup(error.to_string()))?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
-    let mut config = match certified_key {
-        Some(key) => builder.with_client_cert_resolver(Arc::new(FixedClientCertificate(key))),
+    let mut config = match certificate {
+        Some(certificate) => builder.with_client_cert_resolver(certificate),
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
 }
 
-fn certified_key(
+/// Returns the certificate that the client presents, or `None` if it has no credentials.
+fn client_certificate(
     credentials: Credentials,
-    provider: &CryptoProvider,
-) -> Result<Option<Arc<CertifiedKey>>, ClientError> {
-    let unusable =
-        |error: &dyn std::error::Error| ClientError::InvalidCredentials(error.to_string());
+    provider: &Arc<CryptoProvider>,
+) -> Result<Option<Arc<ReloadingCertificate>>, ClientError> {
     let (chain, key) = match credentials {
         Credentials::None => return Ok(None),
         Credentials::Certificate { chain, key } => (chain, key),
+        Credentials::Files { chain, key } => {
+            let (paths, provider) = (vec![chain.clone(), key.clone()], Arc::clone(provider));
+            let read = move || {
+                let (chain, key) = files::client_certificate(&chain, &key)?;
+                certified_key(chain, key, &provider)
+            };
+            return Ok(Some(Arc::new(ReloadingCertificate(Reloaded::new(
+                paths, read,
+            )?))));
+        }
         Credentials::ApiKey(api_key) => {
             let request = CertificateRequest {
                 common_name: None,
@@ -134,6 +170,21 @@ fn certified_key(
             (vec![certificate], PrivateKeyDer::Pkcs8(pkcs8))
         }
     };
+    let key = certified_key(chain, key, provider)?;
+    let fixed = Reloaded::new(Vec::new(), move || Ok::<_, ClientError>(Arc::clone(&key)))?;
+    Ok(Some(Arc::new(ReloadingCertificate(fixed))))
+}
+
+fn unusable(error: &dyn std::error::Error) -> ClientError {
+    ClientError::InvalidCredentials(error.to_string())
+}
+
+/// Combines a certificate chain with its private key, after checking that they belong together.
+fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    provider: &CryptoProvider,
+) -> Result<Arc<CertifiedKey>, ClientError> {
     let signing_key = provider
         .key_provider
         .load_private_key(key)
@@ -147,22 +198,7 @@ fn certified_key(
     if key.is_some_and(|key| key.as_ref() != certified) {
         return Err(ClientError::KeyMismatch);
     }
-    Ok(Some(Arc::new(CertifiedKey::new(chain, signing_key))))
-}
-
-/// Always presents the client certificate, whichever CAs the server asks for. KES servers identify clients by public
-/// key.
-#[derive(Debug)]
-struct FixedClientCertificate(Arc<CertifiedKey>);
-
-impl ResolvesClientCert for FixedClientCertificate {
-    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.0))
-    }
-
-    fn has_certs(&self) -> bool {
-        true
-    }
+    Ok(Arc::new(CertifiedKey::new(chain, signing_key)))
 }
 
 /// Verifier that accepts any server certificate. The server must still prove that it has the private key.

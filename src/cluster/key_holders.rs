@@ -14,8 +14,8 @@ struct CollectorState {
     keys: Mutex<Vec<SplitKey>>,
     /// Incremented whenever a root key becomes available, to wake the waiting tasks.
     opened: watch::Sender<u64>,
-    /// Whether node startup is blocked waiting for key shares.
-    is_asked: watch::Sender<bool>,
+    /// What node startup has last waited for, or `None` if it has not been blocked.
+    waits_for: watch::Sender<Option<&'static str>>,
 }
 
 /// A configured root key that is split into shares.
@@ -50,15 +50,23 @@ impl UnsealProgress {
     }
 }
 
-/// The node can't serve requests yet, because it is waiting for key shares. Holds the progress for each missing root
-/// key.
+/// The node can't serve requests yet, because its startup is blocked.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
-#[error("{}", sealed_message(.0))]
-pub struct Sealed(Vec<UnsealProgress>);
+#[error("{}", sealed_message(missing, *waits_for))]
+pub struct Sealed {
+    /// The progress for each root key that needs key shares.
+    missing: Vec<UnsealProgress>,
+    /// What else the node has waited for, if anything.
+    waits_for: Option<&'static str>,
+}
 
-fn sealed_message(missing: &[UnsealProgress]) -> String {
+/// What a node waits for while it is sealed.
+const KEY_SHARES: &str = "key shares";
+
+fn sealed_message(missing: &[UnsealProgress], waits_for: Option<&str>) -> String {
     if missing.is_empty() {
-        return "server is starting".to_owned();
+        let reason = waits_for.map(|what| format!(": waiting for {what}"));
+        return format!("server is starting{}", reason.unwrap_or_default());
     }
     let missing = missing.iter().map(|key| {
         let (id, shares, required) = (key.root_key, key.shares, key.required);
@@ -105,7 +113,7 @@ impl Default for KeyShareCollector {
         Self(Arc::new(CollectorState {
             keys: Mutex::default(),
             opened: watch::Sender::new(0),
-            is_asked: watch::Sender::new(false),
+            waits_for: watch::Sender::new(None),
         }))
     }
 }
@@ -151,13 +159,13 @@ impl KeyShareCollector {
         keys.iter().find(|key| key.id == id)?.whole.clone()
     }
 
-    /// Waits until the root key `id` is available. Also wakes the callers of `until_shares_needed`.
+    /// Waits until the root key `id` is available. Also wakes the callers of `until_startup_is_blocked`.
     pub async fn wait_for_key(&self, id: RootKeyId) -> RootKey {
         let mut opened = self.0.opened.subscribe();
         if let Some(key) = self.keys().iter_mut().find(|key| key.id == id) {
             key.is_awaited = true;
         }
-        self.0.is_asked.send_replace(true);
+        self.record_wait_for(KEY_SHARES);
         loop {
             if let Some(key) = self.key(id) {
                 return key;
@@ -167,9 +175,14 @@ impl KeyShareCollector {
         }
     }
 
-    /// Waits until node startup is blocked on key shares.
-    pub async fn until_shares_needed(&self) {
-        let _ = self.0.is_asked.subscribe().wait_for(|asked| *asked).await;
+    /// Records that node startup is blocked until `what` is available. Clients get `what` as the reason.
+    pub fn record_wait_for(&self, what: &'static str) {
+        self.0.waits_for.send_replace(Some(what));
+    }
+
+    /// Waits until node startup is blocked, on key shares or on something else.
+    pub async fn until_startup_is_blocked(&self) {
+        let _ = self.0.waits_for.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Adds a key share, and reconstructs the root key once there are enough. Entering the same share again has no
@@ -242,11 +255,12 @@ impl KeyShareCollector {
         let keys = self.keys();
         let awaited = keys.iter().filter(|key| key.is_awaited);
         let entered = awaited.map(SplitKey::unseal_progress);
-        Sealed(
-            entered
+        Sealed {
+            missing: entered
                 .filter(|entered| !entered.is_reconstructed())
                 .collect(),
-        )
+            waits_for: self.0.waits_for.borrow().filter(|what| *what != KEY_SHARES),
+        }
     }
 
     fn keys(&self) -> MutexGuard<'_, Vec<SplitKey>> {
@@ -324,7 +338,7 @@ mod tests {
             let (holders, id) = (holders.clone(), key.id());
             async move { holders.wait_for_key(id).await }
         });
-        holders.until_shares_needed().await;
+        holders.until_startup_is_blocked().await;
         let told = format!(
             "server is sealed: root key {} has 2 of 3 key shares; enter key shares with 'kes cluster unseal'",
             key.id()
@@ -333,7 +347,7 @@ mod tests {
         assert_eq!(holders.add_share(shares[2].clone()), Ok(entered(3)));
         assert_eq!(opened.await.expect("opened").expose(), key.expose());
         assert_eq!(holders.add_share(shares[1].clone()), Ok(entered(3)));
-        assert_eq!(holders.sealed(), Sealed(Vec::new()));
+        assert_eq!(holders.sealed().to_string(), "server is starting");
         // The shares are kept for nodes that are still sealed.
         let kept = holders.shares(key.id());
         let kept: Vec<u8> = kept.iter().map(KeyShare::number).collect();

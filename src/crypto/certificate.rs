@@ -26,6 +26,9 @@ use super::api_key::ApiKey;
 use super::random::{self, RandomError};
 use crate::base::identity::Identity;
 
+/// How long before its creation a certificate is valid, so that machines whose clock is behind accept it.
+const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(60 * 60);
+
 /// Latest Unix time that X.509 can represent: the end of the year 9999.
 const LAST_TIME_SECONDS: u64 = 253_402_300_799;
 
@@ -89,7 +92,7 @@ pub fn self_signed(
     let mut params = CertificateParams::default();
     params.serial_number = Some(SerialNumber::from(random::array::<16>()?.to_vec()));
     params.distinguished_name = subject(request.common_name, key);
-    params.not_before = now.into();
+    params.not_before = (now - CLOCK_SKEW_ALLOWANCE).into();
     params.not_after = end_of_lifetime(now, request.not_after)?.into();
     params.subject_alt_names = alternative_names(request)?;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

@@ -1,6 +1,6 @@
 //! Loads the system's trusted CA certificates. `SSL_CERT_FILE` and `SSL_CERT_DIR` override their location.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustls_pki_types::CertificateDer;
 use zeroize::Zeroizing;
@@ -9,6 +9,12 @@ use super::pem;
 use crate::base::{os_error, user_input};
 
 const FILE: &str = "SSL_CERT_FILE";
+
+/// Files with all root certificates of the system, on Debian and on Red Hat.
+const BUNDLES: [&str; 2] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+];
 
 /// Returns the system's trusted root certificates. As in Go, unreadable certificates are skipped without an error.
 pub fn system_roots() -> Vec<CertificateDer<'static>> {
@@ -21,6 +27,16 @@ pub fn system_roots() -> Vec<CertificateDer<'static>> {
         roots.dedup();
     }
     roots
+}
+
+/// Returns the files and directories that change when the system's root certificates do.
+pub fn system_root_paths() -> Vec<PathBuf> {
+    let configured = [FILE, "SSL_CERT_DIR"]
+        .into_iter()
+        .filter_map(|name| std::env::var(name).ok());
+    let configured = configured
+        .flat_map(|paths| Vec::from_iter(std::env::split_paths(user_input::trim_input(&paths))));
+    configured.chain(BUNDLES.map(PathBuf::from)).collect()
 }
 
 /// Returns an error message if `SSL_CERT_FILE` is set but no certificates can be read from that file.

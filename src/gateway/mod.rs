@@ -16,4 +16,6 @@ pub use handle::{KeystoreHandle, KeystoreStatusSnapshot, StoreStatus};
 pub use health::StoreCall;
 #[cfg(test)]
 pub use health::{CallOutcome, Failure, HealthView};
-pub use predefined_keys::{EnsureKeysError, KeyCreationSettings, clients_key_warning, ensure_keys};
+pub use predefined_keys::{
+    EnsureKeyCause, EnsureKeysError, KeyCreationSettings, clients_key_warning, ensure_keys,
+};

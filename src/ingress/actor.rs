@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, WrapFuture};
 use actix_server::{Server, ServerHandle};
@@ -15,10 +15,17 @@ use crate::api::Api;
 use crate::base::exit::ActorExitGuard;
 use crate::base::limits::MAILBOX_CAPACITY;
 use crate::base::published::Published;
+use crate::base::task;
 use crate::telemetry::metrics::Metrics;
 
 /// How often a server that is shutting down checks whether clients are still connected.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How often the TLS files are checked for changes.
+const TLS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often unchanged TLS files are read again. A certificate may have become valid, or the system's roots may have changed.
+const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
 /// Actor that owns the HTTPS server and is the only writer of the TLS settings.
 pub(crate) struct IngressActor {
@@ -41,13 +48,12 @@ impl IngressActor {
         listeners: Listeners,
         workers: usize,
         api: Api,
-        tls: TlsState,
+        tls: Published<TlsState>,
         watch: ActorExitGuard,
     ) -> io::Result<Addr<Self>> {
         let metrics = Arc::clone(&api.metrics);
         let mut expiry = ExpiryWarningTracker::default();
-        expiry.check_expiry(tls.validity_seconds(), &metrics);
-        let tls = Published::new(tls);
+        expiry.check_expiry(tls.load().validity_seconds(), &metrics);
         let server = server(listeners, workers, api, tls.clone())?;
         let handle = server.handle();
         Ok(Self {
@@ -61,6 +67,47 @@ impl IngressActor {
         }
         .start())
     }
+
+    /// Checks the TLS files periodically, and switches to renewed ones. `read_at` is when they were last read.
+    fn watch_tls_files(&self, read_at: Instant, context: &mut Context<Self>) {
+        let (current, is_forced) = (
+            self.tls.load_full(),
+            read_at.elapsed() >= TLS_RELOAD_INTERVAL,
+        );
+        let generation = current.generation;
+        let checked = task::spawn_blocking(move || current.reload_if_changed(is_forced));
+        context.spawn(
+            checked
+                .into_actor(self)
+                .map(move |checked, actor, context| {
+                    let read = checked.ok().flatten();
+                    let read_at = if read.is_some() {
+                        Instant::now()
+                    } else {
+                        read_at
+                    };
+                    // Discard the result if a reload of the configuration has replaced the settings in the meantime.
+                    match read.filter(|_| actor.tls.load().generation == generation) {
+                        Some(Ok(tls)) => actor.replace_tls(tls),
+                        Some(Err(error)) => {
+                            tracing::error!("Failed to reload TLS configuration: {error}");
+                        }
+                        None => {}
+                    }
+                    context.run_later(TLS_CHECK_INTERVAL, move |actor, context| {
+                        if !actor.is_draining {
+                            actor.watch_tls_files(read_at, context);
+                        }
+                    });
+                }),
+        );
+    }
+
+    fn replace_tls(&mut self, tls: TlsState) {
+        self.expiry
+            .check_expiry(tls.validity_seconds(), &self.metrics);
+        self.tls.publish(tls);
+    }
 }
 
 impl Actor for IngressActor {
@@ -68,6 +115,7 @@ impl Actor for IngressActor {
 
     fn started(&mut self, context: &mut Self::Context) {
         context.set_mailbox_capacity(MAILBOX_CAPACITY);
+        self.watch_tls_files(Instant::now(), context);
         if let Some(server) = self.server.take() {
             context.spawn(server.into_actor(self).map(|result, actor, context| {
                 if !actor.is_draining {
@@ -83,9 +131,7 @@ impl Handler<ReplaceTls> for IngressActor {
     type Result = ();
 
     fn handle(&mut self, message: ReplaceTls, _: &mut Self::Context) {
-        self.expiry
-            .check_expiry(message.tls.validity_seconds(), &self.metrics);
-        self.tls.publish(message.tls);
+        self.replace_tls(message.tls);
         // Ignore the error: the sender stopped waiting, but the new settings still apply.
         let _ = message.reply.send(());
     }

@@ -1,5 +1,6 @@
 //! Binds the listen addresses and performs the TLS handshake for accepted connections on the worker threads.
 
+use std::cell::Cell;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
@@ -40,7 +41,7 @@ const RESERVED_DESCRIPTORS: usize = 1024;
 const BACKLOG: i32 = 2048;
 
 /// Binds `address`. Clients can't connect until [`listen`] is called. An unspecified IPv6 address also accepts IPv4
-/// connections.
+/// connections. On Linux the host need not have the address yet.
 ///
 /// # Errors
 ///
@@ -52,7 +53,21 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
         socket.set_only_v6(!address.ip().is_unspecified())?;
     }
     socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
+    match socket.bind(&address.into()) {
+        #[cfg(target_os = "linux")]
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+            match address {
+                SocketAddr::V4(_) => socket.set_freebind_v4(true)?,
+                SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
+            }
+            socket.bind(&address.into())?;
+            tracing::warn!(
+                "this host does not have the address {} yet; no client can connect to {address} until it does",
+                address.ip()
+            );
+        }
+        bound => bound?,
+    }
     Ok(socket.into())
 }
 
@@ -250,8 +265,11 @@ async fn handshake(
     metrics: &Metrics,
 ) -> Option<TlsStream<TcpStream>> {
     let started = Instant::now();
+    let has_data = Cell::new(false);
     let accept = async {
-        let stream = plain_http::refuse(stream).await?;
+        let mut first = [0; 5];
+        has_data.set(stream.peek(&mut first).await? > 0);
+        let stream = plain_http::refuse(stream, first).await?;
         let acceptor = TlsAcceptor::from(Arc::clone(config));
         acceptor.accept(stream).await
     };
@@ -265,6 +283,10 @@ async fn handshake(
         None => (HandshakeOutcome::TimedOut, "i/o timeout".to_owned()),
     };
     metrics.record_handshake(how, started.elapsed());
+    // A connection that ends before its first byte is the health check of a load balancer.
+    if how == HandshakeOutcome::Disconnected && !has_data.get() {
+        return None;
+    }
     let from = address.map_or_else(|| "unknown".to_owned(), |address| address.to_string());
     tracing::info!("http: TLS handshake error from {from}: {reason}");
     None

@@ -17,14 +17,12 @@ const PLAIN_HTTP_RESPONSE: &[u8] =
 const REQUEST_PREFIXES: [&[u8; 5]; 6] =
     [b"GET /", b"HEAD ", b"POST ", b"PUT /", b"DELET", b"OPTIO"];
 
-/// Rejects a connection that starts with a plain HTTP request. Any other connection is returned unread.
+/// Rejects a connection whose `first` bytes are those of a plain HTTP request. Any other connection is returned unread.
 ///
 /// # Errors
 ///
 /// For plain HTTP, responds to the client and returns a TLS error with [`REASON`]. Also returns I/O errors.
-pub(super) async fn refuse(mut stream: TcpStream) -> io::Result<TcpStream> {
-    let mut first = [0; 5];
-    stream.peek(&mut first).await?;
+pub(super) async fn refuse(mut stream: TcpStream, first: [u8; 5]) -> io::Result<TcpStream> {
     if !REQUEST_PREFIXES.contains(&&first) {
         return Ok(stream);
     }

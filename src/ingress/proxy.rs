@@ -12,6 +12,8 @@ use super::connection::peer;
 use super::tls::TlsState;
 use crate::access::{AuthenticationError, Peer};
 use crate::api::{ApiError, Headers};
+use crate::base::base64;
+use crate::crypto::certificate::identity_of;
 use crate::crypto::pem;
 
 /// Returns the original client of a request that a trusted proxy has forwarded, or `None` if the peer is not a proxy.
@@ -54,26 +56,38 @@ pub(super) fn forwarded_peer(
     Ok(Some(client))
 }
 
-/// Parses the first certificate of a URL-encoded PEM text, in which `+` stands for a space.
+/// Parses the first certificate in a header value. It has one of these forms:
+///
+/// * URL-encoded PEM, in which `+` stands for a space only if it does so in the first line (nginx, AWS);
+/// * the same as the field `Cert` of `X-Forwarded-Client-Cert` (Envoy);
+/// * base64 without the PEM markers, optionally URL-encoded, with commas between certificates (HAProxy, Traefik).
 fn parse_certificate(value: &[u8]) -> Result<CertificateDer<'static>, ApiError> {
-    if !has_valid_escapes(value) {
-        return Err(ApiError::InvalidForwardedCertificate);
-    }
-    let spaced: Vec<u8> = value
-        .iter()
-        .map(|&byte| if byte == b'+' { b' ' } else { byte })
-        .collect();
-    let unescaped: Vec<u8> = percent_decode(&spaced).collect();
-    let blocks = pem::blocks(&unescaped);
-    match blocks.into_iter().next() {
-        Some(block) if block.label == "CERTIFICATE" => {
-            let certificate = CertificateDer::from(block.der.to_vec());
-            match crate::crypto::certificate::identity_of(&certificate) {
-                Ok(_) => Ok(certificate),
-                Err(_) => Err(ApiError::InvalidForwardedCertificate),
-            }
-        }
-        _ => Err(ApiError::InvalidForwardedCertificate),
+    let parse = || {
+        let value = certificate_field(std::str::from_utf8(value).ok()?)?;
+        let value = match value.contains("BEGIN+") {
+            true => value.replace('+', " "),
+            false => value.to_owned(),
+        };
+        let text = has_valid_escapes(value.as_bytes())
+            .then(|| Vec::from_iter(percent_decode(value.as_bytes())))?;
+        let der = match pem::blocks(&text).into_iter().next() {
+            Some(block) => (block.label == "CERTIFICATE").then(|| block.der.to_vec())?,
+            None => base64::decode(text.split(|byte| *byte == b',').next()?).ok()?,
+        };
+        let certificate = CertificateDer::from(der);
+        identity_of(&certificate).is_ok().then_some(certificate)
+    };
+    parse().ok_or(ApiError::InvalidForwardedCertificate)
+}
+
+/// Returns the field `Cert` if `value` has Envoy's form, and all of `value` otherwise. Returns `None` if there are several
+/// such fields, because the client may have supplied one of them.
+fn certificate_field(value: &str) -> Option<&str> {
+    let mut fields = value.split("Cert=\"").skip(1);
+    match (fields.next(), fields.next()) {
+        (None, _) => Some(value),
+        (Some(field), None) => Some(field.split_once('"')?.0),
+        (Some(_), Some(_)) => None,
     }
 }
 
@@ -134,6 +148,38 @@ mod tests {
             headers.append("x-forwarded-for", value);
         }
         assert_eq!(headers.last("x-forwarded-for"), Some(&b"192.0.2.7"[..]));
+    }
+
+    #[test]
+    fn the_forms_of_common_proxies_are_accepted() {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let parameters = rcgen::CertificateParams::new(vec![">".repeat(9)]).expect("parameters");
+        let der = parameters
+            .self_signed(&key)
+            .expect("a certificate")
+            .der()
+            .clone();
+        let bare = base64::encode(&der);
+        assert!(bare.contains('+'));
+        let pem = format!("-----BEGIN CERTIFICATE-----\n{bare}\n-----END CERTIFICATE-----\n");
+        let aws = pem.replace(' ', "%20").replace('\n', "%0A");
+        let nginx = aws.replace('+', "%2B");
+        let envoy = format!("Hash=00;Cert=\"{nginx}\";Subject=\"CN=a\"");
+        for value in [
+            &aws,
+            &nginx,
+            &nginx.replace("%20", "+"),
+            &envoy,
+            &bare,
+            &format!("{bare},AAAA"),
+        ] {
+            assert_eq!(
+                parse_certificate(value.as_bytes()).ok().as_ref(),
+                Some(&der),
+                "{value}"
+            );
+        }
+        assert!(parse_certificate(format!("{envoy},{envoy}").as_bytes()).is_err());
     }
 
     #[test]

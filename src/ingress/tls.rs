@@ -4,8 +4,8 @@ mod client_verifier;
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
@@ -20,6 +20,7 @@ use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
 use crate::base::os_error;
 use crate::base::secret::SecretString;
+use crate::base::watched_files::WatchedFiles;
 use crate::crypto::certificate::{has_dns_or_ip_san, validity};
 use crate::crypto::chain::FallbackVerifier;
 use crate::crypto::pem::{self, PemError};
@@ -112,6 +113,16 @@ pub struct TlsState {
     pub(super) verifier: Option<Arc<dyn ClientCertVerifier>>,
     /// Number that distinguishes these settings from all others of this process.
     pub(super) generation: u64,
+    /// `None` for a development server, which has no TLS files.
+    source: Option<Arc<TlsSource>>,
+}
+
+/// The files from which TLS settings were loaded.
+struct TlsSource {
+    files: TlsFiles,
+    clients: ClientAuth,
+    /// The watched files, and whether the last check found a change.
+    watched: Mutex<(WatchedFiles, bool)>,
 }
 
 /// Error from setting up TLS.
@@ -177,10 +188,39 @@ impl TlsState {
         clients: ClientAuth,
         proxy: ProxySettings,
     ) -> Result<Self, TlsError> {
+        let paths = [files.key.clone(), files.certificate.clone()];
+        let watched = WatchedFiles::new(paths.into_iter().chain(files.client_ca.clone()).collect());
+        let source = TlsSource {
+            files: files.clone(),
+            clients,
+            watched: Mutex::new((watched, false)),
+        };
         let provider = provider();
         let key = load_key(files, &provider)?;
         let roots = client_roots(files.client_ca.as_deref(), clients.verified)?;
-        Self::new(&provider, key, roots, clients, proxy)
+        Ok(Self {
+            source: Some(Arc::new(source)),
+            ..Self::new(&provider, key, roots, clients, proxy)?
+        })
+    }
+
+    /// Reads the TLS files again if `is_forced` is set, or if the previous call found a change and this one finds no further
+    /// change. A renewal writes several files, one after the other. Returns `None` if the files are not read. Blocks.
+    pub(super) fn reload_if_changed(&self, is_forced: bool) -> Option<Result<Self, TlsError>> {
+        let source = self.source.as_ref()?;
+        // Ignore poisoning: the worst consequence is a late reload.
+        let (watched, was_changing) = &mut *source
+            .watched
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let is_changing = watched.take_change();
+        let is_due = std::mem::replace(was_changing, is_changing) || is_forced;
+        (is_due && !is_changing).then(|| {
+            let next = Self::load(&source.files, source.clients, self.proxy.clone())?;
+            next.validity
+                .check_can_replace(&self.validity, Timestamp::now())?;
+            Ok(next)
+        })
     }
 
     /// Builds the TLS settings of a development server from an in-memory certificate and key.
@@ -238,6 +278,7 @@ impl TlsState {
             open,
             proxy,
             validity: Validity(validity),
+            source: None,
         })
     }
 

@@ -8,7 +8,7 @@ use crate::audit::{AuditLogUnwritable, Overloaded};
 use crate::cache::LoadError;
 use crate::gateway::StoreCall;
 use crate::keystore::StoreError;
-use crate::keystore::unavailable::{CLUSTER_STORE, NodeOutdated};
+use crate::keystore::unavailable::{CLUSTER_STORE, NodeOutdated, NotConnected};
 use crate::raft::ClusterError;
 use crate::telemetry::metrics::Rejection;
 use crate::wire::error::{
@@ -178,6 +178,12 @@ fn store_error_response(call: StoreCall, error: &StoreError) -> StatusAndMessage
             | StoreCall::Change,
         ) => {
             return (404, Cow::Borrowed(KEY_NOT_FOUND));
+        }
+        (StoreError::Unavailable { source, .. }, _) if source.is::<NotConnected>() => {
+            return (
+                503,
+                Cow::Borrowed("server is starting: waiting for the keystore"),
+            );
         }
         (StoreError::Unavailable { store, source }, _) if *store == CLUSTER_STORE => {
             if let Some(outdated) = source.downcast_ref::<NodeOutdated>() {

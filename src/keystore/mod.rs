@@ -9,6 +9,7 @@ pub mod aws;
 pub mod azure;
 pub mod command;
 pub(crate) mod comparison;
+pub mod connecting;
 #[cfg(test)]
 pub(crate) mod contract;
 mod directory;
@@ -37,6 +38,7 @@ pub(crate) mod minio_compatibility;
 pub mod pkcs11;
 pub(crate) mod proof_entry;
 pub mod recent_uses;
+pub mod rejected_credentials;
 pub mod remote;
 pub mod replacement;
 pub mod rest;

@@ -1,6 +1,6 @@
 //! Wraps this server's secrets with a key in a hardware security module (HSM), through PKCS #11.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use cryptoki::object::{Attribute, KeyType, ObjectClass, ObjectHandle};
 use cryptoki::session::{Session, UserType};
 use cryptoki::slot::Slot;
 use cryptoki::types::{AuthPin, Ulong};
-use sha2::{Digest as _, Sha256};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use super::rejected_credentials::CredentialRecord;
 use super::wrapping::WrappingKey;
 use super::{StoreError, StoreFuture};
 use crate::base::secret::{SecretBytes, SecretString};
@@ -25,18 +25,19 @@ use crate::crypto::random;
 
 const STORE: &str = "pkcs11";
 
-/// Timeout for one wrap or unwrap. It is long because the HSM may be on the network.
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for one wrap or unwrap. It is long because the module of a network HSM tries failed devices first.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 const IV_BYTES: usize = 12;
 const TAG_BITS: u64 = 128;
 
-/// Hashes of rejected PINs, each combined with its module and token. A rejected PIN is never sent again, because a few
-/// wrong PINs lock the token.
-static WRONG_PINS: std::sync::Mutex<BTreeSet<[u8; 32]>> = std::sync::Mutex::new(BTreeSet::new());
+/// Digests of rejected PINs that are not recorded on disk. A rejected PIN is never sent again, because a few wrong PINs lock
+/// the token.
+static WRONG_PINS: std::sync::Mutex<BTreeSet<String>> = std::sync::Mutex::new(BTreeSet::new());
 
-/// Serializes all use of PKCS #11 modules, because a process can't initialize a module twice at the same time.
-static MODULE_LOCK: Mutex<()> = Mutex::const_new(());
+/// The loaded PKCS #11 modules. They are never unloaded, because some modules crash on that. The lock also serializes their
+/// use, because a process can't initialize a module twice at the same time.
+static MODULES: Mutex<BTreeMap<PathBuf, Pkcs11>> = Mutex::const_new(BTreeMap::new());
 
 /// Location of the HSM key, and the PIN to access it.
 #[derive(Clone)]
@@ -70,12 +71,8 @@ impl Pkcs11WrappingKey {
     ) -> Result<Vec<u8>, StoreError> {
         let key = self.clone();
         let done = async move {
-            let turn = MODULE_LOCK.lock().await;
-            let done = task::spawn_blocking(move || {
-                let done = key.in_module(work);
-                drop(turn);
-                done
-            });
+            let mut modules = MODULES.lock().await;
+            let done = task::spawn_blocking(move || key.in_module(&mut modules, work));
             done.await
                 .unwrap_or_else(|_| Err(failed("the module has crashed")))
         };
@@ -90,14 +87,24 @@ impl Pkcs11WrappingKey {
 
     fn in_module(
         &self,
+        modules: &mut BTreeMap<PathBuf, Pkcs11>,
         work: impl FnOnce(&Session, ObjectHandle) -> Result<Vec<u8>, Error>,
     ) -> Result<Vec<u8>, StoreError> {
         let module = Pkcs11::new(&self.config.module).map_err(|error| {
             let path = self.config.module.display();
             failed(format!("failed to load '{path}': {error}"))
         })?;
+        modules
+            .entry(self.config.module.clone())
+            .or_insert_with(|| module.clone());
         let arguments = CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK);
-        module.initialize(arguments).map_err(unavailable)?;
+        module.initialize(arguments).map_err(|error| match error {
+            Error::Pkcs11(RvError::GeneralError, _) => failed(
+                "the module failed to initialize (CKR_GENERAL_ERROR); check that this user can read its configuration and \
+                 its tokens",
+            ),
+            error => unavailable(error),
+        })?;
         let done = self.in_session(&module, work);
         // Ignore the error: it doesn't affect the result of the operation.
         let _ = module.finalize();
@@ -109,9 +116,19 @@ impl Pkcs11WrappingKey {
         module: &Pkcs11,
         work: impl FnOnce(&Session, ObjectHandle) -> Result<Vec<u8>, Error>,
     ) -> Result<Vec<u8>, StoreError> {
-        let session = module.open_ro_session(self.slot(module)?);
+        let slot = self.slot(module)?;
+        // Some devices have no read-only sessions, and write-protected ones have no others.
+        let session = module
+            .open_rw_session(slot)
+            .or_else(|_| module.open_ro_session(slot));
         let session = session.map_err(unavailable)?;
-        self.log_in(&session)?;
+        if module
+            .get_token_info(slot)
+            .map_err(unavailable)?
+            .login_required()
+        {
+            self.log_in(&session)?;
+        }
         let wanted = [
             Attribute::Class(ObjectClass::SECRET_KEY),
             Attribute::KeyType(KeyType::AES),
@@ -148,23 +165,22 @@ impl Pkcs11WrappingKey {
     }
 
     fn log_in(&self, session: &Session) -> Result<(), StoreError> {
+        const REJECTED: &str = "the token has rejected the PIN";
         let wrong = || {
-            failed(
-                "the token has rejected the PIN; it is not sent again, as that could lock the token: correct it",
-            )
+            failed(format!(
+                "{REJECTED}; it is not sent again, as that could lock the token: correct it"
+            ))
         };
-        let mut hash = Sha256::new();
-        for part in [
+        let record = CredentialRecord::of_pin(&[
             self.config.module.as_os_str().as_encoded_bytes(),
             self.config.token.as_bytes(),
             self.config.pin.expose().as_bytes(),
-        ] {
-            hash.update(part.len().to_be_bytes());
-            hash.update(part);
+        ]);
+        if let Some(message) = record.earlier_rejection() {
+            return Err(failed(message));
         }
-        let print = <[u8; 32]>::from(hash.finalize());
         let mut wrong_pins = WRONG_PINS.lock().unwrap_or_else(PoisonError::into_inner);
-        if wrong_pins.contains(&print) {
+        if wrong_pins.contains(record.id()) {
             return Err(wrong());
         }
         let pin = AuthPin::from(self.config.pin.expose());
@@ -174,7 +190,9 @@ impl Pkcs11WrappingKey {
                 RvError::PinIncorrect | RvError::PinLenRange | RvError::PinInvalid,
                 _,
             )) => {
-                wrong_pins.insert(print);
+                if !record.record_rejection(REJECTED) {
+                    wrong_pins.insert(record.id().to_owned());
+                }
                 Err(wrong())
             }
             Err(Error::Pkcs11(RvError::PinLocked, _)) => {
@@ -193,9 +211,12 @@ impl WrappingKey for Pkcs11WrappingKey {
             let encrypt = move |session: &Session, key| {
                 let mut used = iv;
                 let parameters = GcmParams::new(&mut used, &[], Ulong::new(TAG_BITS))?;
-                session.encrypt(&Mechanism::AesGcm(parameters), key, secret.expose())
+                let encrypted =
+                    session.encrypt(&Mechanism::AesGcm(parameters), key, secret.expose())?;
+                // Some devices replace the IV with one of their own.
+                Ok([&used[..], &encrypted].concat())
             };
-            Ok([&iv[..], &self.with_key(encrypt).await?].concat())
+            self.with_key(encrypt).await
         })
     }
 

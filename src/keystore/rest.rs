@@ -13,6 +13,9 @@ use super::remote::{
 use crate::base::base64;
 use crate::base::secret::SecretBytes;
 
+/// Parts of the error messages of rustls that indicate wrong TLS settings. The HTTP client reports these errors only as text.
+const TLS_MISMATCHES: [&str; 3] = ["certificate", "corrupt message", "unknownca"];
+
 /// Error from opening a remote keystore. Names the setting to check.
 #[derive(Debug, thiserror::Error)]
 #[error("{section}.{setting}: {problem}")]
@@ -20,6 +23,7 @@ pub struct RestOpenError {
     section: &'static str,
     setting: String,
     problem: String,
+    is_transient: bool,
 }
 
 impl RestOpenError {
@@ -29,7 +33,25 @@ impl RestOpenError {
             section,
             setting: setting.to_owned(),
             problem: problem.into(),
+            is_transient: false,
         }
+    }
+
+    /// Marks the error as transient if `is_unavailable` is set. A failed TLS handshake is an exception: it means that a
+    /// setting is wrong, unless the clock has not been set yet.
+    pub(super) fn transient_if(self, is_unavailable: bool) -> Self {
+        let problem = self.problem.to_ascii_lowercase();
+        let is_tls_mismatch = TLS_MISMATCHES.iter().any(|text| problem.contains(text))
+            && !problem.contains("not valid before");
+        Self {
+            is_transient: is_unavailable && !is_tls_mismatch,
+            ..self
+        }
+    }
+
+    /// Returns whether the service is unavailable, so that a retry with the same settings may succeed.
+    pub fn is_transient(&self) -> bool {
+        self.is_transient
     }
 
     /// Formats the error for a different config section. Used for services that are configured outside of `keystore`.
@@ -49,6 +71,7 @@ impl RestOpenError {
             false => "endpoint",
         };
         Self::new(section, setting, format!("failed to log in: {error}"))
+            .transient_if(error.is_outage())
     }
 }
 

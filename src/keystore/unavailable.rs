@@ -28,8 +28,21 @@ pub(crate) fn cluster_unavailable(
 #[error("{0}")]
 pub struct NodeStarting(pub String);
 
-/// Returns whether `error` only means that this node is still waiting for its cluster. This doesn't count as a keystore
-/// failure.
+/// The keystore has not been available since the server started. Holds the last error, which clients don't get.
+#[derive(Debug, thiserror::Error)]
+#[error("not available since the start: {0}")]
+pub struct NotConnected(String);
+
+/// Builds the retryable error of a keystore that has not been available since the server started.
+pub fn not_connected(reason: &str) -> StoreError {
+    StoreError::Unavailable {
+        store: "keystore",
+        source: NotConnected(reason.to_owned()).into(),
+    }
+}
+
+/// Returns whether `error` only means that this node is still waiting for its cluster or its keystore. This doesn't count as
+/// a keystore failure.
 pub fn is_node_starting(error: &StoreError) -> bool {
-    matches!(error, StoreError::Unavailable { source, .. } if source.is::<NodeStarting>())
+    matches!(error, StoreError::Unavailable { source, .. } if source.is::<NodeStarting>() || source.is::<NotConnected>())
 }

@@ -3,8 +3,10 @@
 //! Nothing is created or changed. The check logs in to external services, but sends them only read-only requests.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::error::NodeError;
+use super::keystore::MIGRATE_FROM;
 use super::prepare::{NonKeystoreConfig, key_creator};
 use super::tls::TlsSettings;
 use super::writable::{check_created_directory, check_directory};
@@ -19,14 +21,11 @@ use crate::keystore::encrypted_fs::EncryptedFsStore;
 use crate::keystore::kes::KesStore;
 use crate::keystore::vault::VaultStore;
 use crate::keystore::{KeyStore, StoreError};
-use crate::migration::check_in_use;
+use crate::migration::{check_in_use, check_pair};
 use crate::storage::{DataDir, DirError};
 
 /// Key name used to test read permission. This key is never written.
 const ABSENT_KEY: &str = "kes-server-check";
-
-/// Configuration section of a migration's old keystore.
-const MIGRATE_FROM: &str = "migrate.from";
 
 /// Findings from a configuration check that passed.
 #[derive(Default)]
@@ -84,21 +83,40 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
             format!("{problem}; the server would start, and retry until the file is writable")
         }));
     }
-    // The target keystore of a migration is expected to be incomplete.
-    let must_be_complete = config.migrate.is_none() && !config.allow_missing_keys;
-    if let Some(migrate) = config.migrate {
-        check_keystore(MIGRATE_FROM, migrate.from, false, None, &mut findings).await?;
+    let is_migrating = config.migrate.is_some();
+    let mut opened = Vec::new();
+    let checked = async {
+        if let Some(migrate) = config.migrate {
+            check_keystore(MIGRATE_FROM, migrate.from, None, &mut opened, &mut findings).await?;
+        }
+        check_keystore(
+            "keystore",
+            config.keystore,
+            Some(&creator),
+            &mut opened,
+            &mut findings,
+        )
+        .await?;
+        match opened.as_slice() {
+            _ if config.allow_missing_keys => {}
+            [from, to] => check_pair(&**from, &**to).await?,
+            // In a migration this is the old keystore, because the directory of the new one doesn't exist yet.
+            [store] => check_in_use(&**store).await?,
+            _ => {}
+        }
+        Ok::<_, NodeError>(())
+    };
+    let checked = checked.await;
+    for store in opened {
+        // Close the keystore to end its login session, if it has one.
+        let _ = store.close().await;
     }
-    let clients = Some(&creator);
-    check_keystore(
-        "keystore",
-        config.keystore,
-        must_be_complete,
-        clients,
-        &mut findings,
-    )
-    .await?;
-    Ok(findings)
+    if is_migrating {
+        findings.unchecked.push(format!(
+            "that `keystore` and `{MIGRATE_FROM}` differ, which only a write can prove"
+        ));
+    }
+    checked.map(|()| findings)
 }
 
 /// Checks that a node could use the data directory at `path`. A running node may be using the directory.
@@ -116,13 +134,13 @@ fn check_data_directory(path: &Path) -> Result<(), DirError> {
 
 /// Opens the keystore configured in `section`, and checks this server's permissions on it.
 ///
-/// With `must_be_complete`, fails if a migration has marked the keystore as incomplete or moved. With `clients`, also
-/// checks the key used for AWS KMS clients.
+/// Adds the keystore to `opened`, unless a start would have to create it. With `clients`, also checks the key used for AWS KMS
+/// clients.
 async fn check_keystore(
     section: &str,
     config: KeystoreConfig,
-    must_be_complete: bool,
     clients: Option<&KeyCreationSettings>,
+    opened: &mut Vec<Arc<dyn KeyStore>>,
     findings: &mut Findings,
 ) -> Result<(), NodeError> {
     if matches!(config, KeystoreConfig::Cluster) {
@@ -158,19 +176,13 @@ async fn check_keystore(
         }
     }
     let store = open_keystore::open(config).await?;
-    let looked = check_keystore_access(section, &*store, findings).await;
-    let in_use = match must_be_complete {
-        true => check_in_use(&*store).await,
-        false => Ok(()),
-    };
+    opened.push(Arc::clone(&store));
+    check_keystore_access(section, &*store, findings).await?;
     if let Some(creator) = clients {
         let warning = clients_key_warning(&*store, creator).await;
         findings.warnings.extend(warning);
     }
-    // Close the keystore to end its login session, if it has one.
-    let _ = store.close().await;
-    looked?;
-    Ok(in_use?)
+    Ok(())
 }
 
 async fn check_keystore_access(

@@ -9,6 +9,7 @@ mod reload;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::Addr;
 use tokio::runtime::Handle;
@@ -22,6 +23,7 @@ use super::error::NodeError;
 use super::listen::{bind, start_listening};
 use super::root_keys::RootKeySource;
 use super::unseal::UnwrapRetry;
+use super::waiting::retry_while_unavailable;
 use super::{level_age, node_key, policies, root_keys};
 use crate::authz::Authorizer;
 use crate::authz::actor::AuthzActor;
@@ -51,6 +53,23 @@ fn root_key_error(error: SealError) -> NodeError {
              has caught up, or replace this member with an empty node"
         ),
         error => error.to_string(),
+    })
+}
+
+/// Opens the data directory. Also returns for how long this node has supported its feature level.
+async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
+    let opened = task::spawn_blocking(move || {
+        let storage = Storage::open(&path, Arc::new(NoopDiskHooks))?;
+        super::former_directory::warn_if_present(&path);
+        let level_age = level_age::read(&path, storage.handle.was_used_by_older_release());
+        Ok::<_, OpenError>((storage, level_age))
+    });
+    let opened = opened
+        .await
+        .map_err(|error| NodeError::Cluster(error.to_string()))?;
+    opened.map_err(|error| match error.is_disk_full() {
+        true => NodeError::DiskFull(error.to_string()),
+        false => NodeError::Cluster(error.to_string()),
     })
 }
 
@@ -109,17 +128,9 @@ impl RunningCluster {
             .founders
             .iter()
             .all(|(name, _)| *name == settings.name);
-        let data = path.clone();
-        let opened = task::spawn_blocking(move || {
-            let storage = Storage::open(&data, Arc::new(NoopDiskHooks))?;
-            super::former_directory::warn_if_present(&data);
-            let level_age = level_age::read(&data, storage.handle.was_used_by_older_release());
-            Ok::<_, OpenError>((storage, level_age))
-        });
-        let (storage, level_age) = match opened.await {
-            Ok(storage) => storage.map_err(|error| NodeError::Cluster(error.to_string()))?,
-            Err(error) => return Err(NodeError::Cluster(error.to_string())),
-        };
+        let on_wait = |_: &NodeError| key_holders.record_wait_for("disk space");
+        let (storage, level_age) =
+            retry_while_unavailable(async || open_storage(path.clone()).await, on_wait).await?;
         settings.level_age = level_age;
         let state = storage.handle.applied().load().state.clone();
         let used = state.roots().iter().map(|root| RootKeyId(root.key_id));

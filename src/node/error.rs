@@ -9,7 +9,7 @@ use crate::config::ConfigError;
 use crate::crypto::api_key::ApiKeyError;
 use crate::crypto::certificate::CertificateError;
 use crate::crypto::random::RandomError;
-use crate::gateway::EnsureKeysError;
+use crate::gateway::{EnsureKeyCause, EnsureKeysError};
 use crate::ingress::tls::TlsError;
 use crate::keystore::StoreError;
 use crate::keystore::replacement::KeystoreMismatch;
@@ -48,6 +48,12 @@ pub enum NodeError {
     /// The keystore cannot be opened.
     #[error("{0}")]
     OpenStore(String),
+    /// The keystore doesn't respond, or reports that it is unavailable.
+    #[error("{0}")]
+    KeystoreUnavailable(String),
+    /// The data directory can't be opened, because its disk is full.
+    #[error("cluster: {0}")]
+    DiskFull(String),
     /// A migration has marked the keystore as incomplete or moved.
     #[error("keystore: {0}")]
     OutOfUse(#[from] KeystoreUnusable),
@@ -117,4 +123,39 @@ pub enum NodeError {
     /// An actor didn't accept or respond to a message.
     #[error("the {0} actor does not respond")]
     ActorUnresponsive(&'static str),
+}
+
+impl NodeError {
+    /// Returns whether the error can go away without a change to this node.
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            Self::KeystoreUnavailable(_)
+            | Self::DiskFull(_)
+            | Self::PredefinedKey(EnsureKeysError {
+                cause: EnsureKeyCause::NoAnswer,
+                ..
+            }) => true,
+            Self::Store(error)
+            | Self::OutOfUse(KeystoreUnusable::Store(error))
+            | Self::NotBegun(
+                MigrationStartError::Store(error)
+                | MigrationStartError::OutOfUse(KeystoreUnusable::Store(error)),
+            )
+            | Self::PredefinedKey(EnsureKeysError {
+                cause: EnsureKeyCause::Store(error),
+                ..
+            }) => error.is_transient(),
+            _ => false,
+        }
+    }
+
+    /// Adds the name of a configuration `section` to an error from opening a keystore.
+    pub(super) fn in_section(self, section: &str) -> Self {
+        match self {
+            Self::KeystoreUnavailable(text) => {
+                Self::KeystoreUnavailable(format!("{section}: {text}"))
+            }
+            error => Self::OpenStore(format!("{section}: {error}")),
+        }
+    }
 }

@@ -2,40 +2,60 @@
 
 use std::sync::Arc;
 
+use tokio::runtime::Handle;
+
 use super::cluster::{
     ClusterStartupSettings, ExternalKeystore, PreparedCluster, ReloadedClusterSecrets,
     RunningCluster,
 };
 use super::error::NodeError;
 use super::migration::{CurrentMigration, StoreFingerprints};
-use super::open_keystore;
+use super::open_keystore::UnconnectedKeystore;
+use super::waiting::{connect_in_background, retry_while_unavailable};
 use crate::base::exit::ActorExitGuard;
 use crate::base::name::KeyName;
 use crate::cluster::KeyShareCollector;
 use crate::config::{KeystoreConfig, MigrateConfig};
 use crate::gateway::{KeyCreationSettings, ensure_keys};
-use crate::keystore::replacement::ensure_can_replace;
+use crate::keystore::replacement::{KeystoreMismatch, ensure_can_replace, ensure_same_or_complete};
 use crate::keystore::{KeyStore, StoreDescription};
-use crate::migration::{LiveMigration, ensure_in_use};
+use crate::migration::{
+    LiveMigration, can_serve_alone, ensure_distinct, ensure_in_use, ensure_pair,
+};
+
+/// Name of the configuration section with the old keystore of a migration.
+pub(super) const MIGRATE_FROM: &str = "migrate.from";
+
+/// The occasion for opening a keystore.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum KeystoreOpening {
+    /// The node starts, and waits for a keystore that is unavailable.
+    Start,
+    /// The node reloads its configuration, in which the settings of the keystore in use are unchanged.
+    Reload,
+    /// The node reloads its configuration, which has other settings for the keystore in use.
+    Replacement,
+}
 
 /// The configured keystore and its related settings.
 pub(super) struct PreparedKeystore {
     pub(super) store: PreparedKeyLocation,
     pub(super) prints: StoreFingerprints,
+    pub(super) opening: KeystoreOpening,
     /// Whether this keystore may replace the current one even if keys would be missing.
     pub(super) allow_missing_keys: bool,
 }
 
-/// Where a prepared configuration stores its keys.
+/// Where a prepared configuration stores its keys. For a reload, the keystores are already connected.
 pub(super) enum PreparedKeyLocation {
-    /// A single, opened keystore.
-    Open(Arc<dyn KeyStore>),
-    /// The source and target keystores of a migration, both open.
+    /// A single keystore.
+    Open(UnconnectedKeystore),
+    /// The source and target keystores of a migration.
     Migrating {
         /// The old keystore, which is still authoritative.
-        from: Arc<dyn KeyStore>,
+        from: UnconnectedKeystore,
         /// The new keystore.
-        to: Arc<dyn KeyStore>,
+        to: UnconnectedKeystore,
     },
     /// The cluster, which a node opens only once, at startup.
     Cluster(Box<PreparedCluster>),
@@ -65,19 +85,30 @@ impl PreparedKeyLocation {
         migrate: Option<MigrateConfig>,
         names: &[String],
         allow_missing_keys: bool,
+        opening: KeystoreOpening,
     ) -> Result<Self, NodeError> {
         let Some(cluster) = cluster else {
-            return open(keystore, migrate.map(|migrate| migrate.from)).await;
+            return open(keystore, migrate.map(|migrate| migrate.from), opening).await;
         };
         if matches!(keystore, KeystoreConfig::Cluster) {
             return Ok(Self::Cluster(Box::new(cluster)));
         }
-        let store = open_keystore::open(keystore).await?;
-        ensure_in_use(&*store, allow_missing_keys).await?;
+        let keystore = UnconnectedKeystore::new(keystore).await?;
+        let store = Arc::clone(&keystore.store);
+        let connect = move || connect_for_use(keystore.clone(), allow_missing_keys);
+        let store = match connect().await {
+            Ok(()) => store,
+            // Start the node anyway: the other nodes may need its vote, and the keys may be in the cluster.
+            Err(error) if error.is_transient() && opening == KeystoreOpening::Start => {
+                connect_in_background(store, error, connect)
+            }
+            Err(error) => return Err(error),
+        };
         let external = ExternalKeystore {
             store,
             predefined_keys: names.to_vec(),
             allow_missing_keys,
+            opening,
         };
         Ok(Self::Cluster(Box::new(
             cluster.with_external_keystore(external),
@@ -92,10 +123,20 @@ impl PreparedKeyLocation {
         }
     }
 
+    /// Returns the authoritative keystore of a server without a cluster.
+    pub(super) fn standalone_keystore(&self) -> Option<&Arc<dyn KeyStore>> {
+        match self {
+            Self::Open(keystore) | Self::Migrating { from: keystore, .. } => Some(&keystore.store),
+            Self::Cluster(_) | Self::Unavailable(_) => None,
+        }
+    }
+
     /// Returns the kind and location of the keystore, for the startup banner.
     pub(super) fn describe(&self) -> StoreDescription {
         match self {
-            Self::Open(store) | Self::Migrating { from: store, .. } => store.describe(),
+            Self::Open(keystore) | Self::Migrating { from: keystore, .. } => {
+                keystore.store.describe()
+            }
             Self::Cluster(cluster) => cluster.describe(),
             Self::Unavailable(error) => StoreDescription {
                 kind: "Unavailable",
@@ -108,14 +149,76 @@ impl PreparedKeyLocation {
 async fn open(
     keystore: KeystoreConfig,
     migrate_from: Option<KeystoreConfig>,
+    opening: KeystoreOpening,
 ) -> Result<PreparedKeyLocation, NodeError> {
-    let to = open_keystore::open(keystore).await?;
+    // A starting node connects later, when it can respond to health checks while it waits.
+    let connects = opening != KeystoreOpening::Start;
+    let to = UnconnectedKeystore::new(keystore).await?;
+    if connects {
+        to.connect().await?;
+    }
     let Some(from) = migrate_from else {
         return Ok(PreparedKeyLocation::Open(to));
     };
-    let from = open_keystore::open_existing(from).await;
-    let from = from.map_err(|error| NodeError::OpenStore(format!("migrate.from: {error}")))?;
+    let in_section = |error: NodeError| error.in_section(MIGRATE_FROM);
+    let from = UnconnectedKeystore::existing(from)
+        .await
+        .map_err(in_section)?;
+    if connects {
+        from.connect().await.map_err(in_section)?;
+    }
     Ok(PreparedKeyLocation::Migrating { from, to })
+}
+
+/// Connects to a keystore, and checks that no migration has marked it as incomplete or moved.
+async fn connect_for_use(
+    keystore: UnconnectedKeystore,
+    allow_missing_keys: bool,
+) -> Result<(), NodeError> {
+    keystore.connect().await?;
+    Ok(ensure_in_use(&*keystore.store, allow_missing_keys).await?)
+}
+
+/// Connects to both keystores of a migration at startup, and returns the new one. If only the new keystore is unavailable,
+/// and the old one is certain to have all keys, the node starts with the old one.
+async fn connect_pair(
+    from: &UnconnectedKeystore,
+    to: &UnconnectedKeystore,
+    allow_missing_keys: bool,
+) -> Result<Arc<dyn KeyStore>, NodeError> {
+    from.connect()
+        .await
+        .map_err(|error| error.in_section(MIGRATE_FROM))?;
+    let pair = (Arc::clone(&from.store), to.clone());
+    let connect = move || {
+        let (from, to) = pair.clone();
+        async move {
+            to.connect().await?;
+            ensure_distinct(&*from, &to.store).await?;
+            Ok::<_, NodeError>(ensure_pair(&*from, &*to.store, allow_missing_keys).await?)
+        }
+    };
+    match connect().await {
+        Ok(()) => Ok(Arc::clone(&to.store)),
+        Err(error) if error.is_transient() && can_serve_alone(&*from.store).await? => {
+            Ok(connect_in_background(Arc::clone(&to.store), error, connect))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Checks that no key would be lost if `next` replaced the keystore `current`. `names` lists the predefined keys.
+pub(super) async fn ensure_has_keys_of(
+    current: &dyn KeyStore,
+    next: &Arc<dyn KeyStore>,
+    names: &[String],
+    opening: KeystoreOpening,
+) -> Result<(), KeystoreMismatch> {
+    ensure_can_replace(current, &**next, &parse_key_names(names)).await?;
+    match opening {
+        KeystoreOpening::Replacement => ensure_same_or_complete(current, next).await,
+        KeystoreOpening::Start | KeystoreOpening::Reload => Ok(()),
+    }
 }
 
 impl PreparedKeystore {
@@ -123,7 +226,7 @@ impl PreparedKeystore {
     /// exist yet.
     ///
     /// `key_holders` receives key shares, if the root keys need them. `watch` creates the guards that stop the node if
-    /// a component dies.
+    /// a component dies. While the keystore is unavailable, this function waits, and passes each error to `on_wait`.
     ///
     /// # Errors
     ///
@@ -135,24 +238,30 @@ impl PreparedKeystore {
         creator: &KeyCreationSettings,
         key_holders: KeyShareCollector,
         watch: impl Fn(&'static str) -> ActorExitGuard + Clone + Send + 'static,
+        on_wait: impl Fn(&NodeError),
     ) -> Result<(Arc<dyn KeyStore>, Option<RunningCluster>), NodeError> {
+        let allow_missing_keys = self.allow_missing_keys;
         let store: Arc<dyn KeyStore> = match self.store {
-            PreparedKeyLocation::Open(store) => {
-                ensure_in_use(&*store, self.allow_missing_keys).await?;
-                store
+            PreparedKeyLocation::Open(keystore) => {
+                let connect = async || connect_for_use(keystore.clone(), allow_missing_keys).await;
+                retry_while_unavailable(connect, &on_wait).await?;
+                keystore.store
             }
             PreparedKeyLocation::Migrating { from, to } => {
-                let next =
-                    migration.resume_or_start(from, to, &self.prints, self.allow_missing_keys);
-                let store = next.await?;
+                let connect = async || connect_pair(&from, &to, allow_missing_keys).await;
+                let to = retry_while_unavailable(connect, &on_wait).await?;
+                let store = LiveMigration::open(from.store, to, &Handle::current());
                 migration.set_current(Some(Arc::clone(&store)), self.prints);
                 store
             }
             PreparedKeyLocation::Cluster(cluster) => {
                 let (cluster, store) = RunningCluster::start(*cluster, key_holders, watch).await?;
-                if cluster.is_ready_single_node() {
-                    create_predefined_keys(&*store, names, creator).await?;
-                } else {
+                let are_created = cluster.is_ready_single_node()
+                    && match create_predefined_keys(&*store, names, creator).await {
+                        Err(error) if error.is_transient() => false,
+                        created => created.map(|()| true)?,
+                    };
+                if !are_created {
                     let (names, creator) = (names.to_vec(), creator.clone());
                     RunningCluster::create_keys_when_possible(&store, names, creator);
                 }
@@ -160,7 +269,8 @@ impl PreparedKeystore {
             }
             PreparedKeyLocation::Unavailable(error) => return Err(*error),
         };
-        create_predefined_keys(&*store, names, creator).await?;
+        let create = async || create_predefined_keys(&*store, names, creator).await;
+        retry_while_unavailable(create, &on_wait).await?;
         Ok((store, None))
     }
 
@@ -177,8 +287,8 @@ impl PreparedKeystore {
         names: &[String],
     ) -> Result<(), NodeError> {
         let next = match &self.store {
-            PreparedKeyLocation::Open(store)
-            | PreparedKeyLocation::Migrating { from: store, .. } => store,
+            PreparedKeyLocation::Open(keystore)
+            | PreparedKeyLocation::Migrating { from: keystore, .. } => &keystore.store,
             // For a cluster, `RunningCluster::prepare_reload` does this check.
             PreparedKeyLocation::Cluster(_) | PreparedKeyLocation::Unavailable(_) => return Ok(()),
         };
@@ -186,7 +296,7 @@ impl PreparedKeystore {
         if migration.is_in_progress() {
             return Ok(());
         }
-        match ensure_can_replace(current, &**next, &parse_key_names(names)).await {
+        match ensure_has_keys_of(current, next, names, self.opening).await {
             Err(problem) if self.allow_missing_keys => {
                 let fact = problem.problem_description();
                 tracing::warn!("replacing the keystore, as `allow_missing_keys` permits: {fact}");
@@ -207,8 +317,8 @@ impl PreparedKeystore {
         cluster: Option<&RunningCluster>,
     ) -> Result<NextKeystore, NodeError> {
         match (self.store, cluster) {
-            (PreparedKeyLocation::Open(store), None) => {
-                let store = migration.cut_over_to(store, &self.prints).await?;
+            (PreparedKeyLocation::Open(keystore), None) => {
+                let store = migration.cut_over_to(keystore.store, &self.prints).await?;
                 ensure_in_use(&*store, self.allow_missing_keys).await?;
                 Ok(NextKeystore {
                     store,
@@ -217,8 +327,12 @@ impl PreparedKeystore {
                 })
             }
             (PreparedKeyLocation::Migrating { from, to }, None) => {
-                let next =
-                    migration.resume_or_start(from, to, &self.prints, self.allow_missing_keys);
+                let next = migration.resume_or_start(
+                    from.store,
+                    to.store,
+                    &self.prints,
+                    self.allow_missing_keys,
+                );
                 let migration = next.await?;
                 Ok(NextKeystore {
                     store: Arc::clone(&migration) as Arc<dyn KeyStore>,
@@ -256,7 +370,7 @@ pub(super) async fn create_predefined_keys(
 }
 
 /// Parses the names of the predefined keys, which have already been validated.
-pub(super) fn parse_key_names(names: &[String]) -> Vec<KeyName<'_>> {
+fn parse_key_names(names: &[String]) -> Vec<KeyName<'_>> {
     let names = names.iter().filter_map(|name| KeyName::parse(name));
     names.collect()
 }

@@ -9,7 +9,7 @@ use super::error::NodeError;
 use crate::base::published::Published;
 use crate::config::{Config, YamlSubtreeFingerprint};
 use crate::keystore::KeyStore;
-use crate::migration::{CutOverError, LiveMigration, ensure_pair};
+use crate::migration::{CutOverError, LiveMigration, ensure_distinct, ensure_pair};
 
 /// Time limit at shutdown for a migration to write the markers that say that both keystores match.
 const LIVE_STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ impl StoreFingerprints {
     }
 
     /// Returns whether `other` is known to have the same authoritative keystore.
-    fn has_same_authoritative_store(&self, other: &Self) -> bool {
+    pub(super) fn has_same_authoritative_store(&self, other: &Self) -> bool {
         self.counting.is_some() && self.counting == other.counting
     }
 
@@ -92,6 +92,7 @@ impl CurrentMigration {
             return Ok(running);
         }
         let from = self.cut_over_to(from, prints).await?;
+        ensure_distinct(&*from, &to).await?;
         ensure_pair(&*from, &*to, allows_missing_keys).await?;
         Ok(LiveMigration::open(from, to, &Handle::current()))
     }

@@ -28,9 +28,10 @@ mod root_keys;
 mod routes;
 mod run;
 mod runtime;
-mod sealed;
+mod startup_server;
 mod tls;
 mod unseal;
+mod waiting;
 mod writable;
 
 pub use check::check;

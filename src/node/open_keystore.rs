@@ -7,20 +7,22 @@ mod gcp;
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+
 use super::error::NodeError;
 use crate::config::KeystoreConfig;
 use crate::config::env::process_variable;
 use crate::config::keystore::WrappingKeyConfig;
 use crate::keystore::KeyStore;
 #[cfg(feature = "aws")]
-use crate::keystore::aws::AwsWrappingKey;
+use crate::keystore::aws::{AwsStore, AwsWrappingKey};
 use crate::keystore::azure::{AzureEnvironment, AzureStore, AzureWrappingKey};
 use crate::keystore::encrypted_fs::EncryptedFsStore;
 use crate::keystore::entrust::EntrustStore;
 use crate::keystore::fortanix::FortanixStore;
 use crate::keystore::fs::FsStore;
 #[cfg(feature = "gcp")]
-use crate::keystore::gcp::GcpWrappingKey;
+use crate::keystore::gcp::{GcpStore, GcpWrappingKey};
 use crate::keystore::kes::{KesStore, KesWrappingKey};
 use crate::keystore::keysecure::KeySecureStore;
 #[cfg(feature = "pkcs11")]
@@ -29,20 +31,146 @@ use crate::keystore::rest::RestOpenError;
 use crate::keystore::vault::{VaultStore, VaultWrappingKey};
 use crate::keystore::wrapping::WrappingKey;
 
-/// Opens the configured keystore without creating its directory, so that a mistyped path doesn't look like an empty
-/// keystore.
+/// Logs in to the service of a keystore, and checks its settings.
+type Connect = dyn Fn() -> BoxFuture<'static, Result<(), RestOpenError>> + Send + Sync;
+
+/// A keystore whose service may not have been contacted yet. Clones share the keystore.
+#[derive(Clone)]
+pub(super) struct UnconnectedKeystore {
+    /// The keystore. It must not be used before [`Self::connect`] has succeeded.
+    pub(super) store: Arc<dyn KeyStore>,
+    connect: Option<Arc<Connect>>,
+}
+
+impl UnconnectedKeystore {
+    /// Wraps a keystore that is ready for use.
+    pub(super) fn ready(store: impl KeyStore) -> Self {
+        Self {
+            store: Arc::new(store),
+            connect: None,
+        }
+    }
+
+    fn of_service<S: KeyStore>(
+        store: Result<S, RestOpenError>,
+        connect: fn(&S) -> BoxFuture<'_, Result<(), RestOpenError>>,
+    ) -> Result<Self, NodeError> {
+        let store = Arc::new(store.map_err(open_error)?);
+        Ok(Self {
+            store: Arc::clone(&store) as Arc<dyn KeyStore>,
+            connect: Some(Arc::new(move || {
+                let store = Arc::clone(&store);
+                Box::pin(async move { connect(&store).await })
+            })),
+        })
+    }
+
+    /// Creates the configured keystore without creating its directory, so that a mistyped path doesn't look like an empty
+    /// keystore.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError`] if the directory doesn't exist or [`Self::new`] fails.
+    pub(super) async fn existing(config: KeystoreConfig) -> Result<Self, NodeError> {
+        match config.directory().filter(|directory| !directory.exists()) {
+            Some(missing) => Err(NodeError::OpenStore(format!(
+                "open {}: no such file or directory",
+                missing.display()
+            ))),
+            None => Self::new(config).await,
+        }
+    }
+
+    /// Creates the configured keystore. A remote keystore runs its tasks on the current runtime.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError`] if this build doesn't include the keystore, or a setting is wrong.
+    pub(super) async fn new(config: KeystoreConfig) -> Result<Self, NodeError> {
+        config.check_supported()?;
+        match config {
+            KeystoreConfig::Fs(fs) => FsStore::open(&fs.path).map(Self::ready).map_err(open_error),
+            KeystoreConfig::EncryptedFs(fs) => {
+                let store =
+                    EncryptedFsStore::open(&fs.path, &fs.master_key_path, &fs.master_key_cipher);
+                store.map(Self::ready).map_err(open_error)
+            }
+            KeystoreConfig::Vault(vault) => {
+                Self::of_service(VaultStore::new(*vault), |store| Box::pin(store.connect()))
+            }
+            #[cfg(feature = "aws")]
+            KeystoreConfig::Aws(aws) => {
+                Self::of_service(AwsStore::new(&aws::settings(aws)), |store| {
+                    Box::pin(store.connect())
+                })
+            }
+            #[cfg(feature = "gcp")]
+            KeystoreConfig::Gcp(gcp) => {
+                Self::of_service(GcpStore::new(gcp::settings(gcp)), |store| {
+                    Box::pin(store.connect())
+                })
+            }
+            // This keystore also opens while its service is unavailable.
+            KeystoreConfig::Azure(azure) => {
+                let environment = AzureEnvironment::read(process_variable);
+                AzureStore::open(azure, environment)
+                    .await
+                    .map(Self::ready)
+                    .map_err(open_error)
+            }
+            KeystoreConfig::Fortanix(config) => {
+                Self::of_service(FortanixStore::new(config), |store| {
+                    Box::pin(store.connect())
+                })
+            }
+            KeystoreConfig::KeySecure(config) => {
+                Self::of_service(KeySecureStore::new(config), |store| {
+                    Box::pin(store.connect())
+                })
+            }
+            KeystoreConfig::Entrust(config) => {
+                Self::of_service(EntrustStore::new(config), |store| Box::pin(store.connect()))
+            }
+            KeystoreConfig::Kes(kes) => {
+                Self::of_service(KesStore::new(&kes), |store| Box::pin(store.connect()))
+            }
+            // Only the cluster keystore gets here: `check_supported` has rejected keystores that this build doesn't include.
+            _ => Err(NodeError::OpenStore(
+                "the keys of a cluster can only be reached through its nodes".into(),
+            )),
+        }
+    }
+
+    /// Logs in to the service of the keystore, if it has one, and checks the settings. Can be repeated.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::KeystoreUnavailable`] if a retry may succeed, and [`NodeError::OpenStore`] otherwise.
+    pub(super) async fn connect(&self) -> Result<(), NodeError> {
+        let Some(connect) = &self.connect else {
+            return Ok(());
+        };
+        connect().await.map_err(|error| match error.is_transient() {
+            true => NodeError::KeystoreUnavailable(error.to_string()),
+            false => open_error(error),
+        })
+    }
+
+    async fn into_connected(self) -> Result<Arc<dyn KeyStore>, NodeError> {
+        self.connect().await.map(|()| self.store)
+    }
+}
+
+/// Opens the configured keystore like [`open`], but fails if its directory doesn't exist.
 ///
 /// # Errors
 ///
 /// [`NodeError`] if the directory doesn't exist or [`open`] fails.
 pub async fn open_existing(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
-    match config.directory().filter(|directory| !directory.exists()) {
-        Some(missing) => Err(NodeError::OpenStore(format!(
-            "open {}: no such file or directory",
-            missing.display()
-        ))),
-        None => open(config).await,
-    }
+    UnconnectedKeystore::existing(config)
+        .await?
+        .into_connected()
+        .await
 }
 
 /// Opens the configured keystore. For a remote keystore, this logs in and spawns its tasks on the current runtime.
@@ -51,52 +179,10 @@ pub async fn open_existing(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, 
 ///
 /// [`NodeError`] if this build doesn't include the keystore, or it can't be opened.
 pub async fn open(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
-    config.check_supported()?;
-    match config {
-        KeystoreConfig::Fs(fs) => {
-            let store = FsStore::open(&fs.path).map_err(open_error)?;
-            Ok(Arc::new(store))
-        }
-        KeystoreConfig::EncryptedFs(fs) => {
-            let store =
-                EncryptedFsStore::open(&fs.path, &fs.master_key_path, &fs.master_key_cipher)
-                    .map_err(open_error)?;
-            Ok(Arc::new(store))
-        }
-        KeystoreConfig::Vault(vault) => {
-            let store = VaultStore::open(*vault).await.map_err(open_error)?;
-            Ok(Arc::new(store))
-        }
-        #[cfg(feature = "aws")]
-        KeystoreConfig::Aws(aws) => aws::open(aws).await,
-        #[cfg(feature = "gcp")]
-        KeystoreConfig::Gcp(gcp) => gcp::open(gcp).await,
-        KeystoreConfig::Azure(azure) => {
-            let environment = AzureEnvironment::read(process_variable);
-            let store = AzureStore::open(azure, environment).await;
-            Ok(Arc::new(store.map_err(open_error)?))
-        }
-        KeystoreConfig::Fortanix(fortanix) => {
-            let store = FortanixStore::open(fortanix).await.map_err(open_error)?;
-            Ok(Arc::new(store))
-        }
-        KeystoreConfig::KeySecure(keysecure) => {
-            let store = KeySecureStore::open(keysecure).await.map_err(open_error)?;
-            Ok(Arc::new(store))
-        }
-        KeystoreConfig::Entrust(entrust) => {
-            let store = EntrustStore::open(entrust).await.map_err(open_error)?;
-            Ok(Arc::new(store))
-        }
-        KeystoreConfig::Kes(kes) => {
-            let store = KesStore::open(kes).await.map_err(open_error)?;
-            Ok(Arc::new(store))
-        }
-        // Only the cluster keystore gets here: `check_supported` has rejected keystores that this build doesn't include.
-        _ => Err(NodeError::OpenStore(
-            "the keys of a cluster can only be reached through its nodes".into(),
-        )),
-    }
+    UnconnectedKeystore::new(config)
+        .await?
+        .into_connected()
+        .await
 }
 
 /// Creates a client for an external service that wraps root keys. `section` names its configuration section. No request

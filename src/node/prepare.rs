@@ -2,17 +2,18 @@
 //! effect on a running node. A node also starts from such a prepared configuration.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use super::cluster::PreparedCluster;
 use super::dev::DevCredentials;
 use super::error::NodeError;
 use super::export::{self, TelemetryExportSettings};
-use super::keystore::{PreparedKeyLocation, PreparedKeystore};
+use super::keystore::{KeystoreOpening, PreparedKeyLocation, PreparedKeystore};
 use super::listen::DEFAULT_ADDRESS;
 use super::logs::{Telemetry, error_levels, format};
 use super::migration::StoreFingerprints;
+use super::open_keystore::UnconnectedKeystore;
 use super::tls::TlsSettings;
+use super::unseal::ConfigFile;
 use super::{audit_log, policies, routes, unseal};
 use crate::api::{AwsSettings, PortApis, RouteSettingsTable};
 use crate::audit::{AuditLogSettings, OwnChangeRecorder};
@@ -70,7 +71,7 @@ pub struct AppliedSettings {
     pub(super) started_at: Timestamp,
     pub(super) keystore: StoreFingerprints,
     /// `None` for a development server, which has no TLS files.
-    pub tls: Option<TlsSettings>,
+    pub(super) tls: Option<TlsSettings>,
     /// The additional addresses that the node listens on.
     pub(super) other_addresses: Vec<(String, PortApis)>,
 }
@@ -95,7 +96,7 @@ impl NonKeystoreConfig {
         tls: &TlsSettings,
         started_at: Timestamp,
     ) -> Result<Self, NodeError> {
-        let tls = tls.load()?.0;
+        let tls = tls.load()?;
         let policies = policies::from_config(config, started_at)?;
         for name in &config.keys {
             if KeyName::parse(name).is_none() {
@@ -138,9 +139,10 @@ impl PreparedConfig {
     ///
     /// [`NodeError`] if the configuration is invalid or the keystore can't be opened.
     pub async fn load_to_start(path: &Path, telemetry: &Telemetry) -> Result<Self, NodeError> {
+        let file = ConfigFile::watch(path);
         let config = config::load(path)?;
         telemetry.configure(error_levels(&config), format(&config));
-        Self::of(config, telemetry.started_at, None).await
+        Self::of(config, file, telemetry.started_at, None).await
     }
 
     /// Reads the configuration file at `path` for a node that runs with `applied`, loads the TLS files and opens the
@@ -153,11 +155,13 @@ impl PreparedConfig {
     /// [`NodeError`] if the configuration is invalid, or has another keystore that can't be opened. Nothing is changed
     /// in that case.
     pub async fn load(path: &Path, applied: &AppliedSettings) -> Result<Self, NodeError> {
-        Self::of(config::load(path)?, applied.started_at, Some(applied)).await
+        let file = ConfigFile::watch(path);
+        Self::of(config::load(path)?, file, applied.started_at, Some(applied)).await
     }
 
     async fn of(
         config: Config,
+        file: ConfigFile,
         started_at: Timestamp,
         applied: Option<&AppliedSettings>,
     ) -> Result<Self, NodeError> {
@@ -184,12 +188,20 @@ impl PreparedConfig {
         let metric_keys = config.telemetry.metric_keys;
         let allow_missing_keys = config.allow_missing_keys;
         let exports = export::settings(config.telemetry, node_name)?;
+        let opening = match applied {
+            None => KeystoreOpening::Start,
+            Some(applied) if applied.keystore.has_same_authoritative_store(&prints) => {
+                KeystoreOpening::Reload
+            }
+            Some(_) => KeystoreOpening::Replacement,
+        };
         let store = PreparedKeyLocation::open(
-            cluster,
+            cluster.map(|cluster| cluster.with_config_file(file)),
             config.keystore,
             config.migrate,
             &config.keys,
             allow_missing_keys,
+            opening,
         );
         let store = match store.await {
             Err(error) if applied.is_some_and(|applied| applied.keystore == prints) => {
@@ -200,6 +212,7 @@ impl PreparedConfig {
         let keystore = PreparedKeystore {
             store,
             prints,
+            opening,
             allow_missing_keys,
         };
         Ok(Self {
@@ -246,7 +259,8 @@ impl PreparedConfig {
             format: Format::Text,
             warnings: telemetry.warnings.clone(),
             keystore: PreparedKeystore {
-                store: PreparedKeyLocation::Open(Arc::new(store)),
+                store: PreparedKeyLocation::Open(UnconnectedKeystore::ready(store)),
+                opening: KeystoreOpening::Start,
                 prints: StoreFingerprints::default(),
                 allow_missing_keys: true,
             },

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::error::NodeError;
-use super::unseal::{UnsealServices, UnwrapRetry};
+use super::unseal::{ConfigFile, UnsealServices, UnwrapRetry};
 use crate::base::limits::ROOT_KEY_CHECK_INTERVAL;
 use crate::base::published::Published;
 use crate::base::secret::SecretString;
@@ -87,6 +87,11 @@ impl ConfiguredRootKeys {
         })
     }
 
+    /// Sets the file from which corrected unseal services are taken while the node waits for a root key.
+    pub(super) fn set_config_file(&mut self, file: ConfigFile) {
+        self.services.config_file = Some(file);
+    }
+
     /// Builds the keyring, unwrapping root keys as needed.
     ///
     /// Keys that are already in memory (`in_memory`, which is `None` at startup) or were rebuilt from key shares need
@@ -129,7 +134,14 @@ impl ConfiguredRootKeys {
                     };
                     let opened = match wrapped.shares() {
                         Some(shares) => self.unlock(wrapped, shares, holders, retry_policy).await,
-                        None => self.services.unwrap(wrapped, retry_policy).await,
+                        None if retry_policy == UnwrapRetry::Once => {
+                            self.services.unwrap(wrapped).await
+                        }
+                        None => {
+                            let on_wait =
+                                || holders.record_wait_for("a service that unwraps the root key");
+                            self.services.unwrap_with_retries(wrapped, on_wait).await
+                        }
                     };
                     match opened {
                         Ok(key) => keys.push(key),
@@ -177,7 +189,7 @@ impl ConfiguredRootKeys {
         }
         let has_service = self.services.has_service_for(wrapped);
         let problem = match has_service {
-            true => match self.services.unwrap(wrapped, UnwrapRetry::Once).await {
+            true => match self.services.unwrap(wrapped).await {
                 Ok(key) => {
                     holders.mark_available(&key);
                     return Ok(key);
@@ -196,7 +208,7 @@ impl ConfiguredRootKeys {
         );
         let unwrapped = async {
             match has_service {
-                true => self.services.unwrap(wrapped, retry_policy).await,
+                true => self.services.unwrap_with_retries(wrapped, || {}).await,
                 false => std::future::pending().await,
             }
         };

@@ -19,7 +19,6 @@ use super::listen::{DEFAULT_ADDRESS, listen_address};
 use super::logs::Telemetry;
 use super::migration::CurrentMigration;
 use super::prepare::{AppliedSettings, PreparedConfig};
-use super::tls::PreparedTls;
 use crate::api::{DrainSignal, PortApis, RouteSettingsTable};
 use crate::audit::actor::AuditConsoleSettings;
 use crate::audit::{AuditLogSettings, AuditSink};
@@ -36,7 +35,7 @@ use crate::gateway::messages::ReplaceStore;
 use crate::gateway::{self, KeyCreationSettings, KeystoreHandle};
 use crate::ingress::actor::IngressActor;
 use crate::ingress::messages::{Drain, ReplaceTls};
-use crate::ingress::tls::{TlsState, Validity};
+use crate::ingress::tls::TlsState;
 use crate::telemetry::metrics::{MetricExport, Metrics};
 
 /// The failure that forces a node to stop.
@@ -62,8 +61,8 @@ pub struct Node {
     cache: KeyCache,
     cache_actor: Addr<KeyCacheActor>,
     ingress: Addr<IngressActor>,
-    /// Validity period of the certificate that the server presents to clients.
-    validity: Published<Validity>,
+    /// The TLS settings in use, which only the ingress actor replaces.
+    tls: Published<TlsState>,
     draining: DrainSignal,
     deaths: watch::Receiver<Option<&'static str>>,
     audit: AuditSink,
@@ -172,7 +171,6 @@ impl Node {
             tls,
             ..
         } = prepared;
-        let validity = tls.validity().clone();
         replies.extend([
             send_with_reply(&self.cache_actor, "cache", |reply| ReplaceExpiry {
                 expiry,
@@ -188,7 +186,6 @@ impl Node {
             tls: prepared.tls_settings,
             ..(*applied).clone()
         });
-        self.validity.publish(validity);
         self.routes.publish(prepared.routes);
         self.metrics.set_max_counted_keys(prepared.metric_keys);
         self.telemetry
@@ -244,26 +241,12 @@ impl Node {
         Ok(next)
     }
 
-    /// Uses the TLS files that have been read again.
-    ///
-    /// # Errors
-    ///
-    /// [`NodeError`] if clients would reject the new certificate, or the ingress actor doesn't respond.
-    pub async fn reload_tls(&self, prepared: PreparedTls) -> Result<(), NodeError> {
-        let tls = prepared.0;
-        self.check_certificate(&tls)?;
-        let validity = tls.validity().clone();
-        let reply = send_with_reply(&self.ingress, "ingress", |reply| ReplaceTls { tls, reply })?;
-        self.validity.publish(validity);
-        reply.wait().await
-    }
-
     /// Checks that the new certificate is currently valid, so that switching to it won't lock clients out.
     fn check_certificate(&self, next: &TlsState) -> Result<(), NodeError> {
-        let current = self.validity.load();
+        let current = self.tls.load();
         Ok(next
             .validity()
-            .check_can_replace(&current, Timestamp::now())?)
+            .check_can_replace(current.validity(), Timestamp::now())?)
     }
 
     /// Waits until a component of the node dies. The node must then stop.

@@ -5,16 +5,13 @@ use super::routes;
 use crate::config::Config;
 use crate::ingress::tls::{ClientAuth, ProxySettings, TlsFiles, TlsState};
 
-/// The TLS settings of a configuration. A node reads their files again without a signal.
+/// The TLS settings of a configuration.
 #[derive(Clone)]
-pub struct TlsSettings {
+pub(super) struct TlsSettings {
     files: TlsFiles,
     clients: ClientAuth,
     proxy: ProxySettings,
 }
-
-/// The content of the TLS files.
-pub struct PreparedTls(pub(super) TlsState);
 
 impl TlsSettings {
     pub(super) fn of(config: &Config) -> Self {
@@ -51,8 +48,8 @@ impl TlsSettings {
     /// # Errors
     ///
     /// [`NodeError`] if a file is unreadable or invalid.
-    pub fn load(&self) -> Result<PreparedTls, NodeError> {
+    pub(super) fn load(&self) -> Result<TlsState, NodeError> {
         let (clients, proxy) = (self.clients, self.proxy.clone());
-        Ok(PreparedTls(TlsState::load(&self.files, clients, proxy)?))
+        Ok(TlsState::load(&self.files, clients, proxy)?)
     }
 }

@@ -1,22 +1,39 @@
 //! Unseal services: external services that wrap and unwrap root keys.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::error::NodeError;
 use super::open_keystore::wrapping_key;
+use super::waiting::{NODE_WAITS, WaitLog};
 use crate::base::backoff::with_jitter;
 use crate::base::limits::{UNSEAL_PAUSE_MAX, UNSEAL_PAUSE_MIN};
-use crate::config::ClusterConfig;
+use crate::base::published::Published;
+use crate::base::watched_files::WatchedFiles;
 use crate::config::keystore::WrappingKeyConfig;
+use crate::config::{self, ClusterConfig};
 use crate::crypto::at_rest::{RootKey, WrappedRootKey};
 use crate::keystore::StoreError;
 use crate::keystore::wrapping::WrappingKey;
 
-/// How often a node logs again that it is still waiting for an unseal service.
-const UNSEAL_REMINDER_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// The configuration file of a starting node.
+#[derive(Clone)]
+pub(super) struct ConfigFile {
+    path: PathBuf,
+    watched: WatchedFiles,
+}
+
+impl ConfigFile {
+    /// Starts watching the file at `path`. Must be called before the file is read.
+    pub(super) fn watch(path: &Path) -> Self {
+        Self {
+            path: path.to_owned(),
+            watched: WatchedFiles::new(vec![path.to_owned()]),
+        }
+    }
+}
 
 /// Whether to retry when a root key can't be unwrapped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +46,22 @@ pub(super) enum UnwrapRetry {
 
 /// The configured unseal services by name. Clones share the clients.
 #[derive(Clone)]
-pub(super) struct UnsealServices(Arc<[(String, Box<dyn WrappingKey>)]>);
+pub(super) struct UnsealServices {
+    services: Published<Vec<NamedService>>,
+    /// The file from which corrected services are taken while the node waits for a root key.
+    pub(super) config_file: Option<ConfigFile>,
+}
+
+type NamedService = (String, Box<dyn WrappingKey>);
+
+/// Creates the clients of the configured services without contacting them.
+fn clients(configs: &[(String, WrappingKeyConfig)]) -> Result<Vec<NamedService>, NodeError> {
+    let services = configs.iter().map(|(name, config)| {
+        let section = format!("cluster.root_key.unseal.{name}.{}", config.section());
+        Ok((name.clone(), wrapping_key(config.clone(), &section)?))
+    });
+    services.collect()
+}
 
 impl UnsealServices {
     /// Creates the clients of the configured services without contacting them. Must be called on a runtime.
@@ -38,24 +70,25 @@ impl UnsealServices {
     ///
     /// [`NodeError::Cluster`] if a setting is invalid.
     pub(super) fn new(configs: &[(String, WrappingKeyConfig)]) -> Result<Self, NodeError> {
-        let services = configs.iter().map(|(name, config)| {
-            let section = format!("cluster.root_key.unseal.{name}.{}", config.section());
-            let service = wrapping_key(config.clone(), &section)?;
-            Ok((name.clone(), service))
-        });
-        let services: Result<Vec<_>, NodeError> = services.collect();
-        Ok(Self(services?.into()))
+        Ok(Self {
+            services: Published::new(clients(configs)?),
+            config_file: None,
+        })
+    }
+
+    fn all(&self) -> Arc<Vec<NamedService>> {
+        self.services.load_full()
     }
 
     /// Returns whether no service is configured.
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.all().is_empty()
     }
 
     /// Returns whether this root key was wrapped by one of the configured unseal services.
     pub(super) fn has_service_for(&self, wrapped: &WrappedRootKey) -> bool {
         let has_copy = |(name, _): &(String, _)| wrapped.ciphertext_for(name).is_some();
-        self.0.iter().any(has_copy)
+        self.all().iter().any(has_copy)
     }
 
     /// Wraps `key` with the services in `chosen`, or with all services if `chosen` is empty.
@@ -68,25 +101,22 @@ impl UnsealServices {
         key: &RootKey,
         chosen: &[String],
     ) -> Result<WrappedRootKey, NodeError> {
-        let is_known = |name: &String| self.0.iter().any(|(known, _)| known == name);
+        let is_known = |name: &String| self.all().iter().any(|(known, _)| known == name);
         if let Some(unknown) = chosen.iter().find(|name| !is_known(name)) {
             let problem = format!("`cluster.root_key.unseal` has no service '{unknown}'");
             return Err(NodeError::Cluster(problem));
         }
-        if self.0.is_empty() {
+        if self.all().is_empty() {
             let problem = "`cluster.root_key.unseal` names no service that could wrap root keys";
             return Err(NodeError::Cluster(problem.to_owned()));
         }
         let is_chosen = |name: &String| chosen.is_empty() || chosen.contains(name);
-        let mut copies = Vec::with_capacity(self.0.len());
-        for (name, service) in self.0.iter().filter(|(name, _)| is_chosen(name)) {
-            let wrapped = service.wrap(key.expose()).await;
+        let (services, mut copies) = (self.all(), Vec::new());
+        for (name, service) in services.iter().filter(|(name, _)| is_chosen(name)) {
+            let wrapped = wrap_and_verify(&**service, key).await;
             log_out(&**service).await;
-            let wrapped = wrapped.map_err(|error| {
-                NodeError::Cluster(format!(
-                    "cluster.root_key.unseal.{name}: {}",
-                    format_service_error(&error)
-                ))
+            let wrapped = wrapped.map_err(|problem| {
+                NodeError::Cluster(format!("cluster.root_key.unseal.{name}: {problem}"))
             })?;
             copies.push((name.clone(), wrapped));
         }
@@ -97,45 +127,81 @@ impl UnsealServices {
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] with the error of each service. `UntilSuccess` keeps retrying instead, because an
-    /// operator may fix the cause. It only fails if no configured service has wrapped the key.
-    pub(super) async fn unwrap(
+    /// [`NodeError::Cluster`] with the error of each service.
+    pub(super) async fn unwrap(&self, wrapped: &WrappedRootKey) -> Result<RootKey, NodeError> {
+        let mut problems = Vec::new();
+        for (name, service) in &*self.all() {
+            match unwrap(name, &**service, wrapped).await {
+                Some(Ok(key)) => return Ok(key),
+                Some(Err(problem)) => problems.push(problem),
+                None => {}
+            }
+        }
+        if problems.is_empty() {
+            problems.push(no_service_message(wrapped));
+        }
+        let (id, problems) = (wrapped.id(), problems.join("; "));
+        Err(NodeError::Cluster(format!(
+            "failed to unwrap root key {id}: {problems}"
+        )))
+    }
+
+    /// Repeats [`Self::unwrap`] after any error, because an operator may fix the cause at the service or in the configuration
+    /// file. Calls `on_wait` after each failure.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Cluster`] if no configured service has wrapped the key.
+    pub(super) async fn unwrap_with_retries(
         &self,
         wrapped: &WrappedRootKey,
-        retry_policy: UnwrapRetry,
+        on_wait: impl Fn(),
     ) -> Result<RootKey, NodeError> {
-        let failed = |problem: &str| {
-            let id = wrapped.id();
-            NodeError::Cluster(format!("failed to unwrap root key {id}: {problem}"))
+        let mut error = match self.unwrap(wrapped).await {
+            Err(error) if self.has_service_for(wrapped) => error,
+            result => return result,
         };
-        let (mut pause, mut told) = (UNSEAL_PAUSE_MIN, None::<Instant>);
+        let (mut pause, mut log, mut file) = (
+            UNSEAL_PAUSE_MIN,
+            WaitLog::default(),
+            self.config_file.clone(),
+        );
         loop {
-            let mut problems = Vec::new();
-            for (name, service) in &*self.0 {
-                match unwrap(name, &**service, wrapped).await {
-                    Some(Ok(key)) => {
-                        if told.is_some() {
-                            tracing::info!("'{name}' has unwrapped root key {}", wrapped.id());
-                        }
-                        return Ok(key);
-                    }
-                    Some(Err(problem)) => problems.push(problem),
-                    None => {}
-                }
-            }
-            if problems.is_empty() {
-                return Err(failed(&no_service_message(wrapped)));
-            }
-            let problem = failed(&problems.join("; "));
-            if retry_policy == UnwrapRetry::Once {
-                return Err(problem);
-            }
-            if told.is_none_or(|told| told.elapsed() >= UNSEAL_REMINDER_INTERVAL) {
-                tracing::error!("{problem}; the node waits, and serves nothing until then");
-                told = Some(Instant::now());
-            }
+            log.record(&error, NODE_WAITS);
+            on_wait();
             sleep(with_jitter(pause, 0.5)).await;
             pause = (pause * 2).min(UNSEAL_PAUSE_MAX);
+            if let Some(file) = &mut file
+                && file.watched.take_change()
+            {
+                self.reload(&file.path);
+                log = WaitLog::default();
+            }
+            error = match self.unwrap(wrapped).await {
+                Ok(key) => {
+                    tracing::info!("root key {} has been unwrapped", wrapped.id());
+                    return Ok(key);
+                }
+                Err(error) => error,
+            };
+        }
+    }
+
+    /// Replaces the services with those in the configuration file at `path`, unless the file is invalid.
+    fn reload(&self, path: &Path) {
+        let cluster = config::load(path)
+            .map_err(NodeError::from)
+            .map(|config| config.cluster);
+        match cluster
+            .and_then(|cluster| clients(&cluster.map(|cluster| cluster.unseal).unwrap_or_default()))
+        {
+            Ok(services) => {
+                tracing::info!(
+                    "the configuration has changed; using its `cluster.root_key.unseal`"
+                );
+                self.services.publish(services);
+            }
+            Err(error) => tracing::warn!("failed to read the changed configuration: {error}"),
         }
     }
 
@@ -143,7 +209,7 @@ impl UnsealServices {
     /// key, along with the errors from any failing services.
     pub(super) async fn test(&self, wrapped: &WrappedRootKey) -> (bool, Vec<String>) {
         let (mut can_open, mut problems) = (wrapped.shares().is_some(), Vec::new());
-        for (name, service) in &*self.0 {
+        for (name, service) in &*self.all() {
             match unwrap(name, &**service, wrapped).await {
                 Some(Ok(_)) => can_open = true,
                 Some(Err(problem)) => {
@@ -162,6 +228,20 @@ impl UnsealServices {
         }
         (can_open, problems)
     }
+}
+
+/// Wraps `key` with `service`, and proves that the service can unwrap the result.
+async fn wrap_and_verify(service: &dyn WrappingKey, key: &RootKey) -> Result<Vec<u8>, String> {
+    let wrapped = service.wrap(key.expose()).await;
+    let wrapped = wrapped.map_err(|error| format_service_error(&error))?;
+    let problem = match service.unwrap(&wrapped).await {
+        Ok(unwrapped) if unwrapped.expose() == key.expose() => return Ok(wrapped),
+        Ok(_) => "the service returned another key".to_owned(),
+        Err(error) => format_service_error(&error),
+    };
+    Err(format!(
+        "the root key was wrapped, but cannot be unwrapped again: {problem}"
+    ))
 }
 
 fn no_service_message(wrapped: &WrappedRootKey) -> String {
@@ -244,7 +324,34 @@ pub(super) fn self_dependency_warnings(cluster: &ClusterConfig, port: &str) -> V
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config;
+    use crate::base::secret::SecretBytes;
+    use crate::keystore::StoreFuture;
+
+    /// A service that unwraps to other bytes than it has wrapped, like an HSM that chooses its own IV.
+    struct LossyService;
+
+    impl WrappingKey for LossyService {
+        fn wrap<'a>(&'a self, _: &'a [u8]) -> StoreFuture<'a, Vec<u8>> {
+            Box::pin(async { Ok(vec![1]) })
+        }
+
+        fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes> {
+            Box::pin(async { Ok(SecretBytes::new(wrapped.to_vec())) })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_wrapped_key_that_cannot_be_unwrapped_is_not_returned() {
+        let services = UnsealServices::new(&[]).expect("no services");
+        services
+            .services
+            .publish(vec![("hsm".to_owned(), Box::new(LossyService))]);
+        let wrapped = services
+            .wrap(&RootKey::generate().expect("a root key"), &[])
+            .await;
+        let error = wrapped.expect_err("an error").to_string();
+        assert!(error.contains("cannot be unwrapped again"), "{error}");
+    }
 
     #[test]
     fn an_unseal_service_in_the_same_cluster_causes_a_warning() {

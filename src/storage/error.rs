@@ -137,6 +137,14 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Returns whether the storage can't be opened because the disk is full.
+    pub fn is_disk_full(&self) -> bool {
+        // The database engine reports errors of the operating system only as text.
+        let text = self.to_string().to_ascii_lowercase();
+        matches!(self, Self::Dir(DirError::Io { .. }) | Self::Io { .. })
+            && (text.contains("no space left on device") || text.contains("quota exceeded"))
+    }
+
     /// Returns the error for a failed I/O operation in the data directory at `path`.
     pub(super) fn io(path: &Path, reason: &dyn std::fmt::Display) -> Self {
         Self::Io {

@@ -6,13 +6,14 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::os_error;
 use crate::cli::failure::Failure;
 use crate::cli::output::print_stderr;
 use crate::client::Client;
-use crate::storage::{DataDir, NodeId};
+use crate::storage::{DataDir, NodeId, NoopDiskHooks, OpenError, Storage};
 use crate::wire::cluster::ClusterHealth;
 
 /// Timeout for a server to confirm that the node was removed. No server may respond when the whole cluster is starting,
@@ -27,7 +28,18 @@ pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Resul
         return Ok(());
     }
     let data = DataDir::open(path).map_err(|error| Failure::Refused(error.to_string()))?;
-    match ensure_removed(client, data.node_id()).await {
+    let (removed, _lock) = match ensure_removed(client, data.node_id()).await {
+        Ok(cluster_id) => {
+            drop(data);
+            let is_own = ensure_same_cluster(path, &cluster_id).await;
+            (
+                is_own,
+                DataDir::open(path).map_err(|error| Failure::Refused(error.to_string()))?,
+            )
+        }
+        Err(reason) => (Err(reason), data),
+    };
+    match removed {
         Err(reason) if if_removed => {
             print_stderr(&format!("kept '{}': {reason}\n", path.display()));
         }
@@ -48,8 +60,9 @@ pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Resul
     Ok(())
 }
 
-/// Confirms with a server that node `id` is not a member. Returns the reason if that can't be confirmed.
-async fn ensure_removed(client: &Client, id: NodeId) -> Result<(), String> {
+/// Confirms with a server that node `id` is not a member of its cluster. Returns the ID of that cluster, or the reason if
+/// the server doesn't confirm it.
+async fn ensure_removed(client: &Client, id: NodeId) -> Result<String, String> {
     let unconfirmed = |reason: &str| format!("no server confirms that it was removed: {reason}");
     let status = match tokio::time::timeout(RESPONSE_TIMEOUT, client.cluster_status()).await {
         Ok(Ok(status)) => status,
@@ -65,11 +78,38 @@ async fn ensure_removed(client: &Client, id: NodeId) -> Result<(), String> {
     };
     let id = format!("{id:016x}");
     match status.members.iter().find(|member| member.id == id) {
-        None => Ok(()),
+        None => Ok(status.cluster_id),
         Some(member) => Err(format!(
             "'{}' is still a member of the cluster",
             member.name
         )),
+    }
+}
+
+/// Checks that the data directory at `path` doesn't belong to another cluster than `cluster_id`. A node is not a member of
+/// any other cluster either.
+async fn ensure_same_cluster(path: &Path, cluster_id: &str) -> Result<(), String> {
+    let storage = match Storage::open(path, Arc::new(NoopDiskHooks)) {
+        Ok(storage) => storage,
+        // No node can start with this database, so moving it aside loses nothing.
+        Err(OpenError::Unusable { .. } | OpenError::Untrustworthy { .. }) => return Ok(()),
+        Err(error) => {
+            return Err(format!(
+                "failed to find out which cluster it belongs to: {error}"
+            ));
+        }
+    };
+    let own = storage.handle.applied().load().state.cluster_id();
+    storage
+        .handle
+        .close()
+        .await
+        .map_err(|error| error.to_string())?;
+    match own.map(|id| id.to_string()) {
+        Some(own) if own != cluster_id => Err(format!(
+            "the data belongs to cluster {own}, and the server to cluster {cluster_id}; check KES_SERVER"
+        )),
+        _ => Ok(()),
     }
 }
 

@@ -105,7 +105,7 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
         }
         entered.retain(|known| known.number() != share.number());
         entered.push(share);
-        if let Some(key) = combine(&entered) {
+        if let Some(key) = combine(&entered).or_else(|| combine_all_but_one(&entered)) {
             let output = Output::detect_captured();
             return print_key(&output, &key, args.out.as_deref(), COMBINED_KEY_ADVICE);
         }
@@ -114,6 +114,26 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
         "{} key shares do not open the root key: more are needed, or they are not of the same set",
         entered.len()
     )))
+}
+
+/// Reconstructs the root key without one of the `shares`, and prints which share doesn't belong to the others.
+fn combine_all_but_one(shares: &[KeyShare]) -> Option<RootKey> {
+    shares.iter().find_map(|left_out| {
+        let mut others = Vec::with_capacity(shares.len());
+        others.extend(
+            shares
+                .iter()
+                .filter(|share| share.number() != left_out.number())
+                .cloned(),
+        );
+        let key = combine(&others)?;
+        let warning = format!(
+            "share {} does not belong to the same set as the other shares",
+            left_out.number()
+        );
+        print_labeled_error("Warning:", &warning);
+        Some(key)
+    })
 }
 
 /// Reads key shares from lines of standard input, or by prompting on a terminal.
@@ -204,12 +224,20 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
             let names = client.endpoints().iter().map(String::as_str);
             let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
             let is_refused = errors.clone().any(ClientError::is_refusal);
+            let failure = errors
+                .clone()
+                .find(|error| error.status().is_some())
+                .map(ToString::to_string);
             let rows: Vec<_> = names.zip(answers).map(Row::of).collect();
             print(&output, &rows)?;
             let missing = rows.iter().filter(|row| row.error.is_some());
             let missing: Vec<_> = missing.map(|row| row.server).collect();
             if is_refused {
                 failed = Some("a server refused a key share; see its answer above".to_owned());
+            } else if let Some(failure) = failure {
+                failed = Some(format!(
+                    "a server could not accept a key share: {failure}; enter it again when that is fixed"
+                ));
             } else if !missing.is_empty() {
                 failed = Some(format!(
                     "no answer from {}; enter the key share there again when the server is running",

@@ -18,12 +18,12 @@ fn the_private_key_must_match_the_certificate() {
         chain: vec![certificate.der().clone()],
         key: PrivateKeyDer::Pkcs8(key.serialize_der().into()),
     };
-    let provider = aws_lc_rs::default_provider();
+    let provider = Arc::new(aws_lc_rs::default_provider());
     assert!(matches!(
-        certified_key(credentials(&key), &provider),
+        client_certificate(credentials(&key), &provider),
         Ok(Some(_))
     ));
-    let mismatch = certified_key(credentials(&other), &provider).expect_err("another key");
+    let mismatch = client_certificate(credentials(&other), &provider).expect_err("another key");
     assert_eq!(
         mismatch.to_string(),
         "tls: private key does not match public key"
@@ -38,10 +38,10 @@ fn a_version_1_certificate_is_accepted() {
         chain: pem::certificates(file).expect("a certificate"),
         key: pem::private_key(key, None).expect("a key"),
     };
-    let provider = aws_lc_rs::default_provider();
-    let own = certified_key(credentials(file), &provider);
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let own = client_certificate(credentials(file), &provider);
     assert!(matches!(own, Ok(Some(_))));
     let other = include_bytes!("../../crypto/testdata/pem/ed25519-pkcs8.pem");
-    let other = certified_key(credentials(other), &provider);
+    let other = client_certificate(credentials(other), &provider);
     assert!(matches!(other, Err(ClientError::KeyMismatch)));
 }

@@ -85,9 +85,9 @@ fn a_client_certificate_has_the_expected_fields() {
 
     let validity = certificate.validity();
     let now = crate::base::clock::Timestamp::now().seconds;
-    assert!((0..60).contains(&(now - validity.not_before.timestamp())));
+    assert!((3600..3660).contains(&(now - validity.not_before.timestamp())));
     let lifetime = validity.not_after.timestamp() - validity.not_before.timestamp();
-    assert_eq!(lifetime, 90 * 24 * 60 * 60);
+    assert_eq!(lifetime, (90 * 24 + 1) * 60 * 60);
 }
 
 #[test]

@@ -85,6 +85,8 @@ impl StaticCredentials {
 
 /// Keystore backed by the secrets of one AWS account and region.
 pub struct AwsStore {
+    /// How long one attempt to connect waits for the source of the credentials.
+    startup_timeout: Duration,
     endpoint: String,
     kms_key: Option<String>,
     api: Api,

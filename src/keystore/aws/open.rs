@@ -25,30 +25,45 @@ pub(super) fn invalid_setting(setting: &str, problem: impl ToString) -> RestOpen
 }
 
 impl AwsStore {
-    /// Looks up the credentials and checks that the service accepts them. The session's background task and the
-    /// connections run on the caller's Tokio runtime.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
+    /// connections and background tasks.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] with the name of the setting that is wrong.
-    pub async fn open(settings: AwsSettings) -> Result<Self, RestOpenError> {
-        let store = Self {
+    /// [`RestOpenError`] if a setting is invalid. The error names the setting.
+    pub fn new(settings: &AwsSettings) -> Result<Self, RestOpenError> {
+        Ok(Self {
             endpoint: settings.endpoint.clone(),
             kms_key: Some(settings.kms_key.clone()).filter(|key| !key.is_empty()),
-            api: Api::new(SECRETS, &settings)?,
+            api: Api::new(SECRETS, settings)?,
+            startup_timeout: settings.startup_timeout,
             deletion_timeout: AWS_DELETION_TIME_MAX,
             reread_delay: AWS_REREAD_DELAY,
-        };
-        let reached = rest::check_reachable(STORE, &store.api.client).await;
-        reached.map_err(|error| invalid_setting("endpoint", error))?;
-        let credentials = store
-            .api
-            .session
-            .first_token(settings.startup_timeout)
-            .await;
-        credentials.map_err(|error| invalid_setting("credentials", error))?;
-        store.check_credentials().await?;
-        Ok(store)
+        })
+    }
+
+    /// Looks up the credentials and checks that the service accepts them. Must succeed before the keystore is used.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    pub async fn connect(&self) -> Result<(), RestOpenError> {
+        let reached = rest::check_reachable(STORE, &self.api.client).await;
+        reached.map_err(|error| {
+            invalid_setting("endpoint", &error).transient_if(error.is_transient())
+        })?;
+        let credentials = self.api.session.first_token(self.startup_timeout).await;
+        credentials.map_err(|error| {
+            invalid_setting("credentials", &error).transient_if(error.is_outage())
+        })?;
+        self.check_credentials().await
+    }
+
+    /// Creates the keystore and connects to its service.
+    #[cfg(test)]
+    pub async fn open(config: AwsSettings) -> Result<Self, RestOpenError> {
+        let store = Self::new(&config)?;
+        store.connect().await.map(|()| store)
     }
 
     /// Sends a `ListSecrets` request to check that the credentials are valid. A missing permission is not an error,
@@ -62,7 +77,7 @@ impl AwsStore {
         let answer = self.api.call(Operation::ListSecrets, request).await;
         let answer = answer.map_err(|error| match &error {
             RemoteError::Unusable(_) => invalid_setting("credentials", error),
-            _ => invalid_setting("endpoint", error),
+            _ => invalid_setting("endpoint", &error).transient_if(error.is_outage()),
         })?;
         let problem = || error_from_response(&answer, "check the credentials");
         match (answer.status, code(&answer)) {
@@ -71,7 +86,7 @@ impl AwsStore {
             (_, Some(AwsErrorCode::Signature)) => Err(invalid_setting("region", problem())),
             // Any other AWS error at least confirms that the endpoint is the right service.
             (400..500, _) if explain(&answer).is_some() => Ok(()),
-            _ => Err(invalid_setting("endpoint", problem())),
+            _ => Err(invalid_setting("endpoint", problem()).transient_if(answer.status >= 500)),
         }
     }
 }

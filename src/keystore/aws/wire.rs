@@ -126,8 +126,10 @@ pub(super) enum AwsErrorCode {
 struct AwsErrorBody {
     #[serde(rename = "__type")]
     kind: Option<String>,
-    #[serde(alias = "Message")]
     message: Option<String>,
+    /// Some services use this spelling of `message`, and some send both.
+    #[serde(rename = "Message")]
+    capitalized_message: Option<String>,
 }
 
 fn parse_error_body(answer: &RemoteResponse) -> Option<AwsErrorBody> {
@@ -142,7 +144,8 @@ fn parse_error_body(answer: &RemoteResponse) -> Option<AwsErrorBody> {
     let code = code.split(':').next().unwrap_or_default().to_owned();
     Some(AwsErrorBody {
         kind: Some(code),
-        message: failure.message,
+        message: failure.message.or(failure.capitalized_message),
+        capitalized_message: None,
     })
 }
 

@@ -62,9 +62,10 @@ impl AwsWrappingKey {
             return Err(invalid_setting("key", "not specified"));
         }
         if settings.endpoint.is_empty() {
-            let domain = match settings.region.starts_with("cn-") {
-                true => "amazonaws.com.cn",
-                false => "amazonaws.com",
+            let domain = match settings.region.split('-').next() {
+                Some("cn") => "amazonaws.com.cn",
+                Some("eusc") => "amazonaws.eu",
+                _ => "amazonaws.com",
             };
             settings.endpoint = format!("https://kms.{}.{domain}", settings.region);
         }

@@ -10,13 +10,13 @@ use crate::keystore::rest::{self, RestOpenError};
 const SECTION: &str = "keystore.entrust.keycontrol";
 
 impl EntrustStore {
-    /// Logs in and checks that the box exists. Must be called on a Tokio runtime, which then runs the connections and
-    /// the session's background task.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
+    /// connections and background tasks.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if the server is unreachable or a setting is wrong. The error names the setting.
-    pub async fn open(config: EntrustConfig) -> Result<Self, RestOpenError> {
+    /// [`RestOpenError`] if a setting is invalid. The error names the setting.
+    pub fn new(config: EntrustConfig) -> Result<Self, RestOpenError> {
         let roots = config.ca.map_or(Roots::System, Roots::SystemAnd);
         let client = Arc::new(rest::client(STORE, SECTION, &config.endpoint, roots)?);
         let log_in = EntrustAuthenticator::new(
@@ -25,26 +25,38 @@ impl EntrustStore {
             config.username,
             config.password,
         );
-        let store = Self {
+        Ok(Self {
             location: config.endpoint,
             box_id: config.box_id,
             session: Session::new(STORE, log_in),
             client,
-        };
-        if let Err(error) = store.session.token().await {
+        })
+    }
+
+    /// Logs in and checks that the box exists. Must succeed before the keystore is used.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    pub async fn connect(&self) -> Result<(), RestOpenError> {
+        if let Err(error) = self.session.token().await {
             let settings = "credentials or vault_id";
             return Err(RestOpenError::login_failed(SECTION, settings, &error));
         }
-        match store.check_box().await {
-            Ok(()) => Ok(store),
-            Err(error) => {
-                let setting = if error.is_refusal() {
-                    "box_id"
-                } else {
-                    "endpoint"
-                };
-                Err(RestOpenError::new(SECTION, setting, error.to_string()))
-            }
-        }
+        self.check_box().await.map_err(|error| {
+            let setting = if error.is_refusal() {
+                "box_id"
+            } else {
+                "endpoint"
+            };
+            RestOpenError::new(SECTION, setting, error.to_string()).transient_if(error.is_outage())
+        })
+    }
+
+    /// Creates the keystore and connects to its service.
+    #[cfg(test)]
+    pub async fn open(config: EntrustConfig) -> Result<Self, RestOpenError> {
+        let store = Self::new(config)?;
+        store.connect().await.map(|()| store)
     }
 }

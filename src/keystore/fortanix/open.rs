@@ -13,26 +13,41 @@ use crate::keystore::rest::{self, RestOpenError};
 const SECTION: &str = "keystore.fortanix.sdkms";
 
 impl FortanixStore {
-    /// Opens the keystore, and checks that the server is reachable and accepts the API key.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
+    /// connections and background tasks.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if the server is unreachable or a setting is wrong. The error names the setting.
-    pub async fn open(config: FortanixConfig) -> Result<Self, RestOpenError> {
+    /// [`RestOpenError`] if a setting is invalid. The error names the setting.
+    pub fn new(config: FortanixConfig) -> Result<Self, RestOpenError> {
         let roots = config.ca.map_or(Roots::System, Roots::Only);
         let client = rest::client(STORE, SECTION, &config.endpoint, roots)?;
         let authorization = format!("Basic {}", config.api_key.expose());
-        let store = Self {
+        Ok(Self {
             location: config.endpoint,
             client,
             authorization: SecretString::new(authorization),
             group_id: config.group_id,
-        };
+        })
+    }
+
+    /// Checks that the server is reachable and accepts the API key. Must succeed before the keystore is used.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    pub async fn connect(&self) -> Result<(), RestOpenError> {
         let failed =
             |error: RemoteError| RestOpenError::login_failed(SECTION, "credentials.key", &error);
-        store.check_health().await.map_err(failed)?;
-        store.check_key().await.map_err(failed)?;
-        Ok(store)
+        self.check_health().await.map_err(failed)?;
+        self.check_key().await.map_err(failed)
+    }
+
+    /// Creates the keystore and connects to its service.
+    #[cfg(test)]
+    pub async fn open(config: FortanixConfig) -> Result<Self, RestOpenError> {
+        let store = Self::new(config)?;
+        store.connect().await.map(|()| store)
     }
 
     async fn check_health(&self) -> Result<(), RemoteError> {

@@ -91,6 +91,8 @@ pub struct AmbientCredentials {
 
 /// Keystore backed by the secrets of one GCP project.
 pub struct GcpStore {
+    /// How long one attempt to connect waits for the metadata server.
+    startup_timeout: Duration,
     project: String,
     api: Api,
 }

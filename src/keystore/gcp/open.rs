@@ -23,24 +23,43 @@ pub(super) fn setting_error(setting: &str, problem: impl ToString) -> RestOpenEr
 }
 
 impl GcpStore {
-    /// Logs in and checks that GCP accepts the credentials. Must be called on a Tokio runtime, which then runs the
-    /// connections and the session's background task.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
+    /// connections and background tasks.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if GCP is unreachable or a setting is wrong. The error names the setting.
-    pub async fn open(settings: GcpSettings) -> Result<Self, RestOpenError> {
+    /// [`RestOpenError`] if a setting is invalid. The error names the setting.
+    pub fn new(settings: GcpSettings) -> Result<Self, RestOpenError> {
         let (api, startup_timeout) = Api::new(PUBLIC_ENDPOINT, &settings)?;
-        let store = Self {
+        Ok(Self {
             project: settings.project_id,
             api,
-        };
-        let reached = rest::check_reachable(STORE, &store.api.client).await;
-        reached.map_err(|error| setting_error("endpoint", error))?;
-        let token = store.api.session.first_token(startup_timeout).await;
-        token.map_err(|error| setting_error("credentials", error))?;
-        store.check_credentials().await?;
-        Ok(store)
+            startup_timeout,
+        })
+    }
+
+    /// Logs in and checks that GCP accepts the credentials. Must succeed before the keystore is used.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    pub async fn connect(&self) -> Result<(), RestOpenError> {
+        let reached = rest::check_reachable(STORE, &self.api.client).await;
+        reached.map_err(|error| {
+            setting_error("endpoint", &error).transient_if(error.is_transient())
+        })?;
+        let token = self.api.session.first_token(self.startup_timeout).await;
+        token.map_err(|error| {
+            setting_error("credentials", &error).transient_if(error.is_outage())
+        })?;
+        self.check_credentials().await
+    }
+
+    /// Creates the keystore and connects to its service.
+    #[cfg(test)]
+    pub async fn open(config: GcpSettings) -> Result<Self, RestOpenError> {
+        let store = Self::new(config)?;
+        store.connect().await.map(|()| store)
     }
 
     /// Lists one secret to verify the credentials and the project. A missing list permission is only logged, because
@@ -48,7 +67,8 @@ impl GcpStore {
     async fn check_credentials(&self) -> Result<(), RestOpenError> {
         let path = format!("{}?pageSize=1", self.secrets());
         let answer = self.api.call(Request::new(Method::GET, path)).await;
-        let answer = answer.map_err(|error| setting_error("endpoint", error))?;
+        let answer = answer
+            .map_err(|error| setting_error("endpoint", &error).transient_if(error.is_outage()))?;
         let problem = || refused(&answer, "check the credentials");
         match (answer.status, status(&answer)) {
             (200, _) if answer.json::<SecretList>().is_ok() => Ok(()),
@@ -67,7 +87,7 @@ impl GcpStore {
             (400..500, _) if extract_error_message(&answer).is_some() => {
                 Err(setting_error("project_id", problem()))
             }
-            _ => Err(setting_error("endpoint", problem())),
+            _ => Err(setting_error("endpoint", problem()).transient_if(answer.status >= 500)),
         }
     }
 }

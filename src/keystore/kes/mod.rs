@@ -70,6 +70,8 @@ pub struct KesStore {
 }
 
 struct KesStoreInner {
+    /// Name of the setting with the credentials, for error messages.
+    credentials_setting: &'static str,
     location: String,
     client: HttpClient,
     /// Identity that this server presents to the central server.

@@ -26,35 +26,44 @@ const SECTION: &str = "keystore.kes";
 const CENTRAL_REQUESTS_MAX: usize = 512;
 
 impl KesStore {
-    /// Opens the keystore, and checks that a central server is reachable, ready and accepts this server's identity.
+    /// Checks that a central server is ready and accepts this server's identity. Must succeed before the keystore is used.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if a check fails or a setting is invalid. The error names the setting.
-    pub async fn open(config: KesConfig) -> Result<Self, RestOpenError> {
-        let setting = match &config.login {
-            KesAuthMethod::ApiKey(_) => "credentials.key",
-            KesAuthMethod::Certificate { .. } => "tls.cert",
-        };
-        let store = Self::new(&config)?;
-        store.check(setting).await?;
-        if config.endpoints.len() > 1 {
-            let store = store.clone();
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    pub async fn connect(&self) -> Result<(), RestOpenError> {
+        self.check().await?;
+        if self.shared.client.addresses().len() > 1 {
+            let store = self.clone();
             // Don't delay the start, because some central servers may not respond.
             drop(task::spawn(async move { store.compare_clusters().await }));
         }
-        Ok(store)
+        Ok(())
     }
 
-    /// Creates the keystore without contacting the central server.
-    pub(super) fn new(config: &KesConfig) -> Result<Self, RestOpenError> {
+    /// Creates the keystore and connects to its service.
+    #[cfg(test)]
+    pub async fn open(config: KesConfig) -> Result<Self, RestOpenError> {
+        let store = Self::new(&config)?;
+        store.connect().await.map(|()| store)
+    }
+
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
+    /// connections and background tasks.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] if a setting is invalid. The error names the setting.
+    pub fn new(config: &KesConfig) -> Result<Self, RestOpenError> {
         let mut addresses = Vec::new();
         for endpoint in &config.endpoints {
             addresses.push(rest::address(SECTION, &to_https_url(endpoint)?)?);
         }
-        let identity = match &config.login {
-            KesAuthMethod::ApiKey(key) => key.identity(),
-            KesAuthMethod::Certificate { certificate, .. } => identity_of(certificate)?,
+        let (identity, credentials_setting) = match &config.login {
+            KesAuthMethod::ApiKey(key) => (key.identity(), "credentials.key"),
+            KesAuthMethod::Certificate { certificate, .. } => {
+                (identity_of(certificate)?, "tls.cert")
+            }
         };
         let client = client(config, ClientSettings::new(STORE, addresses));
         let client = client.map_err(|error| setting_error("tls", error.to_string()))?;
@@ -63,6 +72,7 @@ impl KesStore {
                 location: config.endpoints.join(", "),
                 client,
                 identity,
+                credentials_setting,
                 cluster_id: Published::new(None),
                 has_logged_other_cluster: AtomicBool::new(false),
                 fail_back_interval: FAIL_BACK_INTERVAL,
@@ -89,16 +99,17 @@ impl KesStore {
         }
     }
 
-    /// Runs the readiness check at startup. `setting` is the credentials setting to name in the error if access is
-    /// denied.
-    async fn check(&self, setting: &str) -> Result<(), RestOpenError> {
+    /// Runs the readiness check at startup.
+    async fn check(&self) -> Result<(), RestOpenError> {
         let client = &self.shared.client;
         let request = self.readiness_request();
         let request = request.map_err(|error| setting_error("endpoint", error.to_string()))?;
         let answer = client
             .probe_addresses_with_retries(&request, is_ready)
             .await;
-        let answer = answer.map_err(|error| setting_error("endpoint", error.to_string()))?;
+        let answer = answer.map_err(|error| {
+            setting_error("endpoint", error.to_string()).transient_if(error.is_outage())
+        })?;
         if answer.status == 200 {
             self.record_cluster_id(&answer);
             return Ok(());
@@ -111,10 +122,10 @@ impl KesStore {
                 answer.status,
                 error_mapping::message(&answer)
             );
-            return Err(setting_error(setting, problem));
+            return Err(setting_error(self.shared.credentials_setting, problem));
         }
         let error = error_mapping::not_ready(&answer, &self.shared.identity);
-        Err(setting_error("endpoint", error.to_string()))
+        Err(setting_error("endpoint", error.to_string()).transient_if(answer.status >= 500))
     }
 }
 

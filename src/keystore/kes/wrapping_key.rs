@@ -7,6 +7,7 @@ use crate::base::secret::SecretBytes;
 use crate::keystore::rest::RestOpenError;
 use crate::keystore::wrapping::WrappingKey;
 use crate::keystore::{StoreError, StoreFuture};
+use crate::wire::error::DECRYPT_FAILED;
 
 /// A wrapping key on a KES server.
 pub struct KesWrappingKey {
@@ -37,6 +38,13 @@ impl KesWrappingKey {
         let problem = match error {
             StoreError::NotFound => "key does not exist".to_owned(),
             StoreError::Failed { source, .. } => source.to_string(),
+            StoreError::RejectedByCentral { status, message } if message == DECRYPT_FAILED => {
+                format!(
+                    "HTTP {status}: {message}; the key was replaced, or the version that has wrapped the root key is disabled or \
+                 removed: 'kes key info {}' at that server shows its versions",
+                    self.key
+                )
+            }
             StoreError::RejectedByCentral { status, message } => {
                 format!("HTTP {status}: {message}")
             }

@@ -57,26 +57,42 @@ pub struct KeySecureStore {
 }
 
 impl KeySecureStore {
-    /// Opens the keystore and logs in. Must be called on a Tokio runtime, which then runs the connections and the
-    /// session's background task.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
+    /// connections and background tasks.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if the server is unreachable or a setting is wrong. The error names the setting.
-    pub async fn open(config: KeySecureConfig) -> Result<Self, RestOpenError> {
+    /// [`RestOpenError`] if a setting is invalid. The error names the setting.
+    pub fn new(config: KeySecureConfig) -> Result<Self, RestOpenError> {
         let roots = config.ca.map_or(Roots::System, Roots::Only);
         let client = rest::client(STORE, SECTION, &config.endpoint, roots)?;
         let client = Arc::new(client);
         let log_in = KeySecureAuthenticator::new(Arc::clone(&client), config.token, config.domain);
         let session = Session::new(STORE, log_in);
-        if let Err(error) = session.token().await {
-            return Err(RestOpenError::login_failed(SECTION, "credentials", &error));
-        }
         Ok(Self {
             location: config.endpoint,
             client,
             session,
         })
+    }
+
+    /// Logs in. Must succeed before the keystore is used.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    pub async fn connect(&self) -> Result<(), RestOpenError> {
+        let token = self.session.token().await;
+        token
+            .map(drop)
+            .map_err(|error| RestOpenError::login_failed(SECTION, "credentials", &error))
+    }
+
+    /// Creates the keystore and connects to its service.
+    #[cfg(test)]
+    pub async fn open(config: KeySecureConfig) -> Result<Self, RestOpenError> {
+        let store = Self::new(config)?;
+        store.connect().await.map(|()| store)
     }
 
     async fn call(&self, request: Request) -> Result<RemoteResponse, RemoteError> {

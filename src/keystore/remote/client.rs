@@ -262,6 +262,11 @@ impl HttpClient {
         }
     }
 
+    /// Returns the configured addresses.
+    pub fn addresses(&self) -> &[Url] {
+        &self.settings.addresses
+    }
+
     /// Returns the address that requests currently try first.
     pub fn preferred_address(&self) -> &Url {
         self.addresses.get(self.addresses.preferred())

@@ -97,6 +97,11 @@ impl RemoteError {
         }
     }
 
+    /// Returns whether the error is transient or a server error. Services also respond with 500 while they start.
+    pub fn is_outage(&self) -> bool {
+        self.is_transient() || matches!(self, Self::Refused { status: 500.., .. })
+    }
+
     /// Returns whether the request may have taken effect despite the error.
     pub fn may_have_been_done(&self) -> bool {
         match self {

@@ -57,7 +57,9 @@ impl Engine {
             .map_err(|error| setting_error("namespace", error.to_string()))?;
         // Don't use `api.call`, which logs in again after a 403. That wouldn't help here.
         let answer = api.client.send(&request).await;
-        let mut answer = answer.map_err(|error| setting_error("endpoint", error.to_string()))?;
+        let mut answer = answer.map_err(|error| {
+            setting_error("endpoint", error.to_string()).transient_if(error.is_outage())
+        })?;
         api.progress.record_index(&answer.headers);
         if answer.status == 403
             && api.progress.cluster().is_none()
@@ -70,11 +72,11 @@ impl Engine {
             let problem = answer
                 .refused("look up the secrets engine", extract_error_message)
                 .to_string();
-            return Err(setting_error("endpoint", problem));
+            return Err(setting_error("endpoint", problem).transient_if(true));
         }
         match self.parse_mount_response(&answer) {
             MountLookup::Right { id } => {
-                // Ignore the result: the keystore is not shared yet, so the ID is still unset.
+                // Ignore the error: an earlier attempt to connect has already set the ID.
                 let _ = self.opened.set(id);
                 Ok(())
             }

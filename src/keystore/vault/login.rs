@@ -15,6 +15,7 @@ use super::progress::{Freshness, ReplicationProgress};
 use super::wire::{Auth, ExposedSecret, Health, Reply, extract_error_message};
 use crate::base::os_error;
 use crate::base::secret::SecretString;
+use crate::keystore::rejected_credentials::CredentialRecord;
 use crate::keystore::remote::{
     Authenticator, HttpClient, IssuedToken, LogInFuture, LogOutFuture, RemoteError, RemoteResponse,
     Request, TokenCheckFuture,
@@ -125,6 +126,19 @@ impl VaultAuthenticator {
         }
     }
 
+    /// Identifies the credentials, if Vault locks their role after rejected logins.
+    fn lockable_credentials(&self) -> Option<CredentialRecord> {
+        let VaultAuthMethod::AppRole { id, secret, .. } = &self.login else {
+            return None;
+        };
+        let addresses = self.client.addresses().iter().map(reqwest::Url::as_str);
+        let parts = addresses.chain([&self.namespace, &self.path, id.expose(), secret.expose()]);
+        Some(CredentialRecord::of_login(
+            &Vec::from_iter(parts.map(str::as_bytes)),
+            VAULT_LOCK_OUT_PAUSE,
+        ))
+    }
+
     /// Adds an explanation of Vault's role lockout to the error of a rejected AppRole login.
     fn with_lockout_hint(&self, error: RemoteError) -> RemoteError {
         let about_lock = match (&self.login, &error) {
@@ -196,18 +210,35 @@ impl VaultAuthenticator {
 impl Authenticator for VaultAuthenticator {
     fn log_in(&self) -> LogInFuture<'_> {
         Box::pin(async {
+            let record = self.lockable_credentials();
+            if let Some(message) = record
+                .as_ref()
+                .and_then(CredentialRecord::earlier_rejection)
+            {
+                return Err(RemoteError::Unusable(message));
+            }
             let request = self.request().await?;
             let issued = self.request_token("log in", &request).await;
-            issued.map_err(|error| self.with_lockout_hint(error))
+            let issued = issued.map_err(|error| self.with_lockout_hint(error));
+            if let (Some(record), Err(error @ RemoteError::Refused { status: 400, .. })) =
+                (record, &issued)
+            {
+                record.record_rejection(&error.to_string());
+            }
+            issued
         })
     }
 
     /// Suspends logins after a 400, the only status that counts toward Vault's role lockout. A 403 for an already
-    /// locked role doesn't extend the lockout.
+    /// locked role doesn't extend the lockout. A rejection that is recorded on disk needs no suspension, which the operator
+    /// couldn't end by deleting the record.
     fn pause_after(&self, error: &RemoteError) -> Option<Duration> {
         let counts = matches!(error, RemoteError::Refused { status: 400, .. });
-        let is_locked_out = counts && matches!(self.login, VaultAuthMethod::AppRole { .. });
-        is_locked_out.then_some(VAULT_LOCK_OUT_PAUSE)
+        let record = self.lockable_credentials().filter(|_| counts)?;
+        record
+            .earlier_rejection()
+            .is_none()
+            .then_some(VAULT_LOCK_OUT_PAUSE)
     }
 
     fn renew<'a>(&'a self, token: &'a SecretString) -> LogInFuture<'a> {

@@ -62,6 +62,8 @@ const HEALTH: &str = "/v1/sys/health?standbycode=299&drsecondarycode=299&\
 
 /// Keystore in a Vault K/V engine.
 pub struct VaultStore {
+    /// Name of the configuration section with the credentials.
+    auth_method: &'static str,
     location: String,
     api: Api,
     engine: Engine,

@@ -30,13 +30,13 @@ pub(super) fn parent_segment_error(setting: &str) -> RestOpenError {
 }
 
 impl VaultStore {
-    /// Logs in and checks that the K/V engine exists. Must be called on a Tokio runtime, which then runs the
-    /// connections and the session's background task.
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
+    /// connections and background tasks.
     ///
     /// # Errors
     ///
-    /// [`RestOpenError`] if Vault is unreachable or a setting is wrong. The error names the setting.
-    pub async fn open(config: VaultConfig) -> Result<Self, RestOpenError> {
+    /// [`RestOpenError`] if a setting is invalid. The error names the setting.
+    pub fn new(config: VaultConfig) -> Result<Self, RestOpenError> {
         let version = KvVersion::parse(&config.version).ok_or_else(|| {
             let problem = format!("invalid engine API version '{}'", config.version);
             setting_error("version", problem)
@@ -51,14 +51,12 @@ impl VaultStore {
             }
         };
         let location = config.endpoints.join(", ");
-        let method = method(&config.login);
+        let auth_method = method(&config.login);
         let engine = Engine::new(&config.engine, &layout);
         let api = Api::new(config)?;
-        let token = api.session.token().await;
-        let token = token.map_err(|error| RestOpenError::login_failed(SECTION, method, &error))?;
-        engine.open(&api, &token).await?;
         Ok(Self {
             location,
+            auth_method,
             api,
             engine,
             layout,
@@ -66,6 +64,25 @@ impl VaultStore {
             locks: NameLocks::new(),
             deleted: RecentlyDeletedNames::default(),
         })
+    }
+
+    /// Logs in and checks that the K/V engine exists. Must succeed before the keystore is used.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    pub async fn connect(&self) -> Result<(), RestOpenError> {
+        let token = self.api.session.token().await;
+        let token = token
+            .map_err(|error| RestOpenError::login_failed(SECTION, self.auth_method, &error))?;
+        self.engine.open(&self.api, &token).await
+    }
+
+    /// Creates the keystore and connects to its service.
+    #[cfg(test)]
+    pub async fn open(config: VaultConfig) -> Result<Self, RestOpenError> {
+        let store = Self::new(config)?;
+        store.connect().await.map(|()| store)
     }
 }
 

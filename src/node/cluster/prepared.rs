@@ -10,8 +10,10 @@ use crate::config::{ClusterConfig, Config};
 use crate::keystore::{KeyStore, StoreDescription};
 use crate::node::error::NodeError;
 use crate::node::join_secrets::JoinSecrets;
+use crate::node::keystore::KeystoreOpening;
 use crate::node::listen::listen_address;
 use crate::node::root_keys::ConfiguredRootKeys;
+use crate::node::unseal::ConfigFile;
 use crate::raft::Settings;
 
 /// Cluster configuration whose secrets have been loaded. The data directory and the cluster port are not open yet.
@@ -35,6 +37,7 @@ pub(in crate::node) struct ExternalKeystore {
     pub(in crate::node) predefined_keys: Vec<String>,
     /// Whether this keystore may replace the current one even if keys would be missing.
     pub(in crate::node) allow_missing_keys: bool,
+    pub(in crate::node) opening: KeystoreOpening,
 }
 
 /// Settings of the `cluster` section that apply only at startup, not on reload.
@@ -78,6 +81,12 @@ impl PreparedCluster {
                 rotate_every: cluster.rotate_every_hours,
             },
         }))
+    }
+
+    /// Lets the node take corrected unseal services from the configuration `file` while it waits for its root key.
+    pub(in crate::node) fn with_config_file(mut self, file: ConfigFile) -> Self {
+        self.root_keys.set_config_file(file);
+        self
     }
 
     /// Sets the external keystore that stores the cluster's keys.

@@ -8,10 +8,9 @@ use super::{ExternalKeystore, PreparedCluster, RunningCluster, ids};
 use crate::cluster::{NotShared, RecordSealer, SealError, SharedKeyStore};
 use crate::crypto::at_rest::RootKeyId;
 use crate::keystore::KeyStore;
-use crate::keystore::replacement::ensure_can_replace;
 use crate::machine::State;
 use crate::node::error::NodeError;
-use crate::node::keystore::parse_key_names;
+use crate::node::keystore::ensure_has_keys_of;
 use crate::node::root_keys::IN_MEMORY;
 use crate::node::unseal::UnwrapRetry;
 use crate::raft::Withdrawal;
@@ -109,7 +108,7 @@ impl RunningCluster {
         &self,
         next: ExternalKeystore,
     ) -> Result<Arc<SharedKeyStore>, NodeError> {
-        let names = next.predefined_keys.clone();
+        let (names, opening) = (next.predefined_keys.clone(), next.opening);
         let must_be_same =
             !next.allow_missing_keys && self.node.handle().with_state(State::keys_elsewhere);
         let next = self.shared_keystore(next);
@@ -120,12 +119,7 @@ impl RunningCluster {
             return Err(NodeError::Cluster(problem.to_string()));
         }
         if let Some(current) = &*self.external.load_full() {
-            ensure_can_replace(
-                &**current.store(),
-                &**next.store(),
-                &parse_key_names(&names),
-            )
-            .await?;
+            ensure_has_keys_of(&**current.store(), next.store(), &names, opening).await?;
         }
         Ok(next)
     }

@@ -1,20 +1,12 @@
-//! Opens AWS Secrets Manager.
+//! Builds the settings of AWS Secrets Manager.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::{env_variable, open_error};
+use super::env_variable;
 use crate::base::limits::METADATA_STARTUP_TIMEOUT;
 use crate::config::keystore::AwsConfig;
-use crate::keystore::KeyStore;
-use crate::keystore::aws::{AwsSettings, AwsStore, StaticCredentials};
-use crate::node::error::NodeError;
-
-pub(super) async fn open(config: AwsConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
-    let store = AwsStore::open(settings(config)).await;
-    Ok(Arc::new(store.map_err(open_error)?))
-}
+use crate::keystore::aws::{AwsSettings, StaticCredentials};
 
 pub(super) fn settings(config: AwsConfig) -> AwsSettings {
     let credentials = StaticCredentials {

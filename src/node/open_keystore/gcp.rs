@@ -1,19 +1,11 @@
-//! Opens GCP Secret Manager.
+//! Builds the settings of GCP Secret Manager.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use super::{env_variable, open_error};
+use super::env_variable;
 use crate::base::limits::METADATA_STARTUP_TIMEOUT;
 use crate::config::keystore::GcpConfig;
-use crate::keystore::KeyStore;
-use crate::keystore::gcp::{AmbientCredentials, GcpSettings, GcpStore, ServiceAccount};
-use crate::node::error::NodeError;
-
-pub(super) async fn open(config: GcpConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
-    let store = GcpStore::open(settings(config)).await;
-    Ok(Arc::new(store.map_err(open_error)?))
-}
+use crate::keystore::gcp::{AmbientCredentials, GcpSettings, ServiceAccount};
 
 pub(super) fn settings(config: GcpConfig) -> GcpSettings {
     let account = ServiceAccount {
@@ -43,15 +35,15 @@ pub(super) fn settings(config: GcpConfig) -> GcpSettings {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use std::sync::{Arc, Mutex};
 
     use aws_lc_rs::encoding::AsDer as _;
     use aws_lc_rs::rsa::{KeyPair, KeySize};
 
-    use super::*;
     use crate::base::base64;
-    use crate::config::{self, KeystoreConfig};
+    use crate::config;
     use crate::keystore::remote::fake::{FakeResponse, FakeServer};
+    use crate::node::open_keystore::open;
 
     const DOCUMENT: &str = include_str!("../../docs/keystores.md");
 
@@ -91,10 +83,7 @@ mod tests {
         let head = "version: v1\nadmin: {identity: root}\ntls: {key: k, cert: c}\n";
         std::fs::write(&path, format!("{head}{store}")).expect("written");
         let config = config::load(&path).expect("a configuration");
-        let KeystoreConfig::Gcp(gcp) = config.keystore else {
-            panic!("another keystore");
-        };
-        let store = open(gcp).await.expect("open");
+        let store = open(config.keystore).await.expect("open");
         assert_eq!(
             store.describe().to_string(),
             "GCP SecretManager: Project=my-project"

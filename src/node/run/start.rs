@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use actix::{Actor, Addr};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::{Node, StartupSettings};
 use crate::api::{self, Api, Draining, PortApis, RouteSettingsTable};
@@ -25,18 +25,19 @@ use crate::gateway::actor::GatewayActor;
 use crate::ingress::actor::IngressActor;
 use crate::ingress::listener::Listeners;
 use crate::ingress::tls::TlsState;
+use crate::keystore::connecting::ConnectingKeyStore;
 use crate::node::cluster::RunningCluster;
 use crate::node::error::NodeError;
 use crate::node::listen::{self, listen_address};
 use crate::node::logs::Telemetry;
 use crate::node::migration::CurrentMigration;
 use crate::node::prepare::{AppliedSettings, PreparedConfig};
-use crate::node::sealed::SealedServer;
+use crate::node::startup_server::{BlockedStartup, StartupServer};
 use crate::node::{audit_log, pulse};
 use crate::telemetry::metrics::{MetricExport, MetricExportSettings, Metrics};
 use crate::telemetry::process::usable_processors;
 
-/// The parts of a node that need no keystore. A sealed node has them too.
+/// The parts of a node that need no keystore. A node whose startup is blocked has them too.
 struct CommonParts {
     telemetry: Telemetry,
     audit: AuditSink,
@@ -97,12 +98,25 @@ impl Node {
         let migration = CurrentMigration::none();
         let (names, creator) = (&prepared.predefined_keys, &prepared.creator);
         let key_holders = KeyShareCollector::default();
+        let (problem, is_waiting) = (Published::new(None), Notify::new());
+        let blocked = match prepared.keystore.store.standalone_keystore() {
+            Some(store) => BlockedStartup::Keystore(Arc::new(ConnectingKeyStore::new(
+                Arc::clone(store),
+                problem.clone(),
+            ))),
+            None => BlockedStartup::Cluster(key_holders.clone()),
+        };
+        let on_wait = |error: &NodeError| {
+            problem.publish(Some(error.to_string()));
+            is_waiting.notify_one();
+        };
         let (keystore, holders) = (prepared.keystore, key_holders.clone());
-        let starting = keystore.start(&migration, names, creator, holders, watch.clone());
+        let starting = keystore.start(&migration, names, creator, holders, watch.clone(), on_wait);
         let mut starting = Box::pin(starting);
         let started = tokio::select! {
             started = &mut starting => Some(started?),
-            () = key_holders.until_shares_needed() => None,
+            () = key_holders.until_startup_is_blocked() => None,
+            () = is_waiting.notified() => None,
         };
 
         let audit_settings = AuditConsoleSettings::new();
@@ -117,20 +131,20 @@ impl Node {
             pulses: pulse::start(),
         };
         creator.recorder.connect(common.audit.audit_log());
+        let tls = Published::new(prepared.tls);
         let (store, cluster) = match started {
             Some(started) => started,
             None => {
-                let (tls, policies) = (prepared.tls.clone(), &prepared.policies);
-                let sealed = SealedServer::start(
+                let server = StartupServer::start(
                     &listener,
-                    tls,
-                    policies,
-                    &key_holders,
+                    tls.clone(),
+                    &prepared.policies,
+                    blocked,
                     watch("ingress"),
                     |authorizer, cache, draining| common.context(authorizer, cache, draining),
                 )?;
                 let started = starting.as_mut().await?;
-                sealed.stop().await;
+                server.stop().await;
                 started
             }
         };
@@ -157,9 +171,8 @@ impl Node {
 
         let export = |settings| export_metrics(settings, &common, &api);
         let metric_export = prepared.exports.metrics.map(export).transpose()?;
-        let validity = Published::new(prepared.tls.validity().clone());
         let listeners = bind_other_addresses(listener, &prepared.other_addresses)?;
-        let ingress = serve(listeners, api, prepared.tls, watch("ingress"))?;
+        let ingress = serve(listeners, api, tls.clone(), watch("ingress"))?;
         for warning in &prepared.warnings {
             tracing::warn!("{warning}");
         }
@@ -176,7 +189,7 @@ impl Node {
             cache,
             cache_actor,
             ingress,
-            validity,
+            tls,
             draining,
             deaths,
             audit: common.audit,
@@ -247,7 +260,7 @@ fn export_metrics(
 pub(in crate::node) fn serve(
     listeners: Listeners,
     api: Api,
-    tls: TlsState,
+    tls: Published<TlsState>,
     watch: ActorExitGuard,
 ) -> Result<Addr<IngressActor>, NodeError> {
     let started = IngressActor::start_with(listeners, usable_processors(), api, tls, watch);

@@ -1,8 +1,7 @@
 //! Chooses the exposition format of the metrics from the `Accept` header.
 //!
-//! The MinIO KES client sends no `Accept` header, and rejects an unknown family with several metrics. Clients that name
-//! no format therefore get only the families without labels, plus those of MinIO KES. Clients that request a Prometheus
-//! format get all families.
+//! The MinIO KES client sends no `Accept` header, and rejects an unknown family with several metrics. Clients without
+//! that header therefore get only the families without labels, plus those of MinIO KES. All other clients get all families.
 
 use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
@@ -30,8 +29,11 @@ const KNOWN_WITH_LABELS: [&str; 3] = [
 impl Format {
     /// Returns the supported format with the highest `q` value in the `Accept` header. On a tie, the first wins.
     pub fn negotiate(accept: Option<&str>) -> Self {
-        let mut best = (Self::Basic, 0.0);
-        for range in accept.unwrap_or_default().split(',') {
+        let Some(accept) = accept.filter(|accept| !accept.is_empty()) else {
+            return Self::Basic;
+        };
+        let mut best = (Self::Text, 0.0);
+        for range in accept.split(',') {
             if let Some((format, quality)) = parse_range(range)
                 && quality > best.1
             {
@@ -84,8 +86,7 @@ impl MetricsSnapshot {
     }
 }
 
-/// Parses a media range into a format and its `q` value. Returns `None` unless the range names a format exactly: a bare
-/// `text/plain` doesn't indicate a Prometheus client.
+/// Parses a media range into a format and its `q` value. Returns `None` unless the range names a format exactly.
 fn parse_range(range: &str) -> Option<(Format, f64)> {
     let mut parts = range.split(';').map(str::trim);
     let media = parts.next()?;
@@ -123,12 +124,12 @@ mod tests {
     #[test]
     fn the_accept_header_selects_the_format() {
         for (accept, format) in [
-            // The MinIO KES client, and curl.
+            // The MinIO KES client.
             (None, Format::Basic),
-            (Some("*/*"), Format::Basic),
+            (Some("*/*"), Format::Text),
             (Some(""), Format::Basic),
-            (Some("text/plain"), Format::Basic),
-            (Some("application/json, text/html"), Format::Basic),
+            (Some("text/plain"), Format::Text),
+            (Some("application/json, text/html"), Format::Text),
             // Prometheus 2.42.
             (
                 Some(
@@ -148,7 +149,7 @@ mod tests {
                 Format::OpenMetrics,
             ),
             (Some("text/plain; version=0.0.4"), Format::Text),
-            (Some("text/plain;version=1.0.0"), Format::Basic),
+            (Some("text/plain;version=1.0.0"), Format::Text),
             (Some("Application/OpenMetrics-Text"), Format::OpenMetrics),
             (
                 Some("application/openmetrics-text; version=\"1.0.0\""),
@@ -156,7 +157,7 @@ mod tests {
             ),
             (
                 Some("application/openmetrics-text;version=0.0.1"),
-                Format::Basic,
+                Format::Text,
             ),
             (
                 Some("application/openmetrics-text;q=0.2,text/plain;version=0.0.4;q=0.3"),
@@ -166,10 +167,10 @@ mod tests {
                 Some("text/plain;version=0.0.4,application/openmetrics-text"),
                 Format::Text,
             ),
-            (Some("application/openmetrics-text;q=0"), Format::Basic),
-            (Some("application/openmetrics-text;q=x"), Format::Basic),
-            (Some("application/openmetrics-text;q=NaN"), Format::Basic),
-            (Some(";;,=;q=,,;"), Format::Basic),
+            (Some("application/openmetrics-text;q=0"), Format::Text),
+            (Some("application/openmetrics-text;q=x"), Format::Text),
+            (Some("application/openmetrics-text;q=NaN"), Format::Text),
+            (Some(";;,=;q=,,;"), Format::Text),
         ] {
             assert_eq!(Format::negotiate(accept), format, "{accept:?}");
         }

@@ -261,6 +261,22 @@ fn only_missing_keys_are_created() {
     assert_eq!(cluster.compare(&snapshot).same, 2);
 }
 
+/// A migration out of the cluster keeps the key as a removed key, and the migration back gives it a new ID.
+#[test]
+fn a_key_that_was_migrated_out_and_back_is_no_conflict() {
+    let mut cluster = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let value = KeyVersion::generate_encoded("").expect("a key");
+    cluster.create_with("k", &value);
+    let snapshot = cluster.fork();
+    cluster.remove("k");
+    cluster.create_with("k", &value);
+    let plan = cluster.plan(&snapshot, "k");
+    assert!(
+        plan.conflicts.is_empty() && plan.steps.is_empty(),
+        "{plan:?}"
+    );
+}
+
 #[test]
 fn a_merged_version_is_activated_only_by_a_later_plan() {
     let mut snapshot = TestCluster::new(1, KEY_VERSIONS_LEVEL);

@@ -1,5 +1,5 @@
-//! The server of a sealed node, which waits for key shares. It accepts shares, reports its status, and responds to all
-//! other requests with 503.
+//! The server of a node whose startup is blocked, for example until key shares are entered or the keystore responds. It
+//! accepts key shares, reports its status, and responds to all other requests with 503.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -32,14 +32,22 @@ use crate::keystore::{
     KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
 };
 
-/// HTTPS server of a sealed node. Stops when dropped, or gracefully with [`Self::stop`].
-pub(super) struct SealedServer {
+/// What blocks the startup of a node.
+pub(super) enum BlockedStartup {
+    /// The node of a cluster lacks its root key or disk space. The collector has the details.
+    Cluster(KeyShareCollector),
+    /// The keystore of a single server is unavailable.
+    Keystore(Arc<dyn KeyStore>),
+}
+
+/// HTTPS server of a node whose startup is blocked. Stops when dropped, or gracefully with [`Self::stop`].
+pub(super) struct StartupServer {
     ingress: Addr<IngressActor>,
     draining: DrainSignal,
 }
 
-impl SealedServer {
-    /// Starts serving on a clone of `listener`, so that the unsealed node can keep using the socket. `context` builds
+impl StartupServer {
+    /// Starts serving on a clone of `listener`, so that the started node can keep using the socket. `context` builds
     /// the API context from an authorizer, a key cache and the drain signal.
     ///
     /// # Errors
@@ -47,9 +55,9 @@ impl SealedServer {
     /// [`NodeError::System`] if the socket can't be used.
     pub(super) fn start(
         listener: &TcpListener,
-        tls: TlsState,
+        tls: Published<TlsState>,
         policies: &PolicySet,
-        key_holders: &KeyShareCollector,
+        blocked: BlockedStartup,
         watch: ActorExitGuard,
         context: impl FnOnce(Authorizer, KeyCache, api::Draining) -> api::Context,
     ) -> Result<Self, NodeError> {
@@ -57,16 +65,20 @@ impl SealedServer {
             what: "the listening socket",
             source,
         })?;
-        let store = SealedKeyStore(key_holders.clone());
-        let gateway = KeystoreHandle::new(Arc::new(store), Handle::current());
+        let authorizer = Authorizer::new(Published::new(policies.clone()));
+        let (store, key_holders): (Arc<dyn KeyStore>, _) = match blocked {
+            BlockedStartup::Cluster(holders) => {
+                // The node knows the configured policies, but not the ones stored in the cluster.
+                authorizer.set_policy_source(SealedPolicyPlaceholder);
+                (Arc::new(SealedKeyStore(holders.clone())), Some(holders))
+            }
+            BlockedStartup::Keystore(store) => (store, None),
+        };
+        let gateway = KeystoreHandle::new(store, Handle::current());
         let (draining, draining_seen) = api::drain_signal();
         let api = Api::new(api::Context {
-            key_holders: Some(key_holders.clone()),
-            ..context(
-                sealed_authorizer(policies),
-                KeyCache::new(gateway),
-                draining_seen,
-            )
+            key_holders,
+            ..context(authorizer, KeyCache::new(gateway), draining_seen)
         });
         Ok(Self {
             ingress: serve(listener.into(), api, tls, watch)?,
@@ -74,7 +86,7 @@ impl SealedServer {
         })
     }
 
-    /// Drains the requests in flight and stops accepting connections. New clients are then served by the unsealed node.
+    /// Drains the requests in flight and stops accepting connections. New clients are then served by the started node.
     pub(super) async fn stop(self) {
         self.draining.begin();
         let (reply, drained) = oneshot::channel();
@@ -82,13 +94,6 @@ impl SealedServer {
             let _ = tokio::time::timeout(SHUTDOWN_GRACE, drained).await;
         }
     }
-}
-
-/// Returns an authorizer for a sealed node. It knows the configured policies, but not the ones stored in the cluster.
-fn sealed_authorizer(policies: &PolicySet) -> Authorizer {
-    let authorizer = Authorizer::new(Published::new(policies.clone()));
-    authorizer.set_policy_source(SealedPolicyPlaceholder);
-    authorizer
 }
 
 /// Stands in for the cluster's policies while this node is sealed.

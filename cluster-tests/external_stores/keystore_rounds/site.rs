@@ -1,0 +1,324 @@
+//! The servers of a round, and the commands that an operator runs on them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::clients::Clients;
+use crate::external_stores::openbao::{config, documented_block, documented_store, usual_role};
+use crate::harness::bao::Bao;
+use crate::harness::cluster::{Cluster, Node};
+use crate::harness::proxy::Network;
+use crate::harness::rng::Rng;
+use crate::harness::server::{TestDirectory, free_port, output_within};
+use crate::harness::wait::{WAIT_TIMEOUT, pace, poll, wait_for};
+
+/// Pause before an operator repeats a command or looks at the status again.
+const OPERATOR_PAUSE: Duration = Duration::from_millis(200);
+
+/// Two OpenBao servers behind proxies. All rounds share them, each with its own prefixes.
+pub(super) struct Keystore {
+    run: Arc<TestDirectory>,
+    servers: [Bao; 2],
+    pub(super) network: Network,
+    role: (String, String),
+    prefixes: usize,
+}
+
+impl Keystore {
+    /// Starts the servers. Returns `None` if OpenBao is not available.
+    pub(super) fn start(rng: &mut Rng) -> Option<Self> {
+        let run = TestDirectory::new();
+        let first = Bao::start(&run)?;
+        let standby = first.add_standby("second");
+        first.wait_for_voters(2);
+        first.mount("kv", "2");
+        let role = first.app_role(documented_block("hcl"), &usual_role());
+        standby.wait_for_role(&role);
+        let servers = [first, standby];
+        let network = Network::start(&servers.each_ref().map(Bao::port), rng);
+        Some(Self {
+            run,
+            servers,
+            network,
+            role,
+            prefixes: 0,
+        })
+    }
+
+    pub(super) fn new_prefix(&mut self) -> String {
+        self.prefixes += 1;
+        format!("kes/{}", self.prefixes)
+    }
+
+    /// Returns the section `keystore` for the node with the index `node`. Two nodes know one server each, the third both.
+    fn section(&self, node: usize, prefix: &str) -> String {
+        let urls =
+            [0, 1].map(|server| format!("http://127.0.0.1:{}", self.network.port(0, server)));
+        let endpoints = format!("{:?}", urls.get(node..=node).unwrap_or(&urls));
+        documented_store(&self.servers[0], &self.role)
+            .replace(&self.servers[0].url(), &endpoints)
+            .replace("prefix: kes ", &format!("prefix: {prefix} "))
+    }
+
+    fn active(&self) -> &Bao {
+        wait_for("an active server", WAIT_TIMEOUT, || {
+            self.servers.iter().find(|server| server.is_active())
+        })
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        self.servers.iter().for_each(|server| server.signal(signal));
+    }
+
+    pub(super) fn kill(&mut self) {
+        self.servers.iter_mut().for_each(Bao::kill);
+    }
+
+    pub(super) fn relaunch(&mut self) {
+        self.servers.iter_mut().for_each(Bao::launch);
+        // Unseal both at the same time, because neither serves without the other.
+        std::thread::scope(|scope| {
+            for server in &self.servers {
+                scope.spawn(|| server.unseal_member());
+            }
+        });
+    }
+
+    pub(super) fn save_backup(&self) {
+        wait_for("a backup", WAIT_TIMEOUT, || {
+            self.active().snapshot("save", "backup").then_some(())
+        });
+    }
+
+    /// Restores the last backup, and waits until both servers serve it.
+    pub(super) fn restore_backup(&self) {
+        const NEWER: &str = "kv/data/newer-than-the-backup";
+        let until_status = |wanted: u16| {
+            for server in &self.servers {
+                wait_for("the state of the keystore", WAIT_TIMEOUT, || {
+                    (server.try_root_request("GET", NEWER, &Value::Null)?.0 == wanted).then_some(())
+                });
+            }
+        };
+        wait_for("a write", WAIT_TIMEOUT, || {
+            (self
+                .active()
+                .try_root_request("PUT", NEWER, &json!({ "data": { "a": "b" } }))?
+                .0
+                == 200)
+                .then_some(())
+        });
+        until_status(200);
+        wait_for("the restore", WAIT_TIMEOUT, || {
+            self.active().snapshot("restore", "backup").then_some(())
+        });
+        until_status(404);
+    }
+}
+
+/// A cluster of three nodes, its keystore and its clients.
+pub(super) struct Site<'a> {
+    pub(super) keystore: &'a mut Keystore,
+    pub(super) clients: Clients,
+    pub(super) cluster: Cluster,
+    /// The prefix in the configuration of the nodes, or `None` if they have no keystore.
+    pub(super) prefix: Option<String>,
+    /// The value of `cluster.migrate`.
+    migrates: bool,
+}
+
+impl<'a> Site<'a> {
+    /// Starts a new cluster, which keeps its keys in the keystore if `is_in_front` is set.
+    pub(super) async fn start(
+        keystore: &'a mut Keystore,
+        is_in_front: bool,
+        rng: &mut Rng,
+    ) -> Self {
+        let mut cluster = Cluster::prepare(3);
+        cluster.remove_predefined_keys();
+        let prefix = is_in_front.then(|| keystore.new_prefix());
+        for (index, node) in cluster.nodes.iter_mut().enumerate() {
+            node.set_keystore(
+                &prefix
+                    .as_ref()
+                    .map(|prefix| keystore.section(index, prefix))
+                    .unwrap_or_default(),
+                false,
+            );
+        }
+        cluster.start_all();
+        cluster.until_all_ready().await;
+        let clients = Clients::start(cluster.dials(), rng);
+        Self {
+            keystore,
+            clients,
+            cluster,
+            prefix,
+            migrates: false,
+        }
+    }
+
+    /// Gives a node the configuration that all nodes should have.
+    fn configured_node(&mut self, index: usize) -> &mut Node {
+        let section = self
+            .prefix
+            .as_ref()
+            .map(|prefix| self.keystore.section(index, prefix));
+        let node = &mut self.cluster.nodes[index];
+        node.set_keystore(&section.unwrap_or_default(), self.migrates);
+        node
+    }
+
+    /// Changes the keystore settings of all nodes with SIGHUP. Repeats the signal if a node rejects the reload.
+    pub(super) fn configure(&mut self, prefix: Option<String>, migrates: bool) {
+        (self.prefix, self.migrates) = (prefix, migrates);
+        for index in 0..self.cluster.nodes.len() {
+            let node = self.configured_node(index);
+            node.write_current_config();
+            let server = &*node.server();
+            let reloads = || server.stdout().matches("SIGHUP signal completed").count();
+            let before = reloads();
+            wait_for("the reload", WAIT_TIMEOUT, || {
+                server.signal(Signal::HUP);
+                poll(Duration::from_secs(5), || {
+                    (reloads() > before).then_some(())
+                })
+            });
+        }
+    }
+
+    pub(super) fn restart(&mut self, index: usize) {
+        let node = self.configured_node(index);
+        node.kill();
+        node.start();
+    }
+
+    pub(super) fn restart_with_prefix(&mut self, index: usize, prefix: &str) {
+        let node = &mut self.cluster.nodes[index];
+        node.stop();
+        node.set_keystore(&self.keystore.section(index, prefix), false);
+        node.start();
+    }
+
+    /// Copies all keys to another prefix with `kes migrate`.
+    pub(super) fn copy_keys_to(&self, prefix: &str) {
+        let run = &self.keystore.run;
+        for (file, prefix) in [
+            ("from.yml", self.prefix.as_deref().expect("a keystore")),
+            ("to.yml", prefix),
+        ] {
+            run.write(
+                file,
+                run.fill_placeholders(&config(&self.keystore.section(2, prefix)), 7373),
+            );
+        }
+        wait_for("the copy", WAIT_TIMEOUT, || {
+            let mut command =
+                run.command(&["migrate", "--from", "from.yml", "--to", "to.yml", "--merge"]);
+            output_within(&mut command, WAIT_TIMEOUT)
+                .status
+                .success()
+                .then_some(())
+        });
+    }
+
+    /// Repeats `kes ARGS` at the node `at` until it succeeds, or fails with the message `done`, which means that an earlier
+    /// attempt has taken effect.
+    async fn command(&self, at: usize, args: &[&str], done: Option<&str>) {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        loop {
+            let output = self.cluster.nodes[at].kes(&[args, &["-k"]].concat());
+            let error = String::from_utf8_lossy(&output.stderr);
+            if output.status.success() || done.is_some_and(|done| error.contains(done)) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{args:?}: {error}");
+            pace(OPERATOR_PAUSE).await;
+        }
+    }
+
+    /// Removes a node, which keeps running until an empty node has joined in its place.
+    pub(super) async fn replace(&mut self, index: usize) {
+        let (other, name) = ((index + 1) % 3, self.cluster.nodes[index].name.clone());
+        self.command(other, &["cluster", "remove", &name, "--if-exists"], None)
+            .await;
+        let name = format!("{name}x");
+        self.cluster.add(&name, free_port(), "");
+        let mut removed = self.cluster.nodes.swap_remove(index);
+        self.cluster.remove_predefined_keys();
+        let node = self.configured_node(index);
+        node.start();
+        let address = node.cluster_address();
+        self.command(
+            other,
+            &["cluster", "join", &name, &address],
+            Some("already a member"),
+        )
+        .await;
+        self.clients.until_more_changes(2).await;
+        self.clients.set_servers(self.cluster.dials());
+        removed.kill();
+    }
+
+    /// Runs `kes cluster migrate STEP`, and waits until all nodes agree on whether a migration is in progress afterwards.
+    pub(super) async fn migrate(&self, step: &str, is_in_progress: bool) {
+        let done = if is_in_progress {
+            "already in progress"
+        } else {
+            "no migration in progress"
+        };
+        self.command(0, &["cluster", "migrate", step], Some(done))
+            .await;
+        self.until_status(|status| status["migration"].is_null() != is_in_progress)
+            .await;
+    }
+
+    pub(super) async fn until_migration_is_complete(&self) {
+        self.until_status(|status| status["migration"]["step"] == "complete")
+            .await;
+    }
+
+    async fn until_status(&self, is_wanted: impl Fn(&Value) -> bool) {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        for node in &self.cluster.nodes {
+            loop {
+                let status = node.status().await;
+                if status.as_ref().is_some_and(&is_wanted) {
+                    break;
+                }
+                assert!(Instant::now() < deadline, "{}: {status:?}", node.name);
+                pace(OPERATOR_PAUSE).await;
+            }
+        }
+    }
+
+    /// Restores the keys that the clients have, from the copies that the cluster has kept at the cut-over.
+    pub(super) async fn restore_keys(&self) {
+        let listed = wait_for("the removed keys", WAIT_TIMEOUT, || {
+            let output = self.cluster.nodes[0].kes(&["key", "ls", "--deleted", "--json", "-k"]);
+            serde_json::from_slice::<Vec<Value>>(&output.stdout).ok()
+        });
+        for name in self.clients.existing_names() {
+            // The keys with one name are listed newest first.
+            let newest = listed.iter().find(|key| key["name"] == *name);
+            let id = newest.and_then(|key| key["id"].as_str());
+            let id = id.unwrap_or_else(|| panic!("violated: the cluster has no copy of {name}"));
+            self.command(0, &["key", "restore", &name, "--id", id], None)
+                .await;
+        }
+    }
+
+    /// Stops the clients and checks all keys at all nodes. Returns statistics.
+    pub(super) async fn finish(mut self) -> String {
+        let statistics = self.clients.finish().await;
+        self.cluster
+            .nodes
+            .iter_mut()
+            .for_each(Node::assert_no_panic);
+        statistics
+    }
+}

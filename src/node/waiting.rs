@@ -1,0 +1,101 @@
+//! Lets a starting node wait for what it depends on, so that the order in which machines start doesn't matter.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::error::NodeError;
+use crate::base::backoff::with_jitter;
+use crate::base::published::Published;
+use crate::base::task;
+use crate::keystore::KeyStore;
+use crate::keystore::connecting::ConnectingKeyStore;
+
+/// Pause between two attempts to use something that is unavailable.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// How often a node logs again that it is still waiting.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Logs why a node is waiting: the first error, and then one error in each `REMINDER_INTERVAL`.
+#[derive(Default)]
+pub(super) struct WaitLog {
+    logged_at: Option<Instant>,
+}
+
+impl WaitLog {
+    /// Logs `error` and what the node does about it, unless an error was logged recently.
+    pub(super) fn record(&mut self, error: &NodeError, consequence: &str) {
+        if self
+            .logged_at
+            .is_none_or(|at| at.elapsed() >= REMINDER_INTERVAL)
+        {
+            tracing::error!("{error}; {consequence}");
+            self.logged_at = Some(Instant::now());
+        }
+    }
+}
+
+/// Text for the log of a node that can't finish its start.
+pub(super) const NODE_WAITS: &str = "the node waits, and serves nothing until then";
+
+/// Repeats `attempt` for as long as it fails with a transient error, and passes each of these errors to `on_wait`.
+///
+/// # Errors
+///
+/// The first error that is not transient.
+pub(super) async fn retry_while_unavailable<T>(
+    attempt: impl AsyncFn() -> Result<T, NodeError>,
+    on_wait: impl Fn(&NodeError),
+) -> Result<T, NodeError> {
+    let mut log = WaitLog::default();
+    loop {
+        match attempt().await {
+            Err(error) if error.is_transient() => {
+                log.record(&error, NODE_WAITS);
+                on_wait(&error);
+            }
+            result => return result,
+        }
+        sleep(with_jitter(RETRY_PAUSE, 0.5)).await;
+    }
+}
+
+/// Returns a keystore that rejects all calls until `connect` has succeeded, and then forwards them to `store`. `error` is
+/// the result of the first attempt.
+///
+/// A task repeats `connect` after any error, until the returned keystore is dropped. The node is running by then, and may
+/// be needed for other work.
+pub(super) fn connect_in_background<F>(
+    store: Arc<dyn KeyStore>,
+    mut error: NodeError,
+    connect: impl Fn() -> F + Send + 'static,
+) -> Arc<dyn KeyStore>
+where
+    F: Future<Output = Result<(), NodeError>> + Send,
+{
+    let problem = Published::new(Some(error.to_string()));
+    let store = Arc::new(ConnectingKeyStore::new(store, problem.clone()));
+    let in_use = Arc::downgrade(&store);
+    drop(task::spawn(async move {
+        let mut log = WaitLog::default();
+        loop {
+            log.record(
+                &error,
+                "the node starts without this keystore, and will retry",
+            );
+            sleep(with_jitter(RETRY_PAUSE, 0.5)).await;
+            if in_use.strong_count() == 0 {
+                return;
+            }
+            let Err(next) = connect().await else {
+                problem.publish(None);
+                return tracing::info!("the keystore is available now");
+            };
+            problem.publish(Some(next.to_string()));
+            error = next;
+        }
+    }));
+    store
+}
