@@ -676,3 +676,34 @@ async fn a_backup_is_restored_into_several_nodes() {
     let saved = follower.kes(&["cluster", "snapshot", "save", text(&again), "-k"]);
     assert!(saved.status.success(), "{saved:?}");
 }
+
+#[test]
+fn a_snapshot_is_saved_to_standard_output_and_through_a_link() {
+    let cluster = SingleNodeCluster::new(None);
+    assert!(
+        cluster
+            .kes(&["key", "create", "piped", "-k"])
+            .status
+            .success()
+    );
+    cluster.run.write("target", "old");
+    std::os::unix::fs::symlink("target", cluster.run.path("link")).expect("a link");
+    let piped = cluster.kes(&["cluster", "snapshot", "save", "-k", "-"]);
+    assert!(
+        piped.status.success() && !cluster.run.path("-").exists(),
+        "{piped:?}"
+    );
+    cluster.run.write("piped", piped.stdout);
+    let linked = cluster.kes(&["cluster", "snapshot", "save", "-k", "link"]);
+    assert!(
+        linked.status.success() && cluster.run.path("link").is_symlink(),
+        "{linked:?}"
+    );
+    for file in ["piped", "target"] {
+        let merged = cluster.kes(&["cluster", "snapshot", "merge", "-k", file]);
+        assert!(
+            String::from_utf8_lossy(&merged.stdout).contains("\"same\":1"),
+            "{file}: {merged:?}"
+        );
+    }
+}

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::server::{TestDirectory, output_within};
-use crate::harness::wait::WAIT_TIMEOUT;
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 use crate::rotation::{assert_decrypts, encrypt, send_ok};
 
 const ROOT_KEY: &str = "  root_key:\n";
@@ -89,4 +89,26 @@ async fn nodes_change_from_the_root_key_to_a_join_secret_and_to_another_one() {
     node.reload();
     cluster.until_all_ready().await;
     assert_decrypts(&dials[2], "k", &ciphertext).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_join_secret_is_reported_before_the_next_restart() {
+    let mut cluster = Cluster::start(1).await;
+    let secret = new_secret(&cluster.nodes[0].run);
+    use_join_secret(&mut cluster, &secret).await;
+    let node = &mut cluster.nodes[0];
+    std::fs::remove_file(node.run.path("join.secret")).expect("removed");
+    node.server()
+        .until_logged(&["still has the join secret in memory"]);
+    let shows_problem = |node: &Node| {
+        String::from_utf8_lossy(&node.kes(&["cluster", "status", "-k"]).stdout)
+            .contains("join.secret")
+    };
+    wait_for("the status", WAIT_TIMEOUT, || {
+        shows_problem(node).then_some(())
+    });
+    node.run.write("join.secret", secret);
+    wait_for("the status", WAIT_TIMEOUT, || {
+        (!shows_problem(node)).then_some(())
+    });
 }

@@ -51,6 +51,7 @@ mod key_shares;
 mod kubernetes_kms;
 mod lifecycle;
 mod live_migration;
+mod lock_outs;
 mod log_records;
 mod logs;
 mod manual;

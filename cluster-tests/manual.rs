@@ -10,8 +10,13 @@ use self::reader::Manual;
 const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     (
         "auto-unseal.md",
-        "softhsm2-util",
-        "needs OpenSC: `hsm.rs` does the same",
+        "sudo install -d",
+        "needs systemd: scripts/packages/check-start-order.sh",
+    ),
+    (
+        "auto-unseal.md",
+        "as_kes ",
+        "needs systemd: scripts/packages/check-start-order.sh",
     ),
     (
         "installation.md",

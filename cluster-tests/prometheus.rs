@@ -33,6 +33,9 @@ const RUNBOOKS: &str = include_str!("../src/docs/alerts.md");
 /// Timeout for a change to show in Prometheus, even on a busy machine.
 const LIMIT: Duration = Duration::from_secs(180);
 
+/// Number of keys at which the shortened rule `KesManyKeys` fires.
+const MANY_KEYS: usize = 20;
+
 /// Number of log subscribers, chosen to exceed the server's limit.
 const LOG_SUBSCRIBERS: usize = 300;
 
@@ -94,7 +97,8 @@ fn shorten_alert_durations(rules: &str) -> String {
             false => line
                 .replace("[5m]", "[15s]")
                 .replace("[15m]", "[2m]")
-                .replace("> 512", "> 100"),
+                .replace("> 512", "> 100")
+                .replace(">= 800000", &format!(">= {MANY_KEYS}")),
         });
     lines.collect::<Vec<_>>().join("\n")
 }
@@ -422,6 +426,21 @@ async fn start_sealed_node(stage: &mut MonitoredSetup) {
     stage.until_firing(&["KesSealed"]).await;
 }
 
+async fn create_many_keys(stage: &mut MonitoredSetup) {
+    let (dial, is_over) = (
+        stage.cluster.nodes[stage.leader].dial(),
+        Arc::new(AtomicBool::new(false)),
+    );
+    for number in 0..MANY_KEYS {
+        let create = Request::new("PUT", &format!("/v1/key/create/many-{number}"));
+        stage
+            .load
+            .spawn(repeat(dial.clone(), create, Arc::clone(&is_over)));
+    }
+    stage.until_firing(&["KesManyKeys"]).await;
+    is_over.store(true, Ordering::Relaxed);
+}
+
 /// Temporarily removes a node's root key file, so that the key exists only in its memory.
 async fn lose_a_root_key(stage: &mut MonitoredSetup) {
     let run = Arc::clone(&stage.cluster.nodes[stage.followers()[0]].run);
@@ -555,6 +574,7 @@ async fn every_query_has_data_and_every_alert_fires() {
     trigger_edge_alerts(&mut stage).await;
     trigger_disk_alerts(&mut stage).await;
     trigger_audit_log_alerts(&mut stage).await;
+    create_many_keys(&mut stage).await;
     lose_a_root_key(&mut stage).await;
     lose_nodes(&mut stage).await;
     overload(&mut stage).await;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpSocket;
 
 use crate::central::{EDGE, central_config, edge_config};
-use crate::harness::certs::{api_key, server_tls};
+use crate::harness::certs::{api_key, server_pem, server_tls};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::otlp::{Receiver, Span};
@@ -444,4 +444,37 @@ fn an_invalid_receiver_setting_is_refused_with_its_line_number() {
     }
     let (error, _) = refused("    endpoint: https://jaeger:4317\n    tls:\n      ca: absent.crt\n");
     assert!(error.contains("absent.crt"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewed_ca_of_the_receiver_is_used_without_a_restart() {
+    for protocol in ["grpc", "http"] {
+        let (run, receiver) = (TestDirectory::new(), Receiver::default());
+        let (certificate, key) = server_pem();
+        let receiver = receiver
+            .serve(protocol, Some(server_tls(&certificate, &key)))
+            .await;
+        let export = format!(
+            "    endpoint: https://127.0.0.1:{}\n    protocol: {protocol}\n    tls: {{ ca: '{{RUN}}/receiver.crt' }}\n",
+            receiver.port
+        );
+        let section = format!(
+            "telemetry:\n  traces:\n{export}    sampling: 1\n  metrics:\n{export}    interval: 1s\n"
+        );
+        run.write("receiver.crt", server_pem().0);
+        let traced = TracedServer::try_start_in(&run, &section).expect("a server");
+        traced.highest_latency(3).await;
+        traced.until_dropped(3).await;
+        run.write("receiver.crt", certificate);
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while receiver.spans().is_empty() || receiver.series("").is_empty() {
+            assert!(
+                Instant::now() < deadline,
+                "{protocol}: {}",
+                traced.server.stderr()
+            );
+            traced.highest_latency(1).await;
+            pace(Duration::from_millis(100)).await;
+        }
+    }
 }

@@ -1,11 +1,11 @@
-"""Minimal Kubernetes API server that lets the chart's `lookup` function find one StatefulSet."""
+"""Minimal Kubernetes API server that lets the chart's `lookup` function find the StatefulSet, its pods and Secrets."""
 
 import http.server
 import json
 import threading
 
 RESOURCES = {
-    "v1": [("configmaps", "ConfigMap"), ("services", "Service")],
+    "v1": [("configmaps", "ConfigMap"), ("pods", "Pod"), ("secrets", "Secret"), ("services", "Service")],
     "apps/v1": [("statefulsets", "StatefulSet")],
     "batch/v1": [("jobs", "Job")],
     "policy/v1": [("poddisruptionbudgets", "PodDisruptionBudget")],
@@ -39,12 +39,15 @@ def discovery(path):
 
 
 def serve(find):
-    """Starts the server on a local port and returns its address. `find` returns the StatefulSet or `None`."""
+    """Starts the server on a local port and returns its address.
+
+    `find` gets the plural of a kind and a name, and returns that object or `None`.
+    """
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
             path = self.path.split("?")[0]
-            answer = find() if "/statefulsets/" in path else discovery(path)
+            answer = find(*path.split("/")[-2:]) if "/namespaces/" in path else discovery(path)
             missing = {"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "NotFound", "code": 404}
             body = json.dumps(answer or missing).encode()
             self.send_response(200 if answer else 404)

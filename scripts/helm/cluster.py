@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 import time
+from typing import Any
 
 import yaml
 
@@ -42,7 +43,7 @@ class Release:
     def __init__(self, helm, kes, work):
         self.helm, self.kes = helm, kes
         self.cluster = Cluster(kes, work)
-        self.api = api_server.serve(lambda: self.cluster.stateful_set)
+        self.api = api_server.serve(self.cluster.find)
         self.make_secrets()
 
     def command(self, *arguments, **environment):
@@ -110,12 +111,23 @@ class Release:
         command += ["--set", f"replicas={replicas}", "--dry-run=server", "--kube-apiserver", self.api]
         command += ["--kube-version", "1.37", "--disable-openapi-validation", *(["--is-upgrade"] if is_upgrade else []), *options]
         environment = {"HOME": self.cluster.work, "PATH": os.environ["PATH"]}
-        text = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=True).stdout
-        return [manifest for manifest in yaml.safe_load_all(text) if manifest]
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+        if done.returncode != 0:
+            raise RuntimeError(done.stderr)
+        return [manifest for manifest in yaml.safe_load_all(done.stdout) if manifest]
 
     def install(self, replicas, *options):
         manifests = self.render(replicas, False, *options)
+        self.apply_revision(manifests)
+        return manifests
+
+    def apply_revision(self, manifests: list[dict[str, Any]]) -> None:
+        """Applies the manifests of a revision without its hooks, and runs its Jobs."""
         self.cluster.apply(manifests)
+        for job in manifests:
+            if job["kind"] == "Job" and "annotations" not in job["metadata"]:
+                succeeded, text = self.cluster.run_job(job)
+                assert succeeded, text
         self.cluster.until_ready()
 
     def upgrade(self, replicas, *options):
@@ -128,12 +140,7 @@ class Release:
                 succeeded, text = self.cluster.run_job(job)
                 if not succeeded:
                     raise RuntimeError(text)
-        self.cluster.apply(manifests)
-        for job in jobs:
-            if job not in hooks:
-                succeeded, text = self.cluster.run_job(job)
-                assert succeeded, text
-        self.cluster.until_ready()
+        self.apply_revision(manifests)
 
     def members(self):
         """Returns the ID of each voter by name. An ID belongs to the node's volume."""
@@ -166,12 +173,32 @@ def main():
     cluster = release.cluster
 
     step("install 3 nodes")
-    release.install(3)
+    first_revision = release.install(3)
     release.create_key()
     members = release.check(3)
 
     step("an upgrade restarts all nodes, and no member changes")
     release.upgrade(3, "--set", "config.log.error=debug")
+    assert release.check(3) == members
+
+    step("an upgrade while a node is down keeps a majority running")
+    for down, restarts_others in (("keswick-0", True), ("keswick-2", False)):
+        cluster.unschedulable = {down}
+        cluster.stop([down], signal.SIGKILL)
+        cluster.until_ready()
+        try:
+            cluster.apply(release.render(3, True))
+            is_refused = False
+        except RuntimeError as refusal:
+            print(str(refusal).strip())
+            is_refused = f"not ready: {down}" in str(refusal)
+        assert cluster.fewest_ready == 2, cluster.fewest_ready
+        assert is_refused == restarts_others
+        release.render(3, True, "--set", "allowLossOfMajority=true")
+        cluster.unschedulable = set()
+        cluster.start([down])
+        cluster.until_ready()
+    release.upgrade(3)
     assert release.check(3) == members
 
     step("all nodes stop, and start again")
@@ -217,10 +244,10 @@ def main():
     again = release.check(5)
     assert {name for name in grown if grown[name] != again[name]} == {"keswick-3", "keswick-4"}
 
-    step("5 nodes become 1, and 3")
+    step("5 nodes become 1, and 3 by a rollback to the installation")
     release.upgrade(1)
     release.check(1)
-    release.upgrade(3)
+    release.apply_revision(first_revision)
     members = release.check(3)
 
     step("uninstall, and install again with the same volumes and Secrets")

@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 170620490 23694
+# Chart: 1855231952 25431
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -138,6 +138,8 @@ metadata:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
     app.kubernetes.io/version: "0.4.0"
+  annotations:
+    checksum/template: 9f44dadacdd36db1e160555fbfa8820b00b35aac8ce341bdde39ca5844380f11
 spec:
   replicas: 3
   serviceName: keswick-nodes
@@ -179,6 +181,7 @@ spec:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: keswick

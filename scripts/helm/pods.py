@@ -6,6 +6,7 @@ system and their volumes. Must run in separate mount, network and PID namespaces
 
 import http.client
 import itertools
+import math
 import os
 import re
 import shutil
@@ -200,6 +201,10 @@ class Cluster:
         self.pods = {}
         self.stateful_set = None
         self.broken = []
+        # Names of the pods that cannot start, for example because their machine is down.
+        self.unschedulable = set()
+        # Lowest number of pods that were ready while an update replaced one.
+        self.fewest_ready = math.inf
         run("mount", "-t", "tmpfs", "tmpfs", "/run")
         run("ip", "link", "set", "lo", "up")
         run("ip", "link", "add", "pods", "type", "bridge")
@@ -288,9 +293,23 @@ class Cluster:
         wanted = [f"{self.stateful_set['metadata']['name']}-{index}" for index in range(spec["replicas"])]
         self.stop([name for name in self.pods if name not in wanted])
         outdated = [name for name, pod in self.pods.items() if pod.template != spec["template"]]
-        self.start([name for name in wanted if name not in self.pods])
+        self.start([name for name in wanted if name not in self.pods and name not in self.unschedulable])
+        # With `Parallel`, the controller replaces the last outdated pod even if pods before it are unavailable.
         for name in sorted(outdated, reverse=True):
+            if any(other > name for other in self.unschedulable):
+                break
+            self.fewest_ready = min(self.fewest_ready, sum(self.pods[other].is_ready for other in self.pods) - 1)
             self.restart(name)
+
+    def find(self, kind: str, name: str) -> dict[str, object] | None:
+        """Returns an object as the API server would, or `None` if it doesn't exist."""
+        if kind == "statefulsets":
+            return self.stateful_set
+        metadata = {"apiVersion": "v1", "metadata": {"name": name}}
+        if kind == "pods" and name in self.pods:
+            ready = {"type": "Ready", "status": str(self.pods[name].is_ready)}
+            return {**metadata, "kind": "Pod", "status": {"conditions": [ready]}}
+        return {**metadata, "kind": "Secret"} if kind == "secrets" and name in self.secrets else None
 
     def start(self, names):
         """Starts pods in parallel, without waiting for them to become ready."""

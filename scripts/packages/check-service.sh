@@ -7,22 +7,8 @@ cd /release
 step() { printf '\n-- %s\n' "$*"; }
 fail() { echo "$*" >&2; journalctl --no-pager -n 30 -u kes; exit 1; }
 
-# Provide a substitute for `sudo`, which the manual uses and a minimal system lacks.
-cat >/usr/local/bin/sudo <<'END'
-#!/bin/sh
-if [ "$1" = -u ]; then
-    user=$2
-    shift 2
-    exec runuser -u "$user" -- "$@"
-fi
-exec "$@"
-END
-chmod +x /usr/local/bin/sudo
-
-# Prints the shell commands in a section of the manual.
-commands() { # PAGE TITLE
-    awk -v title="## $2" '/^## /{here = $0 == title} /^```/{code = here && /^```sh/; next} code' "$1"
-}
+# shellcheck source=scripts/packages/follow-manual.sh
+. ./follow-manual.sh
 
 ready() {
     for _ in $(seq 100); do

@@ -6,6 +6,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 dist=$(realpath "$1")
 here=scripts/packages
+. scripts/packages/debian.sh
 
 step() { printf '\n== %s (after %d:%02d)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60)); }
 fail() { echo "$*" >&2; exit 1; }
@@ -41,26 +42,10 @@ $here/check-image.sh "$work/keswick-"*"-linux-$(dpkg --print-architecture)/kes" 
 
 step "a minimal Debian with systemd"
 root=$work/debian
-debootstrap --variant=minbase --include=systemd-sysv,dbus,rpm stable "$root" >"$work/debootstrap.log" ||
-    { tail "$work/debootstrap.log" >&2; exit 1; }
-mkdir "$root/release"
+create_debian "$root" rpm
 cp "$dist"/*"$(dpkg --print-architecture)".deb "$dist"/*"$(uname -m)".rpm $here/check-service.sh \
     src/docs/{installation,getting-started}.md "$root/release"
-cat >"$root/etc/systemd/system/check.service" <<END
-[Unit]
-SuccessAction=exit-force
-FailureAction=exit-force
-FailureActionExitStatus=1
-[Service]
-Type=oneshot
-ExecStart=/release/check-service.sh
-StandardOutput=append:/release/output
-StandardError=append:/release/output
-END
-# Boot the container with its own network, and with options that don't require systemd on the host.
-code=0
-SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 unshare --mount --cgroup sh -c 'mount -t tmpfs tmpfs /run && exec "$@"' sh \
-    systemd-nspawn --quiet --keep-unit --register=no --link-journal=no --private-network --directory="$root" \
-    --console=pipe --boot -- --unit=check.service </dev/null || code=$?
-cat "$root/release/output"
-exit "$code"
+run_in_debian "$root" /release/check-service.sh
+
+step "the service after a power failure"
+$here/check-start-order.sh "$work/keswick-"*"-linux-$(dpkg --print-architecture)/kes" 60

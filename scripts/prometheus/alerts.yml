@@ -66,6 +66,15 @@ groups:
         annotations:
           summary: "{{ $labels.follower }} is {{ $value }} log entries behind {{ $labels.instance }}."
           runbook: src/docs/alerts.md#kesfollowerlagging
+      - alert: KesManyKeys
+        expr: >-
+          kes_cluster_keys{job="kes"} >= 800000
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster of {{ $labels.instance }} has {{ $value }} of at most 1000000 keys."
+          runbook: src/docs/alerts.md#kesmanykeys
       - alert: KesKeystoreUnreachable
         expr: >-
           kes_keystore_up{job="kes"} == 0

@@ -1,11 +1,12 @@
-//! Lets an edge server make sure that all its requests reach the same cluster. See [`CLUSTER_ID_HEADER`].
+//! Identifies this cluster to other servers: to an edge server with [`CLUSTER_ID_HEADER`], and to a node that uses the
+//! cluster as its unseal service with [`REQUIRED_ROOT_KEYS_HEADER`].
 
 use super::context::Api;
 use super::error::ApiError;
 use super::incoming::RequestHead;
 use super::reply::Reply;
 use crate::crypto::at_rest::ClusterId;
-use crate::wire::cluster::CLUSTER_ID_HEADER;
+use crate::wire::cluster::{CLUSTER_ID_HEADER, REQUIRED_ROOT_KEYS_HEADER};
 
 /// Checks that a request is not meant for another cluster.
 ///
@@ -35,6 +36,24 @@ pub(super) fn report(api: &Api, head: &RequestHead<'_>, mut reply: Reply) -> Rep
         .headers
         .extend(own.map(|id| (CLUSTER_ID_HEADER, id.to_string())));
     reply
+}
+
+/// Adds the IDs of the root keys that this cluster needs in order to start to `reply`, if the request has asked for them.
+///
+/// Hot path: one header lookup, and no allocation.
+pub(super) fn report_required_root_keys(api: &Api, head: &RequestHead<'_>, reply: &mut Reply) {
+    if let Some(cluster) = &api.cluster
+        && head.headers.last(REQUIRED_ROOT_KEYS_HEADER).is_some()
+    {
+        let ids: Vec<_> = cluster
+            .required_root_keys()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        reply
+            .headers
+            .push((REQUIRED_ROOT_KEYS_HEADER, ids.join(",")));
+    }
 }
 
 fn own_id(api: &Api) -> Option<ClusterId> {

@@ -15,7 +15,7 @@ use super::incoming::{Body, BodyReceiver};
 use super::reply::Reply;
 use super::route::Route;
 use super::routed_request::RoutedRequest;
-use super::span;
+use super::{cluster_id, span};
 use crate::access::{Failure, Refusal, Request};
 use crate::base::limits::REQUEST_BODY_TIMEOUT;
 use crate::telemetry::metrics::Metrics;
@@ -122,7 +122,8 @@ pub(super) async fn dispatch(
         Err(error) => Err(error),
     };
     let reply = match result {
-        Ok(reply) => {
+        Ok(mut reply) => {
+            cluster_id::report_required_root_keys(api, request.head, &mut reply);
             span::end(&request.common, reply.status);
             reply
         }

@@ -40,7 +40,7 @@ pub enum AuditLogError {
         /// Path of the audit log.
         log: PathBuf,
     },
-    /// Users other than the owner can access the key file.
+    /// Users other than the owner and the group can access the key file.
     #[error("audit: {}: the key must be readable only by its owner (mode 0600)", .0.display())]
     OpenKey(PathBuf),
     /// The file is not an audit log.

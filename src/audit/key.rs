@@ -1,8 +1,8 @@
 //! Loads and stores the audit log's signing key.
 
-use std::fs::OpenOptions;
+use std::fs::{OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::error::AuditLogError;
@@ -27,11 +27,14 @@ impl KeyFile {
     ///
     /// # Errors
     ///
-    /// [`AuditLogError`] if the key is invalid, can't be read or created, or is accessible to other users. Also fails
+    /// [`AuditLogError`] if the key is invalid, can't be read or created, or is accessible to all users. Also fails
     /// if an audit log exists but the key is missing.
     pub(super) fn open(path: &Path, log: &Path) -> Result<(Self, SigningKey), AuditLogError> {
         let (text, key) = match find(path, log)? {
-            Some(found) => found,
+            Some(found) => {
+                remove_group_access(path);
+                found
+            }
             None => {
                 let (key, pem) = SigningKey::generate()?;
                 let text = SecretBytes::new(pem.expose().as_bytes().to_vec());
@@ -104,7 +107,7 @@ pub(super) fn find(
 ///
 /// # Errors
 ///
-/// [`AuditLogError`] if the file is missing, unreadable, invalid, or accessible to other users.
+/// [`AuditLogError`] if the file is missing, unreadable, invalid, or accessible to all users.
 pub fn load_key(path: &Path) -> Result<SigningKey, AuditLogError> {
     read(path).map(|(_, key)| key)
 }
@@ -113,7 +116,7 @@ fn read(path: &Path) -> Result<(SecretBytes, SigningKey), AuditLogError> {
     let failed = |source| AuditLogError::io("read", path, source);
     let text = SecretBytes::new(std::fs::read(path).map_err(failed)?);
     let mode = std::fs::metadata(path).map_err(failed)?.mode();
-    if mode & 0o077 != 0 {
+    if mode & 0o007 != 0 {
         return Err(AuditLogError::OpenKey(path.to_owned()));
     }
     let key = SigningKey::from_pem(text.expose()).map_err(|source| AuditLogError::Key {
@@ -121,6 +124,27 @@ fn read(path: &Path) -> Result<(SecretBytes, SigningKey), AuditLogError> {
         source,
     })?;
     Ok((text, key))
+}
+
+/// Removes the permissions of the group from the key file. Kubernetes adds them to all files of a volume with `fsGroup`.
+fn remove_group_access(path: &Path) {
+    let Some(mode) = path
+        .metadata()
+        .ok()
+        .map(|file| file.mode() & 0o777)
+        .filter(|mode| mode & 0o070 != 0)
+    else {
+        return;
+    };
+    let file = path.display();
+    match std::fs::set_permissions(path, Permissions::from_mode(mode & 0o700)) {
+        Ok(()) => tracing::warn!(
+            "the key file of the audit log had mode {mode:o}; now only its owner has access: {file}"
+        ),
+        Err(error) => tracing::warn!(
+            "failed to restrict the key file of the audit log to its owner: {file}: {error}"
+        ),
+    }
 }
 
 /// Returns the device and inode of the directory that contains `path`. They change if a volume is mounted or unmounted
@@ -161,9 +185,25 @@ fn write(path: &Path, text: &SecretBytes) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
+
+    #[test]
+    fn access_of_the_group_is_removed_and_access_of_all_users_is_rejected() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (path, log) = (
+            directory.path().join("audit.key"),
+            directory.path().join("audit.jsonl"),
+        );
+        KeyFile::open(&path, &log).expect("a key");
+        std::fs::set_permissions(&path, Permissions::from_mode(0o660)).expect("a mode");
+        KeyFile::open(&path, &log).expect("the key");
+        assert_eq!(path.metadata().expect("the key").mode() & 0o777, 0o600);
+        std::fs::set_permissions(&path, Permissions::from_mode(0o644)).expect("a mode");
+        assert!(matches!(
+            KeyFile::open(&path, &log),
+            Err(AuditLogError::OpenKey(_))
+        ));
+    }
 
     #[test]
     fn the_key_file_is_private_despite_leftovers_of_an_interrupted_start() {
@@ -171,7 +211,7 @@ mod tests {
         let path = directory.path().join("audit.key");
         let left = directory.path().join("audit.key.new");
         std::fs::write(&left, "half a key").expect("written");
-        let readable = std::fs::Permissions::from_mode(0o644);
+        let readable = Permissions::from_mode(0o644);
         std::fs::set_permissions(&left, readable).expect("readable for others");
         let log = directory.path().join("audit.jsonl");
         let (_file, created) = KeyFile::open(&path, &log).expect("a key");

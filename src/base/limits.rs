@@ -447,3 +447,6 @@ pub const TRACED_PROPOSALS_PER_MESSAGE: usize = 32;
 
 /// Default for `cluster.keep_deleted`: the number of hours for which a removed key can be restored.
 pub const KEEP_DELETED_HOURS: u32 = 30 * 24;
+
+/// Maximum number of root key IDs that are taken from an unseal service's list of the root keys that it needs.
+pub const REQUIRED_ROOT_KEYS_MAX: usize = 32;

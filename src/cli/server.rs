@@ -242,6 +242,7 @@ async fn start_development(
     banner.fill(&prepared);
     banner.api_key = Some(api_key.clone());
     banner.hardening = None;
+    banner.is_exposed_development_server = address.ip().is_unspecified();
     let node = Node::start(prepared, address, telemetry).await?;
     let port = node.address().port();
     let files_error = |source| NodeError::System {
@@ -441,6 +442,8 @@ struct Banner {
     error_severity: Option<Severity>,
     audit_severity: Option<Severity>,
     hardening: Option<EnabledProtections>,
+    /// Whether this is a development server that listens on all network interfaces.
+    is_exposed_development_server: bool,
 }
 
 impl Banner {
@@ -505,6 +508,13 @@ impl Banner {
             .is_some_and(|hardening| hardening.memory_locked)
         {
             line("MLock", "enabled".to_owned());
+        }
+        // Scripts read the plain text, so only a terminal gets this line.
+        if self.is_exposed_development_server && output.terminal {
+            line(
+                "Network",
+                "all interfaces; restrict with '--addr 127.0.0.1:7373'".to_owned(),
+            );
         }
         text.push_str("\n=> Server is up and running...\n\n");
         text

@@ -109,7 +109,10 @@ impl Client {
     ) -> Result<ServerResponse, ClientError> {
         let mut tries = 1;
         loop {
-            let result = self.transport.send(endpoint, call).await;
+            let mut result = self.transport.send(endpoint, call).await;
+            if let Ok(answer) = &mut result {
+                answer.is_one_of_several = self.endpoints.len() > 1;
+            }
             if tries == retry::ATTEMPTS_MAX || !retry::is_retryable(&result) {
                 return result;
             }

@@ -49,6 +49,7 @@ mod transport;
 
 pub use endpoint::without_scheme;
 pub use error::ClientError;
+pub use snapshot::SavedSnapshot;
 pub use stream::LogStream;
 
 use balance::Balancer;

@@ -1,6 +1,7 @@
 //! Downloads a cluster snapshot file. The snapshot is encrypted, and the client can't decrypt it.
 
 use std::fmt;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -65,8 +66,41 @@ struct SnapshotInfo {
     summary: Option<SnapshotSummary>,
 }
 
+/// Passes the body of `answer` to `write`. Returns the size of the snapshot and its first bytes.
+async fn download(
+    mut answer: ServerResponse,
+    mut write: impl AsyncFnMut(&[u8]) -> Result<(), ClientError>,
+) -> Result<(u64, Vec<u8>), ClientError> {
+    let (mut bytes, mut head) = (0, Vec::new());
+    while let Some(chunk) = answer.chunk_with_timeout(STALL_TIMEOUT).await? {
+        bytes += chunk.len() as u64;
+        if bytes > SNAPSHOT_BYTES_MAX {
+            let limit = usize::try_from(SNAPSHOT_BYTES_MAX).unwrap_or(usize::MAX);
+            return Err(ClientError::ResponseTooLarge { limit });
+        }
+        let missing = BACKUP_HEAD_BYTES.saturating_sub(head.len());
+        head.extend_from_slice(&chunk[..chunk.len().min(missing)]);
+        write(&chunk).await?;
+    }
+    match bytes {
+        0 => Err(ClientError::InvalidResponse("EOF".to_owned())),
+        _ => Ok((bytes, head)),
+    }
+}
+
+/// Returns the file to which the symbolic link at `path` leads, or `path` itself if it is not a link.
+async fn link_target(path: &Path) -> Result<PathBuf, ClientError> {
+    match tokio::fs::symlink_metadata(path).await {
+        Ok(file) if file.is_symlink() => {
+            let target = tokio::fs::canonicalize(path).await;
+            target.map_err(|source| ClientError::file("open", path, source))
+        }
+        _ => Ok(path.to_owned()),
+    }
+}
+
 impl Client {
-    /// `GET /v1/cluster/snapshot`: writes a snapshot file to `path`.
+    /// `GET /v1/cluster/snapshot`: writes a snapshot file to `path`, or to its target if it is a symbolic link.
     ///
     /// The file appears only when it is complete, and only its owner can read it. If the cluster cannot make a
     /// snapshot, a single server makes one from its local data.
@@ -83,22 +117,10 @@ impl Client {
         path: &Path,
         force: bool,
     ) -> Result<SavedSnapshot, ClientError> {
-        let (mut answer, old_data) = self.request_snapshot_with_fallback().await?;
+        let path = &link_target(path).await?;
+        let (answer, old_data) = self.request_snapshot_with_fallback().await?;
         let mut draft = AtomicFile::create(path).await?;
-        let (mut bytes, mut head) = (0, Vec::new());
-        while let Some(chunk) = answer.chunk_with_timeout(STALL_TIMEOUT).await? {
-            bytes += chunk.len() as u64;
-            if bytes > SNAPSHOT_BYTES_MAX {
-                let limit = usize::try_from(SNAPSHOT_BYTES_MAX).unwrap_or(usize::MAX);
-                return Err(ClientError::ResponseTooLarge { limit });
-            }
-            let missing = BACKUP_HEAD_BYTES.saturating_sub(head.len());
-            head.extend_from_slice(&chunk[..chunk.len().min(missing)]);
-            draft.write(&chunk).await?;
-        }
-        if bytes == 0 {
-            return Err(ClientError::InvalidResponse("EOF".to_owned()));
-        }
+        let (bytes, head) = download(answer, async |chunk| draft.write(chunk).await).await?;
         let new = self.inspect(head).await;
         if let Some(new) = new.as_ref().filter(|_| !force)
             && let Some(old) = self.inspect(read_file_head(path).await).await
@@ -125,6 +147,28 @@ impl Client {
             bytes,
             summary,
             old: old_data,
+        })
+    }
+
+    /// Writes a snapshot to standard output, like [`Self::save_snapshot`] to a file. Blocks while the reader is slow.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::File`], in addition to the errors of any call. A part of the snapshot may have been written.
+    pub async fn print_snapshot(&self) -> Result<SavedSnapshot, ClientError> {
+        let (answer, old) = self.request_snapshot_with_fallback().await?;
+        let write = async |chunk: &[u8]| {
+            let mut stdout = std::io::stdout().lock();
+            let written = stdout.write_all(chunk).and_then(|()| stdout.flush());
+            written
+                .map_err(|source| ClientError::file("write", Path::new("standard output"), source))
+        };
+        let (bytes, head) = download(answer, write).await?;
+        let summary = self.inspect(head).await.and_then(|new| new.summary);
+        Ok(SavedSnapshot {
+            bytes,
+            summary,
+            old,
         })
     }
 

@@ -15,7 +15,7 @@ use super::tls::TlsConfigs;
 use crate::base::clock::Timestamp;
 use crate::base::secret;
 use crate::wire::cluster::is_cluster_only_path;
-use crate::wire::error::{ROUTE_NOT_FOUND, error_message};
+use crate::wire::error::{NOT_ALLOWED, ROUTE_NOT_FOUND, error_message};
 
 /// Timeout for establishing a connection, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -78,6 +78,8 @@ pub(super) struct ServerResponse {
     method: Method,
     /// Server that responded.
     pub(super) endpoint: Endpoint,
+    /// Whether the server was chosen from several. A denial then names the server, whose configuration may differ.
+    pub(super) is_one_of_several: bool,
     path: String,
 }
 
@@ -132,6 +134,7 @@ impl Transport {
                         response,
                         method: call.method.clone(),
                         endpoint: endpoint.clone(),
+                        is_one_of_several: false,
                         path: call.path.clone(),
                     });
                 }
@@ -235,6 +238,10 @@ impl ServerResponse {
         let message = error_message(status, self.content_type(), &body);
         if status == 404 && message == ROUTE_NOT_FOUND && is_cluster_only_path(&self.path) {
             return Err(ClientError::NotClustered);
+        }
+        if self.is_one_of_several && message == NOT_ALLOWED {
+            let message = format!("{message} (at {})", self.endpoint.text);
+            return Err(ClientError::Api { status, message });
         }
         Err(ClientError::Api { status, message })
     }

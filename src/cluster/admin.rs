@@ -6,6 +6,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::backup::Backups;
+use super::key_limit::key_limit_warning;
 use super::migration::MigrationProgress;
 use super::restore::RestoreCoordinator;
 use super::root_key_availability::RootKeyAvailability;
@@ -15,7 +16,7 @@ use super::shared_keystore::SharedKeyStore;
 use crate::base::phase::Phase;
 use crate::base::published::Published;
 use crate::base::task;
-use crate::crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH, RootKeyId};
+use crate::crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH, RootKey, RootKeyId};
 use crate::machine::level::Level;
 use crate::machine::{KeyLocation, RecordCounts, State};
 use crate::migration::CopyState;
@@ -134,7 +135,8 @@ impl ClusterAdmin {
     /// Returns the cluster metrics of this node. Never blocks.
     pub fn metrics(&self) -> ClusterStats {
         ClusterStats {
-            has_root_keys: self.kept.problem().is_none(),
+            has_root_keys: self.kept.problem().is_none()
+                && self.kept.join_secret_problem().is_none(),
             ..self.raft.metrics()
         }
     }
@@ -169,6 +171,14 @@ impl ClusterAdmin {
     pub fn id_as_key_holder(&self) -> Option<ClusterId> {
         self.raft
             .with_state(|state| state.cluster_id().filter(|_| !state.keys_elsewhere()))
+    }
+
+    /// Returns the IDs of the root keys that this node needs in order to start: its own, and those that its unseal
+    /// services need.
+    pub fn required_root_keys(&self) -> Vec<RootKeyId> {
+        let keyring = self.seals.keyring();
+        let own = keyring.keys().iter().map(RootKey::id);
+        own.chain(self.kept.required_by_services()).collect()
     }
 
     /// Returns an error message if key creation is blocked until an operator intervenes. This happens when a second
@@ -212,6 +222,7 @@ impl ClusterAdmin {
         });
         let is_restoring = state.restore_in_progress().is_some();
         let (root_problem, problem) = (self.kept.problem(), self.problem());
+        let problem = problem.or_else(|| self.kept.join_secret_problem());
         let old_records = match state.current_root() {
             Some(root) => {
                 let own = self.raft.clean_epoch();
@@ -251,7 +262,9 @@ impl ClusterAdmin {
             phase,
             level,
             // Different settings don't make the cluster degraded, because they also occur during a rolling restart.
-            problem: problem.or_else(|| self.raft.settings_difference()),
+            problem: problem
+                .or_else(|| self.raft.settings_difference())
+                .or_else(|| key_limit_warning(state.counts().keys)),
         }
     }
 

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::claims::timeout_error;
 use super::error::{KeyLocationMismatch, cluster_unavailable, failed, propose_error, unavailable};
+use super::key_limit::key_limit_error;
 use super::replica::Replica;
 use super::seals::{RecordSealer, SealError};
 use crate::base::clock::Timestamp;
@@ -398,6 +399,7 @@ impl<R: Replica> RaftKeyStore<R> {
         match (self.role, error) {
             // Another node has taken over the key name lock and released it.
             (Role::Migrating, ProposeError::Rejected(Rejection::Changed)) => timeout_error(),
+            (_, ProposeError::Rejected(Rejection::TooMany)) => key_limit_error(),
             (_, error) => propose_error(error),
         }
     }

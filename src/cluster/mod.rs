@@ -9,6 +9,7 @@ mod deleted_keys;
 mod error;
 mod in_memory;
 mod key_holders;
+mod key_limit;
 mod key_maintenance;
 mod keystore;
 mod migration;

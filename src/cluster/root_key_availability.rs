@@ -1,4 +1,4 @@
-//! Tracks whether this node could load its root keys again after a restart.
+//! Tracks whether this node could load its root keys and join secrets again after a restart.
 //!
 //! A running node has its root keys in memory, so the loss of their file would otherwise go unnoticed until the next
 //! restart, when it is too late.
@@ -19,6 +19,10 @@ pub struct RootKeyAvailability {
     problem: Published<Option<Problem>>,
     /// Whether the auto-unseal services can still unwrap the root keys.
     services: Published<UnwrapStatus>,
+    /// IDs of the root keys that the unseal services need in order to start.
+    required_by_services: Published<Vec<RootKeyId>>,
+    /// Why the join secrets couldn't be read at a restart.
+    join_secret_problem: Published<Option<String>>,
 }
 
 /// Outcome of the most recent attempts to unwrap the root keys.
@@ -45,6 +49,8 @@ impl Default for RootKeyAvailability {
         Self {
             problem: Published::new(None),
             services: Published::new(UnwrapStatus::Yes),
+            required_by_services: Published::new(Vec::new()),
+            join_secret_problem: Published::new(None),
         }
     }
 }
@@ -126,6 +132,32 @@ impl RootKeyAvailability {
             _ => {}
         }
         self.services.publish(next);
+    }
+
+    /// Records the IDs of the root keys that the unseal services need in order to start.
+    pub fn record_required_by_services(&self, ids: Vec<RootKeyId>) {
+        self.required_by_services.publish(ids);
+    }
+
+    pub(super) fn required_by_services(&self) -> Vec<RootKeyId> {
+        (**self.required_by_services.load()).clone()
+    }
+
+    /// Records why the join secrets couldn't be read at a restart, or `None` if they could. Logs each change.
+    pub fn record_join_secret_problem(&self, problem: Option<String>) {
+        match &problem {
+            _ if problem == self.join_secret_problem() => return,
+            Some(problem) => tracing::error!(
+                "{problem}. This node still has the join secret in memory, but would not start again. Copy the file \
+                 from another node. If no copy exists, see 'Join secrets' in the documentation"
+            ),
+            None => tracing::info!("the join secrets can be read again"),
+        }
+        self.join_secret_problem.publish(problem);
+    }
+
+    pub(super) fn join_secret_problem(&self) -> Option<String> {
+        (**self.join_secret_problem.load()).clone()
     }
 
     /// Returns an error message if this node would be unable to load its root keys after a restart.

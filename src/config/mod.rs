@@ -43,9 +43,7 @@ use crate::telemetry::levels::Module;
 pub use audit::AuditConfig;
 pub use aws_kms::AwsKmsConfig;
 pub use cache::CacheConfig;
-#[cfg(test)]
-pub use cluster::SharedSecretKind;
-pub use cluster::{ClusterConfig, KeySource, SharedSecretLocation};
+pub use cluster::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
 pub use error::ConfigError;
 pub use keystore::KeystoreConfig;
 pub use level::Level;

@@ -97,6 +97,7 @@ impl CallOutcome {
             | StoreError::Deleted { .. }
             | StoreError::InvalidName { .. }
             | StoreError::Refused(_)
+            | StoreError::LimitReached(_)
             | StoreError::RejectedByCentral { .. }
             | StoreError::Unsupported { .. } => Self::Ok,
             StoreError::Unreachable { .. } => Self::Unreachable,

@@ -133,6 +133,9 @@ pub async fn ensure_keys(
             Ok(()) => {
                 is_first = true;
                 tracing::info!("the predefined key '{name}' did not exist and was created");
+                if let Some(warning) = removed_key_warning(store, *name, created_by).await {
+                    tracing::warn!("{warning}");
+                }
                 let change = OwnChange {
                     route: "/v1/key/create/",
                     key: name.as_str(),
@@ -162,6 +165,29 @@ pub async fn ensure_keys(
         );
     }
     Ok(())
+}
+
+/// Returns a warning if a removed key has the name of a predefined key that was just created.
+async fn removed_key_warning(
+    store: &dyn KeyStore,
+    name: KeyName<'_>,
+    created_by: &str,
+) -> Option<String> {
+    let listing = tokio::time::timeout(
+        STORE_CALL_TIMEOUT,
+        store.list_deleted(name.as_str(), None, 1),
+    );
+    // Ignore errors: most keystores keep no removed keys.
+    let (removed, _) = listing.await.ok()?.ok()?;
+    removed.iter().find(|key| key.name == name.as_str())?;
+    let (effect, flags) = match created_by {
+        CLIENTS_KEY_CREATOR => ("rejects the secrets of all AWS KMS clients", "--add --hmac"),
+        _ => ("does not decrypt the data of the removed one", "--add"),
+    };
+    Some(format!(
+        "the predefined key '{name}' was removed, and the new key {effect}; if the removal was a mistake, run 'kes key \
+         restore {name} {flags}'"
+    ))
 }
 
 async fn ensure_key(

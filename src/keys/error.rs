@@ -199,6 +199,7 @@ fn store_error_response(call: StoreCall, error: &StoreError) -> StatusAndMessage
         (StoreError::Full { .. }, _) => return DISK_FULL,
         (StoreError::Unsupported { source, .. }, _) => return (501, source.to_string().into()),
         (StoreError::Refused(reason), _) => return (409, reason.clone().into()),
+        (StoreError::LimitReached(reason), _) => return (507, reason.clone().into()),
         (StoreError::RejectedByCentral { status, message }, _) => {
             return (*status, message.clone().into());
         }

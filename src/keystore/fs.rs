@@ -172,7 +172,8 @@ impl AsyncDirectory {
         &self.directory
     }
 
-    pub(super) fn path(&self) -> &Path {
+    /// Returns the path of the directory.
+    pub fn path(&self) -> &Path {
         self.directory.path()
     }
 

@@ -130,6 +130,9 @@ pub enum StoreError {
     /// The current state of the key doesn't allow the operation. The message is sent to the client.
     #[error("{0}")]
     Refused(String),
+    /// The keystore has its maximum number of keys. The message is sent to the client.
+    #[error("{0}")]
+    LimitReached(String),
     /// The central server (the KES server used as the keystore) rejected the client's input. Its response is forwarded
     /// to the client.
     #[error("rejected by the central server: {message}")]

@@ -1,8 +1,15 @@
 //! Trait for keys that are held by an external service and wrap (encrypt) this server's secrets. Only that service can
 //! unwrap the secrets.
 
+use http::HeaderName;
+
 use super::StoreFuture;
+use super::remote::{RemoteError, RemoteResponse, Request};
+use crate::base::limits::REQUIRED_ROOT_KEYS_MAX;
+use crate::base::published::Published;
 use crate::base::secret::SecretBytes;
+use crate::crypto::at_rest::RootKeyId;
+use crate::wire::cluster::REQUIRED_ROOT_KEYS_HEADER;
 
 /// A wrapping key that never leaves its service.
 ///
@@ -15,8 +22,44 @@ pub trait WrappingKey: Send + Sync {
     /// Decrypts a result of [`Self::wrap`].
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes>;
 
+    /// Returns the IDs of the root keys that the service needs in order to start, as reported by the last successful
+    /// [`Self::unwrap`]. Empty unless the service is a Keswick cluster.
+    fn required_root_keys(&self) -> Vec<RootKeyId> {
+        Vec::new()
+    }
+
     /// Logs out of the service, if there is a session.
     fn close(&self) -> StoreFuture<'_, ()> {
         Box::pin(async { Ok(()) })
+    }
+}
+
+/// The root keys that a service has last reported in [`REQUIRED_ROOT_KEYS_HEADER`].
+pub(super) struct RequiredRootKeys(Published<Vec<RootKeyId>>);
+
+impl RequiredRootKeys {
+    pub(super) fn new() -> Self {
+        Self(Published::new(Vec::new()))
+    }
+
+    /// Adds the header that asks for the root keys to `request`. Other services than Keswick ignore it.
+    pub(super) fn ask(request: Request) -> Result<Request, RemoteError> {
+        request.header(HeaderName::from_static(REQUIRED_ROOT_KEYS_HEADER), "?")
+    }
+
+    /// Remembers the root keys that `answer` reports.
+    pub(super) fn record(&self, answer: &RemoteResponse) {
+        let header = answer.headers.get(REQUIRED_ROOT_KEYS_HEADER);
+        let texts = header
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+            .split(',');
+        let numbers = texts.filter_map(|text| u64::from_str_radix(text.trim(), 16).ok());
+        let ids = numbers.map(|number| RootKeyId(number.to_be_bytes()));
+        self.0.publish(ids.take(REQUIRED_ROOT_KEYS_MAX).collect());
+    }
+
+    pub(super) fn ids(&self) -> Vec<RootKeyId> {
+        (**self.0.load()).clone()
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::error::NodeError;
+use super::inaccessible_files::{unreadable_keys_warning, unwritable_data_warning};
 use super::keystore::MIGRATE_FROM;
 use super::prepare::{NonKeystoreConfig, key_creator};
 use super::tls::TlsSettings;
@@ -70,6 +71,7 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
     };
     if let Some(data) = &data {
         check_data_directory(data).map_err(|error| NodeError::Cluster(error.to_string()))?;
+        findings.warnings.extend(unwritable_data_warning(data));
         findings.unchecked.push(format!(
             "the database in '{}', which only a running server opens",
             data.display()
@@ -169,6 +171,10 @@ async fn check_keystore(
             ));
             return Ok(());
         }
+        let unreadable = unreadable_keys_warning(&directory);
+        findings
+            .warnings
+            .extend(unreadable.map(|warning| format!("{section}: {warning}")));
         if check_directory(&directory).is_err() {
             findings.warnings.push(format!(
                 "{section}: this user cannot write to directory '{shown}'; keys cannot be created or deleted"

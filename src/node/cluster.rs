@@ -88,6 +88,8 @@ pub(super) struct RunningCluster {
     copying: Arc<MigrationProgress>,
     /// Where this node's root keys are configured.
     root_key_place: Published<RootKeySource>,
+    /// File with this node's join secrets, if there is one.
+    join_secret_file: Published<Option<PathBuf>>,
     /// Results of the periodic check that the root keys would be available at a restart.
     kept_root_keys: Arc<RootKeyAvailability>,
     /// Collects the key shares that may be needed to unlock the root keys.
@@ -187,6 +189,7 @@ impl RunningCluster {
             can_migrate: can_migrate_seen,
             copying: Arc::default(),
             root_key_place: Published::new(given.restart_source()),
+            join_secret_file: Published::new(join_secrets.file.clone()),
             kept_root_keys: Arc::default(),
             key_holders,
             external: Published::new(None),
@@ -206,6 +209,10 @@ impl RunningCluster {
             running.root_key_place.clone(),
             Arc::clone(&running.kept_root_keys),
         );
+        drop(task::spawn(super::join_secrets::monitor(
+            running.join_secret_file.clone(),
+            Arc::clone(&running.kept_root_keys),
+        )));
         let external = external.map(|external| running.shared_keystore(external));
         running.external.publish(external.clone());
         let known = running.external.clone();

@@ -2,7 +2,6 @@
 //! version.
 
 use super::error::NodeError;
-use crate::base::text;
 use crate::config::{ExportConfig, TelemetryConfig};
 use crate::telemetry::metrics::{MetricExport, MetricExportSettings};
 use crate::telemetry::otlp::ExportSettings;
@@ -31,7 +30,7 @@ impl TelemetryExportSettings {
     }
 }
 
-/// Builds the export settings for the node named `node`. Reads the files with CA certificates.
+/// Builds the export settings for the node named `node`. Checks that the files with CA certificates are readable.
 ///
 /// # Errors
 ///
@@ -57,16 +56,12 @@ pub(super) fn settings(
 }
 
 fn receiver(config: ExportConfig, node: Option<&str>) -> Result<ExportSettings, NodeError> {
-    let ca = match &config.ca {
-        Some(path) => {
-            let pem = std::fs::read(path).map_err(|source| NodeError::ReceiverCa {
-                path: path.clone(),
-                source,
-            })?;
-            Some(text::utf8(&pem).to_vec())
-        }
-        None => None,
-    };
+    if let Some(path) = &config.ca {
+        std::fs::read(path).map_err(|source| NodeError::ReceiverCa {
+            path: path.clone(),
+            source,
+        })?;
+    }
     let mut resource = config.resource;
     let mut add = |key: &str, value: &str| {
         if !resource.iter().any(|(known, _)| known == key) {
@@ -81,7 +76,7 @@ fn receiver(config: ExportConfig, node: Option<&str>) -> Result<ExportSettings, 
         endpoint: config.endpoint,
         protocol: config.protocol,
         headers: config.headers,
-        ca,
+        ca: config.ca,
         timeout: config.timeout,
         resource,
     })

@@ -1,9 +1,16 @@
 //! Secrets that cluster nodes use to authenticate each other. These are the join secrets if configured, and otherwise
 //! the root keys.
 
+use std::path::PathBuf;
+use std::sync::Arc;
+
 use super::error::NodeError;
+use crate::base::limits::ROOT_KEY_CHECK_INTERVAL;
+use crate::base::published::Published;
 use crate::base::secret::Key256;
-use crate::config::ClusterConfig;
+use crate::base::task;
+use crate::cluster::RootKeyAvailability;
+use crate::config::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
 use crate::crypto::at_rest::{JoinSecret, Keyring, RootKey};
 
 /// Placeholder for the root keys in a list of join secrets. Used while a cluster switches between root keys and join
@@ -11,7 +18,11 @@ use crate::crypto::at_rest::{JoinSecret, Keyring, RootKey};
 const ROOT_KEY: &str = "root-key";
 
 /// The configured join secrets, with the preferred one first.
-pub(super) struct JoinSecrets(Vec<Entry>);
+pub(super) struct JoinSecrets {
+    entries: Vec<Entry>,
+    /// File from which the secrets were read, or `None` if they are in the configuration itself.
+    pub(super) file: Option<PathBuf>,
+}
 
 /// One line in a join secret file.
 enum Entry {
@@ -26,9 +37,16 @@ impl JoinSecrets {
     ///
     /// [`NodeError`] if the configured source has no join secrets, or one is invalid.
     pub(super) fn load(cluster: &ClusterConfig) -> Result<Self, NodeError> {
-        let Some(source) = &cluster.join_secrets else {
-            return Ok(Self(vec![Entry::RootKeys]));
-        };
+        match &cluster.join_secrets {
+            Some(source) => Self::read(source),
+            None => Ok(Self {
+                entries: vec![Entry::RootKeys],
+                file: None,
+            }),
+        }
+    }
+
+    fn read(source: &KeySource) -> Result<Self, NodeError> {
         let texts = source.read()?;
         let entries = (1..).zip(&texts).map(|(number, text)| {
             let entry = match text.expose() {
@@ -42,12 +60,18 @@ impl JoinSecrets {
                 ))
             })
         });
-        Ok(Self(entries.collect::<Result<_, _>>()?))
+        Ok(Self {
+            entries: entries.collect::<Result<_, _>>()?,
+            file: match &source.place {
+                SharedSecretLocation::File(path) => Some(path.clone()),
+                SharedSecretLocation::Value(_) => None,
+            },
+        })
     }
 
     /// Returns the certificate authority seeds that come from join secrets, and so are available without a root key.
     pub(super) fn seeds_without_root_key(&self) -> Vec<Key256> {
-        let seeds = self.0.iter().filter_map(|entry| match entry {
+        let seeds = self.entries.iter().filter_map(|entry| match entry {
             Entry::Secret(secret) => Some(secret.authority_seed()),
             Entry::RootKeys => None,
         });
@@ -56,19 +80,46 @@ impl JoinSecrets {
 
     /// Returns whether the first certificate authority is derived from a root key.
     pub(super) fn prefers_root_key(&self) -> bool {
-        matches!(self.0.first(), Some(Entry::RootKeys))
+        matches!(self.entries.first(), Some(Entry::RootKeys))
     }
 
     /// Returns the seeds for the cluster's certificate authorities (CAs). The first CA issues this node's certificate.
     pub(super) fn authority_seeds(&self, keyring: &Keyring) -> Vec<Key256> {
         let mut seeds = Vec::new();
-        for entry in &self.0 {
+        for entry in &self.entries {
             match entry {
                 Entry::Secret(secret) => seeds.push(secret.authority_seed()),
                 Entry::RootKeys => seeds.extend(keyring.keys().iter().map(seed_from_root_key)),
             }
         }
         seeds
+    }
+}
+
+/// Checks periodically that the join secrets could be read from `file` if this node restarted now.
+pub(super) async fn monitor(
+    file: Published<Option<PathBuf>>,
+    availability: Arc<RootKeyAvailability>,
+) {
+    let mut has_failed_before = false;
+    loop {
+        tokio::time::sleep(ROOT_KEY_CHECK_INTERVAL).await;
+        let source = (**file.load()).clone().map(|path| KeySource {
+            kind: SharedSecretKind::JoinSecret,
+            place: SharedSecretLocation::File(path),
+        });
+        let check = move || {
+            JoinSecrets::read(&source?)
+                .err()
+                .map(|error| error.to_string())
+        };
+        // This fails when the runtime shuts down.
+        let Ok(problem) = task::spawn_blocking(check).await else {
+            return;
+        };
+        // Report only the second failure, because the file may be in the middle of being rewritten.
+        let is_repeated = std::mem::replace(&mut has_failed_before, problem.is_some());
+        availability.record_join_secret_problem(problem.filter(|_| is_repeated));
     }
 }
 

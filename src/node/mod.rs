@@ -12,6 +12,7 @@ mod error;
 mod export;
 mod former_directory;
 mod hardening;
+mod inaccessible_files;
 mod join_secrets;
 mod keystore;
 mod level_age;

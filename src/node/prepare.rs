@@ -8,13 +8,12 @@ use super::dev::DevCredentials;
 use super::error::NodeError;
 use super::export::{self, TelemetryExportSettings};
 use super::keystore::{KeystoreOpening, PreparedKeyLocation, PreparedKeystore};
-use super::listen::DEFAULT_ADDRESS;
 use super::logs::{Telemetry, error_levels, format};
 use super::migration::StoreFingerprints;
 use super::open_keystore::UnconnectedKeystore;
 use super::tls::TlsSettings;
 use super::unseal::ConfigFile;
-use super::{audit_log, policies, routes, unseal};
+use super::{audit_log, policies, routes};
 use crate::api::{AwsSettings, PortApis, RouteSettingsTable};
 use crate::audit::{AuditLogSettings, OwnChangeRecorder};
 use crate::authz::policy_set::PolicySet;
@@ -108,8 +107,6 @@ impl NonKeystoreConfig {
         warnings.extend(policies::unmatched_rule_warnings(&policies));
         warnings.extend(routes::unmatched_path_warnings(config));
         if let Some(cluster) = &config.cluster {
-            let address = config.address.as_deref().unwrap_or(DEFAULT_ADDRESS);
-            let port = address.rsplit(':').next().unwrap_or_default();
             if cluster.migrate {
                 warnings.push(
                     "remove `cluster.migrate` when the migration has ended: with it, a node that has had no quorum for \
@@ -117,7 +114,6 @@ impl NonKeystoreConfig {
                         .to_owned(),
                 );
             }
-            warnings.extend(unseal::self_dependency_warnings(cluster, port));
             warnings.extend(policies::implied_rights_warnings(
                 policies.configured_policies(),
             ));

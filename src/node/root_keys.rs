@@ -1,5 +1,6 @@
 //! Reads a node's configured root keys, and checks periodically that they would still be available at a restart.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -108,7 +109,7 @@ impl ConfiguredRootKeys {
         holders: &KeyShareCollector,
         retry_policy: UnwrapRetry,
     ) -> Result<Keyring, NodeError> {
-        let named: Vec<RootKeyId> = self.keys.iter().filter_map(RootKeyLine::id).collect();
+        let named = self.ids();
         let known = in_memory.map(Keyring::keys).unwrap_or_default();
         // Register all keys first, so that their shares can be entered in any order.
         for (wrapped, shares) in self.with_shares() {
@@ -231,8 +232,10 @@ impl ConfiguredRootKeys {
         &self,
         chosen: &[String],
     ) -> Result<Vec<WrappedRootKey>, NodeError> {
-        let nobody = KeyShareCollector::default();
-        let keyring = self.keyring(None, &[], &nobody, UnwrapRetry::Once).await?;
+        let no_shares = KeyShareCollector::default();
+        let keyring = self
+            .keyring(None, &[], &no_shares, UnwrapRetry::Once)
+            .await?;
         let mut wrapped = Vec::with_capacity(keyring.keys().len());
         for key in keyring.keys() {
             wrapped.push(self.services.wrap(key, chosen).await?);
@@ -240,8 +243,12 @@ impl ConfiguredRootKeys {
         Ok(wrapped)
     }
 
-    /// Checks that a node could start with these root keys. Returns warnings about failing unseal services and about
-    /// keys that are not wrapped.
+    fn ids(&self) -> Vec<RootKeyId> {
+        self.keys.iter().filter_map(RootKeyLine::id).collect()
+    }
+
+    /// Checks that a node could start with these root keys. Returns warnings about unseal services that fail or depend on
+    /// this cluster, and about keys that are not wrapped.
     ///
     /// # Errors
     ///
@@ -269,6 +276,7 @@ impl ConfiguredRootKeys {
                 _ => {}
             }
         }
+        warnings.extend(self.services.cycle_warnings(&self.ids()));
         Ok(warnings)
     }
 
@@ -280,6 +288,7 @@ impl ConfiguredRootKeys {
         });
         RootKeySource {
             file: self.file.clone(),
+            ids: self.ids(),
             wrapped: wrapped.collect(),
             services: self.services.clone(),
         }
@@ -297,8 +306,8 @@ pub enum RootKeySelection<'a> {
     In(&'a Path),
 }
 
-/// Wraps root keys with the unseal services of the configuration at `path`, or only with those in `chosen`. Must be
-/// called on a runtime.
+/// Wraps root keys with the unseal services of the configuration at `path`, or only with those in `chosen`. Also returns
+/// warnings about services that depend on this cluster. Must be called on a runtime.
 ///
 /// # Errors
 ///
@@ -307,23 +316,31 @@ pub async fn wrap_root_keys(
     path: &Path,
     keys: RootKeySelection<'_>,
     chosen: &[String],
-) -> Result<Vec<WrappedRootKey>, NodeError> {
+) -> Result<(Vec<WrappedRootKey>, Vec<String>), NodeError> {
     let mut config = config::load(path)?;
     let missing = "the configuration has no section 'cluster'";
     let cluster = config.cluster.as_mut();
     let cluster = cluster.ok_or_else(|| NodeError::Cluster(missing.to_owned()))?;
+    // Ignore the error: a new cluster has no root key file yet.
+    let configured = read(&cluster.root_keys).unwrap_or_default();
     if let RootKeySelection::In(file) = keys {
         cluster.root_keys = KeySource::root_keys_from_file(file);
     }
-    if let RootKeySelection::Key(key) = keys {
-        let services = UnsealServices::new(&cluster.unseal)?;
-        return Ok(vec![services.wrap(key, chosen).await?]);
-    }
-    let wrapped = async { ConfiguredRootKeys::load(cluster)?.wrap_all(chosen).await };
-    wrapped.await.map_err(|error| match keys {
+    let wrapping = async {
+        if let RootKeySelection::Key(key) = keys {
+            let services = UnsealServices::new(&cluster.unseal)?;
+            return Ok((vec![services.wrap(key, chosen).await?], services));
+        }
+        let given = ConfiguredRootKeys::load(cluster)?;
+        Ok((given.wrap_all(chosen).await?, given.services))
+    };
+    let (wrapped, services) = wrapping.await.map_err(|error| match keys {
         RootKeySelection::In(_) => as_key_flag_error(&error),
         _ => error,
-    })
+    })?;
+    let own = configured.iter().filter_map(RootKeyLine::id);
+    let own: Vec<_> = own.chain(wrapped.iter().map(WrappedRootKey::id)).collect();
+    Ok((wrapped, services.cycle_warnings(&own)))
 }
 
 /// Reads one plaintext root key from the file at `path`.
@@ -369,6 +386,8 @@ fn invalid(key_path: &str, number: usize, error: impl Display) -> NodeError {
 pub(super) struct RootKeySource {
     /// File with the root keys. `None` if they are in the configuration itself, which is not monitored.
     file: Option<PathBuf>,
+    /// IDs of all configured root keys.
+    ids: Vec<RootKeyId>,
     /// Root keys that must be unwrapped at the next start.
     wrapped: Vec<WrappedRootKey>,
     services: UnsealServices,
@@ -408,12 +427,18 @@ async fn test_services(place: Published<RootKeySource>, kept: Arc<RootKeyAvailab
             .as_ref()
             .is_none_or(|(place, due)| !Arc::ptr_eq(place, &now) || Instant::now() >= *due);
         if is_due {
-            let (mut can_start, mut problems) = (true, Vec::new());
+            let (mut can_start, mut problems, mut required) = (true, Vec::new(), BTreeSet::new());
             for wrapped in &now.wrapped {
                 let (is_open, found) = now.services.test(wrapped).await;
                 can_start &= is_open;
                 problems.extend(found);
+                required.extend(now.services.required_root_keys(wrapped));
             }
+            for warning in now.services.cycle_warnings(&now.ids) {
+                tracing::warn!("{warning}");
+            }
+            required.retain(|id| !now.ids.contains(id));
+            kept.record_required_by_services(Vec::from_iter(required));
             kept.record_unwrap_result(can_start, &problems);
             let pause = match problems.is_empty() {
                 true => UNSEAL_TEST_INTERVAL,

@@ -12,9 +12,9 @@ use crate::base::backoff::with_jitter;
 use crate::base::limits::{UNSEAL_PAUSE_MAX, UNSEAL_PAUSE_MIN};
 use crate::base::published::Published;
 use crate::base::watched_files::WatchedFiles;
+use crate::config;
 use crate::config::keystore::WrappingKeyConfig;
-use crate::config::{self, ClusterConfig};
-use crate::crypto::at_rest::{RootKey, WrappedRootKey};
+use crate::crypto::at_rest::{RootKey, RootKeyId, WrappedRootKey};
 use crate::keystore::StoreError;
 use crate::keystore::wrapping::WrappingKey;
 
@@ -205,6 +205,42 @@ impl UnsealServices {
         }
     }
 
+    /// Returns a warning for each service that can't start without one of the root keys `own`. After a power failure, the
+    /// service and this cluster would wait for each other. Only covers services that have unwrapped a key.
+    pub(super) fn cycle_warnings(&self, own: &[RootKeyId]) -> Vec<String> {
+        let warning = |(name, service): &NamedService| {
+            let id = service
+                .required_root_keys()
+                .into_iter()
+                .find(|id| own.contains(id))?;
+            Some(format!(
+                "cluster.root_key.unseal.{name}: this service cannot start without root key {id}: it is this cluster, or \
+                 a cluster that this cluster unseals. If all nodes stop, it cannot unseal them; use a service that is \
+                 independent of this cluster"
+            ))
+        };
+        self.all().iter().filter_map(warning).collect()
+    }
+
+    /// Returns the IDs of the root keys without which no service can unwrap `wrapped`, as far as the services have
+    /// reported them.
+    pub(super) fn required_root_keys(&self, wrapped: &WrappedRootKey) -> Vec<RootKeyId> {
+        let services = self.all();
+        let usable = services
+            .iter()
+            .filter(|(name, _)| wrapped.ciphertext_for(name).is_some());
+        let common = usable
+            .map(|(_, service)| service.required_root_keys())
+            .reduce(|mut common, ids| {
+                common.retain(|id| ids.contains(id));
+                common
+            });
+        // Holders of key shares can unseal the node without any service.
+        common
+            .filter(|_| wrapped.shares().is_none())
+            .unwrap_or_default()
+    }
+
     /// Tries to unwrap a root key with every unseal service. Returns whether a service or key shares can unlock the
     /// key, along with the errors from any failing services.
     pub(super) async fn test(&self, wrapped: &WrappedRootKey) -> (bool, Vec<String>) {
@@ -285,42 +321,6 @@ async fn log_out(service: &dyn WrappingKey) {
     let _ = service.close().await;
 }
 
-/// Returns a warning for each unseal service that seems to be a node of this cluster. After a power failure, such nodes
-/// would wait for each other. `port` is this node's client port.
-pub(super) fn self_dependency_warnings(cluster: &ClusterConfig, port: &str) -> Vec<String> {
-    let addresses = cluster.members.iter().map(|(_, address)| address);
-    let addresses = addresses.chain([&cluster.advertise]);
-    let hosts: Vec<&str> = addresses
-        .filter_map(|address| Some(address.rsplit_once(':')?.0))
-        .collect();
-    let is_member = |endpoint: &str| {
-        let place = endpoint
-            .split_once("://")
-            .map_or(endpoint, |(_, place)| place);
-        let place = place.trim_end_matches('/').rsplit_once(':');
-        place.is_some_and(|(host, endpoint_port)| {
-            endpoint_port == port && hosts.iter().any(|known| known.eq_ignore_ascii_case(host))
-        })
-    };
-    let mut warnings = Vec::new();
-    for (name, service) in &cluster.unseal {
-        let WrappingKeyConfig::Kes(server, _) = service else {
-            continue;
-        };
-        let endpoints = server
-            .endpoints
-            .iter()
-            .filter(|endpoint| is_member(endpoint));
-        warnings.extend(endpoints.map(|endpoint| {
-            format!(
-                "cluster.root_key.unseal.{name}: '{endpoint}' seems to be a node of this cluster; if all nodes \
-                 stop, none of them can start again"
-            )
-        }));
-    }
-    warnings
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -351,43 +351,5 @@ mod tests {
             .await;
         let error = wrapped.expect_err("an error").to_string();
         assert!(error.contains("cannot be unwrapped again"), "{error}");
-    }
-
-    #[test]
-    fn an_unseal_service_in_the_same_cluster_causes_a_warning() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("config.yml");
-        let warnings = |endpoint: &str| {
-            let text = format!(
-                "admin: {{identity: disabled}}
-tls: {{key: k, cert: c}}
-cluster:
-  name: node1
-  path: data
-  members: {{node1: 'node1.example.org:7374', node2: 'node2.example.org:7374'}}
-  root_key:
-    file: root.key
-    unseal:
-      other:
-        kes: {{endpoint: '{endpoint}', key: k, tls: {{key: k, cert: c}}}}
-"
-            );
-            std::fs::write(&path, text).expect("written");
-            let config = config::load(&path).expect("a configuration");
-            self_dependency_warnings(config.cluster.as_ref().expect("a cluster"), "7373")
-        };
-        for endpoint in ["https://NODE2.example.org:7373/", "node1.example.org:7373"] {
-            let found = warnings(endpoint);
-            assert!(
-                found.len() == 1 && found[0].contains("unseal.other: "),
-                "{found:?}"
-            );
-        }
-        for endpoint in [
-            "https://node2.example.org:8373",
-            "https://kes.example.org:7373",
-        ] {
-            assert_eq!(warnings(endpoint), Vec::<String>::new());
-        }
     }
 }

@@ -86,6 +86,7 @@ impl RaftHandle {
                 ("failed", counted.failed.view()),
             ],
             batches: counted.batches.view(),
+            keys: self.with_state(|state| state.counts().keys) as u64,
             // The caller overrides this value with the actual root key status.
             has_root_keys: true,
             storage: shared.storage.metrics(),

@@ -14,6 +14,11 @@ use super::status::reader;
 /// request with another ID. If the header is empty, the response to `/v1/ready` has the cluster's ID in the same header.
 pub const CLUSTER_ID_HEADER: &str = "kes-cluster-id";
 
+/// Header with which a node finds out whether its unseal service depends on the node's own cluster. If a request has the
+/// header, a successful response of a cluster has it too, with the IDs of the root keys that this cluster needs in order to
+/// start, separated by commas.
+pub const REQUIRED_ROOT_KEYS_HEADER: &str = "kes-required-root-keys";
+
 /// Path prefixes of the routes that only cluster nodes serve.
 const CLUSTER_ONLY_PATHS: [&str; 5] = [
     "/v1/cluster/",

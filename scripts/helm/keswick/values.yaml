@@ -3,6 +3,9 @@
 # Nodes of the cluster: 1, 3, 5 or 7. Change it with `helm upgrade` only, which adds and removes the members.
 replicas: 3
 
+# Lets `helm upgrade` restart a node while so many others are down that the cluster loses its majority.
+allowLossOfMajority: false
+
 image:
   repository: keswick
   tag: "" # the version of the chart

@@ -78,6 +78,7 @@ fn final_exception_type(error: &ApiError) -> Option<&'static str> {
             StoreError::NotFound | StoreError::Deleted { .. } => "NotFoundException",
             StoreError::Exists => "AlreadyExistsException",
             StoreError::Refused(_) => "KMSInvalidStateException",
+            StoreError::LimitReached(_) => "LimitExceededException",
             StoreError::Unsupported { .. } => "UnsupportedOperationException",
             _ => return None,
         },

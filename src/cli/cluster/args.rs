@@ -301,7 +301,7 @@ pub(in crate::cli) struct RecoverArgs {
                   place. The file appears once it is complete, and replaces an older one. If the older one is a\n\
                   snapshot of another cluster, or has more than twice as many keys, it is kept, the new snapshot\n\
                   is saved as FILE.new, and the command fails. Without a quorum, a single server saves the data\n\
-                  that it has, and a warning says how old that may be.\n\n\
+                  that it has, and a warning says how old that may be. The file '-' is standard output.\n\n\
                   Examples:\n    $ kes cluster snapshot save /backup/kes-$(date +%F)"
 )]
 pub(in crate::cli) struct SnapshotSaveArgs {

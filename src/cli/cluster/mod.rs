@@ -276,6 +276,9 @@ impl Request<'_> {
             Self::Reset(directory, if_removed) => {
                 without_output(reset::run(client, directory, *if_removed).await)
             }
+            Self::Save(path, _) if snapshot::is_standard_output(path) => {
+                without_output(snapshot::print(client).await)
+            }
             Self::Save(path, force) => snapshot::save(client, output, path, *force).await,
             Self::Restore(path) => snapshot::restore(client, output, path).await,
             Self::Merge(path, is_trial) => snapshot::merge(client, output, path, *is_trial).await,

@@ -12,7 +12,7 @@ use crate::cli::block_on;
 use crate::cli::failure::{Failure, OrFailure};
 use crate::cli::files;
 use crate::cli::identity::IdentityError;
-use crate::cli::output::{Output, Style};
+use crate::cli::output::{Output, Style, print_labeled_error};
 use crate::client::Client;
 use crate::crypto::at_rest::{RootKey, WrappedRootKey};
 use crate::node::{RootKeySelection, wrap_root_keys};
@@ -80,7 +80,11 @@ pub(super) fn wrap_keys(
     let mut wrapped = Vec::new();
     block_on(async {
         let wrapping = wrap_root_keys(config, keys, services).await;
-        wrapped = wrapping.map_err(|error| Failure::Refused(error.to_string()))?;
+        let warnings;
+        (wrapped, warnings) = wrapping.map_err(|error| Failure::Refused(error.to_string()))?;
+        for warning in warnings {
+            print_labeled_error("WARNING:", &warning);
+        }
         Ok(())
     })?;
     Ok(wrapped)

@@ -1,12 +1,13 @@
 //! `kes cluster snapshot`, which saves, restores and merges snapshot files.
 
+use std::io::IsTerminal as _;
 use std::path::Path;
 
 use super::{json_text, rows};
 use crate::cli::failure::{Failure, OrFailure};
 use crate::cli::output::{Output, print_labeled_error};
 use crate::cli::units::size;
-use crate::client::Client;
+use crate::client::{Client, SavedSnapshot};
 use crate::cluster::MergeConflict;
 use crate::wire::cluster::{SnapshotSummary, TruncatedKeyList};
 
@@ -19,18 +20,8 @@ pub(super) async fn save(
 ) -> Result<String, Failure> {
     let saved = client.save_snapshot(path, force).await;
     let saved = saved.or_failure("failed to save snapshot: ")?;
-    if let Some(old) = &saved.old {
-        print_labeled_error(
-            "WARNING:",
-            &format!(
-                "the snapshot may be old: {old}; save another one when the cluster has recovered"
-            ),
-        );
-    }
+    print_warnings(&saved);
     let summary = saved.summary.as_ref();
-    for warning in summary.map(warnings).unwrap_or_default() {
-        print_labeled_error("WARNING:", &warning);
-    }
     if !output.terminal {
         return Ok(String::new());
     }
@@ -49,6 +40,38 @@ pub(super) async fn save(
         path.display(),
         counts.unwrap_or_default()
     ))
+}
+
+/// Returns whether `path` stands for standard output.
+pub(super) fn is_standard_output(path: &Path) -> bool {
+    ["-", "/dev/stdout"]
+        .iter()
+        .any(|name| path == Path::new(name))
+}
+
+/// Writes a snapshot to standard output and prints any warnings.
+pub(super) async fn print(client: &Client) -> Result<(), Failure> {
+    if std::io::stdout().is_terminal() {
+        let problem = "a snapshot is binary data: redirect standard output to a file or a program";
+        return Err(Failure::Refused(problem.to_owned()));
+    }
+    let saved = client.print_snapshot().await;
+    print_warnings(&saved.or_failure("failed to save snapshot: ")?);
+    Ok(())
+}
+
+fn print_warnings(saved: &SavedSnapshot) {
+    if let Some(old) = &saved.old {
+        print_labeled_error(
+            "WARNING:",
+            &format!(
+                "the snapshot may be old: {old}; save another one when the cluster has recovered"
+            ),
+        );
+    }
+    for warning in saved.summary.as_ref().map(warnings).unwrap_or_default() {
+        print_labeled_error("WARNING:", &warning);
+    }
 }
 
 /// Returns warnings about using this snapshot file as a backup.

@@ -172,6 +172,19 @@ async fn keeps_the_contract() {
     contract::check_durable(|| Arc::new(SingleNodeCluster::open(&path))).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_create_at_the_limit_of_keys_is_not_retried() {
+    let root = tempfile::tempdir().expect("a directory");
+    let cluster = SingleNodeCluster::open(root.path());
+    let error = cluster
+        .store
+        .change_error(ProposeError::Rejected(Rejection::TooMany));
+    assert!(
+        !error.is_transient() && error.to_string().contains("limit of 1000000 keys"),
+        "{error}"
+    );
+}
+
 /// Neither a key nor the root key appears in any file on disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_plaintext_key_is_on_the_disk() {

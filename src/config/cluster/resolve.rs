@@ -15,7 +15,8 @@ use crate::config::error::ConfigError;
 use crate::config::keystore::{RawWrappingKeyConfig, WrappingKeyConfig};
 use crate::crypto::at_rest::ClusterId;
 
-const ADDRESS_DEFAULT: &str = "0.0.0.0:7374";
+/// Default cluster port, on all IPv4 and IPv6 addresses of the host.
+const ADDRESS_DEFAULT: &str = ":7374";
 const HEARTBEAT_DEFAULT: GoDuration = GoDuration::from_nanos(100_000_000);
 const ELECTION_DEFAULT: GoDuration = GoDuration::from_nanos(600_000_000);
 const STALE_READS_DEFAULT: GoDuration = GoDuration::from_nanos(300_000_000_000);

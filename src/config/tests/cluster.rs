@@ -89,7 +89,7 @@ fn most_cluster_settings_are_optional() {
     let cluster = cluster(&format!(
         "cluster: {{{REQUIRED_SETTINGS}, members: {{n1: 'h:1'}}}}\n"
     ));
-    assert_eq!(cluster.address, "0.0.0.0:7374");
+    assert_eq!(cluster.address, ":7374");
     assert_eq!(cluster.advertise, "h:1");
     assert_eq!(cluster.api, None);
     assert!(cluster.routes.is_empty());

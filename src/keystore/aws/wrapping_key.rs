@@ -8,9 +8,10 @@ use super::open::invalid_setting;
 use super::wire::explain;
 use crate::base::base64;
 use crate::base::secret::SecretBytes;
+use crate::crypto::at_rest::RootKeyId;
 use crate::keystore::remote::{SecretText, as_base64};
 use crate::keystore::rest::RestOpenError;
-use crate::keystore::wrapping::WrappingKey;
+use crate::keystore::wrapping::{RequiredRootKeys, WrappingKey};
 use crate::keystore::{StoreError, StoreFuture};
 
 /// A symmetric AWS KMS key.
@@ -18,6 +19,7 @@ pub struct AwsWrappingKey {
     api: Api,
     /// Key ID, ARN or alias.
     key: String,
+    required: RequiredRootKeys,
 }
 
 #[derive(Serialize)]
@@ -72,6 +74,7 @@ impl AwsWrappingKey {
         Ok(Self {
             api: Api::new(KMS, &settings)?,
             key: settings.kms_key,
+            required: RequiredRootKeys::new(),
         })
     }
 
@@ -81,8 +84,11 @@ impl AwsWrappingKey {
         body: &impl Serialize,
         what: &str,
     ) -> Result<T, StoreError> {
-        let answer = self.api.call(operation, request(body)?).await;
+        let request =
+            RequiredRootKeys::ask(request(body)?).map_err(|error| error.into_store(STORE))?;
+        let answer = self.api.call(operation, request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
+        self.required.record(&answer);
         match answer.status {
             200 => answer.json().map_err(|error| error.into_store(STORE)),
             _ => Err(answer.refused(what, explain).into_store(STORE)),
@@ -116,6 +122,10 @@ impl WrappingKey for AwsWrappingKey {
             let secret = secret.map_err(|_| failed("the response of KMS contains no plaintext"))?;
             Ok(SecretBytes::new(secret))
         })
+    }
+
+    fn required_root_keys(&self) -> Vec<RootKeyId> {
+        self.required.ids()
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {

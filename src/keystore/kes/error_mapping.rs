@@ -64,6 +64,7 @@ pub(super) fn refusal(what: &str, answer: &RemoteResponse, identity: &Identity) 
             status: answer.status,
             message,
         },
+        (507, _) => StoreError::LimitReached(message),
         (CENTRAL_KEYSTORE_FAILED, _) => failed(format!("{what}: HTTP 502: {message}")),
         _ => {
             let refused = answer.refused(what, |_| Some(message));

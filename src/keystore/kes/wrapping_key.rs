@@ -1,18 +1,24 @@
 //! Wraps this server's secrets with a key on another KES server.
 
+use http::Method;
+
+use super::call::{json, parse_response};
 use super::open::setting_error;
 use super::{KesConfig, KesStore, STORE};
 use crate::base::name::is_valid_name;
 use crate::base::secret::SecretBytes;
+use crate::crypto::at_rest::RootKeyId;
 use crate::keystore::rest::RestOpenError;
-use crate::keystore::wrapping::WrappingKey;
+use crate::keystore::wrapping::{RequiredRootKeys, WrappingKey};
 use crate::keystore::{StoreError, StoreFuture};
 use crate::wire::error::DECRYPT_FAILED;
+use crate::wire::{request, response};
 
 /// A wrapping key on a KES server.
 pub struct KesWrappingKey {
     server: KesStore,
     key: String,
+    required: RequiredRootKeys,
 }
 
 impl KesWrappingKey {
@@ -31,7 +37,22 @@ impl KesWrappingKey {
         Ok(Self {
             server: KesStore::new(config)?,
             key: key.to_owned(),
+            required: RequiredRootKeys::new(),
         })
+    }
+
+    async fn decrypt(&self, wrapped: &[u8]) -> Result<SecretBytes, StoreError> {
+        let request = json(
+            Method::POST,
+            "decrypt",
+            &self.key,
+            request::decrypt(wrapped, &[]),
+        )?;
+        let request =
+            RequiredRootKeys::ask(request.read_only()).map_err(|error| error.into_store(STORE))?;
+        let answer = self.server.send_expecting_ok(request, "decrypt").await?;
+        self.required.record(&answer);
+        parse_response(&answer, response::parse_plaintext)
     }
 
     fn error(&self, error: StoreError) -> StoreError {
@@ -67,8 +88,12 @@ impl WrappingKey for KesWrappingKey {
 
     fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes> {
         Box::pin(async move {
-            let secret = self.server.decrypt(&self.key, wrapped, &[]).await;
+            let secret = self.decrypt(wrapped).await;
             secret.map_err(|error| self.error(error))
         })
+    }
+
+    fn required_root_keys(&self) -> Vec<RootKeyId> {
+        self.required.ids()
     }
 }

@@ -106,7 +106,7 @@ impl VaultStore {
         }
         match (&self.transit, is_wrapped(text.expose())) {
             (_, false) => Ok(SecretBytes::new(text.expose().as_bytes().to_vec())),
-            (Some(transit), true) => transit.unwrap(&self.api, text.expose()).await,
+            (Some(transit), true) => transit.unwrap(&self.api, text.expose(), None).await,
             (None, true) => Err(failed(format!(
                 "the key '{name}' is wrapped by a transit engine, but keystore.vault.transit is \
                  not configured"

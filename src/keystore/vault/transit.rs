@@ -11,7 +11,8 @@ use super::wire::{DecryptResponse, EncryptResponse, ExposedSecret, Reply};
 use crate::base::base64;
 use crate::base::secret::{SecretBytes, SecretString};
 use crate::keystore::StoreError;
-use crate::keystore::remote::{RemoteResponse, Request, RetryPolicy};
+use crate::keystore::remote::{RemoteError, RemoteResponse, Request, RetryPolicy};
+use crate::keystore::wrapping::RequiredRootKeys;
 
 /// API paths for encrypting and decrypting with one transit key.
 pub(super) struct TransitKeyPaths {
@@ -45,9 +46,12 @@ impl TransitKeyPaths {
         let body = EncryptBody {
             plaintext: ExposedSecret(&plaintext),
         };
-        let answer = self
-            .call_transit(api, &self.encrypt, &body, "wrap a key with transit")
-            .await?;
+        let answer = send(
+            api,
+            transit_request(&self.encrypt, &body),
+            "wrap a key with transit",
+        )
+        .await?;
         let reply: Reply<EncryptResponse> =
             answer.json().map_err(|error| error.into_store(STORE))?;
         match reply.data {
@@ -58,14 +62,25 @@ impl TransitKeyPaths {
         }
     }
 
-    /// Decrypts a ciphertext from [`Self::wrap`]. Works for any version of the transit key.
-    pub(super) async fn unwrap(&self, api: &Api, text: &str) -> Result<SecretBytes, StoreError> {
+    /// Decrypts a ciphertext from [`Self::wrap`]. Works for any version of the transit key. With `required`, also asks the
+    /// server which root keys it needs.
+    pub(super) async fn unwrap(
+        &self,
+        api: &Api,
+        text: &str,
+        required: Option<&RequiredRootKeys>,
+    ) -> Result<SecretBytes, StoreError> {
         let body = DecryptBody {
             ciphertext: ExposedSecret(text),
         };
-        let answer = self
-            .call_transit(api, &self.decrypt, &body, "unwrap a key with transit")
-            .await?;
+        let mut request = transit_request(&self.decrypt, &body);
+        if required.is_some() {
+            request = request.and_then(RequiredRootKeys::ask);
+        }
+        let answer = send(api, request, "unwrap a key with transit").await?;
+        if let Some(required) = required {
+            required.record(&answer);
+        }
         let reply: Reply<DecryptResponse> =
             answer.json().map_err(|error| error.into_store(STORE))?;
         let plaintext = reply.data.map(|data| data.plaintext.0);
@@ -74,27 +89,28 @@ impl TransitKeyPaths {
             .map(SecretBytes::new)
             .ok_or_else(|| failed("the response of the transit engine contains no plaintext"))
     }
+}
 
-    async fn call_transit(
-        &self,
-        api: &Api,
-        path: &str,
-        body: &impl Serialize,
-        what: &str,
-    ) -> Result<RemoteResponse, StoreError> {
-        // Encrypting and decrypting have no side effects, so the request is safe to retry.
-        let request = Request::new(Method::POST, path)
-            .retry_policy(RetryPolicy::Always)
-            .json(body);
-        let request = request.map_err(|error| error.into_store(STORE))?;
-        let answer = api
-            .call(request)
-            .await
-            .map_err(|error| error.into_store(STORE))?;
-        match answer.status {
-            200 => Ok(answer),
-            _ => Err(refused(&answer, what)),
-        }
+fn transit_request(path: &str, body: &impl Serialize) -> Result<Request, RemoteError> {
+    // Encrypting and decrypting have no side effects, so the request is safe to retry.
+    Request::new(Method::POST, path)
+        .retry_policy(RetryPolicy::Always)
+        .json(body)
+}
+
+async fn send(
+    api: &Api,
+    request: Result<Request, RemoteError>,
+    what: &str,
+) -> Result<RemoteResponse, StoreError> {
+    let request = request.map_err(|error| error.into_store(STORE))?;
+    let answer = api
+        .call(request)
+        .await
+        .map_err(|error| error.into_store(STORE))?;
+    match answer.status {
+        200 => Ok(answer),
+        _ => Err(refused(&answer, what)),
     }
 }
 

@@ -5,14 +5,16 @@ use super::config::VaultConfig;
 use super::open::{parent_segment_error, setting_error};
 use super::transit::TransitKeyPaths;
 use crate::base::secret::SecretBytes;
+use crate::crypto::at_rest::RootKeyId;
 use crate::keystore::StoreFuture;
 use crate::keystore::rest::RestOpenError;
-use crate::keystore::wrapping::WrappingKey;
+use crate::keystore::wrapping::{RequiredRootKeys, WrappingKey};
 
 /// A wrapping key in Vault's transit engine.
 pub struct VaultWrappingKey {
     api: Api,
     transit: TransitKeyPaths,
+    required: RequiredRootKeys,
 }
 
 impl VaultWrappingKey {
@@ -30,6 +32,7 @@ impl VaultWrappingKey {
         Ok(Self {
             api: Api::new(config)?,
             transit,
+            required: RequiredRootKeys::new(),
         })
     }
 }
@@ -46,8 +49,14 @@ impl WrappingKey for VaultWrappingKey {
         Box::pin(async move {
             let text = std::str::from_utf8(wrapped);
             let text = text.map_err(|_| failed("the transit engine has not wrapped this"))?;
-            self.transit.unwrap(&self.api, text).await
+            self.transit
+                .unwrap(&self.api, text, Some(&self.required))
+                .await
         })
+    }
+
+    fn required_root_keys(&self) -> Vec<RootKeyId> {
+        self.required.ids()
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {

@@ -67,6 +67,8 @@ impl RunningCluster {
             .await;
         // The following changes stay in effect even if the rest of the reload fails.
         self.root_key_place.publish(given.restart_source());
+        self.join_secret_file
+            .publish(prepared.join_secrets.file.clone());
         self.can_migrate.publish(prepared.can_migrate);
         self.external.publish(external.clone());
         let store = self.store(external, prepared.can_migrate);

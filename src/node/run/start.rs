@@ -28,6 +28,7 @@ use crate::ingress::tls::TlsState;
 use crate::keystore::connecting::ConnectingKeyStore;
 use crate::node::cluster::RunningCluster;
 use crate::node::error::NodeError;
+use crate::node::inaccessible_files::unreadable_keys_warning;
 use crate::node::listen::{self, listen_address};
 use crate::node::logs::Telemetry;
 use crate::node::migration::CurrentMigration;
@@ -155,6 +156,14 @@ impl Node {
         if let Some(cluster) = &cluster {
             let watch = watch("cluster policy");
             policies = Some(cluster.follow_policies(&authz, &authorizer, watch).await?);
+        }
+        if let Some(directory) = store.files().map(|files| files.path().to_owned()) {
+            drop(task::spawn(async move {
+                let search = task::spawn_blocking(move || unreadable_keys_warning(&directory));
+                if let Ok(Some(warning)) = search.await {
+                    tracing::warn!("keystore: {warning}");
+                }
+            }));
         }
         let gateway = KeystoreHandle::new(store, Handle::current());
         let gateway_actor = GatewayActor::new(gateway.clone(), watch("gateway")).start();

@@ -38,6 +38,8 @@ pub struct ClusterStats {
     pub batches: HistogramView,
     /// Whether this node could load its root keys if it restarted now.
     pub has_root_keys: bool,
+    /// Number of keys that the cluster stores.
+    pub keys: u64,
     /// Storage statistics.
     pub storage: StorageStats,
     /// Name and expiry (Unix time) of each certificate used between nodes.
@@ -125,6 +127,11 @@ impl ClusterStats {
                 family.add(&[("kind", "voter")], self.voters as f64);
                 family.add(&[("kind", "learner")], self.learners as f64);
             },
+        );
+        families.gauge(
+            "kes_cluster_keys",
+            "Number of keys that the cluster stores.",
+            self.keys as f64,
         );
         families.gauge(
             "kes_cluster_root_keys_available",

@@ -57,6 +57,7 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
         proposals: [("decided", times.view()), ("failed", times.view())],
         batches: HistogramView::empty(&COUNT),
         has_root_keys: true,
+        keys: 7,
         storage: StorageStats {
             fsyncs: times.view(),
             snapshots: times.view(),

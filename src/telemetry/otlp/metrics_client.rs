@@ -11,8 +11,11 @@ use prost::Message as _;
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 
-use super::{ExportSettings, ExportSettingsError, Protocol, headers, http_client, tls};
+use super::{
+    ExportSettings, ExportSettingsError, Protocol, headers, http_client, renewing_client, tls,
+};
 use crate::base::os_error;
+use crate::base::watched_files::Reloaded;
 
 /// Maximum size of a receiver's response.
 const EXPORT_RESPONSE_BYTES_MAX: usize = 64 << 10;
@@ -21,9 +24,10 @@ const EXPORT_RESPONSE_BYTES_MAX: usize = 64 << 10;
 pub(in crate::telemetry) struct MetricsClient {
     endpoint: String,
     headers: HeaderMap,
-    transport: Transport,
+    transport: Reloaded<Transport>,
 }
 
+#[derive(Clone)]
 enum Transport {
     Grpc(MetricsServiceClient<Channel>),
     Http(reqwest::Client),
@@ -35,17 +39,10 @@ impl MetricsClient {
         settings: &ExportSettings,
     ) -> Result<Self, ExportSettingsError> {
         let failed = |reason| ExportSettingsError::new(settings, reason);
-        let transport = match settings.protocol {
-            Protocol::Grpc => channel(settings).map(|channel| {
-                let client = MetricsServiceClient::new(channel);
-                Transport::Grpc(client.max_decoding_message_size(EXPORT_RESPONSE_BYTES_MAX))
-            }),
-            Protocol::Http => http_client(settings).map(Transport::Http),
-        };
         Ok(Self {
             endpoint: settings.endpoint.clone(),
             headers: headers(settings).map_err(failed)?,
-            transport: transport.map_err(failed)?,
+            transport: renewing_client(settings, transport)?,
         })
     }
 
@@ -58,9 +55,9 @@ impl MetricsClient {
         &self,
         message: ExportMetricsServiceRequest,
     ) -> Result<(), String> {
-        let answer = match &self.transport {
-            Transport::Grpc(client) => self.send_grpc(client.clone(), message).await?,
-            Transport::Http(client) => self.send_http(client, &message).await?,
+        let answer = match self.transport.current() {
+            Transport::Grpc(client) => self.send_grpc(client, message).await?,
+            Transport::Http(client) => self.send_http(&client, &message).await?,
         };
         match answer.partial_success {
             Some(partial) if partial.rejected_data_points > 0 => Err(format!(
@@ -114,11 +111,21 @@ impl MetricsClient {
     }
 }
 
+fn transport(settings: &ExportSettings) -> Result<Transport, String> {
+    match settings.protocol {
+        Protocol::Grpc => channel(settings).map(|channel| {
+            let client = MetricsServiceClient::new(channel);
+            Transport::Grpc(client.max_decoding_message_size(EXPORT_RESPONSE_BYTES_MAX))
+        }),
+        Protocol::Http => http_client(settings).map(Transport::Http),
+    }
+}
+
 fn channel(settings: &ExportSettings) -> Result<Channel, String> {
     let endpoint = Endpoint::from_shared(settings.endpoint.clone());
     let mut endpoint = endpoint.map_err(|error| error.to_string())?;
     endpoint = endpoint.connect_timeout(settings.timeout);
-    if let Some(tls) = tls(settings) {
+    if let Some(tls) = tls(settings)? {
         endpoint = endpoint
             .tls_config(tls)
             .map_err(|error| error.to_string())?;

@@ -10,4 +10,4 @@ mod transport;
 pub(super) use failures::ExportFailureLog;
 pub(super) use metrics_client::MetricsClient;
 pub use settings::{ExportSettings, ExportSettingsError, Protocol};
-pub(super) use transport::{headers, http_client, tls};
+pub(super) use transport::{headers, http_client, renewing_client, tls};

@@ -1,5 +1,6 @@
 //! Connection settings for an OTLP receiver.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::base::secret::SecretString;
@@ -23,8 +24,8 @@ pub struct ExportSettings {
     pub protocol: Protocol,
     /// Headers sent with each request.
     pub headers: Vec<(String, SecretString)>,
-    /// Trusted CA certificates in PEM format, or `None` for the system's.
-    pub ca: Option<Vec<u8>>,
+    /// PEM file with the trusted CA certificates, or `None` for the system's.
+    pub ca: Option<PathBuf>,
     /// Timeout of one export.
     pub timeout: Duration,
     /// Resource attributes of this process, including `service.name`.

@@ -1,9 +1,13 @@
 //! Builds the headers, TLS configuration and HTTP client for connections to an OTLP receiver.
 
+use std::path::PathBuf;
+
 use http::{HeaderMap, HeaderName, HeaderValue};
 use opentelemetry_otlp::tonic_types::transport::{Certificate, ClientTlsConfig};
 
-use super::ExportSettings;
+use super::{ExportSettings, ExportSettingsError};
+use crate::base::watched_files::Reloaded;
+use crate::base::{os_error, text};
 
 /// Returns the headers to send with each request.
 pub(in crate::telemetry) fn headers(settings: &ExportSettings) -> Result<HeaderMap, String> {
@@ -17,16 +21,36 @@ pub(in crate::telemetry) fn headers(settings: &ExportSettings) -> Result<HeaderM
     headers.collect()
 }
 
+/// Builds a client with `build`, and builds it again when the file with the trusted CA certificates has changed.
+pub(in crate::telemetry) fn renewing_client<T: Clone + 'static>(
+    settings: &ExportSettings,
+    build: fn(&ExportSettings) -> Result<T, String>,
+) -> Result<Reloaded<T>, ExportSettingsError> {
+    let owned = settings.clone();
+    Reloaded::new(Vec::from_iter(settings.ca.clone()), move || build(&owned))
+        .map_err(|reason| ExportSettingsError::new(settings, reason))
+}
+
+/// Reads the configured CA certificates. Returns `None` if the system's are trusted.
+fn ca_certificates(settings: &ExportSettings) -> Result<Option<Vec<u8>>, String> {
+    let read = |path: &PathBuf| match std::fs::read(path) {
+        Ok(pem) => Ok(text::utf8(&pem).to_vec()),
+        Err(error) => Err(os_error::describe("open", path, &error)),
+    };
+    settings.ca.as_ref().map(read).transpose()
+}
+
 /// Returns the TLS configuration for gRPC, or `None` if the endpoint is not `https`.
-pub(in crate::telemetry) fn tls(settings: &ExportSettings) -> Option<ClientTlsConfig> {
-    let tls = ClientTlsConfig::new();
-    settings
-        .endpoint
-        .starts_with("https:")
-        .then(|| match &settings.ca {
-            Some(ca) => tls.ca_certificate(Certificate::from_pem(ca)),
-            None => tls.with_native_roots(),
-        })
+pub(in crate::telemetry) fn tls(
+    settings: &ExportSettings,
+) -> Result<Option<ClientTlsConfig>, String> {
+    if !settings.endpoint.starts_with("https:") {
+        return Ok(None);
+    }
+    Ok(Some(match ca_certificates(settings)? {
+        Some(ca) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)),
+        None => ClientTlsConfig::new().with_native_roots(),
+    }))
 }
 
 /// Builds an HTTP client that follows no redirects and uses no proxy.
@@ -36,8 +60,8 @@ pub(in crate::telemetry) fn http_client(
     let mut client = reqwest::Client::builder()
         .redirect(reqwest::redirect::Policy::none())
         .no_proxy();
-    if let Some(ca) = &settings.ca {
-        let certificates = reqwest::Certificate::from_pem_bundle(ca);
+    if let Some(ca) = ca_certificates(settings)? {
+        let certificates = reqwest::Certificate::from_pem_bundle(&ca);
         client = client.tls_certs_only(certificates.map_err(|error| error.to_string())?);
     }
     client.build().map_err(|error| error.to_string())

@@ -229,7 +229,8 @@ impl Export {
         if spans == 0 {
             return;
         }
-        let exported = match timeout(self.limit, self.exporter.0.export(batch)).await {
+        let exporter = self.exporter.0.current();
+        let exported = match timeout(self.limit, exporter.export(batch)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_elapsed) => Err(format!("no answer within {:?}", self.limit)),

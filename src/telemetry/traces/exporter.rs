@@ -1,6 +1,7 @@
 //! Builds the OTLP exporter for spans.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use opentelemetry::KeyValue;
 use opentelemetry_otlp::tonic_types::metadata::MetadataMap;
@@ -10,20 +11,27 @@ use opentelemetry_otlp::{
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SpanExporter as _;
 
+use crate::base::watched_files::Reloaded;
 use crate::telemetry::otlp::{
-    ExportSettings, ExportSettingsError, Protocol, headers, http_client, tls,
+    ExportSettings, ExportSettingsError, Protocol, headers, http_client, renewing_client, tls,
 };
 
 /// A span exporter, and its endpoint for log messages.
-pub(super) struct Exporter(pub(super) SpanExporter, pub(super) String);
+pub(super) struct Exporter(pub(super) Reloaded<Arc<SpanExporter>>, pub(super) String);
 
 /// Builds an exporter without connecting. Must be called within a Tokio runtime.
 pub(super) fn build(settings: &ExportSettings) -> Result<Exporter, ExportSettingsError> {
+    Ok(Exporter(
+        renewing_client(settings, span_exporter)?,
+        settings.endpoint.clone(),
+    ))
+}
+
+fn span_exporter(settings: &ExportSettings) -> Result<Arc<SpanExporter>, String> {
     let mut exporter = match settings.protocol {
         Protocol::Grpc => grpc(settings),
         Protocol::Http => http(settings),
-    }
-    .map_err(|reason| ExportSettingsError::new(settings, reason))?;
+    }?;
     let attributes = settings.resource.iter();
     let attributes = attributes.map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
     exporter.set_resource(
@@ -31,7 +39,7 @@ pub(super) fn build(settings: &ExportSettings) -> Result<Exporter, ExportSetting
             .with_attributes(attributes)
             .build(),
     );
-    Ok(Exporter(exporter, settings.endpoint.clone()))
+    Ok(Arc::new(exporter))
 }
 
 fn grpc(settings: &ExportSettings) -> Result<SpanExporter, String> {
@@ -40,7 +48,7 @@ fn grpc(settings: &ExportSettings) -> Result<SpanExporter, String> {
         .with_endpoint(&settings.endpoint)
         .with_timeout(settings.timeout)
         .with_metadata(MetadataMap::from_headers(headers(settings)?));
-    if let Some(tls) = tls(settings) {
+    if let Some(tls) = tls(settings)? {
         builder = builder.with_tls_config(tls);
     }
     builder.build().map_err(|error| error.to_string())

@@ -1,7 +1,8 @@
 {{- if .Values.admin.manageMembers }}
 {{- $name := include "keswick.name" . }}
 {{- $replicas := int .Values.replicas }}
-{{- if .Release.IsUpgrade }}
+{{- /* An installation has the Job too, for a rollback to it. `helm template` finds no Secret, and leaves the Job out. */}}
+{{- if or .Release.IsUpgrade (lookup "v1" "Secret" .Release.Namespace .Values.admin.secret) }}
 # Adds the nodes that are no members yet; nothing changes for the others. It is no hook: `helm upgrade --wait` would
 # run that after the new nodes are ready, and they are not before they have joined.
 apiVersion: batch/v1

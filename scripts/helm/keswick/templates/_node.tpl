@@ -1,0 +1,158 @@
+{{/* Pod template of the StatefulSet. */}}
+{{- define "keswick.node" -}}
+{{- $name := include "keswick.name" . -}}
+metadata:
+  labels:
+    {{- include "keswick.labels" . | nindent 4 }}
+    app.kubernetes.io/component: node
+  annotations:
+    # Most settings can be applied by a restart only: there is nobody to send a signal.
+    checksum/config: {{ include "keswick.config" . | sha256sum }}
+spec:
+  {{- include "keswick.pod" . | nindent 2 }}
+  terminationGracePeriodSeconds: 60
+  topologySpreadConstraints:
+    - topologyKey: kubernetes.io/hostname
+      maxSkew: 1
+      whenUnsatisfiable: DoNotSchedule
+      nodeTaintsPolicy: Honor
+      labelSelector:
+        matchLabels:
+          {{- include "keswick.selector" . | nindent 10 }}
+          app.kubernetes.io/component: node
+    - topologyKey: topology.kubernetes.io/zone
+      maxSkew: 1
+      whenUnsatisfiable: ScheduleAnyway
+      labelSelector:
+        matchLabels:
+          {{- include "keswick.selector" . | nindent 10 }}
+          app.kubernetes.io/component: node
+  {{- if or .Values.admin.manageMembers (eq .Values.tls.source "init") }}
+  initContainers:
+    {{- if eq .Values.tls.source "init" }}
+    {{- toYaml .Values.tls.initContainers | nindent 4 }}
+    {{- end }}
+    {{- if .Values.admin.manageMembers }}
+    # A node that was removed, and is wanted again, cannot join with the data on its old volume.
+    - name: reset
+      {{- include "keswick.command" . | nindent 6 }}
+      args: [cluster, reset, --if-removed, /var/lib/kes/data]
+      env:
+        {{- include "keswick.adminEnv" (dict "root" .) | nindent 8 }}
+      volumeMounts:
+        - name: data
+          mountPath: /var/lib/kes
+        - name: tls
+          mountPath: /tls
+          readOnly: true
+    {{- end }}
+  {{- end }}
+  containers:
+    - name: kes
+      {{- include "keswick.container" . | nindent 6 }}
+      args: [server, --config, /etc/kes/config.yml]
+      env:
+        - name: KES_NODE
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.name
+        - name: KES_ADVERTISE
+          value: $(KES_NODE).{{ $name }}-nodes:7374
+        - name: KES_API
+          value: https://$(KES_NODE).{{ $name }}-nodes:7373
+        - name: KES_ADMIN_IDENTITY
+          valueFrom:
+            secretKeyRef:
+              name: {{ .Values.admin.secret }}
+              key: identity
+        {{- with .Values.env }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      ports:
+        - name: api
+          containerPort: 7373
+        - name: nodes
+          containerPort: 7374
+      # A large database takes a while to open.
+      startupProbe:
+        httpGet:
+          path: /v1/live
+          port: api
+          scheme: HTTPS
+        periodSeconds: 2
+        timeoutSeconds: 5
+        failureThreshold: 300
+      livenessProbe:
+        httpGet:
+          path: /v1/live
+          port: api
+          scheme: HTTPS
+        periodSeconds: 10
+        timeoutSeconds: 5
+        failureThreshold: 3
+      readinessProbe:
+        httpGet:
+          path: /v1/ready
+          port: api
+          scheme: HTTPS
+        periodSeconds: 5
+        timeoutSeconds: 5
+        failureThreshold: 2
+      lifecycle:
+        preStop:
+          # Until no new connections are led here.
+          sleep:
+            seconds: 5
+      resources:
+        {{- toYaml .Values.resources | nindent 8 }}
+      volumeMounts:
+        - name: data
+          mountPath: /var/lib/kes
+        - name: config
+          mountPath: /etc/kes
+          readOnly: true
+        - name: tls
+          mountPath: /tls
+          readOnly: true
+  volumes:
+    - name: config
+      projected:
+        defaultMode: 0440
+        sources:
+          - configMap:
+              name: {{ $name }}
+          - secret:
+              name: {{ .Values.rootKey.secret }}
+              items:
+                - key: root.key
+                  path: root.key
+    {{- include "keswick.tlsVolumes" (dict "root" . "client" false) | nindent 4 }}
+{{- end }}
+
+{{/*
+Fails if an upgrade would stop a node that the majority needs. With `Parallel`, Kubernetes replaces the last pod without
+regard to unavailable ones. `checksum` is that of the new pod template.
+*/}}
+{{- define "keswick.checkMajority" -}}
+{{- $name := include "keswick.name" .root }}
+{{- $namespace := .root.Release.Namespace }}
+{{- $current := lookup "apps/v1" "StatefulSet" $namespace $name }}
+{{- $count := dig "spec" "replicas" 0 $current | int }}
+{{- $restarts := ne (dig "metadata" "annotations" "checksum/template" "" $current) .checksum }}
+{{- if and $restarts (gt $count 1) (not .root.Values.allowLossOfMajority) }}
+{{- $missing := list }}
+{{- range $i := until $count }}
+{{- $pod := printf "%s-%d" $name $i }}
+{{- $isReady := false }}
+{{- range dig "status" "conditions" list (lookup "v1" "Pod" $namespace $pod) }}
+{{- if and (eq .type "Ready") (eq .status "True") }}{{ $isReady = true }}{{ end }}
+{{- end }}
+{{- if not $isReady }}{{ $missing = append $missing $pod }}{{ end }}
+{{- end }}
+{{- $last := printf "%s-%d" $name (sub $count 1) }}
+{{- /* With more missing nodes there is no majority to lose, and the upgrade may be the repair. */}}
+{{- if and (eq (len $missing) (div $count 2 | int)) (not (has $last $missing)) }}
+{{- fail (printf "not ready: %s. The upgrade would also restart %s, and the cluster would lose its majority. Repair the missing nodes first, or add '--set allowLossOfMajority=true'" (join ", " $missing) $last) }}
+{{- end }}
+{{- end }}
+{{- end }}

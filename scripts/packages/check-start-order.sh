@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Checks that the service recovers from a power failure without a command: check-start-order.sh KES [SECONDS]
+#
+# OpenBao is unsealed SECONDS (900) after the servers have started. Needs root, debootstrap and systemd-container.
+set -euo pipefail
+kes=$(realpath "$1")
+cd "$(dirname "$0")/../.."
+. scripts/packages/debian.sh
+. scripts/store-servers.sh
+
+work=$(mktemp -d)
+# Use --one-file-system, because debootstrap may leave this machine's devices mounted below $work.
+trap 'scripts/isolate.sh rm -rf --one-file-system "$work"' EXIT
+root=$work/debian
+create_debian "$root" curl,softhsm2,opensc
+install "$kes" "$root/usr/bin/kes"
+install "$KES_TEST_OPENBAO" "$root/usr/bin/bao"
+install -D -m 0644 scripts/packages/kes.service "$root/usr/lib/systemd/system/kes.service"
+install -D -m 0644 scripts/packages/config.yml "$root/usr/share/keswick/config.yml"
+cp scripts/packages/{postinstall,power-failure}.sh src/docs/auto-unseal.md "$root/release"
+run_in_debian "$root" "/release/power-failure.sh ${2:-900}"
