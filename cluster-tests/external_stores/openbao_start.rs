@@ -1,10 +1,13 @@
 //! Tests servers that start while OpenBao is sealed, or with credentials that it rejects.
 
+use std::time::{Duration, Instant};
+
 use serde_json::Value;
 
 use super::openbao::{create, send_request, set_up, startup_error, usual_role};
 use crate::harness::cluster::Cluster;
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::start_order::{assert_serves, assert_waits_for};
 
 /// Returns the section `keystore` of a configuration that ends with it.
@@ -59,6 +62,14 @@ async fn servers_start_while_only_the_new_keystore_of_a_migration_is_down() {
             .status,
         200
     );
+    // The new keystore may have keys that the old one lacks.
+    for path in ["/v1/key/generate/new", "/v1/key/create/new"] {
+        assert_eq!(
+            send_request(&server, "PUT", path).await.status,
+            503,
+            "{path}"
+        );
+    }
     node.set_keystore(keystore_section(&config), true);
     node.start();
     node.until_key_exists("predefined-key").await;
@@ -75,6 +86,43 @@ async fn servers_start_while_only_the_new_keystore_of_a_migration_is_down() {
     server.until_logged(&["the keystore is available now"]);
     create(&server, "new").await;
     bao.root_request("GET", "kv/data/kes/new", &Value::Null);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_keystore_that_turns_out_to_be_outdated_is_no_longer_served() {
+    let Some((run, bao, config)) = set_up(&usual_role()) else {
+        return;
+    };
+    create(
+        &Server::with_config(&run, "server.yml", recorded_config("http.yml")),
+        "old",
+    )
+    .await;
+    create(
+        &Server::with_config(&run, "server.yml", &config),
+        "only-new",
+    )
+    .await;
+    bao.seal();
+    let migrating = format!("{config}migrate:\n  from:\n    fs:\n      path: {{RUN}}/hkeys\n");
+    let server = Server::with_config(&run, "server.yml", &migrating);
+    bao.unseal();
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while send_request(&server, "GET", "/v1/ready").await.status == 200 {
+        assert!(Instant::now() < deadline, "{}", server.stderr());
+        pace(Duration::from_millis(100)).await;
+    }
+    for path in [
+        "/v1/key/generate/old",
+        "/v1/key/generate/only-new",
+        "/v1/key/create/only-new",
+    ] {
+        assert_eq!(
+            send_request(&server, "PUT", path).await.status,
+            503,
+            "{path}"
+        );
+    }
 }
 
 /// OpenBao locks a role after five rejected logins.

@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 1855231952 25431
+# Chart: 2712888194 25581
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -139,7 +139,7 @@ metadata:
     app.kubernetes.io/instance: keswick
     app.kubernetes.io/version: "0.4.0"
   annotations:
-    checksum/template: 9f44dadacdd36db1e160555fbfa8820b00b35aac8ce341bdde39ca5844380f11
+    checksum/template: 388e8cf6f3b3029891fb9e8679ff7074ce36c9d9658d5ebb9e3e8242378fd7cb
 spec:
   replicas: 3
   serviceName: keswick-nodes
@@ -253,6 +253,9 @@ spec:
               value: $(KES_NODE).keswick-nodes:7374
             - name: KES_API
               value: https://$(KES_NODE).keswick-nodes:7373
+            # Records rejected credentials, so that restarts do not lock the account.
+            - name: CACHE_DIRECTORY
+              value: /var/lib/kes/cache
             - name: KES_ADMIN_IDENTITY
               valueFrom:
                 secretKeyRef:

@@ -26,7 +26,7 @@ pub(super) fn check(api: &Api, head: &RequestHead<'_>) -> Result<(), ApiError> {
     }
 }
 
-/// Adds the ID of this cluster to `reply`, if the request has asked for it.
+/// Adds the ID of this cluster to `reply`, if the client has requested it.
 pub(super) fn report(api: &Api, head: &RequestHead<'_>, mut reply: Reply) -> Reply {
     let own = head
         .headers
@@ -38,7 +38,7 @@ pub(super) fn report(api: &Api, head: &RequestHead<'_>, mut reply: Reply) -> Rep
     reply
 }
 
-/// Adds the IDs of the root keys that this cluster needs in order to start to `reply`, if the request has asked for them.
+/// Adds the IDs of the root keys that this cluster needs in order to start to `reply`, if the client has requested them.
 ///
 /// Hot path: one header lookup, and no allocation.
 pub(super) fn report_required_root_keys(api: &Api, head: &RequestHead<'_>, reply: &mut Reply) {

@@ -53,7 +53,9 @@ pub(super) fn run(args: &ServerArgs) -> ExitCode {
     if args.check {
         return server_check::run(args);
     }
-    rejected_credentials::remember_on_disk();
+    if let Some(cache) = cache_directory() {
+        rejected_credentials::remember_in(&cache);
+    }
     let hardening = harden(!args.dev);
     if let Some(files) = hardening.open_files
         && files < OPEN_FILES_MIN
@@ -190,7 +192,7 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
                     node = &mut starting => break node?,
                     () = wait_for_stop_signal(&mut signals.interrupt, &mut signals.terminate) => return Ok(StopReason::Signal),
                     () = signals.hangup.received() => {
-                        consoles.print_stderr("SIGHUP signal received. The configuration is reloaded when the server has started.\n");
+                        consoles.print_stderr("SIGHUP signal received. The configuration is reloaded when the server has started. If the start needs a corrected configuration, restart the server.\n");
                         has_postponed_reload = true;
                     }
                 }
@@ -202,6 +204,17 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
     banner.print(&consoles);
     let config = args.config.as_deref();
     handle_signals(node, config, &mut signals, &mut banner, &consoles).await
+}
+
+/// Returns the cache directory of the systemd service or of the user, or `None` if the environment names neither.
+fn cache_directory() -> Option<PathBuf> {
+    let variable = |name| {
+        std::env::var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
+    let of_user = || variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
+    variable("CACHE_DIRECTORY").or_else(|| Some(of_user()?.join("kes")))
 }
 
 fn start_telemetry() -> Result<(Telemetry, OutputStreams), NodeError> {

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::{ChangeOutcome, KeyCommand};
+use super::command::{Change, ChangeOutcome, KeyCommand};
 use super::fs::AsyncDirectory;
 use super::remote::CircuitView;
 use super::unavailable::not_connected;
-use super::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreFuture};
+use super::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 use crate::base::name::KeyName;
 use crate::base::published::Published;
 use crate::base::secret::SecretBytes;
@@ -17,12 +17,48 @@ pub struct ConnectingKeyStore {
     store: Arc<dyn KeyStore>,
     /// Error of the last attempt to connect, or `None` once an attempt has succeeded.
     problem: Published<Option<String>>,
+    /// Whether the keys that the keystore has may be read in spite of `problem`.
+    serves_existing_keys: Published<bool>,
 }
 
 impl ConnectingKeyStore {
     /// Wraps `store`. All calls fail for as long as `problem` has a value.
     pub fn new(store: Arc<dyn KeyStore>, problem: Published<Option<String>>) -> Self {
-        Self { store, problem }
+        Self {
+            store,
+            problem,
+            serves_existing_keys: Published::new(false),
+        }
+    }
+
+    /// Allows reads of existing keys for as long as `is_allowed` is set. The keystore still reports no key as absent, and
+    /// makes no change.
+    pub fn serving_existing_keys(self, is_allowed: Published<bool>) -> Self {
+        Self {
+            serves_existing_keys: is_allowed,
+            ..self
+        }
+    }
+
+    /// Like [`Self::if_connected`], but also runs `read` if existing keys may be read.
+    fn if_readable<'a, T: Send + 'a>(
+        &'a self,
+        read: impl FnOnce(&'a dyn KeyStore) -> StoreFuture<'a, T>,
+    ) -> StoreFuture<'a, T> {
+        match (**self.problem.load()).clone() {
+            Some(problem) if **self.serves_existing_keys.load() => {
+                let read = read(&*self.store);
+                Box::pin(async move {
+                    read.await.map_err(|error| match error {
+                        StoreError::NotFound | StoreError::Deleted { .. } => {
+                            not_connected(&problem)
+                        }
+                        error => error,
+                    })
+                })
+            }
+            _ => self.if_connected(read),
+        }
     }
 
     fn if_connected<'a, T: Send + 'a>(
@@ -50,7 +86,7 @@ impl KeyStore for ConnectingKeyStore {
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {
-        self.if_connected(KeyStore::status)
+        self.if_readable(KeyStore::status)
     }
 
     fn circuit(&self) -> Option<CircuitView> {
@@ -58,15 +94,23 @@ impl KeyStore for ConnectingKeyStore {
     }
 
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
-        self.if_connected(|store| store.change(command))
+        Box::pin(async move {
+            // A server can't finish its start until it knows that its predefined keys exist.
+            let is_create = matches!(command.change, Change::Create(..));
+            if is_create && self.problem.load().is_some() && self.get(command.name()).await.is_ok()
+            {
+                return Err(StoreError::Exists);
+            }
+            self.if_connected(|store| store.change(command)).await
+        })
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        self.if_connected(|store| store.get(name))
+        self.if_readable(|store| store.get(name))
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        self.if_connected(|store| store.get_newest(name))
+        self.if_readable(|store| store.get_newest(name))
     }
 
     fn list<'a>(

@@ -2,7 +2,7 @@
 //! lock the account for all servers.
 //!
 //! Each rejection is a file whose name is a digest of the credentials. Corrected credentials have another digest, so they
-//! are sent immediately.
+//! are sent immediately. The digest is short and is never logged, because a rejected PIN may be close to the right one.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -20,23 +20,9 @@ const LOGIN_PREFIX: &str = "login-";
 /// Directory with the files. Not set in commands, because a person runs those, once.
 static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 
-/// Makes this process remember rejected credentials, in the cache directory of its service or its user.
-pub fn remember_on_disk() {
-    let variable = |name| {
-        std::env::var_os(name)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
-    };
-    let of_user = || {
-        Some(
-            variable("XDG_CACHE_HOME")
-                .or_else(|| Some(variable("HOME")?.join(".cache")))?
-                .join("kes"),
-        )
-    };
-    if let Some(cache) = variable("CACHE_DIRECTORY").or_else(of_user) {
-        DIRECTORY.get_or_init(|| cache.join("rejected-credentials"));
-    }
+/// Makes this process remember rejected credentials below the directory `cache`.
+pub fn remember_in(cache: &Path) {
+    DIRECTORY.get_or_init(|| cache.join("rejected-credentials"));
 }
 
 /// Allows all rejected logins to be sent again. Rejected PINs stay blocked.
@@ -50,7 +36,7 @@ pub fn forget_logins() {
             .as_encoded_bytes()
             .starts_with(LOGIN_PREFIX.as_bytes())
         {
-            // Ignore the error: the message of the next login names the file.
+            // Ignore the error: the message of the next login names the directory.
             let _ = std::fs::remove_file(file.path());
         }
     }
@@ -126,25 +112,23 @@ impl CredentialRecord {
             None => String::new(),
         };
         Some(format!(
-            "{}. These credentials were rejected before, and are not sent again{duration}; correct them, or delete '{}'",
+            "{}. These credentials were rejected before, and are not sent again{duration}; correct them, or delete the directory '{}'",
             escape_for_display(&reason),
-            path.display()
+            directory.display()
         ))
     }
 }
 
+/// Returns a digest of 12 bits. It tells corrected credentials from rejected ones in all but one of 4096 cases, and many
+/// PINs have the same digest.
 fn digest(parts: &[&[u8]]) -> String {
     let mut hash = Sha256::new();
     for part in parts {
         hash.update(part.len().to_be_bytes());
         hash.update(part);
     }
-    let half = hash
-        .finalize()
-        .iter()
-        .take(16)
-        .fold(0, |number, byte| number << 8 | u128::from(*byte));
-    format!("{half:032x}")
+    let hash = hash.finalize();
+    format!("{:02x}{:x}", hash[0], hash[1] >> 4)
 }
 
 #[cfg(test)]
@@ -164,7 +148,9 @@ mod tests {
             .rejection_in(folder.path())
             .expect("blocked");
         assert!(
-            message.starts_with("HTTP 400. ") && message.contains("60 minutes"),
+            message.starts_with("HTTP 400. ")
+                && message.contains("60 minutes")
+                && !message.contains(LOGIN_PREFIX),
             "{message}"
         );
         assert_eq!(login(b"right", 3600).rejection_in(folder.path()), None);

@@ -49,6 +49,8 @@ enum Problem {
         "belongs to another cluster than the keystore in use, and their keys cannot be compared ({0})"
     )]
     OtherCluster(String),
+    #[error("cannot be compared with the keystore in use ({0})")]
+    NotCompared(String),
     #[error("does not have the key '{0}' of the keystore in use")]
     Missing(String),
     #[error("has a different key '{0}' than the keystore in use")]
@@ -179,11 +181,11 @@ pub async fn ensure_can_replace(
 
 /// Checks that `next`, whose settings differ from those of `current`, is the same keystore or has all of its keys.
 ///
-/// Only logs a warning if the keystores can't be compared, because the settings may have been changed to end an outage.
+/// Only logs a warning if `current` can't list its keys, because the settings may have been changed to end an outage.
 ///
 /// # Errors
 ///
-/// [`KeystoreMismatch`] if `next` lacks a key of `current`, or has another value for it.
+/// [`KeystoreMismatch`] if `next` lacks a key of `current`, has another value for it, or fails during the comparison.
 pub async fn ensure_same_or_complete(
     current: &dyn KeyStore,
     next: &Arc<dyn KeyStore>,
@@ -208,10 +210,13 @@ pub async fn ensure_same_or_complete(
         Ok(None) => return Ok(()),
         Ok(Some((name, KeyComparison::Differs))) => Problem::Differs(name),
         Ok(Some((name, _))) => Problem::Missing(name),
-        Err(problem) => {
-            tracing::warn!(%problem, "failed to verify that the new keystore has all keys of the keystore in use");
-            return Ok(());
-        }
+        Err(problem) => match sample_names(current).await {
+            LookupResult::Unknown(_) => {
+                tracing::warn!(%problem, "failed to verify that the new keystore has all keys of the keystore in use");
+                return Ok(());
+            }
+            _ => Problem::NotCompared(redact_urls(&problem.to_string())),
+        },
     };
     Err(KeystoreMismatch {
         next: redact_urls(&next.describe().to_string()),
@@ -347,6 +352,18 @@ mod tests {
             check().await.expect_err("refused"),
             "has a different key 'k29' than the keystore in use"
         );
+    }
+
+    #[tokio::test]
+    async fn a_replacement_that_fails_during_the_comparison_is_rejected() {
+        let current = store(&[("a", "1")]).await;
+        let next = FaultStore::new();
+        next.set_failing(true);
+        let next: Arc<dyn KeyStore> = next;
+        let error = ensure_same_or_complete(&current, &next)
+            .await
+            .expect_err("a mismatch");
+        assert!(error.to_string().contains("cannot be compared"), "{error}");
     }
 
     #[tokio::test]

@@ -42,7 +42,7 @@ impl RequiredRootKeys {
         Self(Published::new(Vec::new()))
     }
 
-    /// Adds the header that asks for the root keys to `request`. Other services than Keswick ignore it.
+    /// Adds the header that requests the root keys to `request`. Other services than Keswick ignore it.
     pub(super) fn ask(request: Request) -> Result<Request, RemoteError> {
         request.header(HeaderName::from_static(REQUIRED_ROOT_KEYS_HEADER), "?")
     }

@@ -126,7 +126,7 @@ pub enum NodeError {
 }
 
 impl NodeError {
-    /// Returns whether the error can go away without a change to this node.
+    /// Returns whether the error can end without a change to this node.
     pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::KeystoreUnavailable(_)

@@ -14,9 +14,11 @@ use super::open_keystore::UnconnectedKeystore;
 use super::waiting::{connect_in_background, retry_while_unavailable};
 use crate::base::exit::ActorExitGuard;
 use crate::base::name::KeyName;
+use crate::base::published::Published;
 use crate::cluster::KeyShareCollector;
 use crate::config::{KeystoreConfig, MigrateConfig};
 use crate::gateway::{KeyCreationSettings, ensure_keys};
+use crate::keystore::connecting::ConnectingKeyStore;
 use crate::keystore::replacement::{KeystoreMismatch, ensure_can_replace, ensure_same_or_complete};
 use crate::keystore::{KeyStore, StoreDescription};
 use crate::migration::{
@@ -179,29 +181,47 @@ async fn connect_for_use(
     Ok(ensure_in_use(&*keystore.store, allow_missing_keys).await?)
 }
 
-/// Connects to both keystores of a migration at startup, and returns the new one. If only the new keystore is unavailable,
-/// and the old one is certain to have all keys, the node starts with the old one.
+/// Connects to both keystores of a migration at startup, and returns them.
+///
+/// If only the new keystore is unavailable, and nothing indicates that it was in use, the node starts with the old one. Until
+/// the two have been compared, the old keystore only serves the keys that it has, because the new one may have more.
 async fn connect_pair(
     from: &UnconnectedKeystore,
     to: &UnconnectedKeystore,
     allow_missing_keys: bool,
-) -> Result<Arc<dyn KeyStore>, NodeError> {
+) -> Result<[Arc<dyn KeyStore>; 2], NodeError> {
     from.connect()
         .await
         .map_err(|error| error.in_section(MIGRATE_FROM))?;
-    let pair = (Arc::clone(&from.store), to.clone());
+    let (problem, is_old_usable) = (Published::new(None), Published::new(true));
+    let shared = (
+        Arc::clone(&from.store),
+        to.clone(),
+        problem.clone(),
+        is_old_usable.clone(),
+    );
     let connect = move || {
-        let (from, to) = pair.clone();
+        let (from, to, problem, is_old_usable) = shared.clone();
         async move {
-            to.connect().await?;
-            ensure_distinct(&*from, &to.store).await?;
-            Ok::<_, NodeError>(ensure_pair(&*from, &*to.store, allow_missing_keys).await?)
+            let checked = async {
+                to.connect().await?;
+                ensure_distinct(&*from, &to.store).await?;
+                Ok::<_, NodeError>(ensure_pair(&*from, &*to.store, allow_missing_keys).await?)
+            };
+            let checked = checked.await;
+            if matches!(&checked, Err(error @ NodeError::NotBegun(_)) if !error.is_transient()) {
+                is_old_usable.publish(false);
+            }
+            problem.publish(checked.as_ref().err().map(ToString::to_string));
+            checked
         }
     };
+    let (old, new) = (Arc::clone(&from.store), Arc::clone(&to.store));
     match connect().await {
-        Ok(()) => Ok(Arc::clone(&to.store)),
-        Err(error) if error.is_transient() && can_serve_alone(&*from.store).await? => {
-            Ok(connect_in_background(Arc::clone(&to.store), error, connect))
+        Ok(()) => Ok([old, new]),
+        Err(error) if error.is_transient() && can_serve_alone(&*old).await? => {
+            let old = ConnectingKeyStore::new(old, problem).serving_existing_keys(is_old_usable);
+            Ok([Arc::new(old), connect_in_background(new, error, connect)])
         }
         Err(error) => Err(error),
     }
@@ -249,8 +269,8 @@ impl PreparedKeystore {
             }
             PreparedKeyLocation::Migrating { from, to } => {
                 let connect = async || connect_pair(&from, &to, allow_missing_keys).await;
-                let to = retry_while_unavailable(connect, &on_wait).await?;
-                let store = LiveMigration::open(from.store, to, &Handle::current());
+                let [from, to] = retry_while_unavailable(connect, &on_wait).await?;
+                let store = LiveMigration::open(from, to, &Handle::current());
                 migration.set_current(Some(Arc::clone(&store)), self.prints);
                 store
             }

@@ -91,7 +91,7 @@ async fn ensure_removed(client: &Client, id: NodeId) -> Result<String, String> {
 async fn ensure_same_cluster(path: &Path, cluster_id: &str) -> Result<(), String> {
     let storage = match Storage::open(path, Arc::new(NoopDiskHooks)) {
         Ok(storage) => storage,
-        // No node can start with this database, so moving it aside loses nothing.
+        // No node can start with a damaged database. It is only renamed, so `kes cluster recover` can still read it.
         Err(OpenError::Unusable { .. } | OpenError::Untrustworthy { .. }) => return Ok(()),
         Err(error) => {
             return Err(format!(

@@ -9,9 +9,13 @@ use super::wire::{LogInBody, TokenGrant, extract_error_message};
 use super::{TOKEN, operation_path};
 use crate::base::clock::Timestamp;
 use crate::base::secret::SecretString;
+use crate::keystore::rejected_credentials::CredentialRecord;
 use crate::keystore::remote::{
     Authenticator, HttpClient, IssuedToken, LogInFuture, RemoteError, Request, RetryPolicy,
 };
+
+/// Time for which a rejected password is not sent again, so that the user is not locked.
+const REJECTED_PASSWORD_PAUSE: Duration = Duration::from_secs(5 * 60);
 
 /// Logs in to KeyControl with a username and password.
 pub(super) struct EntrustAuthenticator {
@@ -76,7 +80,20 @@ impl Authenticator for EntrustAuthenticator {
                 username: &self.username,
                 password: self.password.expose(),
             })?;
-            self.request_token("log in", request).await
+            let addresses = self.client.addresses().iter().map(reqwest::Url::as_str);
+            let parts = addresses.chain([&self.vault_id, &self.username, self.password.expose()]);
+            let record = CredentialRecord::of_login(
+                &Vec::from_iter(parts.map(str::as_bytes)),
+                REJECTED_PASSWORD_PAUSE,
+            );
+            if let Some(message) = record.earlier_rejection() {
+                return Err(RemoteError::Unusable(message));
+            }
+            let issued = self.request_token("log in", request).await;
+            if let Err(error @ RemoteError::Refused { status: 401, .. }) = &issued {
+                record.record_rejection(&error.to_string());
+            }
+            issued
         })
     }
 

@@ -62,8 +62,8 @@ impl TransitKeyPaths {
         }
     }
 
-    /// Decrypts a ciphertext from [`Self::wrap`]. Works for any version of the transit key. With `required`, also asks the
-    /// server which root keys it needs.
+    /// Decrypts a ciphertext from [`Self::wrap`]. Works for any version of the transit key. With `required`, also records
+    /// which root keys the server needs in order to start.
     pub(super) async fn unwrap(
         &self,
         api: &Api,

@@ -60,6 +60,9 @@ spec:
           value: $(KES_NODE).{{ $name }}-nodes:7374
         - name: KES_API
           value: https://$(KES_NODE).{{ $name }}-nodes:7373
+        # Records rejected credentials, so that restarts do not lock the account.
+        - name: CACHE_DIRECTORY
+          value: /var/lib/kes/cache
         - name: KES_ADMIN_IDENTITY
           valueFrom:
             secretKeyRef:
