@@ -93,7 +93,7 @@ impl Caller {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut response = connection.read_head(deadline).await.expect("a response");
         // The body of a successful response may be an endless stream.
-        if response.status == 400 {
+        if matches!(response.status, 400 | 403) {
             let complete = connection.read_body(response, false, deadline).await;
             response = complete.expect("a body");
         }
