@@ -158,7 +158,7 @@ impl LiveMigration {
     }
 
     fn is_complete(&self) -> bool {
-        self.is_complete.load(Ordering::Acquire) && self.suspects.is_empty()
+        self.is_complete.load(Ordering::Acquire) && !self.suspects.has_abandoned_calls()
     }
 
     /// Marks the migration as incomplete because the keystores may differ, so that all keys are compared again.

@@ -37,6 +37,8 @@ struct UnsettledKey {
     value: Fingerprint,
     /// When the last keystore call for this key was abandoned. For a call that wasn't abandoned, its start time.
     since: Instant,
+    /// Whether a call was abandoned. Otherwise, the first change of the key is still in progress.
+    is_abandoned: bool,
 }
 
 /// All key names for which an abandoned call may still take effect.
@@ -65,6 +67,7 @@ impl Drop for ChangeGuard<'_> {
         if !self.has_ended {
             if let Some(suspect) = map.get_mut(&self.name) {
                 suspect.since = Instant::now();
+                suspect.is_abandoned = true;
             }
         } else if self.is_first {
             map.remove(&self.name);
@@ -80,12 +83,13 @@ impl UnsettledKeys {
         name: KeyName<'_>,
         value: Fingerprint,
     ) -> (ChangeGuard<'_>, bool) {
+        let mut map = self.map();
+        let is_known = map.contains_key(name.as_str());
         let suspect = UnsettledKey {
             value,
             since: Instant::now(),
+            is_abandoned: is_known,
         };
-        let mut map = self.map();
-        let is_known = map.contains_key(name.as_str());
         let has_room = is_known || map.len() < LIVE_UNCONFIRMED_KEYS_MAX;
         if has_room {
             map.insert(name.as_str().to_owned(), suspect);
@@ -124,8 +128,9 @@ impl UnsettledKeys {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.map().is_empty()
+    /// Returns whether an abandoned call may still take effect. A change in progress doesn't count.
+    pub(super) fn has_abandoned_calls(&self) -> bool {
+        self.map().values().any(|suspect| suspect.is_abandoned)
     }
 
     fn map(&self) -> MutexGuard<'_, HashMap<String, UnsettledKey>> {

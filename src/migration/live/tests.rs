@@ -223,6 +223,26 @@ async fn external_changes_are_kept_and_block_the_cut_over() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cut_over_waits_for_a_change_in_progress() {
+    let bench = bench();
+    bench.until("").await;
+    bench.old.hold_responses(Some(Operation::Create));
+    let release = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert!(bench.migration.view().expect("a migration").is_complete);
+        bench.old.hold_responses(None);
+    };
+    let ((), cut_over, ()) = tokio::join!(
+        biased;
+        put(&*bench.migration, "key", "1"),
+        bench.migration.cut_over(&*bench.new),
+        release
+    );
+    cut_over.expect("cut over");
+    assert!(has(&*bench.new, "key", "1").await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cut_over_ends_in_time_and_changes_nothing_if_it_fails() {
     let bench = bench();
     bench.until("").await;
