@@ -7,7 +7,7 @@ cd /release
 . ./follow-manual.sh
 
 step() { printf '\n-- %s\n' "$*"; }
-fail() { echo "$*" >&2; journalctl --no-pager -n 60 -u 'kes*'; exit 1; }
+fail() { echo "$*" >&2; journalctl --no-pager -n 60 -u bao -u 'kes*'; exit 1; }
 retry() { # SECONDS COMMAND...
     local end=$((SECONDS + $1))
     until "${@:2}" >/dev/null 2>&1; do
