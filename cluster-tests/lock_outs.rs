@@ -2,6 +2,7 @@
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 
 use crate::access::OTHER_APIS;
 use crate::auto_unseal::PLAIN_ROOT_KEY;
@@ -14,7 +15,7 @@ use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 const CYCLE: &str = "this service cannot start without root key";
 
 /// Starts a cluster of one node that serves all APIs.
-async fn cluster_with_all_apis() -> Cluster {
+pub(crate) async fn cluster_with_all_apis() -> Cluster {
     let mut cluster = Cluster::prepare(1);
     cluster.append_config_section(OTHER_APIS);
     cluster.start_all();
@@ -27,7 +28,7 @@ async fn cluster_with_all_apis() -> Cluster {
 
 /// Returns the settings of an unseal service that reaches `node` through its KES, Vault transit and AWS KMS API. They use
 /// another host name than the cluster does.
-fn services_of(node: &Node) -> [String; 3] {
+pub(crate) fn services_of(node: &Node) -> [String; 3] {
     let (endpoint, ca) = (
         format!("https://localhost:{}", node.port),
         node.run.path("server.crt"),
@@ -59,7 +60,7 @@ fn services_of(node: &Node) -> [String; 3] {
 }
 
 /// Makes `service` the unseal service of the running `node`. Returns the standard error of `kes cluster root-key wrap`.
-fn unseal_with(node: &mut Node, service: &str) -> String {
+pub(crate) fn unseal_with(node: &mut Node, service: &str) -> String {
     node.replace_in_config(
         PLAIN_ROOT_KEY,
         &format!("{PLAIN_ROOT_KEY}    unseal: {{ other: {{ {service} }} }}\n"),
@@ -130,6 +131,49 @@ async fn a_predefined_key_that_replaces_a_removed_one_names_the_way_back() {
     assert_eq!(secrets(node), before);
 }
 
+/// Returns the command `kes server` with `more` arguments, subject to file permissions even if the test runs as root.
+fn unprivileged_server(run: &TestDirectory, more: &[&str]) -> Command {
+    let args = [&["server", "--config", "server.yml"], more].concat();
+    if !rustix::process::geteuid().is_root() {
+        return run.command(&args);
+    }
+    let setpriv = [
+        "--bounding-set=-all",
+        "--inh-caps=-all",
+        env!("CARGO_BIN_EXE_kes"),
+    ];
+    run.program("setpriv", &[&setpriv[..], &args].concat())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_start_that_fails_on_files_of_another_user_names_the_remedy() {
+    let mut cluster = Cluster::prepare(1);
+    cluster.append_config_section("audit: { file: { path: audit.jsonl } }\n");
+    cluster.start_all();
+    cluster.until_all_ready().await;
+    let node = &mut cluster.nodes[0];
+    node.stop();
+    for (file, remedy) in [
+        ("data/db/db", "chown -R"),
+        ("audit.jsonl.head", "audit.jsonl'*"),
+    ] {
+        let set_mode = |mode| {
+            std::fs::set_permissions(node.run.path(file), Permissions::from_mode(mode))
+                .expect(file);
+        };
+        set_mode(0o000);
+        for more in [&[][..], &["--check"]] {
+            let output = output_within(&mut unprivileged_server(&node.run, more), WAIT_TIMEOUT);
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+            assert!(
+                text.contains(file) && text.contains(remedy),
+                "{more:?}: {text}"
+            );
+        }
+        set_mode(0o600);
+    }
+}
+
 #[test]
 fn unreadable_key_files_are_named_by_the_check_and_at_the_start() {
     let (run, port) = (TestDirectory::new(), free_port());
@@ -142,19 +186,7 @@ fn unreadable_key_files_are_named_by_the_check_and_at_the_start() {
     run.write("own-keys/of-root", "");
     std::fs::set_permissions(run.path("own-keys/of-root"), Permissions::from_mode(0o000))
         .expect("a mode");
-    let server = |more: &[&str]| {
-        let args = [&["server", "--config", "server.yml"], more].concat();
-        if !rustix::process::geteuid().is_root() {
-            return run.command(&args);
-        }
-        // Without its capabilities, root is subject to file permissions like any user.
-        let setpriv = [
-            "--bounding-set=-all",
-            "--inh-caps=-all",
-            env!("CARGO_BIN_EXE_kes"),
-        ];
-        run.program("setpriv", &[&setpriv[..], &args].concat())
-    };
+    let server = |more| unprivileged_server(&run, more);
     let checked = output_within(&mut server(&["--check"]), WAIT_TIMEOUT);
     let text = String::from_utf8([checked.stdout, checked.stderr].concat()).expect("text");
     assert!(

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::error::NodeError;
-use super::inaccessible_files::{unreadable_keys_warning, unwritable_data_warning};
+use super::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
 use super::keystore::MIGRATE_FROM;
 use super::prepare::{NonKeystoreConfig, key_creator};
 use super::tls::TlsSettings;
@@ -15,7 +15,7 @@ use super::{audit_log, export, listen_address, open_keystore, routes};
 use crate::base::clock::Timestamp;
 use crate::base::name::KeyName;
 use crate::base::os_error;
-use crate::config::{self, KeystoreConfig};
+use crate::config::{self, Config, KeystoreConfig};
 use crate::gateway::{KeyCreationSettings, clients_key_warning};
 use crate::ingress::certificate_expiry;
 use crate::keystore::encrypted_fs::EncryptedFsStore;
@@ -44,6 +44,17 @@ pub struct Findings {
 /// [`NodeError`] if a server would fail to start with this configuration.
 pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeError> {
     let config = config::load(path)?;
+    let files = WrittenFiles {
+        data: config.cluster.as_ref().map(|cluster| cluster.path.clone()),
+        audit_log: audit_log::settings(&config).map(|audit| audit.file.path),
+    };
+    let checked = check_config(config, address).await;
+    let mut findings = checked.map_err(|error| files.explain(error))?;
+    findings.warnings.extend(files.warnings());
+    Ok(findings)
+}
+
+async fn check_config(config: Config, address: Option<&str>) -> Result<Findings, NodeError> {
     let parts = NonKeystoreConfig::of(&config, &TlsSettings::of(&config), Timestamp::now())?;
     let creator = key_creator(&config);
     let trail = audit_log::settings(&config);
@@ -71,7 +82,6 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
     };
     if let Some(data) = &data {
         check_data_directory(data).map_err(|error| NodeError::Cluster(error.to_string()))?;
-        findings.warnings.extend(unwritable_data_warning(data));
         findings.unchecked.push(format!(
             "the database in '{}', which only a running server opens",
             data.display()

@@ -45,6 +45,9 @@ pub enum NodeError {
          settings are applied"
     )]
     KeystoreNotReloaded(Box<Self>),
+    /// A start has failed, and this user can't write some of the node's files. The string names them and the remedy.
+    #[error("{0}; {1}")]
+    InaccessibleFiles(Box<Self>, String),
     /// The keystore cannot be opened.
     #[error("{0}")]
     OpenStore(String),

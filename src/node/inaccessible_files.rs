@@ -1,5 +1,6 @@
 //! Finds files that the user of the server cannot use, typically because they were created while it ran as root.
 
+use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -7,23 +8,66 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Access, access};
 use rustix::process::{getegid, geteuid};
 
+use super::error::NodeError;
+use super::writable::parent_of;
+
 /// Maximum duration of a search. A large directory on a network file system is checked only in part.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The files that a server opens for writing when it starts.
+pub(super) struct WrittenFiles {
+    /// The data directory of a cluster node.
+    pub(super) data: Option<PathBuf>,
+    /// The current file of the audit log. The names of its other files begin with the name of this file.
+    pub(super) audit_log: Option<PathBuf>,
+}
+
+impl WrittenFiles {
+    /// Returns a warning for each place with files that this user cannot write. Blocks.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let needed = Access::READ_OK | Access::WRITE_OK;
+        let data = self.data.as_deref();
+        let data = data.and_then(|path| warning(path, &denied_files(path, needed, 2), "write"));
+        Vec::from_iter(data.into_iter().chain(self.audit_log_warning(needed)))
+    }
+
+    /// Adds the [warnings](Self::warnings) to the `error` of a start, because they are its likely cause. Blocks.
+    pub(super) fn explain(&self, error: NodeError) -> NodeError {
+        match self.warnings() {
+            warnings if warnings.is_empty() => error,
+            warnings => NodeError::InaccessibleFiles(Box::new(error), warnings.join("; ")),
+        }
+    }
+
+    /// Covers only the files of the audit log, because other programs may use the same directory.
+    fn audit_log_warning(&self, needed: Access) -> Option<String> {
+        let path = self.audit_log.as_deref()?;
+        let prefix = path.file_name()?.as_encoded_bytes();
+        let has_prefix = |name: &OsStr| name.as_encoded_bytes().starts_with(prefix);
+        let mut denied = denied_files(parent_of(path), needed, 0).into_iter();
+        let first = denied.find(|file| file.file_name().is_some_and(has_prefix))?;
+        Some(format!(
+            "this user cannot write '{}'. If another user has created files of the audit log, run as root: chown {} '{}'*",
+            first.display(),
+            owner(),
+            path.display()
+        ))
+    }
+}
+
 /// Returns a warning if this user cannot read all key files in `directory`. Blocks.
 pub(super) fn unreadable_keys_warning(directory: &Path) -> Option<String> {
-    warning(directory, Access::READ_OK, "read", 0)
+    warning(
+        directory,
+        &denied_files(directory, Access::READ_OK, 0),
+        "read",
+    )
 }
 
-/// Returns a warning if this user cannot write all files of the data directory. Blocks.
-pub(super) fn unwritable_data_warning(directory: &Path) -> Option<String> {
-    warning(directory, Access::READ_OK | Access::WRITE_OK, "write", 2)
-}
-
-/// Checks the files in `directory`, and in its subdirectories down to `depth`, for the `needed` access.
-fn warning(directory: &Path, needed: Access, verb: &str, depth: usize) -> Option<String> {
+/// Returns the files in `directory`, and in its subdirectories down to `depth`, that deny the `needed` access.
+fn denied_files(directory: &Path, needed: Access, depth: usize) -> Vec<PathBuf> {
     let deadline = Instant::now() + SEARCH_TIMEOUT;
-    let (mut first, mut count) = (None::<PathBuf>, 0_u64);
+    let mut denied = Vec::new();
     let mut directories = vec![(directory.to_owned(), depth)];
     while let Some((next, depth)) = directories.pop() {
         // Ignore errors: files may be deleted during the search, and the server reports an unreadable directory itself.
@@ -38,18 +82,28 @@ fn warning(directory: &Path, needed: Access, verb: &str, depth: usize) -> Option
             }
             if access(&path, needed).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
             {
-                count += 1;
-                first.get_or_insert(path);
+                denied.push(path);
             } else if is_directory {
                 directories.push((path, depth - 1));
             }
         }
     }
-    let (user, group) = (geteuid().as_raw(), getegid().as_raw());
+    denied
+}
+
+/// Returns a warning about the `denied` files of `directory`, or `None` if there are none.
+fn warning(directory: &Path, denied: &[PathBuf], verb: &str) -> Option<String> {
     Some(format!(
-        "this user cannot {verb} {count} of the files in '{directory}', such as '{}'. If they were created by another \
-         user, run as root: chown -R {user}:{group} '{directory}'",
-        first?.display(),
+        "this user cannot {verb} {} of the files in '{directory}', such as '{}'. If they were created by another \
+         user, run as root: chown -R {} '{directory}'",
+        denied.len(),
+        denied.first()?.display(),
+        owner(),
         directory = directory.display()
     ))
+}
+
+/// Returns the user and group of this process, in the form that `chown` takes.
+fn owner() -> String {
+    format!("{}:{}", geteuid().as_raw(), getegid().as_raw())
 }

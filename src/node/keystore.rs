@@ -1,5 +1,6 @@
 //! Sets up a node's keystore: a single keystore, two keystores in a migration, or the cluster.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
@@ -115,6 +116,14 @@ impl PreparedKeyLocation {
         Ok(Self::Cluster(Box::new(
             cluster.with_external_keystore(external),
         )))
+    }
+
+    /// Returns the data directory, or `None` without a cluster.
+    pub(super) fn data_directory(&self) -> Option<PathBuf> {
+        match self {
+            Self::Cluster(cluster) => Some(cluster.path.clone()),
+            Self::Open(_) | Self::Migrating { .. } | Self::Unavailable(_) => None,
+        }
     }
 
     /// Returns the cluster settings that a reload can't change, or `None` without a cluster.

@@ -20,7 +20,7 @@ use crate::raft::Settings;
 pub(in crate::node) struct PreparedCluster {
     pub(super) settings: Settings,
     pub(super) listen: SocketAddr,
-    pub(super) path: PathBuf,
+    pub(in crate::node) path: PathBuf,
     pub(super) root_keys: ConfiguredRootKeys,
     pub(super) join_secrets: JoinSecrets,
     /// External keystore behind the cluster, or `None` if the cluster stores the keys itself.

@@ -28,7 +28,7 @@ use crate::ingress::tls::TlsState;
 use crate::keystore::connecting::ConnectingKeyStore;
 use crate::node::cluster::RunningCluster;
 use crate::node::error::NodeError;
-use crate::node::inaccessible_files::unreadable_keys_warning;
+use crate::node::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
 use crate::node::listen::{self, listen_address};
 use crate::node::logs::Telemetry;
 use crate::node::migration::CurrentMigration;
@@ -77,6 +77,19 @@ impl Node {
     ///
     /// [`NodeError`] if an address can't be bound, or the keystore, the cluster or another component can't start.
     pub async fn start(
+        prepared: PreparedConfig,
+        address: SocketAddr,
+        telemetry: Telemetry,
+    ) -> Result<Self, NodeError> {
+        let files = WrittenFiles {
+            data: prepared.keystore.store.data_directory(),
+            audit_log: prepared.audit.as_ref().map(|audit| audit.file.path.clone()),
+        };
+        let started = Self::start_components(prepared, address, telemetry).await;
+        started.map_err(|error| files.explain(error))
+    }
+
+    async fn start_components(
         prepared: PreparedConfig,
         address: SocketAddr,
         telemetry: Telemetry,
