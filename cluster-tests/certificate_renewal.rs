@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use crate::central::{EDGE, central, edge_config, restart_central};
 use crate::harness::certs::{api_key, client_pem, server_pem};
+use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::load::BackgroundClient;
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+use crate::lock_outs::{cluster_with_all_apis, services_of, unseal_with};
 
-fn renew_server_certificate(run: &TestDirectory) {
+pub(crate) fn renew_server_certificate(run: &TestDirectory) {
     let (certificate, key) = server_pem();
     run.write("server.key", key);
     run.write("server.crt", certificate);
@@ -63,5 +65,27 @@ async fn an_edge_and_its_central_server_use_renewed_certificates() {
         wait_for("a new connection", Duration::from_secs(30), || {
             (lists_keys(&edge) == is_allowed).then_some(())
         });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_node_trusts_the_renewed_certificate_of_each_kind_of_unseal_service() {
+    let mut services = cluster_with_all_apis().await;
+    let service = &mut services.nodes[0];
+    let ca = service.run.path("server.crt").display().to_string();
+    for settings in services_of(service) {
+        let mut cluster = Cluster::start(1).await;
+        let node = &mut cluster.nodes[0];
+        // The AWS client has no setting for a CA.
+        node.run.set_variable("SSL_CERT_FILE", &ca);
+        unseal_with(node, &settings);
+        node.stop();
+        for _ in 0..2 {
+            service.stop();
+            let waiting = Server::start_blocked(&node.run, node.port);
+            renew_server_certificate(&service.run);
+            service.start();
+            waiting.until_up();
+        }
     }
 }

@@ -14,7 +14,8 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-use crate::harness::certs::api_key;
+use crate::certificate_renewal::renew_server_certificate;
+use crate::harness::certs::{api_key, client_pem};
 use crate::harness::cluster::Cluster;
 use crate::harness::server::TestDirectory;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
@@ -72,15 +73,20 @@ impl Provider {
     /// Starts a provider that uses the key `key` on the servers at `ports`.
     fn start(ports: &[u16], key: &str) -> Self {
         let run = TestDirectory::new();
+        run.set_variable("MINIO_KES_API_KEY", &api_key("admin"));
+        Self::start_in(run, ports, &["-k", "--key", key])
+    }
+
+    /// Starts a provider with the environment of `run` and the arguments `more`.
+    fn start_in(run: Arc<TestDirectory>, ports: &[u16], more: &[&str]) -> Self {
         let servers = ports.iter().map(|port| format!("127.0.0.1:{port}"));
         let servers = servers.collect::<Vec<_>>().join(",");
         let socket = run.path("kms.sock");
         let log = std::fs::File::create(run.path("err")).expect("a file");
-        let args = ["kubernetes-kms", "-k", "--key", key, "--socket", "kms.sock"];
+        let args = [&["kubernetes-kms", "--socket", "kms.sock"], more].concat();
         let mut command = run.command(&args);
         command
             .env("MINIO_KES_SERVER", servers)
-            .env("MINIO_KES_API_KEY", api_key("admin"))
             .stdout(Stdio::null())
             .stderr(log);
         let process = command.spawn().expect("a process");
@@ -236,4 +242,54 @@ async fn api_servers_notice_a_rotated_key_and_survive_a_node_failure() {
     });
     assert_eq!(status.code(), Some(0));
     assert!(!one.run.path(socket).exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_provider_uses_a_renewed_client_certificate_and_ca() {
+    let mut cluster = Cluster::start(1).await;
+    let node = &mut cluster.nodes[0];
+    node.until_key_exists("predefined-key").await;
+    let run = TestDirectory::new();
+    let use_identity = |name| {
+        let (certificate, key) = client_pem(name);
+        run.write("client.key", key);
+        run.write("client.crt", certificate);
+    };
+    use_identity("admin");
+    run.set_variable("MINIO_KES_KEY_FILE", "client.key");
+    run.set_variable("MINIO_KES_CERT_FILE", "client.crt");
+    run.set_variable(
+        "SSL_CERT_FILE",
+        &node.run.path("server.crt").display().to_string(),
+    );
+    let provider = Provider::start_in(Arc::clone(&run), &[node.port], &["--key", "predefined-key"]);
+    provider.until_new_key_id(&[]).await;
+    let secret = provider.encrypt(b"a secret").await;
+
+    for (identity, code) in [("empty", Some(Code::PermissionDenied)), ("admin", None)] {
+        let outcome = async || {
+            provider
+                .decrypt(&secret)
+                .await
+                .err()
+                .map(|status| status.code())
+        };
+        let before = outcome().await;
+        use_identity(identity);
+        renew_server_certificate(&node.run);
+        assert_eq!(outcome().await, before, "the open connection");
+        // The restart ends the connection that was made with the former files.
+        node.stop();
+        node.start();
+        node.until_ready().await;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while outcome().await != code {
+            assert!(
+                Instant::now() < deadline,
+                "{identity}: {:?}",
+                outcome().await
+            );
+            pace(Duration::from_millis(50)).await;
+        }
+    }
 }

@@ -8,6 +8,7 @@ mod keystore_rounds;
 mod live_migration;
 mod moto;
 mod openbao;
+mod openbao_certificates;
 mod openbao_leaders;
 mod openbao_migration;
 mod openbao_standbys;

@@ -61,6 +61,28 @@ impl Bao {
         self.run.write(&file, format!("{before}{seal}"));
     }
 
+    /// Adds a listener that requires mutual TLS, effective from the next start, and returns its URL. It presents
+    /// `bao.crt` with the key `bao.key`, and accepts only the client certificate `bao-client.crt`.
+    pub(crate) fn add_tls_listener(&self) -> String {
+        let (file, port) = (format!("{}.hcl", self.node), free_port());
+        let [certificate, key, client] = ["bao.crt", "bao.key", "bao-client.crt"]
+            .map(|name| self.run.path(name).display().to_string());
+        let listener = format!(
+            r#"listener "tcp" {{
+  address = "127.0.0.1:{port}"
+  cluster_address = "127.0.0.1:{cluster}"
+  tls_cert_file = "{certificate}"
+  tls_key_file = "{key}"
+  tls_require_and_verify_client_cert = true
+  tls_client_ca_file = "{client}"
+}}
+"#,
+            cluster = free_port()
+        );
+        self.run.write(&file, self.run.read(&file) + &listener);
+        format!("https://127.0.0.1:{port}")
+    }
+
     fn program() -> Option<String> {
         let program = std::env::var("KES_TEST_OPENBAO").ok();
         let program = program.filter(|program| !program.is_empty());

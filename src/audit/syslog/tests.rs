@@ -421,6 +421,26 @@ fn a_connection_that_breaks_in_a_batch_loses_only_lines_in_flight() {
 }
 
 #[test]
+fn a_renewed_ca_is_used_for_the_next_connection() {
+    let (server, host) = (tcp_server(&address(20)), address(20).replace(":1514", ""));
+    let (mut config, ca) = tls_server(&host);
+    let target = SyslogTarget::Tls {
+        address: address(20),
+        ca: Some(ca.path().to_owned()),
+    };
+    let copies = SyslogFixture::start(target, LIMIT);
+    for number in 0..3 {
+        copies.send(number..number + 1, 1);
+        let line = frame(&mut accept_tls(&server, &config));
+        assert_eq!(number_of(&line.expect("a line")), number);
+        let renewed;
+        (config, renewed) = tls_server(&host);
+        std::fs::copy(renewed.path(), ca.path()).expect("a copy");
+    }
+    assert_eq!(lost(&copies.metrics), 0);
+}
+
+#[test]
 fn a_server_with_an_untrusted_certificate_gets_no_lines() {
     let server = tcp_server(&address(8));
     let (config, _) = tls_server(address(8).trim_end_matches(":1514"));

@@ -1,0 +1,47 @@
+//! Tests that a server uses renewed certificates for its connection to OpenBao, without a signal.
+
+use std::time::Duration;
+
+use super::openbao::{assert_recovers, create_uncached_keys, set_up, usual_role, witness};
+use crate::harness::bao::Bao;
+use crate::harness::certs::{client_pem, server_pem};
+use crate::harness::server::{Server, TestDirectory};
+
+/// Replaces the certificate of OpenBao, and the client certificate with one of the test identity `client`.
+fn renew_certificates(run: &TestDirectory, client: &str) {
+    for (name, (certificate, key)) in [("bao", server_pem()), ("bao-client", client_pem(client))] {
+        run.write(&format!("{name}.key"), key);
+        run.write(&format!("{name}.crt"), certificate);
+    }
+}
+
+/// Restarts `bao`, which ends all connections. It then accepts only the current certificates.
+fn restart(bao: &mut Bao) {
+    bao.kill();
+    bao.launch();
+    bao.unseal();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewed_client_certificate_and_ca_are_used() {
+    let Some((run, mut bao, config)) = set_up(&usual_role()) else {
+        return;
+    };
+    let config = config.replace(&bao.url(), &bao.add_tls_listener());
+    let config =
+        format!("{config}    tls: {{ key: bao-client.key, cert: bao-client.crt, ca: bao.crt }}\n");
+    renew_certificates(&run, "admin");
+    restart(&mut bao);
+    let server = Server::with_config(&run, "server.yml", &config);
+    let uncached = create_uncached_keys(&server, 4).await;
+    for (client, names) in ["empty", "unknown"].into_iter().zip(uncached.chunks(2)) {
+        let witness = witness(&server, "predefined-key");
+        renew_certificates(&run, client);
+        assert_recovers(&server, &names[..1]).await;
+        witness
+            .assert_served("during a renewal", Duration::from_secs(10))
+            .await;
+        restart(&mut bao);
+        assert_recovers(&server, &names[1..]).await;
+    }
+}
