@@ -93,12 +93,13 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
         ErrorKind::InvalidValue | ErrorKind::ValueValidation => {
             invalid_value(error, &command, arguments)
         }
-        _ => error
-            .render()
-            .to_string()
-            .trim()
-            .trim_start_matches("error: ")
-            .to_owned(),
+        _ => {
+            // Keep only the first paragraph. The others show the usage and suggest `--help`, which the hint does too.
+            let text = error.render().to_string();
+            let first = text.split("\n\n").next().unwrap_or_default();
+            let words = first.trim_start_matches("error: ").split_whitespace();
+            Vec::from_iter(words).join(" ")
+        }
     };
     Failure::Usage {
         message,

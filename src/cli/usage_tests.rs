@@ -28,6 +28,10 @@ fn error_messages_match_pflag() {
         ),
         ("kes --bogus", "unknown flag: --bogus. See 'kes --help'"),
         (
+            "kes key restore k --hmac",
+            "the following required arguments were not provided: --add[=<ADD>]. See 'kes key restore --help'",
+        ),
+        (
             "kes -k key ls",
             "unknown shorthand flag: 'k' in -k. See 'kes --help'",
         ),

@@ -160,7 +160,11 @@ impl Pkcs11WrappingKey {
         }
         Err(StoreError::Unreachable {
             store: STORE,
-            source: format!("there is no token '{}'", self.config.token).into(),
+            source: format!(
+                "there is no token '{}', or this user cannot read it",
+                self.config.token
+            )
+            .into(),
         })
     }
 

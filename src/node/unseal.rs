@@ -166,8 +166,12 @@ impl UnsealServices {
             WaitLog::default(),
             self.config_file.clone(),
         );
+        let consequence = format!(
+            "{NODE_WAITS}. If no service will unwrap the key again, replace the wrapped key with a plain copy and restart \
+             the node"
+        );
         loop {
-            log.record(&error, NODE_WAITS);
+            log.record(&error, &consequence);
             on_wait();
             sleep(with_jitter(pause, 0.5)).await;
             pause = (pause * 2).min(UNSEAL_PAUSE_MAX);

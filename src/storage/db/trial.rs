@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use super::{Tables, each_file, open_or_repair, wait_until_unlocked};
 use crate::base::free_space::free_bytes;
@@ -27,11 +28,13 @@ pub(in crate::storage) fn read_copy<T>(
     read: impl FnOnce(&Tables) -> Result<T, OpenError>,
 ) -> Result<T, OpenError> {
     let copy = copy_database(dir).inspect_err(|error| {
-        tracing::warn!(
+        // Warn only once, because a node that waits for disk space repeats this every second.
+        static WARNING: Once = Once::new();
+        WARNING.call_once(|| tracing::warn!(
             %error,
             "failed to make a temporary copy of the database; checking the original instead, which can destroy more \
              of it if it is corrupted"
-        );
+        ));
     });
     let (path, opened) = match &copy {
         Ok(copy) => {
