@@ -293,3 +293,13 @@ async fn a_provider_uses_a_renewed_client_certificate_and_ca() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_provider_keeps_running_after_sighup() {
+    let cluster = Cluster::start(1).await;
+    cluster.nodes[0].until_key_exists("predefined-key").await;
+    let mut provider = Provider::start(&[cluster.nodes[0].port], "predefined-key");
+    kill_process(Pid::from_child(&provider.process), Signal::HUP).expect("a signal");
+    provider.until_new_key_id(&[]).await;
+    assert_eq!(provider.process.try_wait().expect("a status"), None);
+}

@@ -9,7 +9,7 @@ use super::arguments::Arguments;
 use super::connect;
 use super::failure::Failure;
 use super::output::print_stderr;
-use crate::kubernetes_kms::{Provider, Socket, serve};
+use crate::kubernetes_kms::{Provider, Socket, SocketAccess, serve};
 
 /// Runs `kes kubernetes-kms`.
 pub(super) async fn run(args: &KubernetesKmsArgs) -> Result<(), Failure> {
@@ -20,9 +20,15 @@ pub(super) async fn run(args: &KubernetesKmsArgs) -> Result<(), Failure> {
     };
     let mut interrupt = signal(SignalKind::interrupt()).map_err(signals)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(signals)?;
+    // Handle SIGHUP, which would otherwise end the process. Renewed certificates are used without a signal.
+    let _hangup = signal(SignalKind::hangup()).map_err(signals)?;
     let client = connect::connect_for_service(args.insecure)?.client;
     let path = Path::new(args.socket.trim_start_matches("unix://"));
-    let socket = Socket::bind(path).map_err(|error| Failure::Refused(error.to_string()))?;
+    let access = SocketAccess {
+        group: args.socket_group,
+        mode: args.socket_mode,
+    };
+    let socket = Socket::bind(path, access).map_err(|error| Failure::Refused(error.to_string()))?;
     print_stderr(&format!("Listening on {}\n", path.display()));
     let stop = async {
         tokio::select! {

@@ -1,13 +1,14 @@
 //! Kubernetes KMS v2 provider. The Kubernetes API server calls it over a Unix socket to encrypt and decrypt the data
 //! keys of its Secrets. The provider forwards these calls to a KES server or cluster.
 
+mod authority_filter;
 mod provider;
 mod service;
 mod socket;
 
 pub use provider::Provider;
 pub use service::serve;
-pub use socket::Socket;
+pub use socket::{Socket, SocketAccess};
 
 /// Generated messages and service of `proto/kubernetes/kms/v2`.
 #[allow(

@@ -6,10 +6,12 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream::unfold;
-use tokio::net::{UnixListener, UnixStream};
+use tokio::io::DuplexStream;
+use tokio::net::UnixListener;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
+use super::authority_filter::filtered;
 use super::proto::key_management_service_server::{
     KeyManagementService, KeyManagementServiceServer,
 };
@@ -72,10 +74,10 @@ pub async fn serve(
         .await
 }
 
-async fn accept(listener: &UnixListener) -> std::io::Result<UnixStream> {
+async fn accept(listener: &UnixListener) -> std::io::Result<DuplexStream> {
     loop {
         match listener.accept().await {
-            Ok((connection, _)) => return Ok(connection),
+            Ok((connection, _)) => return Ok(filtered(connection)),
             Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
         }
     }

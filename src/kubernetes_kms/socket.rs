@@ -1,8 +1,8 @@
-//! Unix socket of the KMS provider. Only its owner may open it, because any process that connects can decrypt.
+//! Unix socket of the KMS provider. By default only its owner may open it, because any process that connects can decrypt.
 
 use std::fs::Permissions;
 use std::io;
-use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, chown};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
@@ -31,6 +31,15 @@ pub enum SocketError {
     },
 }
 
+/// The users other than its owner that may open the socket.
+#[derive(Clone, Copy, Default)]
+pub struct SocketAccess {
+    /// ID of the socket's group. `None` for the group of this process.
+    pub group: Option<u32>,
+    /// Permission bits. `None` allows the owner, and `group` if it is set.
+    pub mode: Option<u32>,
+}
+
 /// A listening Unix socket. Its file is removed on drop.
 pub struct Socket {
     listener: UnixListener,
@@ -43,7 +52,7 @@ impl Socket {
     /// # Errors
     ///
     /// [`SocketError`] if the path is in use or the socket can't be created.
-    pub fn bind(path: &Path) -> Result<Self, SocketError> {
+    pub fn bind(path: &Path, access: SocketAccess) -> Result<Self, SocketError> {
         if let Ok(found) = path.symlink_metadata() {
             if !found.file_type().is_socket() {
                 return Err(SocketError::Occupied(path.to_owned()));
@@ -65,12 +74,18 @@ impl Socket {
             }
         };
         let listener = UnixListener::bind(&hidden).map_err(failed("listen on", path))?;
-        let named = std::fs::set_permissions(&hidden, Permissions::from_mode(0o600))
-            .and_then(|()| std::fs::rename(&hidden, path));
+        let mode = access.mode.unwrap_or(access.group.map_or(0o600, |_| 0o660));
+        let named = chown(&hidden, None, access.group)
+            .map_err(failed("change the group of", path))
+            .and_then(|()| {
+                std::fs::set_permissions(&hidden, Permissions::from_mode(mode))
+                    .and_then(|()| std::fs::rename(&hidden, path))
+                    .map_err(failed("create", path))
+            });
         if named.is_err() {
             let _ = std::fs::remove_file(&hidden);
         }
-        named.map_err(failed("create", path))?;
+        named?;
         Ok(Self {
             listener,
             path: path.to_owned(),
@@ -91,27 +106,45 @@ impl Drop for Socket {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
+
+    fn bind(path: &Path) -> Result<Socket, SocketError> {
+        Socket::bind(path, SocketAccess::default())
+    }
+
+    #[tokio::test]
+    async fn a_group_can_be_allowed_to_open_the_socket() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let path = folder.path().join("kms.sock");
+        let group = Some(rustix::process::getegid().as_raw());
+        for (mode, expected) in [(None, 0o660), (Some(0o620), 0o620)] {
+            let _socket = Socket::bind(&path, SocketAccess { group, mode }).expect("a socket");
+            let file = path.metadata().expect("a file");
+            assert_eq!((Some(file.gid()), file.mode() & 0o777), (group, expected));
+        }
+    }
 
     #[tokio::test]
     async fn the_socket_is_owner_only_and_never_replaces_one_in_use() {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("kms.sock");
-        let socket = Socket::bind(&path).expect("a socket");
+        let socket = bind(&path).expect("a socket");
         let mode = path.metadata().expect("a file").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert!(matches!(Socket::bind(&path), Err(SocketError::InUse(_))));
+        assert!(matches!(bind(&path), Err(SocketError::InUse(_))));
         drop(socket);
         assert!(!path.exists());
 
         drop(std::os::unix::net::UnixListener::bind(&path).expect("a socket"));
         assert!(path.exists(), "left by a process that was killed");
-        drop(Socket::bind(&path).expect("a socket"));
+        drop(bind(&path).expect("a socket"));
 
         std::fs::write(&path, "text").expect("written");
-        assert!(matches!(Socket::bind(&path), Err(SocketError::Occupied(_))));
+        assert!(matches!(bind(&path), Err(SocketError::Occupied(_))));
         let nowhere = folder.path().join("none/kms.sock");
-        let error = Socket::bind(&nowhere).err().expect("no directory");
+        let error = bind(&nowhere).err().expect("no directory");
         let expected = format!(
             "failed to listen on '{}': no such file or directory",
             nowhere.display()
