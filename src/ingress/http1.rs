@@ -196,12 +196,15 @@ fn to_response(answer: HandledRequest, is_draining: bool) -> HttpResponse {
     for (name, value) in reply.headers {
         response.insert_header((name, value));
     }
-    match reply.body {
+    let mut response = match reply.body {
         ReplyBody::Empty => response.finish(),
         ReplyBody::Bytes(bytes) => response.body(bytes),
         // If the stream fails, the connection is closed without the terminating chunk.
         ReplyBody::Stream(stream) => response.streaming(stream),
-    }
+    };
+    // Some clients, such as the drivers of MongoDB, only recognize `Content-Length` in this spelling.
+    response.head_mut().set_camel_case_headers(true);
+    response
 }
 
 struct Http1Body(Payload);
@@ -259,6 +262,16 @@ mod tests {
         let (_, read) = tokio::join!(served, client.read_to_string(&mut text));
         read.expect("an answer");
         text
+    }
+
+    #[tokio::test]
+    async fn header_names_are_capitalized() {
+        let text = tokio::task::LocalSet::new()
+            .run_until(received(Vec::new()))
+            .await;
+        for name in ["\r\nDate: ", "\r\nTransfer-Encoding: "] {
+            assert!(text.contains(name), "{text}");
+        }
     }
 
     #[tokio::test]
