@@ -23,6 +23,7 @@ mod audit_disk;
 mod auto_unseal;
 mod aws_deletion;
 mod aws_kms;
+mod aws_requests;
 mod aws_secrets;
 mod backup;
 mod blocked_responses;

@@ -17,6 +17,7 @@ from botocore.exceptions import ClientError
 TOLERATED = {
     "describe_key of a removed key",
     "encrypt with a removed key",
+    # moto denies access, but AWS and Keswick report an invalid ciphertext.
     "decrypt of something else",
 }
 

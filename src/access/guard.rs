@@ -307,7 +307,7 @@ impl Guard {
             request.is_unknown_client = is_unknown_client;
             return Err(Refusal::Undecided);
         }
-        let denied = match decided {
+        let mut denied = match decided {
             Ok(_permit) => {
                 request.is_authorized = true;
                 request.is_unknown_client = false;
@@ -315,6 +315,13 @@ impl Guard {
             }
             Err(denied) => denied,
         };
+        if let (
+            AccessDenied::UnknownIdentity { path } | AccessDenied::NoRule { path, .. },
+            Some(rule),
+        ) = (&mut denied.denied, request.rule_to_suggest)
+        {
+            *path = rule;
+        }
         self.log_rejection(request, &denied, is_unknown_client);
         request.is_unknown_client = is_unknown_client;
         Err(Refusal::NotAllowed)
@@ -414,7 +421,10 @@ impl Guard {
         reason: &dyn fmt::Display,
         is_unknown_client: bool,
     ) {
-        let (identity, path) = (&request.identity, &request.info.path);
+        let (identity, path) = (
+            &request.identity,
+            request.rule_to_suggest.unwrap_or(&request.info.path),
+        );
         let is_news =
             self.denials
                 .should_warn(identity, path, is_unknown_client, request.info.received);

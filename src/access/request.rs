@@ -83,6 +83,8 @@ pub struct RequestInfo<'a> {
 pub struct Request<'a> {
     /// What the front end knew before authorization.
     pub info: RequestInfo<'a>,
+    /// Rule that the log suggests after a denial instead of the path. Set if the path has a random name.
+    pub rule_to_suggest: Option<&'static str>,
     pub(super) identity: Identity,
     /// Whether a policy allowed the request, or the client is the admin.
     pub(super) is_authorized: bool,
@@ -103,6 +105,7 @@ impl<'a> Request<'a> {
     pub(super) fn new(info: RequestInfo<'a>, trail: Option<&'a AuditLog>) -> Self {
         Self {
             info,
+            rule_to_suggest: None,
             identity: Identity::unknown(),
             is_authorized: false,
             has_current_policies: false,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::object;
@@ -48,6 +49,69 @@ pub struct AwsRequest {
     pub marker: Option<String>,
     /// Days between rotations.
     pub rotation_period_in_days: Option<u32>,
+    /// Name of the key policy to read.
+    pub policy_name: Option<String>,
+    /// Description of the key to create.
+    pub description: Option<String>,
+    /// Tags of the key to create.
+    pub tags: Option<Vec<IgnoredAny>>,
+    /// Key policy for the key to create.
+    pub policy: Option<String>,
+    /// Whether the key to create should be replicable to other regions.
+    pub multi_region: Option<bool>,
+    /// HSM or external key manager that should hold the key to create.
+    pub custom_key_store_id: Option<String>,
+    /// Key in an external key manager that the key to create should refer to.
+    pub xks_key_id: Option<String>,
+    /// Enclave for which the plaintext in the response should be encrypted.
+    pub recipient: Option<IgnoredAny>,
+    /// Algorithm to encrypt or decrypt with.
+    pub encryption_algorithm: Option<String>,
+    /// For `ReEncrypt`: algorithm of the old ciphertext.
+    pub source_encryption_algorithm: Option<String>,
+    /// For `ReEncrypt`: algorithm of the new ciphertext.
+    pub destination_encryption_algorithm: Option<String>,
+}
+
+impl AwsRequest {
+    /// Returns an error message if the request needs a feature that this server lacks, and `None` otherwise.
+    pub fn unsupported_feature(&self) -> Option<&'static str> {
+        let is_set = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
+        let algorithms = [
+            &self.encryption_algorithm,
+            &self.source_encryption_algorithm,
+            &self.destination_encryption_algorithm,
+        ];
+        let features = [
+            (self.dry_run == Some(true), "DryRun is not supported"),
+            (
+                is_set(&self.policy),
+                "Policy is not supported; the policies of the server decide who may use a key",
+            ),
+            (
+                self.multi_region == Some(true),
+                "MultiRegion is not supported",
+            ),
+            (
+                is_set(&self.custom_key_store_id) || is_set(&self.xks_key_id),
+                "CustomKeyStoreId and XksKeyId are not supported",
+            ),
+            (
+                self.recipient.is_some(),
+                "Recipient is not supported; responses cannot be encrypted for an enclave",
+            ),
+            (
+                algorithms
+                    .into_iter()
+                    .flatten()
+                    .any(|name| name != "SYMMETRIC_DEFAULT"),
+                "only the encryption algorithm SYMMETRIC_DEFAULT is supported",
+            ),
+        ];
+        features
+            .into_iter()
+            .find_map(|(is_requested, message)| is_requested.then_some(message))
+    }
 }
 
 fn secret<'de, D: Deserializer<'de>>(value: D) -> Result<SecretBytes, D::Error> {
@@ -61,7 +125,7 @@ pub struct AwsCryptoResponse<'a> {
     pub plaintext: Option<&'a [u8]>,
     /// The ciphertext, if the operation returns it.
     pub ciphertext: Option<&'a [u8]>,
-    /// ARN of the key that was used.
+    /// ARN of the key that was used. Like `source_key`, it must need no escaping in JSON.
     pub key: &'a str,
     /// For `ReEncrypt`: ARN of the key that encrypted the original ciphertext.
     pub source_key: Option<&'a str>,
@@ -72,12 +136,14 @@ impl AwsCryptoResponse<'_> {
     pub fn to_json(&self) -> Vec<u8> {
         let encoded = |bytes: Option<&[u8]>| bytes.map_or(0, |bytes| bytes.len().div_ceil(3) * 4);
         let names = self.key.len() + self.source_key.map_or(0, str::len);
-        let room = 256 + names + encoded(self.plaintext) + encoded(self.ciphertext);
+        let room = 320 + names + encoded(self.plaintext) + encoded(self.ciphertext);
         let mut text = String::with_capacity(room);
         text.push_str(r#"{"EncryptionAlgorithm":"SYMMETRIC_DEFAULT","KeyId":""#);
         text.push_str(self.key);
         text.push('"');
         if let Some(key) = self.source_key {
+            text.push_str(r#","SourceEncryptionAlgorithm":"SYMMETRIC_DEFAULT""#);
+            text.push_str(r#","DestinationEncryptionAlgorithm":"SYMMETRIC_DEFAULT""#);
             text.push_str(r#","SourceKeyId":""#);
             text.push_str(key);
             text.push('"');
@@ -129,6 +195,33 @@ mod tests {
     }
 
     #[test]
+    fn only_requested_features_are_unsupported() {
+        let feature = |body: &str| {
+            let request: AwsRequest = serde_json::from_str(body).expect("a request");
+            request.unsupported_feature()
+        };
+        let defaults = r#"{"Policy":"","MultiRegion":false,"Recipient":null,"EncryptionAlgorithm":"SYMMETRIC_DEFAULT"}"#;
+        assert_eq!(feature(defaults), None);
+        for (body, name) in [
+            (r#"{"DryRun":true}"#, "DryRun"),
+            (r#"{"Policy":"{}"}"#, "Policy"),
+            (r#"{"MultiRegion":true}"#, "MultiRegion"),
+            (r#"{"CustomKeyStoreId":"cks-1"}"#, "CustomKeyStoreId"),
+            (r#"{"XksKeyId":"k"}"#, "XksKeyId"),
+            (r#"{"Recipient":{}}"#, "Recipient"),
+            (
+                r#"{"DestinationEncryptionAlgorithm":"SM2PKE"}"#,
+                "algorithm",
+            ),
+        ] {
+            assert!(
+                feature(body).is_some_and(|message| message.contains(name)),
+                "{body}"
+            );
+        }
+    }
+
+    #[test]
     fn responses_are_json_and_fit_into_their_buffer() {
         let answer = AwsCryptoResponse {
             plaintext: Some(b"hi"),
@@ -137,7 +230,7 @@ mod tests {
             source_key: Some("arn:y"),
         };
         let body = answer.to_json();
-        assert!(body.capacity() - body.len() < 256, "it has grown");
+        assert!(body.capacity() - body.len() < 320, "it has grown");
         let answer: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
         assert_eq!(answer["Plaintext"], "aGk=");
         assert_eq!(answer["SourceKeyId"], "arn:y");

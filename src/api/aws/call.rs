@@ -3,6 +3,7 @@
 use crate::keys::Operation;
 use crate::wire::aws_kms::AwsRequest;
 
+use super::arn::key_name;
 use super::blob;
 
 /// An operation of AWS KMS.
@@ -24,6 +25,13 @@ pub(super) enum AwsOperation {
     EnableKeyRotation,
     DisableKeyRotation,
     GetKeyRotationStatus,
+    ListAliases,
+    /// `ListAliases` with a `KeyId`, which needs only the right to describe that key.
+    ListAliasesOfKey,
+    GetKeyPolicy,
+    ListKeyPolicies,
+    ListGrants,
+    ListResourceTags,
 }
 
 /// Prefix for the placeholder that `new_name` returns if the random number generator fails. The placeholder is
@@ -31,7 +39,7 @@ pub(super) enum AwsOperation {
 pub(super) const NEW_KEY: &str = "aws-kms-new";
 
 /// The supported operations, with their names. The most frequent ones come first.
-pub(super) const OPERATIONS: [(&str, AwsOperation); 16] = [
+pub(super) const OPERATIONS: [(&str, AwsOperation); 21] = [
     ("Decrypt", AwsOperation::Decrypt),
     ("GenerateDataKey", AwsOperation::GenerateDataKey),
     ("Encrypt", AwsOperation::Encrypt),
@@ -51,6 +59,11 @@ pub(super) const OPERATIONS: [(&str, AwsOperation); 16] = [
     ("EnableKeyRotation", AwsOperation::EnableKeyRotation),
     ("DisableKeyRotation", AwsOperation::DisableKeyRotation),
     ("GetKeyRotationStatus", AwsOperation::GetKeyRotationStatus),
+    ("ListAliases", AwsOperation::ListAliases),
+    ("GetKeyPolicy", AwsOperation::GetKeyPolicy),
+    ("ListKeyPolicies", AwsOperation::ListKeyPolicies),
+    ("ListGrants", AwsOperation::ListGrants),
+    ("ListResourceTags", AwsOperation::ListResourceTags),
 ];
 
 impl AwsOperation {
@@ -61,15 +74,29 @@ impl AwsOperation {
         found.map(|(_, operation)| *operation)
     }
 
+    /// Returns the variant of this operation that the fields of `request` select.
+    pub(super) fn for_request(self, request: &AwsRequest) -> Self {
+        match self {
+            Self::ListAliases if request.key_id.is_some() => Self::ListAliasesOfKey,
+            _ => self,
+        }
+    }
+
     /// Returns the equivalent operation of the KES API.
     pub(super) fn operation(self) -> Operation {
         match self {
             Self::Encrypt => Operation::Encrypt,
             Self::Decrypt | Self::ReEncrypt => Operation::Decrypt,
             Self::GenerateDataKey | Self::GenerateDataKeyWithoutPlaintext => Operation::Generate,
-            Self::DescribeKey | Self::GetKeyRotationStatus => Operation::Describe,
+            Self::DescribeKey
+            | Self::GetKeyRotationStatus
+            | Self::ListAliasesOfKey
+            | Self::GetKeyPolicy
+            | Self::ListKeyPolicies
+            | Self::ListGrants
+            | Self::ListResourceTags => Operation::Describe,
             Self::CreateKey => Operation::Create,
-            Self::ListKeys => Operation::List,
+            Self::ListKeys | Self::ListAliases => Operation::List,
             Self::ScheduleKeyDeletion => Operation::Delete,
             Self::CancelKeyDeletion => Operation::Restore,
             Self::EnableKey => Operation::Enable,
@@ -82,7 +109,7 @@ impl AwsOperation {
     /// Returns the equivalent path in the KES API. For decryption, the key name in the ciphertext takes precedence.
     pub(super) fn path(self, request: &AwsRequest) -> String {
         let name = match self {
-            Self::ListKeys => match &request.marker {
+            Self::ListKeys | Self::ListAliases => match &request.marker {
                 Some(marker) => return self.operation().path_of(&format!("*~{marker}")),
                 None => "*",
             },
@@ -109,38 +136,9 @@ fn new_name() -> String {
     }
 }
 
-/// Extracts the key name from an AWS key ID, which is the name itself, an alias, or the ARN of either.
-pub(super) fn key_name(id: &str) -> &str {
-    let resource = match id.starts_with("arn:") {
-        true => id.splitn(6, ':').last().unwrap_or_default(),
-        false => id,
-    };
-    let alias = resource.strip_prefix("alias/");
-    alias.or(resource.strip_prefix("key/")).unwrap_or(resource)
-}
-
-/// Returns the ARN of a key. Region and account are fixed, because clients compare the ARN with one that they have
-/// stored.
-pub(super) fn arn(name: &str) -> String {
-    format!("arn:aws:kms:us-east-1:000000000000:key/{name}")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn key_names_are_extracted_from_aliases_and_arns() {
-        for id in [
-            "k",
-            "alias/k",
-            "key/k",
-            &arn("k"),
-            "arn:aws:kms:eu-west-1:1:alias/k",
-        ] {
-            assert_eq!(key_name(id), "k", "{id}");
-        }
-    }
 
     #[test]
     fn a_ciphertext_names_its_key() {

@@ -1,10 +1,12 @@
-//! Handlers of the AWS KMS operations.
+//! Selects the handler of an AWS KMS operation, and handles the operations that use or change a key.
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::call::{AwsOperation, arn, key_name};
+use super::arn::{ArnScope, key_name};
+use super::call::AwsOperation;
+use super::description::{describe, list, metadata};
 use super::{blob, json, key_result_reply};
 use crate::api::context::Api;
 use crate::api::error::ApiError;
@@ -15,8 +17,8 @@ use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::crypto::random;
 use crate::keys::{
-    Create, DataKey, Decrypt, Delete, Describe, Disable, Enable, Encrypt, Generate, KeyError, List,
-    Permission, Restore, Rotate, Schedule,
+    Create, DataKey, Decrypt, Delete, Disable, Enable, Encrypt, Generate, KeyError, Permission,
+    Restore, Rotate, Schedule,
 };
 use crate::wire::aws_kms::{AwsCryptoResponse, AwsRequest};
 use crate::wire::key::KeyDescription;
@@ -26,18 +28,16 @@ const DATA_KEY_BYTES_MAX: u64 = 1024;
 /// Default number of days between rotations.
 const ROTATION_DAYS: u32 = 365;
 
-/// Default number of keys per page of `ListKeys`.
-const LIST_PAGE: usize = 100;
-
 pub(super) async fn handle_operation(
     api: &Api,
     request: &RoutedRequest<'_>,
     call: AwsOperation,
     body: AwsRequest,
 ) -> Result<Reply, ApiError> {
-    if body.dry_run == Some(true) {
-        return Err(invalid_request("DryRun is not supported"));
+    if let Some(message) = body.unsupported_feature() {
+        return Err(invalid_request(message));
     }
+    let arn = |name| ArnScope::of(body.key_id.as_deref()).key(name);
     let (keys, common) = (api.keys(), &request.common);
     let path = call.operation().path();
     let name = common.info.path.strip_prefix(path).unwrap_or_default();
@@ -49,45 +49,18 @@ pub(super) async fn handle_operation(
         AwsOperation::GenerateDataKeyWithoutPlaintext => {
             return data_key(api, request, name, false, body).await;
         }
-        AwsOperation::DescribeKey => {
-            let known = keys.describe(Permission::<Describe>::of(common)?, true);
-            return Ok(json(&json!({ "KeyMetadata": metadata(&known.await?) })));
+        AwsOperation::DescribeKey
+        | AwsOperation::GetKeyRotationStatus
+        | AwsOperation::ListAliasesOfKey
+        | AwsOperation::GetKeyPolicy
+        | AwsOperation::ListKeyPolicies
+        | AwsOperation::ListGrants
+        | AwsOperation::ListResourceTags => return describe(api, request, call, &body).await,
+        AwsOperation::ListKeys | AwsOperation::ListAliases => {
+            return list(api, request, call, &body).await;
         }
-        AwsOperation::GetKeyRotationStatus => {
-            let known = keys.describe(Permission::<Describe>::of(common)?, true);
-            let schedule = known.await?.rotate_every_hours.filter(|every| *every > 0);
-            return Ok(json(&json!({
-                "KeyId": arn(name),
-                "KeyRotationEnabled": schedule.is_some(),
-                "RotationPeriodInDays": schedule.map(|every| every / 24),
-            })));
-        }
-        AwsOperation::CreateKey => {
-            let wanted = [
-                (&body.key_spec, "SYMMETRIC_DEFAULT"),
-                (&body.customer_master_key_spec, "SYMMETRIC_DEFAULT"),
-                (&body.key_usage, "ENCRYPT_DECRYPT"),
-                (&body.origin, "AWS_KMS"),
-            ];
-            let has = |(wanted, only): &(&Option<String>, &str)| {
-                wanted.as_deref().is_none_or(|wanted| wanted == *only)
-            };
-            if !wanted.iter().all(has) {
-                return Err(invalid_request(
-                    "only keys with KeySpec SYMMETRIC_DEFAULT, KeyUsage ENCRYPT_DECRYPT and Origin AWS_KMS are supported",
-                ));
-            }
-            keys.change(Permission::<Create>::of(common)?, Create)
-                .await?;
-            let known = KeyDescription {
-                name: name.to_owned(),
-                created_at: Timestamp::now().to_rfc3339(),
-                ..KeyDescription::default()
-            };
-            return Ok(json(&json!({ "KeyMetadata": metadata(&known) })));
-        }
-        AwsOperation::ListKeys => return list(api, request, &body).await,
-        AwsOperation::ScheduleKeyDeletion => return delete(api, request, name).await,
+        AwsOperation::CreateKey => return create(api, request, name, &body).await,
+        AwsOperation::ScheduleKeyDeletion => return delete(api, request, &arn(name)).await,
         AwsOperation::CancelKeyDeletion => {
             keys.restore_last(Permission::<Restore>::of(common)?)
                 .await?;
@@ -119,6 +92,49 @@ pub(super) async fn handle_operation(
     Ok(json(&json!({})))
 }
 
+async fn create(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    name: &str,
+    body: &AwsRequest,
+) -> Result<Reply, ApiError> {
+    let wanted = [
+        (&body.key_spec, "SYMMETRIC_DEFAULT"),
+        (&body.customer_master_key_spec, "SYMMETRIC_DEFAULT"),
+        (&body.key_usage, "ENCRYPT_DECRYPT"),
+        (&body.origin, "AWS_KMS"),
+    ];
+    let has = |(wanted, only): &(&Option<String>, &str)| {
+        wanted.as_deref().is_none_or(|wanted| wanted == *only)
+    };
+    if !wanted.iter().all(has) {
+        return Err(invalid_request(
+            "only keys with KeySpec SYMMETRIC_DEFAULT, KeyUsage ENCRYPT_DECRYPT and Origin AWS_KMS are supported",
+        ));
+    }
+    api.keys()
+        .change(Permission::<Create>::of(&request.common)?, Create)
+        .await?;
+    let has_description = body
+        .description
+        .as_ref()
+        .is_some_and(|text| !text.is_empty());
+    if has_description || body.tags.as_ref().is_some_and(|tags| !tags.is_empty()) {
+        tracing::warn!(
+            key = name,
+            "the key was created without the description and the tags of its CreateKey request, which are not stored"
+        );
+    }
+    let known = KeyDescription {
+        name: name.to_owned(),
+        created_at: Timestamp::now().to_rfc3339(),
+        ..KeyDescription::default()
+    };
+    Ok(json(
+        &json!({ "KeyMetadata": metadata(&known, ArnScope::of(None)) }),
+    ))
+}
+
 async fn encrypt(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -136,7 +152,7 @@ async fn encrypt(
     let encrypted = api.keys().use_key(permission, encrypt).await?;
     Ok(key_result_reply(&AwsCryptoResponse {
         ciphertext: Some(&blob::new(name, &encrypted.ciphertext)),
-        key: &arn(name),
+        key: &ArnScope::of(body.key_id.as_deref()).key(name),
         ..AwsCryptoResponse::default()
     }))
 }
@@ -157,7 +173,7 @@ async fn decrypt(
     let plaintext = api.keys().use_key(permission, decrypt).await?.plaintext;
     Ok(key_result_reply(&AwsCryptoResponse {
         plaintext: Some(plaintext.expose()),
-        key: &arn(key.as_str()),
+        key: &ArnScope::of(body.key_id.as_deref()).key(key.as_str()),
         ..AwsCryptoResponse::default()
     }))
 }
@@ -191,8 +207,8 @@ async fn re_encrypt(
     let destination = destination.as_str();
     Ok(key_result_reply(&AwsCryptoResponse {
         ciphertext: Some(&blob::new(destination, &encrypted.ciphertext)),
-        key: &arn(destination),
-        source_key: Some(&arn(source.as_str())),
+        key: &ArnScope::of(id).key(destination),
+        source_key: Some(&ArnScope::of(body.source_key_id.as_deref()).key(source.as_str())),
         ..AwsCryptoResponse::default()
     }))
 }
@@ -235,36 +251,13 @@ async fn data_key(
     Ok(key_result_reply(&AwsCryptoResponse {
         plaintext: with_plaintext.then(|| plaintext.expose()),
         ciphertext: Some(&blob::new(name, &ciphertext)),
-        key: &arn(name),
+        key: &ArnScope::of(body.key_id.as_deref()).key(name),
         ..AwsCryptoResponse::default()
     }))
 }
 
-async fn list(
-    api: &Api,
-    request: &RoutedRequest<'_>,
-    body: &AwsRequest,
-) -> Result<Reply, ApiError> {
-    let permission = Permission::<List>::of(&request.common)?;
-    let listing = api.keys().list(permission).await?;
-    let limit = body.limit.unwrap_or(LIST_PAGE).max(1);
-    let next = match listing.names.get(limit) {
-        Some(name) => Some(name.as_str()),
-        None => listing.continue_at.strip_prefix("*~"),
-    };
-    let names = listing.names.iter().take(limit);
-    let keys: Vec<Value> = names
-        .map(|name| json!({ "KeyId": name, "KeyArn": arn(name) }))
-        .collect();
-    let mut answer = json!({ "Keys": keys, "Truncated": next.is_some() });
-    if let Some(next) = next {
-        answer["NextMarker"] = next.into();
-    }
-    Ok(json(&answer))
-}
-
 /// Deletes a key. The keystore decides how long it stays restorable, so the waiting period in the request is ignored.
-async fn delete(api: &Api, request: &RoutedRequest<'_>, name: &str) -> Result<Reply, ApiError> {
+async fn delete(api: &Api, request: &RoutedRequest<'_>, arn: &str) -> Result<Reply, ApiError> {
     let permission = Permission::<Delete>::of(&request.common)?;
     if api.gateway.central().is_some() {
         // The central KES server, which acts as the keystore, doesn't report whether deleted keys can be restored.
@@ -283,7 +276,7 @@ async fn delete(api: &Api, request: &RoutedRequest<'_>, name: &str) -> Result<Re
     };
     let hours = api.keys().change(permission, delete).await?.kept_hours;
     Ok(json(&json!({
-        "KeyId": arn(name),
+        "KeyId": arn,
         "DeletionDate": Timestamp::now().seconds + i64::from(hours) * 3600,
         "KeyState": "PendingDeletion",
         "PendingWindowInDays": hours / 24,
@@ -318,25 +311,4 @@ fn context(pairs: Option<&BTreeMap<String, String>>) -> Vec<u8> {
         Some(pairs) if !pairs.is_empty() => serde_json::to_vec(pairs).unwrap_or_default(),
         _ => Vec::new(),
     }
-}
-
-fn metadata(known: &KeyDescription) -> Value {
-    let is_disabled = known.state == "disabled";
-    let created_at = Timestamp::parse_rfc3339(&known.created_at);
-    json!({
-        "AWSAccountId": "000000000000",
-        "KeyId": known.name,
-        "Arn": arn(&known.name),
-        "CreationDate": created_at.map_or(0, |time| time.seconds),
-        "Enabled": !is_disabled,
-        "Description": "",
-        "KeyUsage": "ENCRYPT_DECRYPT",
-        "KeyState": if is_disabled { "Disabled" } else { "Enabled" },
-        "Origin": "AWS_KMS",
-        "KeyManager": "CUSTOMER",
-        "CustomerMasterKeySpec": "SYMMETRIC_DEFAULT",
-        "KeySpec": "SYMMETRIC_DEFAULT",
-        "EncryptionAlgorithms": ["SYMMETRIC_DEFAULT"],
-        "MultiRegion": false,
-    })
 }

@@ -4,8 +4,10 @@
 //! read before authorization. After that, the request is handled like a KES request: policies, audit records, metrics
 //! and traces see the operation's KES path.
 
+mod arn;
 mod blob;
 mod call;
+mod description;
 mod error;
 mod keys;
 mod signature;
@@ -88,9 +90,12 @@ pub(super) async fn respond(
         Body::TimedOut => return call.error_reply(&ApiError::BodyTimedOut),
         Body::Overloaded => return call.error_reply(&ApiError::Overloaded),
     };
-    let Ok(path) = serde_json::from_slice::<AwsRequest>(&bytes).map(|body| call.path(&body)) else {
+    let Ok(fields) = serde_json::from_slice::<AwsRequest>(&bytes) else {
         return call.error_reply(&ApiError::InvalidBody);
     };
+    let call = call.for_request(&fields);
+    let path = call.path(&fields);
+    drop(fields);
     let signed = SignedRequest {
         method: head.method,
         path: head.path,
@@ -124,6 +129,18 @@ pub(super) async fn respond(
     }
     if has_old_secret {
         request.common.add_detail("aws_secret", Detail::text("old"));
+    }
+    if call == AwsOperation::CreateKey {
+        request.common.rule_to_suggest = Some("/v1/key/create/*");
+    }
+    // A ciphertext of another service names no key, so no policy could allow the request. Report the real cause.
+    let decrypts = matches!(call, AwsOperation::Decrypt | AwsOperation::ReEncrypt);
+    let is_known = |identity| api.authorizer.is_known_identity(identity);
+    if decrypts && request.resource().is_empty() && peer.identity.as_ref().is_ok_and(is_known) {
+        return match api.guard().check(&mut request.common, Access::Identified) {
+            Ok(()) => refuse(api, call, &request, &KeyError::NotAuthentic.into()),
+            Err(refusal) => refuse(api, call, &request, &refusal.into()),
+        };
     }
     dispatch(api, call, &mut request, &mut bytes).await
 }
