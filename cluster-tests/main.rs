@@ -82,4 +82,6 @@ mod timeouts_and_limits;
 mod traces;
 mod transcripts;
 mod transit;
+mod transit_requests;
+mod transit_tokens;
 mod upgrades;

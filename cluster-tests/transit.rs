@@ -15,23 +15,23 @@ use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::rotation::{rotate, send_ok};
 
-const ENABLED: &str = "transit:\n  enabled: true\n";
+pub(crate) const ENABLED: &str = "transit:\n  enabled: true\n";
 
 /// A transit client that authenticates with a token, by default without a certificate.
-struct Client {
-    dial: ClientSettings,
-    token: String,
+pub(crate) struct Client {
+    pub(crate) dial: ClientSettings,
+    pub(crate) token: String,
 }
 
 impl Client {
-    fn admin(port: u16) -> Self {
+    pub(crate) fn admin(port: u16) -> Self {
         Self {
             dial: ClientSettings::anonymous(port),
             token: api_key("admin"),
         }
     }
 
-    async fn send(&self, method: &str, path: &str, body: &Value) -> Response {
+    pub(crate) async fn send(&self, method: &str, path: &str, body: &Value) -> Response {
         let mut request = Request::new(method, &format!("/v1/{path}"));
         if !body.is_null() {
             request = request.body(body.to_string());
@@ -43,14 +43,14 @@ impl Client {
     }
 
     /// Sends a request, asserts status 200 and returns the `data` member of the response.
-    async fn send_ok(&self, method: &str, path: &str, body: &Value) -> Value {
+    pub(crate) async fn send_ok(&self, method: &str, path: &str, body: &Value) -> Value {
         let answer = self.send(method, path, body).await;
         assert_eq!(answer.status, 200, "{method} {path}: {}", answer.text());
         answer.json()["data"].clone()
     }
 }
 
-fn single_node_server(run: &Arc<TestDirectory>) -> Server {
+pub(crate) fn single_node_server(run: &Arc<TestDirectory>) -> Server {
     let config = format!("{}{ENABLED}", single_node_config(run));
     // Remove the predefined key, because a test compares the list of keys.
     let config = config.replace("keys:\n  - name: predefined-key\n", "");
@@ -254,6 +254,37 @@ async fn responses_match_those_of_openbao() {
             "transit/keys/k/config",
             json!({"auto_rotate_period": "10m"}),
         ),
+        (
+            "POST",
+            "transit/keys/k/config",
+            json!({"auto_rotate_period": "48h0m0s", "exportable": "false"}),
+        ),
+        (
+            "PUT",
+            "transit/encrypt/k",
+            json!({"plaintext": "aGk=", "key_version": "0"}),
+        ),
+        ("PUT", "transit/encrypt/k", json!({"batch_input": []})),
+        (
+            "PUT",
+            "transit/encrypt/k",
+            json!({"batch_input": [{"plaintext": "aGk=", "reference": "a"}, {"plaintext": ""}]}),
+        ),
+        (
+            "PUT",
+            "transit/encrypt/none",
+            json!({"batch_input": [{"plaintext": "aGk="}]}),
+        ),
+        (
+            "PUT",
+            "transit/decrypt/k",
+            json!({"batch_input": [{"ciphertext": format!("vault:v1:{long}")}]}),
+        ),
+        (
+            "PUT",
+            "transit/rewrap/k",
+            json!({"batch_input": [{"ciphertext": "abc"}]}),
+        ),
         ("GET", "nope/x", none.clone()),
         ("DELETE", "transit/keys/k", none.clone()),
         ("GET", "transit/keys/k", none.clone()),
@@ -275,11 +306,6 @@ async fn responses_match_those_of_openbao() {
             *allowed = json!(true);
         }
         let answer = client.send(method, path, &body).await;
-        if path == "nope/x" {
-            // Paths outside the transit API belong to the KES API.
-            assert_eq!(answer.status, 404);
-            continue;
-        }
         let told = relevant_response_parts(answer.status, &answer.text());
         assert_eq!(told, expected, "{method} {path} {body}");
     }

@@ -15,6 +15,8 @@ pub enum AuthenticationError {
     SeveralCertificates,
     /// The client's token is not an API key.
     InvalidToken,
+    /// The client's child token has expired.
+    ExpiredToken,
     /// The request is unsigned, or its signature doesn't match the claimed identity's secret.
     InvalidSignature,
     /// The request is signed for a host that `aws_kms.hosts` doesn't list.

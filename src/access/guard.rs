@@ -284,6 +284,7 @@ impl Guard {
                     AuthenticationError::InvalidToken => {
                         "the token of the client is not an API key (kes:v1:...)"
                     }
+                    AuthenticationError::ExpiredToken => "the token of the client has expired",
                     AuthenticationError::InvalidSignature => {
                         "the AWS signature is missing or wrong: check access key, secret and clock of the client"
                     }

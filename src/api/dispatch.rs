@@ -132,8 +132,10 @@ pub(super) async fn dispatch(
             span.in_scope(|| log_failure(api, &request.common, &error));
             let mut reply = refuse(api, call, request, &error);
             // Close the connection, because the unread rest of an oversized body would be parsed as the next request.
-            reply.close |= matches!(error, ApiError::InvalidBody | ApiError::InvalidImportBody)
-                && declared > longest;
+            reply.close |= matches!(
+                error,
+                ApiError::InvalidBody | ApiError::InvalidImportBody | ApiError::BodyTooLarge(_)
+            ) && declared > longest;
             reply
         }
     };

@@ -53,6 +53,8 @@ pub enum ApiError {
     DeceptivePattern(String),
     /// The request body is invalid.
     InvalidBody,
+    /// The request body exceeds this number of bytes.
+    BodyTooLarge(usize),
     /// The body of a key import request is invalid.
     InvalidImportBody,
     /// The request is invalid. Contains the message for the client.

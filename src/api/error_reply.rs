@@ -153,6 +153,10 @@ pub(super) fn status_and_message(error: &ApiError) -> StatusAndMessage {
             (400, text.into())
         }
         ApiError::InvalidBody => fixed(400, "invalid request body"),
+        ApiError::BodyTooLarge(limit) => (
+            413,
+            format!("the request body is larger than {limit} bytes").into(),
+        ),
         ApiError::InvalidImportBody => fixed(400, "invalid import key request body"),
         ApiError::Unusable(text) => (400, text.clone()),
         ApiError::NoClientsKey(_) => fixed(503, "clients cannot be identified at the moment"),

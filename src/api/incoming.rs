@@ -10,9 +10,11 @@ use subtle::ConstantTimeEq as _;
 use super::error::ApiError;
 use super::settings::PortApis;
 use crate::access::{AuthenticationError, Peer};
+use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
 use crate::base::secret::SecretBytes;
 use crate::crypto::api_key::ApiKey;
+use crate::crypto::child_token::ChildToken;
 
 /// The head of a request, independent of the HTTP version.
 pub struct RequestHead<'a> {
@@ -86,9 +88,40 @@ impl<'a> Client<'a> {
 /// request.
 #[derive(Default)]
 pub struct TokenIdentityCache {
-    token: RefCell<Option<(SecretBytes, Identity)>>,
+    token: RefCell<Option<VerifiedToken>>,
     /// Identity that has signed the last valid AWS KMS request.
     signer: RefCell<Option<Identity>>,
+}
+
+struct VerifiedToken {
+    text: SecretBytes,
+    identity: Identity,
+    /// Unix time at which a child token expires. `None` for an API key.
+    expires_at: Option<i64>,
+}
+
+impl VerifiedToken {
+    fn verify(text: &str) -> Result<Self, AuthenticationError> {
+        let (identity, expires_at) = match ChildToken::verify(text) {
+            Some(child) => (child.identity, Some(child.expires_at)),
+            None => {
+                let key = ApiKey::parse(text).map_err(|_| AuthenticationError::InvalidToken)?;
+                (key.identity(), None)
+            }
+        };
+        Ok(Self {
+            text: SecretBytes::new(text.into()),
+            identity,
+            expires_at,
+        })
+    }
+
+    fn identity(&self) -> Result<Identity, AuthenticationError> {
+        match self.expires_at {
+            Some(at) if at <= Timestamp::now().seconds => Err(AuthenticationError::ExpiredToken),
+            _ => Ok(self.identity.clone()),
+        }
+    }
 }
 
 impl TokenIdentityCache {
@@ -98,7 +131,7 @@ impl TokenIdentityCache {
             .token
             .borrow()
             .as_ref()
-            .map(|(_, identity)| identity.clone());
+            .and_then(|token| token.identity().ok());
         by_token.or_else(|| self.signer.borrow().clone())
     }
 
@@ -107,18 +140,13 @@ impl TokenIdentityCache {
         self.signer.replace(Some(identity.clone()));
     }
 
-    /// Returns the identity of the API key in `token`.
+    /// Returns the identity of `token`, which is an API key or a child token.
     pub(super) fn identify(&self, token: &str) -> Result<Identity, AuthenticationError> {
         let mut last = self.token.borrow_mut();
-        if let Some((known, identity)) = &*last
-            && known.expose().ct_eq(token.as_bytes()).into()
-        {
-            return Ok(identity.clone());
+        match &*last {
+            Some(known) if known.text.expose().ct_eq(token.as_bytes()).into() => known.identity(),
+            _ => last.insert(VerifiedToken::verify(token)?).identity(),
         }
-        let key = ApiKey::parse(token).map_err(|_| AuthenticationError::InvalidToken)?;
-        let identity = key.identity();
-        *last = Some((SecretBytes::new(token.into()), identity.clone()));
-        Ok(identity)
     }
 }
 

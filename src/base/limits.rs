@@ -9,6 +9,12 @@ pub const STORED_VALUE_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a request body. It equals the "1 MB" limit of MinIO KES.
 pub const BODY_BYTES_MAX: usize = 1_000_000;
 
+/// Maximum body size of a Vault transit request that encrypts or decrypts. It equals the default of Vault.
+pub const TRANSIT_BODY_BYTES_MAX: usize = 32 << 20;
+
+/// Maximum number of items in the `batch_input` of a Vault transit request. It equals Vault's default limit for arrays.
+pub const TRANSIT_BATCH_ITEMS_MAX: usize = 10_000;
+
 /// Maximum body size of a request that writes a policy. The cluster's limit for storing a policy is lower:
 /// [`RECORD_BYTES_MAX`].
 pub const POLICY_BODY_BYTES_MAX: usize = 1 << 20;

@@ -9,6 +9,7 @@ pub mod clock;
 pub(crate) mod cpu_time;
 #[cfg(test)]
 pub(crate) mod disk_reads;
+pub mod duration;
 pub mod exit;
 pub mod free_space;
 pub mod identity;

@@ -41,8 +41,12 @@ pub const JOIN_SECRET_PREFIX: &str = "kes:join:v1:";
 /// Prefix of a node key in text form.
 pub const NODE_KEY_PREFIX: &str = "kes:node:v1:";
 
-const KEY_PREFIXES: [&str; 5] = [
+/// Prefix of a child token of the Vault transit API.
+pub const CHILD_TOKEN_PREFIX: &str = "kes:token:v1:";
+
+const KEY_PREFIXES: [&str; 6] = [
     API_KEY_PREFIX,
+    CHILD_TOKEN_PREFIX,
     ROOT_KEY_PREFIX,
     KEY_SHARE_PREFIX,
     JOIN_SECRET_PREFIX,

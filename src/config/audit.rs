@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::audit::{FileSettings, Mode, SyncPolicy, SyslogSettings, SyslogTarget};
-use crate::config::duration::GoDuration;
+use crate::base::duration::GoDuration;
 use crate::config::error::ConfigError;
 use crate::config::reader::Reader;
 use crate::config::section::Section;

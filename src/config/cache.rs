@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::duration::GoDuration;
+use crate::base::duration::GoDuration;
 use crate::config::error::ConfigError;
 use crate::config::reader::Reader;
 use crate::config::section::Section;

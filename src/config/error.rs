@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use crate::base::duration::GoDuration;
 use crate::base::identity::Identity;
-use crate::config::duration::GoDuration;
 use crate::config::level::LevelError;
 use crate::telemetry::levels::Module;
 

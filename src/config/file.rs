@@ -4,13 +4,13 @@
 use std::rc::Rc;
 
 use crate::authz::pattern::Pattern;
+use crate::base::duration::GoDuration;
 use crate::base::printable::{escape_for_display, is_deceptive};
 use crate::base::secret::SecretString;
 use crate::config::audit::RawAuditConfig;
 use crate::config::aws_kms::RawAwsKmsConfig;
 use crate::config::cache::RawCacheConfig;
 use crate::config::cluster::RawClusterConfig;
-use crate::config::duration::GoDuration;
 use crate::config::env::Lookup;
 use crate::config::error::ConfigError;
 use crate::config::keystore::RawKeystoreConfig;

@@ -11,7 +11,6 @@ pub mod audit;
 mod aws_kms;
 mod cache;
 pub mod cluster;
-pub mod duration;
 pub mod env;
 pub mod error;
 mod file;

@@ -8,9 +8,9 @@ use std::rc::Rc;
 
 use zeroize::Zeroizing;
 
+use crate::base::duration::GoDuration;
 use crate::base::secret::SecretString;
 use crate::base::user_input;
-use crate::config::duration::GoDuration;
 use crate::config::env::{Lookup, reference};
 use crate::config::error::ConfigError;
 use crate::config::node::{Kind, Node, Position, Scalar, Tag};

@@ -103,10 +103,7 @@ impl ApiKey {
 
     /// Returns the public key as a DER-encoded SubjectPublicKeyInfo.
     pub fn spki_der(&self) -> [u8; 44] {
-        let mut spki = [0; 44];
-        spki[..12].copy_from_slice(&SPKI_HEAD);
-        spki[12..].copy_from_slice(&self.public_key);
-        spki
+        spki_of(&self.public_key)
     }
 
     /// Returns the identity of a client that authenticates with this key.
@@ -140,6 +137,18 @@ impl ApiKey {
     pub(super) fn key_pair(&self) -> Ed25519KeyPair {
         key_pair(&self.seed)
     }
+}
+
+/// Returns the identity of the API key that has the Ed25519 `public_key`.
+pub(super) fn identity_of_public_key(public_key: &[u8; 32]) -> Identity {
+    Identity::from_spki(&spki_of(public_key))
+}
+
+fn spki_of(public_key: &[u8; 32]) -> [u8; 44] {
+    let mut spki = [0; 44];
+    spki[..12].copy_from_slice(&SPKI_HEAD);
+    spki[12..].copy_from_slice(public_key);
+    spki
 }
 
 #[expect(

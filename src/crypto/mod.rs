@@ -7,6 +7,7 @@ pub mod api_key;
 pub mod at_rest;
 pub mod certificate;
 pub mod chain;
+pub mod child_token;
 pub mod cipher;
 mod der;
 pub mod hmac;

@@ -29,13 +29,14 @@ mod tests;
 pub use aws_secrets::{AwsSecretsChange, KNOWLEDGE_AGE_MAX};
 pub use by_size::offload_if_large;
 pub use clients_key::{HmacWithCreator, MacWithCreator};
+pub use encryption::UseRequest;
 pub use error::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
 pub use handle::Keys;
+#[cfg(test)]
+pub use operation::Listing;
 pub use operation::{
     Create, DataKey, Decrypt, Delete, Deleted, Describe, Disable, Enable, Encrypt, Generate, Hmac,
-    Import, List, ListDeleted, Operation, Purge, PurgePrecondition, Remove, Restore, RestoreHow,
-    Rewrap, Rotate, Schedule,
+    Import, KeyRequest, List, ListDeleted, Operation, Purge, PurgePrecondition, Remove, Restore,
+    RestoreHow, Rewrap, Rotate, Schedule,
 };
-#[cfg(test)]
-pub use operation::{KeyRequest, Listing};
 pub use permission::Permission;

@@ -55,6 +55,14 @@ pub(super) fn raw_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Cow<'de, [
     map.next_value_seed(NullableText)
 }
 
+/// Reads the next value of `map` as an array of objects, or `None` for `null`. Skips the objects after the first `keep`.
+pub(super) fn objects<'de, T: Members<'de>, A: MapAccess<'de>>(
+    map: &mut A,
+    keep: usize,
+) -> Result<Option<Vec<T>>, A::Error> {
+    map.next_value_seed(Objects(keep, PhantomData))
+}
+
 /// Deserializes bytes, for use with `deserialize_with`.
 pub(super) fn base64<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Vec<u8>, D::Error> {
     Bytes.deserialize(value)
@@ -81,6 +89,47 @@ impl<'de, T: Members<'de>> Visitor<'de> for ObjectVisitor<T> {
             }
         }
         Ok(object)
+    }
+}
+
+impl<'de, T: Members<'de>> DeserializeSeed<'de> for ObjectVisitor<T> {
+    type Value = T;
+
+    fn deserialize<D: serde::Deserializer<'de>>(self, object: D) -> Result<T, D::Error> {
+        object.deserialize_any(self)
+    }
+}
+
+/// Deserializes an array of objects or `null`, and keeps at most the given number of objects.
+struct Objects<T>(usize, PhantomData<T>);
+
+impl<'de, T: Members<'de>> DeserializeSeed<'de> for Objects<T> {
+    type Value = Option<Vec<T>>;
+
+    fn deserialize<D: serde::Deserializer<'de>>(self, array: D) -> Result<Self::Value, D::Error> {
+        array.deserialize_any(self)
+    }
+}
+
+impl<'de, T: Members<'de>> Visitor<'de> for Objects<T> {
+    type Value = Option<Vec<T>>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array of objects, or null")
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
+        Ok(None)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Self::Value, A::Error> {
+        let mut objects = Vec::new();
+        while let Some(object) = array.next_element_seed(ObjectVisitor(PhantomData))? {
+            if objects.len() < self.0 {
+                objects.push(object);
+            }
+        }
+        Ok(Some(objects))
     }
 }
 

@@ -3,15 +3,22 @@
 //! Hot path: requests are decoded straight from the body, and each response is written into one preallocated buffer, so
 //! that no reallocation leaves a copy of a plaintext behind.
 
+mod batch;
+mod settings;
+pub mod weak;
+
 use std::fmt::{Display, Write as _};
 
 use serde::Deserialize;
 use serde::de::MapAccess;
 use serde_json::Value;
 
+pub use self::batch::{BatchItem, BatchResult, batch_response};
+pub use self::settings::{TokenSettings, TransitKeySettings, parse_settings};
 use super::object::{self, Members, is_field};
 use super::request::InvalidBody;
 use crate::base::base64;
+use crate::base::limits::TRANSIT_BATCH_ITEMS_MAX;
 use crate::base::secret::{SecretBytes, SecretString};
 
 /// Prefix of a Vault ciphertext. The key version follows.
@@ -35,8 +42,10 @@ pub struct TransitRequest {
     pub bits: Option<Value>,
     /// Key version to encrypt with, not yet validated.
     pub key_version: Option<Value>,
-    /// Whether the request has `batch_input`.
-    pub is_batch: bool,
+    /// Items of `batch_input`. If there are too many, only one more than the limit is kept.
+    pub batch: Option<Vec<BatchItem>>,
+    /// HTTP status for a batch in which only some items fail, not yet validated.
+    pub partial_failure_status: Option<Value>,
     /// Error message for the first invalid field, if any.
     pub fault: Option<&'static str>,
 }
@@ -60,10 +69,13 @@ impl TransitRequest {
             Vec::new()
         })
     }
-}
 
-impl<'de> Members<'de> for TransitRequest {
-    fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
+    /// Reads a field that both a request and an item of a batch can have. Returns `false` for other fields.
+    fn read_item_field<'de, A: MapAccess<'de>>(
+        &mut self,
+        name: &[u8],
+        map: &mut A,
+    ) -> Result<bool, A::Error> {
         if is_field(name, "ciphertext") {
             match parse_ciphertext(&object::raw_text(map)?) {
                 Ok(ciphertext) => self.ciphertext = ciphertext,
@@ -86,10 +98,26 @@ impl<'de> Members<'de> for TransitRequest {
             self.bits = map.next_value()?;
         } else if is_field(name, "key_version") {
             self.key_version = map.next_value()?;
-        } else if is_field(name, "batch_input") {
-            self.is_batch = map.next_value::<Option<serde::de::IgnoredAny>>()?.is_some();
+        } else if is_field(name, "nonce") {
+            if !object::raw_text(map)?.is_empty() {
+                self.fault
+                    .get_or_insert("provided nonce not allowed for this key");
+            }
         } else {
             return Ok(false);
+        }
+        Ok(true)
+    }
+}
+
+impl<'de> Members<'de> for TransitRequest {
+    fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
+        if is_field(name, "batch_input") {
+            self.batch = object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
+        } else if is_field(name, "partial_failure_response_code") {
+            self.partial_failure_status = map.next_value()?;
+        } else {
+            return self.read_item_field(name, map);
         }
         Ok(true)
     }
@@ -129,29 +157,6 @@ impl AppRoleLogin {
     pub fn take_secret(&mut self) -> SecretString {
         SecretString::new(std::mem::take(&mut self.secret_id))
     }
-}
-
-/// Request body for creating or configuring a key.
-#[derive(Deserialize, Default)]
-#[serde(default)]
-pub struct TransitKeySettings {
-    /// Type of the key.
-    #[serde(rename = "type")]
-    pub kind: Option<String>,
-    /// Whether the key may be exported.
-    pub exportable: Option<bool>,
-    /// Whether the key may be backed up in plaintext.
-    pub allow_plaintext_backup: Option<bool>,
-    /// Whether equal plaintexts have equal ciphertexts.
-    pub convergent_encryption: Option<bool>,
-    /// Whether the key may be deleted.
-    pub deletion_allowed: Option<bool>,
-    /// Oldest version that may decrypt.
-    pub min_decryption_version: Option<u32>,
-    /// Oldest version that may encrypt.
-    pub min_encryption_version: Option<u32>,
-    /// Time between rotations, in seconds or as a Go duration.
-    pub auto_rotate_period: Option<Value>,
 }
 
 /// Encodes a response envelope. The closure `data` writes the `data` field, in at most `bytes` bytes.
@@ -209,6 +214,20 @@ pub fn plaintext_response(request: &impl Display, plaintext: &[u8]) -> Vec<u8> {
 pub fn data_response(request: &impl Display, data: &Value) -> Vec<u8> {
     let data = data.to_string();
     encode_envelope(request, data.len(), |text| text.push_str(&data))
+}
+
+/// Encodes a response whose `data` has the secret `token` as its `id`, followed by the fields of the non-empty object
+/// `others`. `request` is the request ID.
+pub fn token_lookup_response(request: &impl Display, token: &str, others: &Value) -> Vec<u8> {
+    let others = others.to_string();
+    encode_envelope(request, token.len() + others.len() + 16, |text| {
+        // The token needs no escaping: a token with special characters would have been rejected.
+        let _ = write!(
+            text,
+            r#"{{"id":"{token}",{}"#,
+            others.trim_start_matches('{')
+        );
+    })
 }
 
 /// Encodes a login response. `display_name` is the client's identity, and `seconds` is the token's lifetime.

@@ -33,7 +33,11 @@ pub(super) fn no_route(path: &str) -> Reply {
     }
 }
 
-fn status_and_text(call: TransitOperation, error: &ApiError) -> (u16, Cow<'static, str>) {
+/// Returns the status and the message with which Vault reports `error`.
+pub(super) fn status_and_text(
+    call: TransitOperation,
+    error: &ApiError,
+) -> (u16, Cow<'static, str>) {
     let fixed = |status: u16, text: &'static str| (status, Cow::Borrowed(text));
     match error {
         ApiError::Refused(Refusal::NotAuthenticated(_) | Refusal::NotAllowed) => {

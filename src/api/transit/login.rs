@@ -1,19 +1,21 @@
-//! Vault login and token endpoints. A token is either an API key or a placeholder for the connection's client
-//! certificate, so the server stores no tokens and none expire.
+//! Vault login and token endpoints. A token is an API key, a [`ChildToken`] that an API key has signed, or a placeholder
+//! for the connection's client certificate. The server therefore stores no tokens, and only child tokens expire.
 
-use super::data_reply;
+use super::{invalid_request, secret_reply, settings};
 use crate::access::Refusal;
 use crate::api::context::Api;
 use crate::api::error::ApiError;
 use crate::api::incoming::{Body, Headers};
 use crate::api::reply::Reply;
 use crate::api::routed_request::RoutedRequest;
+use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;
-use crate::base::secret::SecretBytes;
 use crate::crypto::api_key::ApiKey;
-use crate::wire::transit::{AppRoleLogin, login_response};
+use crate::crypto::child_token::ChildToken;
+use crate::wire::transit::{AppRoleLogin, TokenSettings, login_response, token_lookup_response};
 
-/// Token lifetime reported to clients, in seconds. Clients log in again after this time, although tokens never expire.
+/// Default and maximum lifetime of a child token, in seconds. Logins report this lifetime too, and clients then log in
+/// again, although their tokens never expire.
 const TOKEN_LEASE_SECONDS: u64 = 32 * 24 * 3600;
 
 /// Placeholder token for a client that authenticates with its certificate.
@@ -67,40 +69,104 @@ pub(super) async fn approle_login(
 /// certificate.
 pub(super) async fn renew(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let identity = require_known_identity(api, request).await?;
-    let token = api_key_token(request.head.headers).filter(|token| !token.is_empty());
-    Ok(token_reply(
-        request,
-        token.unwrap_or(CERTIFICATE_TOKEN),
-        identity,
-    ))
+    Ok(token_reply(request, current_token(request), identity))
 }
 
-/// Handles `auth/token/lookup-self`, which reports the client's identity.
+/// Handles `auth/token/create`. The new token has the rights of the client, so further restrictions are rejected.
+pub(super) async fn create_token(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    body: Body,
+) -> Result<Reply, ApiError> {
+    let identity = require_known_identity(api, request).await?;
+    let seconds = token_lifetime(&settings(body)?)?;
+    let parent = current_token(request);
+    if let Ok(key) = ApiKey::parse(parent) {
+        let expires_at = Timestamp::now().seconds.saturating_add_unsigned(seconds);
+        let child = ChildToken::issue(&key, expires_at);
+        return Ok(token_reply(request, child.expose(), identity));
+    }
+    // Only an API key can sign. The placeholder for a certificate grants nothing on its own, and a child token can stand
+    // in for a token that would outlive it.
+    match seconds_left(parent) {
+        Some(left) if left > seconds => Err(invalid_request(
+            "a child token cannot create a token that expires earlier; use the API key as the token",
+        )),
+        _ => Ok(token_reply(request, parent, identity)),
+    }
+}
+
+/// Returns the requested lifetime of a new token in seconds. Rejects the settings that a child token can't have.
+fn token_lifetime(settings: &TokenSettings) -> Result<u64, ApiError> {
+    let is_set = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
+    let unsupported = [
+        (
+            "policies",
+            settings.policies.iter().any(|name| name != "default"),
+        ),
+        ("num_uses", settings.num_uses > Some(0)),
+        ("period", settings.period > Some(0)),
+        ("id", is_set(&settings.id)),
+        ("entity_alias", is_set(&settings.entity_alias)),
+    ];
+    if let Some((name, _)) = unsupported.iter().find(|(_, is_requested)| *is_requested) {
+        let text = format!(
+            "'{name}' is not supported: a new token has the rights of its parent until it expires; for other rights, \
+             create an API key with 'kes identity' and assign a policy to it"
+        );
+        return Err(ApiError::Unusable(text.into()));
+    }
+    let limits = [settings.ttl, settings.lease, settings.explicit_max_ttl];
+    let limits = limits.into_iter().flatten().filter(|seconds| *seconds > 0);
+    Ok(limits.fold(TOKEN_LEASE_SECONDS, u64::min))
+}
+
+/// Returns the token with which the client has authenticated, or the placeholder for its certificate.
+fn current_token<'a>(request: &RoutedRequest<'a>) -> &'a str {
+    let token = api_key_token(request.head.headers).filter(|token| !token.is_empty());
+    token.unwrap_or(CERTIFICATE_TOKEN)
+}
+
+/// Returns the remaining lifetime of `token` in seconds, or `None` if it never expires. The result is never 0, which
+/// clients would take for an unlimited lifetime.
+fn seconds_left(token: &str) -> Option<u64> {
+    let left = ChildToken::verify(token)?
+        .expires_at
+        .saturating_sub(Timestamp::now().seconds);
+    Some(left.max(1).unsigned_abs())
+}
+
+/// Handles `auth/token/lookup-self`, which reports the client's token and identity.
 pub(super) async fn lookup_self(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let identity = require_known_identity(api, request).await?;
+    let token = current_token(request);
+    let expiry = ChildToken::verify(token).map(|child| Timestamp {
+        seconds: child.expires_at,
+        ..Timestamp::ZERO
+    });
     let data = serde_json::json!({
         "accessor": "",
         "creation_time": 0,
         "creation_ttl": 0,
         "display_name": identity.as_str(),
         "entity_id": "",
-        "expire_time": null,
+        "expire_time": expiry.map(Timestamp::to_rfc3339),
         "explicit_max_ttl": 0,
-        "id": "",
         "meta": null,
         "num_uses": 0,
         "orphan": true,
         "path": "auth/token/create",
         "policies": ["default"],
         "renewable": false,
-        "ttl": 0,
+        "ttl": seconds_left(token).unwrap_or(0),
         "type": "batch",
     });
-    Ok(data_reply(request, &data))
+    let id = &request.common.info.trace.request;
+    Ok(secret_reply(token_lookup_response(id, token, &data)))
 }
 
 /// Returns the client's identity if it is the admin or has a policy. Fails for all other clients.
-async fn require_known_identity<'a>(
+pub(super) async fn require_known_identity<'a>(
     api: &Api,
     request: &'a RoutedRequest<'_>,
 ) -> Result<&'a Identity, ApiError> {
@@ -127,7 +193,7 @@ fn token_reply(request: &RoutedRequest<'_>, token: &str, identity: &Identity) ->
         &request.common.info.trace.request,
         token,
         identity.as_str(),
-        TOKEN_LEASE_SECONDS,
+        seconds_left(token).unwrap_or(TOKEN_LEASE_SECONDS),
     );
-    Reply::secret_json(SecretBytes::new(answer))
+    secret_reply(answer)
 }

@@ -4,12 +4,17 @@
 //! Each request is translated to the KES path of its operation. Policies, audit records, metrics and traces see that
 //! path, so a policy rule has the same effect in every API. Only the bodies and error messages are Vault's.
 
+mod batch;
+mod encryption;
 mod error;
 mod keys;
 mod login;
 mod route;
+mod system;
 
 use std::borrow::Cow;
+
+use serde::de::DeserializeOwned;
 
 pub(super) use self::route::listed_routes;
 use self::route::{TransitOperation, TransitRoute};
@@ -17,15 +22,14 @@ use super::context::Api;
 use super::dispatch::{FrontEndOperation, dispatch};
 use super::error::ApiError;
 use super::incoming::{Body, BodyReceiver, Client, RequestHead};
-use super::phase;
 use super::reply::Reply;
-use super::route::{Route, index_of};
+use super::route::{self as kes_route, Route, RouteMatch, index_of};
 use super::routed_request::RoutedRequest;
 use crate::access::{Access, Peer};
-use crate::base::limits::BODY_BYTES_MAX;
-use crate::base::phase::Phase;
+use crate::base::limits::TRANSIT_BODY_BYTES_MAX;
+use crate::base::secret::SecretBytes;
 use crate::telemetry::metrics::Rejection;
-use crate::wire::transit::data_response;
+use crate::wire::transit::{data_response, parse_settings, weak};
 
 /// Maximum body size of key settings and logins.
 const SETTINGS_BYTES_MAX: usize = 4096;
@@ -36,10 +40,21 @@ pub(super) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<Trans
     let routes = api.routes.load();
     let settings = routes
         .transit()
-        .filter(|settings| settings.has(head.path))?;
+        .filter(|settings| settings.has(head.path) || is_for_another_engine(api, head))?;
     let namespace = head.headers.text("x-vault-namespace").unwrap_or_default();
     let is_root = matches!(namespace.trim_matches('/'), "" | "root");
     Some(settings.find(head).filter(|_| is_root))
+}
+
+/// Returns whether a Vault client requests a path that no API serves. Such a client can't parse the 404 of the KES API.
+fn is_for_another_engine(api: &Api, head: &RequestHead<'_>) -> bool {
+    let has = |header| head.headers.last(header).is_some();
+    (has("x-vault-request") || has("x-vault-token"))
+        && head.path.starts_with("/v1/")
+        && matches!(
+            kes_route::find(head.path, api.is_clustered()),
+            RouteMatch::NotFound
+        )
 }
 
 /// Rejects a request that has arrived at the port of another API.
@@ -90,14 +105,18 @@ fn requires_certificate(api: &Api) -> bool {
 impl FrontEndOperation for TransitOperation {
     fn body_bytes_max(self, _route: &Route) -> usize {
         match self {
-            Self::Encrypt | Self::Decrypt | Self::Rewrap | Self::DataKey { .. } => BODY_BYTES_MAX,
-            Self::CreateKey | Self::ConfigureKey | Self::LogInByRole => SETTINGS_BYTES_MAX,
+            Self::Encrypt | Self::Decrypt | Self::Rewrap | Self::DataKey { .. } => {
+                TRANSIT_BODY_BYTES_MAX
+            }
+            Self::CreateKey | Self::ConfigureKey | Self::LogInByRole | Self::CreateToken => {
+                SETTINGS_BYTES_MAX
+            }
             _ => 0,
         }
     }
 
     fn is_served_while_sealed(self) -> bool {
-        matches!(self, Self::Health | Self::SealStatus | Self::Unsupported)
+        self.access() == Some(Access::Public)
     }
 
     fn error_reply(self, error: &ApiError) -> Reply {
@@ -110,21 +129,34 @@ impl FrontEndOperation for TransitOperation {
         request: &RoutedRequest<'_>,
         body: Body,
     ) -> Result<Reply, ApiError> {
+        if matches!(body, Body::TooLarge) {
+            return Err(ApiError::BodyTooLarge(self.body_bytes_max(request.route)));
+        }
+        // Public routes return no secrets, and clients that are configured to wrap responses call them too.
+        if wants_wrapped_response(request.head) && self.access() != Some(Access::Public) {
+            return Err(invalid_request(
+                "response wrapping is not supported; send the request without a wrap TTL",
+            ));
+        }
         match self {
-            Self::Decrypt => keys::decrypt(api, request, body).await,
+            Self::Decrypt => encryption::decrypt(api, request, body).await,
             Self::DataKey { with_plaintext } => {
-                keys::data_key(api, request, with_plaintext, body).await
+                encryption::data_key(api, request, with_plaintext, body).await
             }
-            Self::Encrypt => keys::encrypt(api, request, body).await,
-            Self::Rewrap => keys::rewrap(api, request, body).await,
+            Self::Encrypt => encryption::encrypt(api, request, body).await,
+            Self::Rewrap => encryption::rewrap(api, request, body).await,
             Self::ReadKey => keys::read(api, request).await,
             Self::CreateKey => keys::create(api, request, body).await,
             Self::DeleteKey => keys::delete(api, request).await,
             Self::RotateKey => keys::rotate(api, request).await,
             Self::ConfigureKey => keys::configure(api, request, body).await,
             Self::ListKeys => keys::list(api, request).await,
-            Self::Health => Ok(health(api)),
-            Self::SealStatus => Ok(Reply::json(seal_status(api))),
+            Self::Health => Ok(system::health(api)),
+            Self::SealStatus => Ok(system::seal_status(api)),
+            Self::InitStatus => Ok(system::init_status()),
+            Self::Leader => Ok(system::leader()),
+            Self::ListMounts => system::mounts(api, request).await,
+            Self::CreateToken => login::create_token(api, request, body).await,
             Self::LogInByRole => login::approle_login(api, request, body).await,
             Self::LogInByCertificate | Self::RenewSelf => login::renew(api, request).await,
             Self::LookUpSelf => login::lookup_self(api, request).await,
@@ -144,40 +176,27 @@ fn no_content() -> Reply {
     }
 }
 
-/// Handles `sys/health`, which tells load balancers whether this node can serve clients.
-fn health(api: &Api) -> Reply {
-    // Use the last known phase: this route is public, so it must not trigger requests to the keystore or other nodes.
-    let is_ready = phase::last_known(api) == Phase::Ready;
-    let is_sealed = api.seal_status().is_some();
-    let health = serde_json::json!({
-        "initialized": true,
-        "sealed": is_sealed,
-        "standby": !is_ready && !is_sealed,
-        "replication_performance_mode": "disabled",
-        "replication_dr_mode": "disabled",
-        "server_time_utc": crate::base::clock::Timestamp::now().seconds,
-        "version": crate::base::version::VERSION,
-    });
-    Reply {
-        status: if is_ready { 200 } else { 503 },
-        ..Reply::json(health.to_string().into_bytes())
-    }
+/// Returns whether the client asks for a one-time token instead of the response.
+fn wants_wrapped_response(head: &RequestHead<'_>) -> bool {
+    let is_set = |ttl: &[u8]| weak::seconds(&String::from_utf8_lossy(ttl).into()) != Some(0);
+    head.headers
+        .values("x-vault-wrap-ttl")
+        .into_iter()
+        .flatten()
+        .any(is_set)
 }
 
-fn seal_status(api: &Api) -> Vec<u8> {
-    let status = serde_json::json!({
-        "type": "kes",
-        "initialized": true,
-        "sealed": api.seal_status().is_some(),
-        "t": 0,
-        "n": 0,
-        "progress": 0,
-        "nonce": "",
-        "recovery_seal": false,
-        "version": crate::base::version::VERSION,
-        "migration": false,
-    });
-    status.to_string().into_bytes()
+/// Parses the body of a request that configures a key or creates a token.
+fn settings<T: DeserializeOwned + Default>(body: Body) -> Result<T, ApiError> {
+    parse_settings(&body.complete()?).map_err(|text| ApiError::Unusable(text.into()))
+}
+
+fn invalid_request(text: &'static str) -> ApiError {
+    ApiError::Unusable(text.into())
+}
+
+fn secret_reply(body: Vec<u8>) -> Reply {
+    Reply::secret_json(SecretBytes::new(body))
 }
 
 /// Wraps `data` in a Vault response. `data` must not be secret, because the buffer is not wiped.

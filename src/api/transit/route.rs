@@ -27,6 +27,10 @@ pub(super) enum TransitOperation {
     ListKeys,
     Health,
     SealStatus,
+    InitStatus,
+    Leader,
+    ListMounts,
+    CreateToken,
     LogInByRole,
     LogInByCertificate,
     LookUpSelf,
@@ -37,9 +41,13 @@ pub(super) enum TransitOperation {
 }
 
 /// The routes outside of the mount: method, path below `/v1/`, and operation.
-const SERVER_ROUTES: [(&str, &str, TransitOperation); 7] = [
+const SERVER_ROUTES: [(&str, &str, TransitOperation); 11] = [
     ("GET", "sys/health", TransitOperation::Health),
     ("GET", "sys/seal-status", TransitOperation::SealStatus),
+    ("GET", "sys/init", TransitOperation::InitStatus),
+    ("GET", "sys/leader", TransitOperation::Leader),
+    ("GET", "sys/mounts", TransitOperation::ListMounts),
+    ("PUT", "auth/token/create", TransitOperation::CreateToken),
     ("PUT", "auth/approle/login", TransitOperation::LogInByRole),
     (
         "PUT",
@@ -124,8 +132,12 @@ impl TransitOperation {
             Self::RotateKey => keys::Operation::Rotate,
             Self::ConfigureKey => keys::Operation::Schedule,
             Self::ListKeys => keys::Operation::List,
-            Self::Health | Self::SealStatus => return Operation::Ready,
-            Self::LogInByRole
+            Self::Health | Self::SealStatus | Self::InitStatus | Self::Leader => {
+                return Operation::Ready;
+            }
+            Self::ListMounts
+            | Self::CreateToken
+            | Self::LogInByRole
             | Self::LogInByCertificate
             | Self::LookUpSelf
             | Self::RenewSelf
@@ -137,8 +149,14 @@ impl TransitOperation {
     /// Returns which clients may call this operation, or `None` to use the access level of the equivalent KES route.
     pub(super) fn access(self) -> Option<Access> {
         match self {
-            Self::Health | Self::SealStatus | Self::Unsupported => Some(Access::Public),
-            Self::LogInByRole
+            Self::Health
+            | Self::SealStatus
+            | Self::InitStatus
+            | Self::Leader
+            | Self::Unsupported => Some(Access::Public),
+            Self::ListMounts
+            | Self::CreateToken
+            | Self::LogInByRole
             | Self::LogInByCertificate
             | Self::LookUpSelf
             | Self::RenewSelf
@@ -331,8 +349,8 @@ mod tests {
             "kms/transit/encrypt/a/b",
             "kms/transit/datakey/other/k",
             "kms/transit/encrypt/%zz",
-            "sys/mounts",
-            "auth/token/create",
+            "sys/mounts/other",
+            "auth/token/create-orphan",
         ] {
             assert_eq!(find("PUT", &format!("/v1/{target}")), None, "{target}");
         }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::base::duration::GoDuration;
 use crate::cli::duration;
-use crate::config::duration::GoDuration;
 
 /// The `--insecure` flag, which disables server certificate verification.
 #[derive(Args, Clone, Copy)]

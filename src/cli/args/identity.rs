@@ -7,9 +7,9 @@ use std::str::FromStr;
 use clap::{Args, Subcommand};
 
 use super::flags::{DescribeArgs, InsecureFlag, ListArgs, NamesArgs};
+use crate::base::duration::GoDuration;
 use crate::base::user_input;
 use crate::cli::duration;
-use crate::config::duration::GoDuration;
 
 /// Create API keys, and compute and inspect identities
 #[derive(Args)]

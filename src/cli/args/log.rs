@@ -3,8 +3,8 @@
 use clap::{Args, Subcommand};
 
 use super::flags::{InsecureFlag, parse_bool};
+use crate::base::duration::GoDuration;
 use crate::cli::duration;
-use crate::config::duration::GoDuration;
 
 /// The commands under `kes log`.
 #[derive(Subcommand)]

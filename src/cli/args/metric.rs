@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::Args;
 
 use super::flags::InsecureFlag;
+use crate::base::duration::GoDuration;
 use crate::cli::duration;
-use crate::config::duration::GoDuration;
 
 /// Watch the metrics of a server
 #[derive(Args)]

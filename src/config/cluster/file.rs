@@ -1,8 +1,8 @@
 //! Unvalidated values of the `cluster` section. Absent strings are empty. [`super::resolve`] reports missing and
 //! conflicting settings.
 
+use crate::base::duration::GoDuration;
 use crate::base::secret::SecretString;
-use crate::config::duration::GoDuration;
 use crate::config::keystore::RawWrappingKeyConfig;
 use crate::config::reader::Reader;
 use crate::config::section::Section;

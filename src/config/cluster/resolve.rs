@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use crate::base::duration::GoDuration;
 use crate::base::limits::KEEP_DELETED_HOURS;
 use crate::base::name::is_valid_name;
 use crate::base::secret::SecretString;
@@ -10,7 +11,6 @@ use crate::config::cluster::address::{https_origin, is_host_port, is_listen_addr
 use crate::config::cluster::{
     ClusterConfig, KeySource, RawClusterConfig, SharedSecretKind, SharedSecretLocation,
 };
-use crate::config::duration::GoDuration;
 use crate::config::error::ConfigError;
 use crate::config::keystore::{RawWrappingKeyConfig, WrappingKeyConfig};
 use crate::crypto::at_rest::ClusterId;

@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
+use crate::base::duration::GoDuration;
 use crate::base::secret::SecretString;
-use crate::config::duration::GoDuration;
 use crate::config::keystore::{
     AwsConfig, EntrustConfig, FortanixConfig, GcpConfig, KeySecureConfig, Pkcs11Settings,
     VaultTransit,

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use zeroize::Zeroizing;
 
+use crate::base::duration::GoDuration;
 use crate::base::user_input;
-use crate::config::duration::GoDuration;
 use crate::config::error::ConfigError;
 use crate::config::keystore::file::{
     RawAppRoleConfig, RawAzureConfig, RawEncryptedFsConfig, RawKesConfig, RawKeystoreConfig,

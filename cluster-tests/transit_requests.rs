@@ -1,0 +1,122 @@
+//! Tests batches, large bodies and unsupported requests of the Vault transit API.
+
+use serde_json::{Value, json};
+
+use crate::harness::certs::encode_base64;
+use crate::harness::http::Request;
+use crate::harness::server::{Server, TestDirectory};
+use crate::transit::{Client, single_node_server};
+
+/// Starts a server with the key `k`.
+async fn start() -> (Server, Client) {
+    let server = single_node_server(&TestDirectory::new());
+    let client = Client::admin(server.port);
+    client.send_ok("POST", "transit/keys/k", &json!({})).await;
+    (server, client)
+}
+
+async fn batch(client: &Client, operation: &str, items: &[Value]) -> Vec<Value> {
+    let (path, body) = (
+        format!("transit/{operation}/k"),
+        json!({ "batch_input": items }),
+    );
+    let data = client.send_ok("POST", &path, &body).await;
+    data["batch_results"].as_array().expect("results").clone()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_has_one_result_for_each_item_in_order() {
+    let (_server, client) = start().await;
+    let text = |number: usize| encode_base64(number.to_string().as_bytes());
+    let item = |number| json!({ "plaintext": text(number), "context": text(number), "reference": number.to_string() });
+    let mut items = Vec::from_iter((0..10_000).map(item));
+    for operation in ["encrypt", "rewrap", "decrypt"] {
+        items = batch(&client, operation, &items).await;
+        for (number, result) in items.iter_mut().enumerate() {
+            result["context"] = text(number).into();
+            // A request must not name a version.
+            result
+                .as_object_mut()
+                .expect("an object")
+                .remove("key_version");
+        }
+    }
+    assert!(items == Vec::from_iter((0..10_000).map(item)));
+
+    items.push(item(0));
+    for (body, problem) in [
+        (json!({ "batch_input": items }), "more than 10000 items"),
+        (
+            json!({ "batch_input": [item(0)], "context": "YQ==" }),
+            "in each item",
+        ),
+        (
+            json!({ "batch_input": [item(0)], "partial_failure_response_code": 204 }),
+            "allows a body",
+        ),
+    ] {
+        let response = client.send("POST", "transit/encrypt/k", &body).await;
+        assert_eq!(response.status, 400, "{problem}");
+        assert!(response.text().contains(problem), "{}", response.text());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_invalid_item_fails_only_its_own_result() {
+    let (_server, client) = start().await;
+    let ciphertext =
+        &batch(&client, "encrypt", &[json!({ "plaintext": "aGk=" })]).await[0]["ciphertext"];
+    let items =
+        json!([{ "ciphertext": ciphertext, "context": "YQ==" }, { "ciphertext": ciphertext }]);
+    for (code, status) in [(Value::Null, 400), (json!("207"), 207)] {
+        let body = json!({ "batch_input": items, "partial_failure_response_code": code });
+        let response = client.send("POST", "transit/decrypt/k", &body).await;
+        assert_eq!(response.status, status);
+        let results = &response.json()["data"]["batch_results"];
+        assert_eq!(results[0]["error"], "cipher: message authentication failed");
+        assert_eq!(results[1]["plaintext"], "aGk=");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bodies_may_exceed_the_limit_of_the_kes_api_and_an_oversized_one_is_named() {
+    let (_server, client) = start().await;
+    let plaintext = json!({ "plaintext": encode_base64(&vec![7; 3 << 20]) });
+    let encrypted = client
+        .send_ok("POST", "transit/encrypt/k", &plaintext)
+        .await;
+    let body = json!({ "ciphertext": encrypted["ciphertext"] });
+    assert!(client.send_ok("POST", "transit/decrypt/k", &body).await == plaintext);
+
+    let response = client
+        .send(
+            "POST",
+            "transit/keys/k/config",
+            &json!({ "type": "x".repeat(5000) }),
+        )
+        .await;
+    assert_eq!(response.status, 413);
+    assert!(
+        response.text().contains("larger than 4096 bytes"),
+        "{}",
+        response.text()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_for_response_wrapping_gets_no_key() {
+    let (_server, client) = start().await;
+    for (ttl, status) in [("5m", 400), ("300", 400), ("soon", 400), ("0", 200)] {
+        let request = Request::new("PUT", "/v1/transit/datakey/plaintext/k")
+            .header("X-Vault-Token", &client.token)
+            .header("X-Vault-Wrap-TTL", ttl)
+            .body("null");
+        let response = client.dial.request(&request).await.expect("a response");
+        assert_eq!(response.status, status, "{ttl}");
+        assert_eq!(
+            response.text().contains("plaintext"),
+            status == 200,
+            "{ttl}"
+        );
+    }
+}

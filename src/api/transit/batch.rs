@@ -1,0 +1,107 @@
+//! Serves Vault transit requests with `batch_input`, which have one result for each item.
+
+use super::error::status_and_text;
+use super::route::TransitOperation;
+use super::{invalid_request, secret_reply};
+use crate::api::error::ApiError;
+use crate::api::reply::Reply;
+use crate::api::routed_request::RoutedRequest;
+use crate::audit::Detail;
+use crate::base::limits::{INLINE_BODY_BYTES_MAX, TRANSIT_BATCH_ITEMS_MAX};
+use crate::keys::{KeyError, offload_if_large};
+use crate::wire::transit::{BatchItem, BatchResult, TransitRequest, batch_response, weak};
+
+/// Number of bytes that take about as long to encrypt as the fixed work for one item.
+const ITEM_COST_BYTES: usize = 1024;
+
+/// Calls `run`, which carries out `call`, for each item of the batch in `body`, and responds with all results.
+///
+/// An invalid item only fails its own result. Any other error, such as a missing key or an unavailable keystore, fails the
+/// request, so that the client doesn't take it for the final result of an item.
+pub(super) async fn respond(
+    request: &RoutedRequest<'_>,
+    call: TransitOperation,
+    mut body: TransitRequest,
+    run: impl AsyncFn(TransitRequest) -> Result<BatchResult, ApiError>,
+) -> Result<Reply, ApiError> {
+    let items = take_items(&mut body)?;
+    let partial_status = partial_failure_status(&body)?;
+    let (mut results, mut failures) = (Vec::with_capacity(items.len()), 0);
+    let (mut bytes, mut yielded_at) = (0, 0);
+    for item in items {
+        let result = match run(item.request).await {
+            Err(error) if concerns_only_the_item(&error) => {
+                failures += 1;
+                let text = status_and_text(call, &error).1.into_owned();
+                match call {
+                    TransitOperation::Decrypt => BatchResult::DecryptionError(text),
+                    _ => BatchResult::Error(text),
+                }
+            }
+            result => result?,
+        };
+        bytes += ITEM_COST_BYTES + result.bytes() + item.reference.len();
+        results.push((result, item.reference));
+        // With a cached key, `run` never waits. Let the other connections of this thread continue.
+        if bytes - yielded_at > INLINE_BODY_BYTES_MAX {
+            yielded_at = bytes;
+            tokio::task::yield_now().await;
+        }
+    }
+    for (name, count) in [("items", results.len()), ("failed_items", failures)] {
+        request
+            .common
+            .add_detail(name, Detail::Text(count.to_string()));
+    }
+    let status = match failures {
+        0 => 200,
+        // Vault reports the failures of a rewrap only in the results.
+        _ if call == TransitOperation::Rewrap => 200,
+        all if all == results.len() => 400,
+        _ => partial_status,
+    };
+    let id = request.common.info.trace.request;
+    let write = move || secret_reply(batch_response(&id, &results));
+    let reply = offload_if_large(bytes, write).await?;
+    Ok(Reply { status, ..reply })
+}
+
+fn take_items(body: &mut TransitRequest) -> Result<Vec<BatchItem>, ApiError> {
+    // Vault ignores these fields in a batch, although the client expects its ciphertexts to be bound to them.
+    if !body.context.is_empty() || !body.associated_data.is_empty() {
+        return Err(invalid_request(
+            "with batch_input, set context and associated_data in each item",
+        ));
+    }
+    match body.batch.take().unwrap_or_default() {
+        items if items.is_empty() => Err(invalid_request("missing batch input to process")),
+        items if items.len() > TRANSIT_BATCH_ITEMS_MAX => {
+            let text = format!("batch_input has more than {TRANSIT_BATCH_ITEMS_MAX} items");
+            Err(ApiError::Unusable(text.into()))
+        }
+        items => Ok(items),
+    }
+}
+
+/// Returns the status for a batch in which only some items fail. It must allow a response body.
+fn partial_failure_status(body: &TransitRequest) -> Result<u16, ApiError> {
+    let Some(requested) = &body.partial_failure_status else {
+        return Ok(400);
+    };
+    let status = weak::unsigned(requested).and_then(|status| u16::try_from(status).ok());
+    status
+        .filter(|status| (200..600).contains(status) && ![204, 205, 304].contains(status))
+        .ok_or_else(|| {
+            invalid_request(
+                "partial_failure_response_code must be an HTTP status that allows a body",
+            )
+        })
+}
+
+fn concerns_only_the_item(error: &ApiError) -> bool {
+    matches!(
+        error,
+        ApiError::Unusable(_)
+            | ApiError::Key(KeyError::NotAuthentic | KeyError::VersionDisabled(_))
+    )
+}

@@ -1,0 +1,274 @@
+//! Handlers of the Vault transit API that use a key. Each parses the request, calls [`Keys`](crate::keys::Keys), and
+//! writes the response.
+//!
+//! Hot path: a request for a single item never waits if the key is cached.
+
+use super::route::TransitOperation;
+use super::{batch, invalid_request, secret_reply};
+use crate::api::context::Api;
+use crate::api::error::ApiError;
+use crate::api::incoming::Body;
+use crate::api::key::parse_body;
+use crate::api::reply::Reply;
+use crate::api::routed_request::RoutedRequest;
+use crate::base::name::KeyName;
+use crate::base::secret::SecretBytes;
+use crate::crypto::random;
+use crate::crypto::version_mark::version_of;
+use crate::keys::{
+    Decrypt, Encrypt, Generate, KeyError, KeyRequest, Permission, Rewrap, UseRequest,
+    offload_if_large,
+};
+use crate::wire::transit::{
+    BatchResult, TransitRequest, ciphertext_response, parse_crypto_request, plaintext_response,
+    weak,
+};
+
+/// Prefix for a KES context that combines Vault's `context` and `associated_data`. Chosen so that no client sends it by
+/// accident.
+const COMBINED_CONTEXT_PREFIX: &[u8] = b"kes:transit:context+associated_data:";
+
+pub(super) async fn encrypt(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    body: Body,
+) -> Result<Reply, ApiError> {
+    let permission = Permission::<Encrypt>::of(&request.common)?;
+    let body = parse_request(body).await?;
+    if body.batch.is_some() {
+        return respond_to_batch(
+            api,
+            request,
+            TransitOperation::Encrypt,
+            body,
+            encrypt_input,
+            |output| ciphertext_result(output.ciphertext),
+        )
+        .await;
+    }
+    let output = api.keys().use_key(permission, encrypt_input(body)?).await?;
+    ciphertext_reply(request, output.ciphertext).await
+}
+
+pub(super) async fn decrypt(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    body: Body,
+) -> Result<Reply, ApiError> {
+    let permission = Permission::<Decrypt>::of(&request.common)?;
+    let body = parse_request(body).await?;
+    if body.batch.is_some() {
+        return respond_to_batch(
+            api,
+            request,
+            TransitOperation::Decrypt,
+            body,
+            decrypt_input,
+            |output| BatchResult::Plaintext(output.plaintext),
+        )
+        .await;
+    }
+    let output = api.keys().use_key(permission, decrypt_input(body)?).await?;
+    let (id, plaintext) = (request.common.info.trace.request, output.plaintext);
+    let bytes = plaintext.expose().len();
+    let write = move || secret_reply(plaintext_response(&id, plaintext.expose()));
+    Ok(offload_if_large(bytes, write).await?)
+}
+
+pub(super) async fn rewrap(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    body: Body,
+) -> Result<Reply, ApiError> {
+    let permission = Permission::<Rewrap>::of(&request.common)?;
+    let body = parse_request(body).await?;
+    if body.batch.is_some() {
+        return respond_to_batch(
+            api,
+            request,
+            TransitOperation::Rewrap,
+            body,
+            rewrap_input,
+            |output| ciphertext_result(output.ciphertext),
+        )
+        .await;
+    }
+    let output = api.keys().use_key(permission, rewrap_input(body)?).await?;
+    ciphertext_reply(request, output.ciphertext).await
+}
+
+pub(super) async fn data_key(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    with_plaintext: bool,
+    body: Body,
+) -> Result<Reply, ApiError> {
+    let permission = Permission::<Generate>::of(&request.common)?;
+    let body = parse_request(body).await?;
+    if body.batch.is_some() {
+        return Err(invalid_request(
+            "batch_input is not supported for data keys; send one request for each",
+        ));
+    }
+    let bits = body.bits.as_ref().map(weak::unsigned);
+    let context = context_of(body);
+    let (plaintext, ciphertext) = match bits {
+        None | Some(Some(256)) => {
+            let key = api.keys().use_key(permission, Generate { context });
+            let key = key.await?;
+            (SecretBytes::new(key.plaintext.to_vec()), key.ciphertext)
+        }
+        Some(Some(bits @ (128 | 512))) => {
+            let drawn = || match bits {
+                128 => random::array::<16>().map(|key| key.to_vec()),
+                _ => random::array::<64>().map(|key| key.to_vec()),
+            };
+            let plaintext = drawn().map_err(|_| KeyError::GenerateFailed)?;
+            let plaintext = SecretBytes::new(plaintext);
+            let encrypt = Encrypt {
+                plaintext: plaintext.clone(),
+                context,
+            };
+            let permission = permission.for_generated_key();
+            let sealed = api.keys().use_key(permission, encrypt).await?;
+            (plaintext, sealed.ciphertext)
+        }
+        Some(_) => return Err(invalid_request("invalid bit length")),
+    };
+    let id = request.common.info.trace.request;
+    let version = version_of(&ciphertext);
+    let plaintext = with_plaintext.then(|| plaintext.expose());
+    Ok(secret_reply(ciphertext_response(
+        &id,
+        version,
+        &ciphertext,
+        plaintext,
+    )))
+}
+
+fn encrypt_input(mut body: TransitRequest) -> Result<Encrypt, ApiError> {
+    let plaintext = body.plaintext.take();
+    Ok(Encrypt {
+        plaintext: plaintext.ok_or_else(|| invalid_request("missing plaintext to encrypt"))?,
+        context: context_of(body),
+    })
+}
+
+fn decrypt_input(mut body: TransitRequest) -> Result<Decrypt, ApiError> {
+    Ok(Decrypt {
+        ciphertext: ciphertext_of(&mut body)?,
+        context: context_of(body),
+    })
+}
+
+fn rewrap_input(mut body: TransitRequest) -> Result<Rewrap, ApiError> {
+    Ok(Rewrap {
+        ciphertext: ciphertext_of(&mut body)?,
+        context: context_of(body),
+    })
+}
+
+/// Runs the operation `R` for each item of the batch in `body`. `input` converts an item, and `result` its output.
+async fn respond_to_batch<'r, R>(
+    api: &Api,
+    request: &'r RoutedRequest<'r>,
+    call: TransitOperation,
+    body: TransitRequest,
+    input: fn(TransitRequest) -> Result<R, ApiError>,
+    result: fn(R::Output) -> BatchResult,
+) -> Result<Reply, ApiError>
+where
+    R: UseRequest + KeyRequest<Target<'r> = KeyName<'r>>,
+{
+    let run = async |item| {
+        let input = input(validate_request(item)?)?;
+        let permission = Permission::<R>::of(&request.common)?;
+        Ok(result(api.keys().use_key(permission, input).await?))
+    };
+    // Box the future, so that it doesn't enlarge the future of requests for a single item.
+    Box::pin(batch::respond(request, call, body, run)).await
+}
+
+fn ciphertext_result(ciphertext: Vec<u8>) -> BatchResult {
+    BatchResult::Ciphertext(version_of(&ciphertext), ciphertext)
+}
+
+async fn ciphertext_reply(
+    request: &RoutedRequest<'_>,
+    ciphertext: Vec<u8>,
+) -> Result<Reply, ApiError> {
+    let id = request.common.info.trace.request;
+    let bytes = ciphertext.len();
+    let version = version_of(&ciphertext);
+    let write = move || Reply::json(ciphertext_response(&id, version, &ciphertext, None));
+    Ok(offload_if_large(bytes, write).await?)
+}
+
+async fn parse_request(body: Body) -> Result<TransitRequest, ApiError> {
+    validate_request(parse_body(body, parse_crypto_request).await?)
+}
+
+/// Returns `request`, or an error if it is malformed or uses an unsupported feature.
+fn validate_request(request: TransitRequest) -> Result<TransitRequest, ApiError> {
+    if let Some(fault) = request.fault {
+        return Err(invalid_request(fault));
+    }
+    match request.key_version.as_ref().map(weak::unsigned) {
+        None | Some(Some(0)) => Ok(request),
+        Some(_) => Err(invalid_request(
+            "key_version is not supported; the latest version is always used",
+        )),
+    }
+}
+
+/// Takes the ciphertext out of `request`, and checks that its key version matches its `vault:vN:` prefix.
+fn ciphertext_of(request: &mut TransitRequest) -> Result<Vec<u8>, ApiError> {
+    let ciphertext = request.ciphertext.take();
+    let (version, ciphertext) =
+        ciphertext.ok_or_else(|| invalid_request("missing ciphertext to decrypt"))?;
+    match version == version_of(&ciphertext) {
+        true => Ok(ciphertext),
+        false => Err(KeyError::NotAuthentic.into()),
+    }
+}
+
+/// Combines Vault's `context` and `associated_data` into one KES context. If only one is set, it is used unchanged, so
+/// that the KES API can decrypt the same ciphertext.
+fn context_of(request: TransitRequest) -> Vec<u8> {
+    let (context, associated) = (request.context, request.associated_data);
+    match (context.is_empty(), associated.is_empty()) {
+        (_, true) => context,
+        (true, false) => associated,
+        (false, false) => {
+            let length = u64::try_from(context.len()).unwrap_or(u64::MAX);
+            [
+                COMBINED_CONTEXT_PREFIX,
+                &length.to_be_bytes(),
+                &context,
+                &associated,
+            ]
+            .concat()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn context(context: &str, associated: &str) -> Vec<u8> {
+        context_of(TransitRequest {
+            context: context.into(),
+            associated_data: associated.into(),
+            ..TransitRequest::default()
+        })
+    }
+
+    #[test]
+    fn combined_contexts_do_not_collide() {
+        assert_eq!(context("ab", ""), b"ab");
+        assert_eq!(context("", "ab"), b"ab");
+        assert_ne!(context("ab", "c"), context("a", "bc"));
+        assert_ne!(context("ab", "c"), context("abc", ""));
+    }
+}

@@ -1,0 +1,143 @@
+//! Items and results of Vault transit requests with `batch_input`.
+
+use std::fmt::{Display, Write as _};
+
+use serde::de::MapAccess;
+use serde_json::Value;
+
+use super::{PREFIX, TransitRequest, encode_envelope, encoded_length};
+use crate::base::base64;
+use crate::base::secret::SecretBytes;
+use crate::wire::object::{self, Members, is_field};
+
+/// Buffer space for the field names and the key version of one result.
+const RESULT_BYTES: usize = 96;
+
+/// One item of `batch_input`.
+#[derive(Default)]
+pub struct BatchItem {
+    /// The fields that a request for a single item has too.
+    pub request: TransitRequest,
+    /// Text that the result repeats, so that the client can match the result with the item.
+    pub reference: String,
+}
+
+impl<'de> Members<'de> for BatchItem {
+    fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
+        if is_field(name, "reference") {
+            self.reference = object::text(map)?;
+            return Ok(true);
+        }
+        self.request.read_item_field(name, map)
+    }
+}
+
+/// The result of one item of a batch.
+pub enum BatchResult {
+    /// A key version and a ciphertext of that version.
+    Ciphertext(u32, Vec<u8>),
+    /// A decrypted plaintext.
+    Plaintext(SecretBytes),
+    /// The error message for an invalid item.
+    Error(String),
+    /// The error message for an item that can't be decrypted. As in Vault, the result also has an empty plaintext.
+    DecryptionError(String),
+}
+
+impl BatchResult {
+    /// Returns the length of the ciphertext, plaintext or message in bytes.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Ciphertext(_, ciphertext) => ciphertext.len(),
+            Self::Plaintext(plaintext) => plaintext.expose().len(),
+            Self::Error(text) | Self::DecryptionError(text) => text.len(),
+        }
+    }
+}
+
+/// Encodes a response with one result and its reference for each item. `request` is the request ID.
+pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)]) -> Vec<u8> {
+    let quote = |text: &str| Value::from(text).to_string();
+    let bytes = results.iter().map(|(result, reference)| {
+        let value = match result {
+            BatchResult::Ciphertext(_, ciphertext) => encoded_length(ciphertext),
+            BatchResult::Plaintext(plaintext) => encoded_length(plaintext.expose()),
+            BatchResult::Error(error) | BatchResult::DecryptionError(error) => quote(error).len(),
+        };
+        RESULT_BYTES + value + quote(reference).len()
+    });
+    encode_envelope(request, RESULT_BYTES + bytes.sum::<usize>(), |text| {
+        text.push_str(r#"{"batch_results":["#);
+        for (index, (result, reference)) in results.iter().enumerate() {
+            text.push_str(if index == 0 { "{" } else { ",{" });
+            // Writing to a String cannot fail.
+            match result {
+                BatchResult::Ciphertext(version, ciphertext) => {
+                    let _ = write!(
+                        text,
+                        r#""key_version":{version},"ciphertext":"{PREFIX}{version}:"#
+                    );
+                    base64::encode_into(ciphertext, text);
+                    text.push('"');
+                }
+                BatchResult::Plaintext(plaintext) => {
+                    text.push_str(r#""plaintext":""#);
+                    base64::encode_into(plaintext.expose(), text);
+                    text.push('"');
+                }
+                BatchResult::Error(error) => {
+                    let _ = write!(text, r#""error":{}"#, quote(error));
+                }
+                BatchResult::DecryptionError(error) => {
+                    let _ = write!(text, r#""plaintext":"","error":{}"#, quote(error));
+                }
+            }
+            let _ = write!(text, r#","reference":{}}}"#, quote(reference));
+        }
+        text.push_str("]}");
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::base::limits::TRANSIT_BATCH_ITEMS_MAX;
+    use crate::wire::transit::parse_crypto_request;
+
+    #[test]
+    fn the_number_of_stored_items_is_limited_and_batches_do_not_nest() {
+        let item = json!({ "batch_input": [{}], "reference": "r" });
+        let body = json!({ "batch_input": vec![item; 2 * TRANSIT_BATCH_ITEMS_MAX] }).to_string();
+        let items = parse_crypto_request(body.as_bytes())
+            .expect("a request")
+            .batch;
+        let items = items.expect("a batch");
+        assert_eq!(items.len(), TRANSIT_BATCH_ITEMS_MAX + 1);
+        assert!(items[0].request.batch.is_none());
+        assert_eq!(items[0].reference, "r");
+    }
+
+    #[test]
+    fn references_and_errors_stay_text() {
+        let results = [
+            (
+                BatchResult::Ciphertext(u32::MAX, b"hi".to_vec()),
+                "\"\n".repeat(500),
+            ),
+            (
+                BatchResult::Plaintext(SecretBytes::new(b"ab".to_vec())),
+                String::new(),
+            ),
+            (BatchResult::Error("a\"b".to_owned()), "c".to_owned()),
+        ];
+        let response: Value = serde_json::from_slice(&batch_response(&7, &results)).expect("JSON");
+        let expected = json!([
+            { "key_version": u32::MAX, "ciphertext": "vault:v4294967295:aGk=", "reference": results[0].1 },
+            { "plaintext": "YWI=", "reference": "" },
+            { "error": "a\"b", "reference": "c" },
+        ]);
+        assert_eq!(response["data"]["batch_results"], expected);
+    }
+}

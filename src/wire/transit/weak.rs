@@ -1,0 +1,119 @@
+//! Decodes values as leniently as Vault, whose command line sends every value as text.
+
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+use crate::base::duration::GoDuration;
+
+const SECONDS_PER_DAY: u64 = 24 * 3600;
+
+/// Converts a number or a decimal text. Returns `None` for other values. `null` and the empty text are 0.
+pub fn unsigned(value: &Value) -> Option<u64> {
+    match value {
+        Value::Null => Some(0),
+        Value::String(text) if text.is_empty() => Some(0),
+        Value::String(text) => text.parse().ok(),
+        value => value.as_u64(),
+    }
+}
+
+/// Converts a duration to seconds: a number of seconds, a number of days such as `90d`, or a Go duration such as `1h30m`.
+/// Returns `None` for other values.
+pub fn seconds(value: &Value) -> Option<u64> {
+    unsigned(value).or_else(|| {
+        let text = value.as_str()?;
+        match text.strip_suffix('d') {
+            Some(days) => days.parse::<u64>().ok()?.checked_mul(SECONDS_PER_DAY),
+            None => Some(GoDuration::parse(text)?.to_std()?.as_secs()),
+        }
+    })
+}
+
+/// Converts a boolean, a number, or a text that Go's `strconv.ParseBool` accepts. Returns `None` for other values.
+fn boolean(value: &Value) -> Option<bool> {
+    match value {
+        Value::Bool(value) => Some(*value),
+        Value::Number(number) => number.as_i64().map(|number| number != 0),
+        Value::String(text) => match text.as_str() {
+            "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
+            "" | "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Deserializes a field with `convert`, and `null` as `None`. `expected` describes valid values.
+fn field<'de, D: Deserializer<'de>, T>(
+    value: D,
+    convert: fn(&Value) -> Option<T>,
+    expected: &str,
+) -> Result<Option<T>, D::Error> {
+    let convert =
+        |value| convert(&value).ok_or_else(|| D::Error::custom(format!("expected {expected}")));
+    Option::<Value>::deserialize(value)?
+        .map(convert)
+        .transpose()
+}
+
+/// Deserializes a boolean field, for use with `deserialize_with`.
+pub(super) fn boolean_field<'de, D: Deserializer<'de>>(value: D) -> Result<Option<bool>, D::Error> {
+    field(value, boolean, "true or false")
+}
+
+/// Deserializes a field with a number that is not negative, for use with `deserialize_with`.
+pub(super) fn unsigned_field<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
+    field(value, unsigned, "a number that is not negative")
+}
+
+/// Deserializes a duration field as seconds, for use with `deserialize_with`.
+pub(super) fn seconds_field<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
+    field(value, seconds, "a duration such as 3600, 90m or 30d")
+}
+
+/// Deserializes a field with a list of texts or one comma-separated text, for use with `deserialize_with`.
+pub(super) fn list_field<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<String>, D::Error> {
+    let list = |value: &Value| match value {
+        Value::String(text) => Some(text.split_terminator(',').map(str::to_owned).collect()),
+        value => Vec::deserialize(value).ok(),
+    };
+    field(value, list, "a list of names").map(Option::unwrap_or_default)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn durations_are_seconds_days_or_go_durations() {
+        for (value, expected) in [
+            (json!(7300), Some(7300)),
+            (json!("3600"), Some(3600)),
+            (json!("90d"), Some(90 * SECONDS_PER_DAY)),
+            (json!("24h0m0s"), Some(SECONDS_PER_DAY)),
+            (json!("1.5h"), Some(5400)),
+            (json!(""), Some(0)),
+            (json!("4294967296h"), None),
+            (json!("-1h"), None),
+            (json!("h"), None),
+            (json!("d"), None),
+            (json!(true), None),
+        ] {
+            assert_eq!(seconds(&value), expected, "{value}");
+        }
+    }
+
+    #[test]
+    fn booleans_can_be_text_or_numbers() {
+        for value in [json!(true), json!("true"), json!("T"), json!("1"), json!(1)] {
+            assert_eq!(boolean(&value), Some(true), "{value}");
+        }
+        for value in [json!(false), json!("False"), json!(""), json!(0)] {
+            assert_eq!(boolean(&value), Some(false), "{value}");
+        }
+        assert_eq!(boolean(&json!("yes")), None);
+    }
+}
