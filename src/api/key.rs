@@ -180,6 +180,7 @@ async fn ciphertext_reply(ciphertext: Vec<u8>) -> Result<Reply, ApiError> {
     Ok(offload_if_large(bytes, write).await?)
 }
 
-fn secret_reply(body: Vec<u8>) -> Reply {
+/// Returns a JSON response whose `body` is wiped after it was sent.
+pub(super) fn secret_reply(body: Vec<u8>) -> Reply {
     Reply::secret_json(SecretBytes::new(body))
 }

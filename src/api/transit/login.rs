@@ -86,10 +86,10 @@ pub(super) async fn create_token(
         let child = ChildToken::issue(&key, expires_at);
         return Ok(token_reply(request, child.expose(), identity));
     }
-    // Only an API key can sign. The placeholder for a certificate grants nothing on its own, and a child token can stand
-    // in for a token that would outlive it.
-    match seconds_left(parent) {
-        Some(left) if left > seconds => Err(invalid_request(
+    // Only an API key can sign. Other clients get their current token back: the placeholder for a certificate grants
+    // nothing on its own, and a child token is acceptable if it expires within the requested lifetime.
+    match ChildToken::verify(parent) {
+        Some(child) if seconds_left(&child) > seconds => Err(invalid_request(
             "a child token cannot create a token that expires earlier; use the API key as the token",
         )),
         _ => Ok(token_reply(request, parent, identity)),
@@ -127,20 +127,19 @@ fn current_token<'a>(request: &RoutedRequest<'a>) -> &'a str {
     token.unwrap_or(CERTIFICATE_TOKEN)
 }
 
-/// Returns the remaining lifetime of `token` in seconds, or `None` if it never expires. The result is never 0, which
-/// clients would take for an unlimited lifetime.
-fn seconds_left(token: &str) -> Option<u64> {
-    let left = ChildToken::verify(token)?
-        .expires_at
-        .saturating_sub(Timestamp::now().seconds);
-    Some(left.max(1).unsigned_abs())
+/// Returns the remaining lifetime of `token` in seconds. The result is never 0, which clients would take for an unlimited
+/// lifetime.
+fn seconds_left(token: &ChildToken) -> u64 {
+    let left = token.expires_at.saturating_sub(Timestamp::now().seconds);
+    left.max(1).unsigned_abs()
 }
 
 /// Handles `auth/token/lookup-self`, which reports the client's token and identity.
 pub(super) async fn lookup_self(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let identity = require_known_identity(api, request).await?;
     let token = current_token(request);
-    let expiry = ChildToken::verify(token).map(|child| Timestamp {
+    let child = ChildToken::verify(token);
+    let expiry = child.as_ref().map(|child| Timestamp {
         seconds: child.expires_at,
         ..Timestamp::ZERO
     });
@@ -158,7 +157,7 @@ pub(super) async fn lookup_self(api: &Api, request: &RoutedRequest<'_>) -> Resul
         "path": "auth/token/create",
         "policies": ["default"],
         "renewable": false,
-        "ttl": seconds_left(token).unwrap_or(0),
+        "ttl": child.as_ref().map_or(0, seconds_left),
         "type": "batch",
     });
     let id = &request.common.info.trace.request;
@@ -193,7 +192,9 @@ fn token_reply(request: &RoutedRequest<'_>, token: &str, identity: &Identity) ->
         &request.common.info.trace.request,
         token,
         identity.as_str(),
-        seconds_left(token).unwrap_or(TOKEN_LEASE_SECONDS),
+        ChildToken::verify(token)
+            .as_ref()
+            .map_or(TOKEN_LEASE_SECONDS, seconds_left),
     );
     secret_reply(answer)
 }

@@ -22,17 +22,20 @@ use super::context::Api;
 use super::dispatch::{FrontEndOperation, dispatch};
 use super::error::ApiError;
 use super::incoming::{Body, BodyReceiver, Client, RequestHead};
+use super::key::secret_reply;
 use super::reply::Reply;
 use super::route::{self as kes_route, Route, RouteMatch, index_of};
 use super::routed_request::RoutedRequest;
 use crate::access::{Access, Peer};
 use crate::base::limits::TRANSIT_BODY_BYTES_MAX;
-use crate::base::secret::SecretBytes;
 use crate::telemetry::metrics::Rejection;
 use crate::wire::transit::{data_response, parse_settings, weak};
 
 /// Maximum body size of key settings and logins.
 const SETTINGS_BYTES_MAX: usize = 4096;
+
+/// Additional body size for requests with a ciphertext, so that the largest accepted plaintext can be decrypted again.
+const CIPHERTEXT_EXTRA_BYTES: usize = 4096;
 
 /// Finds the Vault route for a request. Returns `None` if the path belongs to another API, and `Some(None)` for an
 /// unsupported Vault path.
@@ -105,9 +108,8 @@ fn requires_certificate(api: &Api) -> bool {
 impl FrontEndOperation for TransitOperation {
     fn body_bytes_max(self, _route: &Route) -> usize {
         match self {
-            Self::Encrypt | Self::Decrypt | Self::Rewrap | Self::DataKey { .. } => {
-                TRANSIT_BODY_BYTES_MAX
-            }
+            Self::Encrypt | Self::DataKey { .. } => TRANSIT_BODY_BYTES_MAX,
+            Self::Decrypt | Self::Rewrap => TRANSIT_BODY_BYTES_MAX + CIPHERTEXT_EXTRA_BYTES,
             Self::CreateKey | Self::ConfigureKey | Self::LogInByRole | Self::CreateToken => {
                 SETTINGS_BYTES_MAX
             }
@@ -130,7 +132,12 @@ impl FrontEndOperation for TransitOperation {
         body: Body,
     ) -> Result<Reply, ApiError> {
         if matches!(body, Body::TooLarge) {
-            return Err(ApiError::BodyTooLarge(self.body_bytes_max(request.route)));
+            // An aborted upload is reported as `TooLarge` too, and a route with the limit 0 ignores its body.
+            let limit = self.body_bytes_max(request.route);
+            let declared = request.head.body_bytes;
+            if limit > 0 && declared.is_none_or(|bytes| bytes > limit as u64) {
+                return Err(ApiError::BodyTooLarge(limit));
+            }
         }
         // Public routes return no secrets, and clients that are configured to wrap responses call them too.
         if wants_wrapped_response(request.head) && self.access() != Some(Access::Public) {
@@ -176,7 +183,7 @@ fn no_content() -> Reply {
     }
 }
 
-/// Returns whether the client asks for a one-time token instead of the response.
+/// Returns whether the client requests response wrapping, which replaces the response with a one-time token.
 fn wants_wrapped_response(head: &RequestHead<'_>) -> bool {
     let is_set = |ttl: &[u8]| weak::seconds(&String::from_utf8_lossy(ttl).into()) != Some(0);
     head.headers
@@ -193,10 +200,6 @@ fn settings<T: DeserializeOwned + Default>(body: Body) -> Result<T, ApiError> {
 
 fn invalid_request(text: &'static str) -> ApiError {
     ApiError::Unusable(text.into())
-}
-
-fn secret_reply(body: Vec<u8>) -> Reply {
-    Reply::secret_json(SecretBytes::new(body))
 }
 
 /// Wraps `data` in a Vault response. `data` must not be secret, because the buffer is not wiped.
