@@ -39,8 +39,14 @@ async fn a_scheduled_deletion_can_be_cancelled_or_is_rejected() {
             assert_eq!(left.div_ceil(24 * 3600), days, "{told}");
             assert_eq!(told["PendingWindowInDays"], days, "{told}");
             let body = json!({"KeyId": "k"});
+            let state = async || {
+                admin.send(server.port, "DescribeKey", &body).await.json()["KeyMetadata"]["KeyState"].clone()
+            };
+            assert_eq!(state().await, "PendingDeletion");
             let answer = admin.send(server.port, "CancelKeyDeletion", &body).await;
             assert_eq!(answer.status, 200, "{}", answer.text());
+            assert_eq!(state().await, "Disabled");
+            send_ok(&dial, "PUT", "/v1/key/enable/k", &Value::Null).await;
         } else {
             assert_eq!(answer.status, 400, "{told}");
             assert_eq!(told["__type"], "KMSInvalidStateException", "{told}");

@@ -7,7 +7,8 @@ use crate::lock_outs::cluster_with_all_apis;
 
 const KEY: &str = "predefined-key";
 
-async fn expect(
+/// Sends a request, asserts its status and returns the body.
+pub(crate) async fn expect(
     client: &AwsClient,
     port: u16,
     operation: &str,
@@ -96,15 +97,6 @@ async fn rejections_name_their_cause() {
         expect(&admin, port, "ListKeys", &json!({}), 200).await,
         keys
     );
-    expect(
-        &admin,
-        port,
-        "CreateKey",
-        &json!({ "Description": "backups" }),
-        200,
-    )
-    .await;
-    server.until_logged(&["without the description"]);
 
     let foreign = json!({ "CiphertextBlob": "AQIDBA==" });
     for (client, exception) in [

@@ -62,7 +62,7 @@ impl KeyClient {
             _ if !group.is_valid(step) => None,
             Api::Kes => None,
             Api::Transit => transit_change(&name, step),
-            Api::Aws => self.aws_change(group, &name, step),
+            Api::Aws => self.aws_change(&name, step),
         };
         let request = request.unwrap_or_else(|| kes_change(group, &name, step));
         self.send(node, &request).await
@@ -160,7 +160,7 @@ impl KeyClient {
         }
     }
 
-    fn aws_change(&self, group: &KeyGroup, name: &str, step: Step) -> Option<Request> {
+    fn aws_change(&self, name: &str, step: Step) -> Option<Request> {
         let operation = match step {
             Step::Delete(_) => "ScheduleKeyDeletion",
             Step::Rotate(_) => "RotateKeyOnDemand",
@@ -168,11 +168,7 @@ impl KeyClient {
             Step::Setting(_, SettingChange::Enable) => "EnableKey",
             Step::Setting(_, SettingChange::RotateEvery(0)) => "DisableKeyRotation",
             Step::Setting(_, SettingChange::RotateEvery(_)) => "EnableKeyRotation",
-            Step::Restore(of, place, RestoreMode::OriginalName)
-                if group.is_last_removed(of, place) =>
-            {
-                "CancelKeyDeletion"
-            }
+            Step::Restore(_, _, RestoreMode::Disabled) => "CancelKeyDeletion",
             _ => return None,
         };
         Some(self.aws.request(operation, &json!({ "KeyId": name })))

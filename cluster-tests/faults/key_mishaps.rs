@@ -10,7 +10,7 @@ use super::operator::OperatedCluster;
 use super::rounds::heal;
 use super::test_cluster::{NODES, TestCluster};
 use crate::harness::key_group::ChangeResult;
-use crate::harness::key_model::{RestoreMode, Step, VersionChange};
+use crate::harness::key_model::{RestoreMode, SettingChange, Step, VersionChange};
 use crate::harness::proxy::LinkMode;
 use crate::harness::rng::Rng;
 use crate::harness::volume::DiskCopy;
@@ -22,7 +22,10 @@ const LOST_CHANGES: usize = 45;
 /// Steps that delete a key for good, and the steps that undo all but the last of them.
 const KEY_PURGE: (&[Step], &[Step]) = (
     &[Step::Delete("a"), Step::Purge("a", 0)],
-    &[Step::Restore("a", 0, RestoreMode::OriginalName)],
+    &[
+        Step::Restore("a", 0, RestoreMode::OriginalName),
+        Step::Setting("a", SettingChange::Enable),
+    ],
 );
 
 /// Steps that delete the first version of a key for good, and the steps that undo all but the last of them.

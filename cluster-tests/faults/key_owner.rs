@@ -17,7 +17,7 @@ use super::test_cluster::NODES;
 use crate::harness::aws::AwsClient;
 use crate::harness::http::ClientSettings;
 use crate::harness::key_group::{ChangeResult, KeyGroup};
-use crate::harness::key_model::{NAMES, Origin, Step};
+use crate::harness::key_model::{NAMES, Origin, RestoreMode, Step};
 use crate::harness::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::rotation::{send, version_of};
@@ -146,6 +146,15 @@ impl KeyOwner {
         let of = step.changed_name().expect("a change of a key");
         let removed = self.client.removed_keys(node, &group.name(of)).await?;
         expect_allowed(node, group.record_removed_keys(of, &removed));
+        // AWS KMS restores only the key that was removed last, and leaves it disabled.
+        let step = match (api, step) {
+            (Api::Aws, Step::Restore(of, place, RestoreMode::OriginalName))
+                if group.is_valid(step) && group.is_last_removed(of, place) =>
+            {
+                Step::Restore(of, place, RestoreMode::Disabled)
+            }
+            _ => step,
+        };
         let (result, count) = match self.client.change(node, api, group, step).await {
             Some(Ok(_)) => (ChangeResult::Done, &mut self.statistics.changes),
             Some(Err(text)) => (

@@ -9,7 +9,12 @@ use syn::visit::Visit;
 const NEVER_FORWARDED: &[(&str, &str)] = &[
     ("create", "it calls `change`"),
     ("delete", "it calls `change`"),
+    ("find_alias", "only a keystore with `has_versions` needs it"),
     ("get_all", "only a keystore with `has_versions` needs it"),
+    (
+        "list_aliases",
+        "only a keystore with `has_versions` needs it",
+    ),
     (
         "list_deleted",
         "only a keystore with `has_versions` needs it",

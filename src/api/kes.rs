@@ -14,10 +14,11 @@ use super::route::{Operation, ROUTES, Route, RouteMatch, find};
 use super::route_list::{FrontEnd, ListedRoute};
 use super::routed_request::RoutedRequest;
 use super::{
-    aws_secrets, backup, cluster, cluster_id, identity, key, lifecycle, log, log_level, policy,
-    status, unseal,
+    aws_secrets, backup, cluster, cluster_id, dotted_names, identity, key, lifecycle, log,
+    log_level, policy, status, unseal,
 };
 use crate::access::Access;
+use crate::base::name::has_dots;
 use crate::keys;
 use crate::telemetry::metrics::Rejection;
 
@@ -155,6 +156,11 @@ impl FrontEndOperation for Operation {
         body: Body,
     ) -> Result<Reply, ApiError> {
         cluster_id::check(api, request.head)?;
+        if let Self::Key(operation) = self
+            && has_dots(request.resource())
+        {
+            Box::pin(dotted_names::check(api, request, operation)).await?;
+        }
         // The futures of the frequent operations are small, so they are not boxed.
         match self {
             Self::Key(operation) => match operation {

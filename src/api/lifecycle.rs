@@ -1,20 +1,21 @@
 //! Handlers of the key lifecycle routes under `/v1/key/`: schedule rotation, disable, enable, remove, restore, purge,
-//! and list removed keys.
+//! edit, and list removed keys.
 
 use super::context::Api;
 use super::error::ApiError;
 use super::incoming::Body;
 use super::reply::Reply;
 use super::routed_request::RoutedRequest;
-use crate::base::name::KeyName;
+use crate::base::name::is_valid_name;
 use crate::keys::{
-    self, Deleted, Disable, Enable, ListDeleted, Permission, Purge, PurgePrecondition, Remove,
-    Restore, RestoreHow, Schedule,
+    self, Deleted, Disable, Edit, Enable, ListDeleted, Permission, Purge, PurgePrecondition,
+    Remove, Restore, RestoreHow, Schedule,
 };
+use crate::machine::KeyEdit;
 use crate::wire::go_json::to_go_json;
 use crate::wire::key::{
-    DeletedKeyDescription, DeletedKeyList, KeyPurgeResponse, KeyVersionChangeRequest,
-    RestorableVersion, RestoreOrPurgeRequest, RotationScheduleRequest,
+    DeletedKeyDescription, DeletedKeyList, KeyEditRequest, KeyPurgeResponse,
+    KeyVersionChangeRequest, RestorableVersion, RestoreOrPurgeRequest, RotationScheduleRequest,
 };
 
 /// Responds to a request for a key lifecycle operation.
@@ -64,6 +65,18 @@ pub(super) async fn handle_operation(
             };
             let pending = keys.change(permission, purge).await?.unwiped_nodes;
             return Ok(Reply::json(to_go_json(&KeyPurgeResponse { pending })));
+        }
+        keys::Operation::Edit => {
+            let permission = Permission::of(request)?;
+            let body: KeyEditRequest = parse_body(body)?;
+            let edit = KeyEdit {
+                description: body.description,
+                removed_tags: body.remove_tags,
+                tags: body.tags,
+                is_protected: body.deletion_allowed.map(|is_allowed| !is_allowed),
+                rotate_every: None,
+            };
+            keys.change(permission, Edit(edit)).await?;
         }
         _ => return list(api, request).await,
     }
@@ -121,9 +134,9 @@ fn parse_restore(request: RestoreOrPurgeRequest) -> Result<Restore, ApiError> {
     let how = match (request.to, request.add, request.hmac) {
         (None, false, false) => RestoreHow::OriginalName,
         (None, true, gives_hmac) => RestoreHow::AddToKey { gives_hmac },
-        (Some(to), false, false) => match KeyName::parse(&to) {
-            Some(_) => RestoreHow::As(to),
-            None => return Err(keys::KeyError::InvalidName(to).into()),
+        (Some(to), false, false) => match is_valid_name(&to) {
+            true => RestoreHow::As(to),
+            false => return Err(keys::KeyError::InvalidName(to).into()),
         },
         _ => return Err(ApiError::InvalidBody),
     };

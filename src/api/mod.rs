@@ -11,6 +11,7 @@ mod cluster_id;
 mod context;
 pub mod deadline;
 mod dispatch;
+mod dotted_names;
 mod drain;
 mod error;
 mod error_reply;

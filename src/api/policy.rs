@@ -15,7 +15,7 @@ use crate::authz::pattern::Pattern;
 use crate::authz::policy::Policy;
 use crate::authz::policy_set::{Origin, PolicySet};
 use crate::base::identity::Identity;
-use crate::base::name::{ListPattern, is_valid_name};
+use crate::base::name::{ListPattern, has_dots, is_valid_name};
 use crate::base::printable::is_deceptive;
 use crate::cluster::{AssignedIdentities, PolicyAdmin};
 use crate::keys::offload_if_large;
@@ -190,9 +190,9 @@ pub(super) fn rules(patterns: &[Pattern]) -> Patterns {
 
 /// Parses the pattern of a list request.
 pub(super) fn pattern<'a>(request: &'a RoutedRequest<'_>) -> Result<ListPattern<'a>, ApiError> {
-    // Only key listings support continuation tokens.
+    // Only key listings support continuation tokens and dots.
     ListPattern::parse(request.resource())
-        .filter(|pattern| !pattern.is_token())
+        .filter(|pattern| !pattern.is_token() && !has_dots(pattern.prefix))
         .ok_or_else(|| ApiError::InvalidPattern(request.resource().to_owned()))
 }
 

@@ -19,6 +19,9 @@ const ASSIGN_BODY_BYTES_MAX: usize = 1 << 10;
 /// Maximum body size of a key lifecycle request, such as disable or restore.
 const CHANGE_BYTES_MAX: usize = 4096;
 
+/// Maximum size of a request body with the description and the tags of a key.
+const EDIT_BYTES_MAX: usize = 64 << 10;
+
 /// Maximum size of a root key share as text, including any surrounding whitespace.
 const KEY_SHARE_BYTES_MAX: usize = 256;
 
@@ -199,7 +202,7 @@ const fn policy_route(
 }
 
 /// All routes. The most frequently called ones come first.
-pub(super) static ROUTES: [Route; 57] = [
+pub(super) static ROUTES: [Route; 58] = [
     key_route(keys::Operation::Decrypt, "PUT", BODY_BYTES_MAX),
     key_route(keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
     key_route(keys::Operation::Encrypt, "PUT", BODY_BYTES_MAX),
@@ -218,6 +221,7 @@ pub(super) static ROUTES: [Route; 57] = [
     key_route(keys::Operation::Restore, "PUT", CHANGE_BYTES_MAX),
     key_route(keys::Operation::Purge, "PUT", CHANGE_BYTES_MAX),
     key_route(keys::Operation::ListDeleted, "GET", 0),
+    key_route(keys::Operation::Edit, "PUT", EDIT_BYTES_MAX),
     Route {
         access: Access::Public,
         ..server_route(Operation::Version, "/version", 10, false)

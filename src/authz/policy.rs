@@ -64,7 +64,7 @@ fn key_name_at(path: &str) -> Option<usize> {
 
 /// Operations that an allow rule must name explicitly. Wildcard rules such as `/v1/key/*` don't grant them, because
 /// those rules may predate the operations.
-const EXPLICIT_ONLY_OPERATIONS: [&[u8]; 9] = [
+const EXPLICIT_ONLY_OPERATIONS: [&[u8]; 10] = [
     b"/v1/key/rotate",
     b"/v1/key/rewrap",
     b"/v1/key/schedule",
@@ -74,6 +74,7 @@ const EXPLICIT_ONLY_OPERATIONS: [&[u8]; 9] = [
     b"/v1/key/restore",
     b"/v1/key/purge",
     b"/v1/key/deleted",
+    b"/v1/key/edit",
 ];
 
 /// Returns whether any of the given allow rules grants access to `path`.

@@ -2,6 +2,7 @@
 //!
 //! A name is validated once, when it enters the program. After that, its type guarantees that it is valid.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -12,18 +13,29 @@ const NAME_BYTES_MAX: usize = 80;
 ///
 /// A valid name has 1 to 80 bytes of `0-9 A-Z a-z - _`, doesn't start or end with `-`, and is not just `_`.
 pub fn is_valid_name(name: &str) -> bool {
+    is_valid_key_name(name) && !has_dots(name)
+}
+
+/// Returns whether a key can have this name: a [valid name](is_valid_name) that may also have dots, except at its start
+/// and end.
+pub fn is_valid_key_name(name: &str) -> bool {
     let bytes = name.as_bytes();
     !bytes.is_empty()
         && bytes.len() <= NAME_BYTES_MAX
         && name != "_"
         && bytes.iter().all(|&byte| is_name_byte(byte))
-        && bytes.first() != Some(&b'-')
-        && bytes.last() != Some(&b'-')
+        && !matches!(bytes.first(), Some(b'-' | b'.'))
+        && !matches!(bytes.last(), Some(b'-' | b'.'))
 }
 
-/// Returns whether `byte` may occur in a name.
+/// Returns whether `name` contains a dot. Vault allows such key names, but MinIO KES and most keystores don't.
+pub fn has_dots(name: &str) -> bool {
+    name.contains('.')
+}
+
+/// Returns whether `byte` may occur in a key name.
 fn is_name_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_'
+    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.')
 }
 
 /// Returns whether `name` belongs to a metadata entry, which this program stores in a keystore next to the keys.
@@ -39,12 +51,17 @@ pub struct KeyName<'a>(&'a str);
 impl<'a> KeyName<'a> {
     /// Parses `name`. Returns `None` if it is empty, too long or has invalid characters.
     pub fn parse(name: &'a str) -> Option<Self> {
-        is_valid_name(name).then_some(Self(name))
+        is_valid_key_name(name).then_some(Self(name))
     }
 
     /// Returns the name as text.
     pub fn as_str(self) -> &'a str {
         self.0
+    }
+
+    /// Returns the name under which an external keystore stores this key. See [`entry_name`].
+    pub fn to_entry_name(self) -> OwnedKeyName {
+        OwnedKeyName(entry_name(self.0).into())
     }
 }
 
@@ -74,6 +91,40 @@ impl From<KeyName<'_>> for OwnedKeyName {
     fn from(name: KeyName<'_>) -> Self {
         Self(name.0.into())
     }
+}
+
+/// Separates the name from the positions of its dots in the name of a keystore entry.
+const DOTS_SEPARATOR: &str = "--dots";
+
+/// Returns the name under which an external keystore stores the key `name`.
+///
+/// Dots become hyphens, and a hexadecimal bit mask of their positions is appended: `orders.eu` is stored as
+/// `orders-eu--dots40-`. No key name ends in a hyphen, so two keys never share an entry.
+pub fn entry_name(name: &str) -> Cow<'_, str> {
+    if !has_dots(name) || !is_valid_key_name(name) {
+        return Cow::Borrowed(name);
+    }
+    let dots = name
+        .match_indices('.')
+        .fold(0_u128, |dots, (position, _)| dots | 1 << position);
+    format!("{}{DOTS_SEPARATOR}{dots:x}-", name.replace('.', "-")).into()
+}
+
+/// Reverses [`entry_name`]. Returns `None` unless `entry` stores a key whose name has dots.
+pub fn dotted_name_of_entry(entry: &str) -> Option<String> {
+    let (hyphenated, dots) = entry.strip_suffix('-')?.rsplit_once(DOTS_SEPARATOR)?;
+    let dots = u128::from_str_radix(dots, 16).ok()?;
+    let characters = hyphenated.chars().take(NAME_BYTES_MAX).enumerate();
+    let name: String = characters
+        .map(|(position, character)| {
+            if dots >> position & 1 == 1 {
+                '.'
+            } else {
+                character
+            }
+        })
+        .collect();
+    (entry_name(&name) == entry).then_some(name)
 }
 
 /// Name prefix for the temporary keystore entries that nodes create to verify that they share a keystore.
@@ -160,20 +211,13 @@ impl<'a> ListPattern<'a> {
     }
 }
 
-impl<'a> From<KeyName<'a>> for ListPattern<'a> {
-    fn from(name: KeyName<'a>) -> Self {
-        let (prefix, rest) = (name.0, None);
-        Self { prefix, rest }
-    }
-}
-
 /// Returns whether `prefix` is a valid list prefix. It may end in `-` only if a `*` followed it (`starred`).
 fn is_valid_prefix(prefix: &str, starred: bool) -> bool {
     let total = prefix.len() + usize::from(starred);
     total <= NAME_BYTES_MAX
         && (starred || prefix != "_")
         && prefix.bytes().all(is_name_byte)
-        && !prefix.starts_with('-')
+        && !prefix.starts_with(['-', '.'])
         && (starred || !prefix.ends_with('-'))
 }
 
@@ -237,6 +281,42 @@ mod tests {
     }
 
     #[test]
+    fn only_key_names_have_dots_and_only_inside() {
+        assert!(is_valid_key_name("orders.eu") && !is_valid_name("orders.eu"));
+        for name in [".", "..", ".a", "a.", "a./b"] {
+            assert!(!is_valid_key_name(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn each_name_with_dots_has_exactly_one_entry_name() {
+        assert_eq!(entry_name("orders.eu"), "orders-eu--dots40-");
+        assert_eq!(entry_name("orders-eu"), "orders-eu");
+        for name in [
+            "a.b-c",
+            "a-b.c",
+            "a..dots2",
+            "kes.proof-1",
+            &format!("a{}a", ".".repeat(78)),
+        ] {
+            let entry = entry_name(name);
+            assert!(!is_valid_key_name(&entry) && !has_dots(&entry), "{entry}");
+            assert_eq!(dotted_name_of_entry(&entry).as_deref(), Some(name));
+        }
+        for entry in [
+            "a-b",
+            "a.b",
+            "a-b--dots0-",
+            "a-b--dots02-",
+            "a_b--dots2-",
+            "a-b--dots12-",
+            "-b--dots1-",
+        ] {
+            assert_eq!(dotted_name_of_entry(entry), None, "{entry}");
+        }
+    }
+
+    #[test]
     fn patterns_follow_the_rule() {
         for pattern in ["", "*", "my*", "_-*", "a-*", "my", "_*"] {
             let parsed = ListPattern::parse(pattern).expect(pattern);
@@ -244,7 +324,7 @@ mod tests {
             assert_eq!(parsed.start(), None);
         }
         for pattern in [
-            "my.key",
+            ".key",
             "a-",
             "-a",
             "_",
@@ -288,7 +368,7 @@ mod tests {
         {
             assert_eq!(is_valid_name(&s), valid_name, "{s:?}");
             assert_eq!(
-                ListPattern::parse(&s).is_some(),
+                ListPattern::parse(&s).is_some() && !has_dots(&s),
                 valid_list_pattern,
                 "{s:?}"
             );

@@ -18,7 +18,7 @@ fn candidates_complete_the_last_word() {
             "kes key ",
             &[
                 "create", "import", "info", "ls", "rm", "encrypt", "decrypt", "dek", "rotate",
-                "disable", "enable", "version", "restore", "purge",
+                "disable", "enable", "edit", "version", "restore", "purge",
             ][..],
         ),
         ("kes key c", &["create"]),

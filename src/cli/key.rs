@@ -4,6 +4,7 @@ use super::args::{DescribeArgs, KeyCommand, KeyImportArgs, KeyListArgs, NamesArg
 use super::arguments::Arguments;
 use super::connect;
 use super::failure::{Failure, OrFailure};
+use super::key_attributes::{self, attributes_text};
 use super::key_lifecycle::{self, last_use_text, status_text};
 use super::ls;
 use super::output::{Output, json, quote};
@@ -27,6 +28,7 @@ pub(super) async fn run(command: &KeyCommand) -> Result<(), Failure> {
         KeyCommand::Rotate(args) => key_lifecycle::rotate(args).await,
         KeyCommand::Disable(args) => key_lifecycle::set_enabled(false, args).await,
         KeyCommand::Enable(args) => key_lifecycle::set_enabled(true, args).await,
+        KeyCommand::Edit(args) => key_attributes::edit(args).await,
         KeyCommand::Version { command } => key_lifecycle::change_version(command).await,
         KeyCommand::Restore(args) => key_lifecycle::restore(args).await,
         KeyCommand::Purge(args) => key_lifecycle::purge(args).await,
@@ -81,7 +83,7 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
         time::format_in_server_zone(&key.created_at),
         "Owner",
         escape_for_display(&key.created_by),
-        status_text(&key) + &versions_text(&key.versions),
+        status_text(&key) + &attributes_text(&key) + &versions_text(&key.versions),
     ))
 }
 

@@ -33,7 +33,7 @@ use super::glob::{BadPattern, Glob};
 use super::migrate_report::{MigrationCounts, add_one, progress, summary};
 use super::migrate_store;
 use super::output::Output;
-use crate::base::name::KeyName;
+use crate::base::name::{KeyName, has_dots};
 use crate::base::secret::SecretBytes;
 use crate::config::{self, ConfigError};
 use crate::crypto::key_version::KeyVersion;
@@ -373,6 +373,11 @@ impl Migration<'_> {
                 Ok(_) => return Ok(Some(value)),
                 Err(error) => error.to_string(),
             },
+            // Keys with dots in their names are stored under other entry names, so this entry belongs to another program.
+            Err(StoreError::NotFound) if has_dots(name.as_str()) => {
+                self.counts.foreign.borrow_mut().push(name.to_string());
+                return Ok(None);
+            }
             // A keystore that deletes in the background still lists keys that it no longer has.
             Err(
                 StoreError::NotFound

@@ -22,6 +22,7 @@ mod identity;
 mod identity_aws;
 mod identity_server;
 mod key;
+mod key_attributes;
 mod key_lifecycle;
 mod kubernetes_kms;
 mod log;

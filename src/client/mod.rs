@@ -296,6 +296,16 @@ impl Client {
             .await
     }
 
+    /// Changes the description, the tags or the deletion protection of a key.
+    pub async fn edit_key(
+        &self,
+        name: &str,
+        edit: &key::KeyEditRequest,
+    ) -> Result<(), ClientError> {
+        self.send_expecting_success(put("/v1/key/edit/", name, to_go_json(edit))?)
+            .await
+    }
+
     /// Disables a key, or only the given version of it.
     pub async fn disable_key(&self, name: &str, version: Option<u32>) -> Result<(), ClientError> {
         let body = to_go_json(&KeyVersionChangeRequest { version });

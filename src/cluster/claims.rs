@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
 use super::error::{cluster_unavailable, propose_error};
-use super::replica::Replica;
+use super::replica::{Replica, check_name_level};
 use crate::base::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
 use crate::keystore::StoreError;
 use crate::machine::{KeyLocation, Op, Outcome, Rejection, RequestId, Reservation, State};
@@ -99,6 +99,7 @@ impl<R: Replica> Claims<R> {
         name: &str,
         reservation: Reservation,
     ) -> Result<Option<KeyNameLock>, ProposeError> {
+        check_name_level(&self.replica, name).await?;
         loop {
             // Read the index before proposing, so that any later change ends the wait.
             let index = self.replica.applied_index();

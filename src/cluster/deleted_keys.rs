@@ -5,20 +5,19 @@ use std::cmp::Reverse;
 use super::added_versions::restorable_versions;
 use super::error::{failed, propose_error, unavailable};
 use super::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
-use super::replica::Replica;
+use super::replica::{Replica, check_name_level};
 use super::seals::{RecordSealer, SealError};
 use super::versions::{open_version, seal_version};
 use crate::base::clock::Timestamp;
 use crate::base::limits::KEY_DELETED_MAX;
 use crate::base::secret::SecretBytes;
 use crate::crypto::version_mark::FIRST_VERSION;
-use crate::keystore::StoreError;
 use crate::keystore::command::{PurgePrecondition, RestoreMode};
 use crate::keystore::versions::{DeletedKey, DeletedPage, not_restorable};
+use crate::keystore::{Freshness, StoreError};
 use crate::machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use crate::machine::{
     self, DeletedStage, KEY_PREDECESSORS_MAX, Op, Rejection, RequestId, SealedVersion, State,
-    deleted_id,
 };
 use crate::raft::{ClusterError, ProposeError, request_id};
 
@@ -80,35 +79,28 @@ impl<R: Replica> RaftKeyStore<R> {
         start: Option<&str>,
         limit: usize,
     ) -> Result<DeletedPage, StoreError> {
-        self.raft.read_barrier().await.map_err(unavailable)?;
-        self.raft.with_state(|state| {
-            self.check_key_location(state)?;
-            if state.restore_in_progress().is_some() {
-                return Err(unavailable(ClusterError::Restoring));
-            }
+        self.read_state(Freshness::Confirmed, |state| {
             // Removed keys are sorted by ID, which is the name followed by a dot and a suffix. The listing keeps this
             // order, so `my-key.…` precedes `my.…`, because a hyphen sorts before a dot. Keys whose name equals the
             // prefix are listed first, because a continuation token can't point to them.
-            let (mut found, from) = match start {
-                Some(start) => (Vec::new(), deleted_id(start, 0)),
-                None => (deleted_keys_newest_first(state, prefix), prefix.to_owned()),
+            let mut found = match start {
+                Some(_) => Vec::new(),
+                None => deleted_keys_newest_first(state, prefix),
             };
             let mut last = prefix;
-            for (name, _, _) in state.deleted_keys_from(&from) {
-                if !name.starts_with(prefix) {
-                    break;
-                }
+            for name in state.deleted_names(prefix, start) {
                 if name == prefix || name == last {
                     continue;
                 }
                 if found.len() >= limit {
-                    return Ok((found, Some(name.to_owned())));
+                    return (found, Some(name.to_owned()));
                 }
                 found.extend(deleted_keys_newest_first(state, name));
                 last = name;
             }
-            Ok((found, None))
+            (found, None)
         })
+        .await
     }
 
     pub(super) async fn restore_deleted_key(
@@ -120,7 +112,13 @@ impl<R: Replica> RaftKeyStore<R> {
         self.check_deleted_key_exists(name, id).await?;
         let name = name.to_owned();
         match *how {
-            RestoreMode::OriginalName => {
+            RestoreMode::Disabled
+                if self.raft.with_state(State::level) >= REMOVED_KEY_RULES_LEVEL =>
+            {
+                self.propose_change(Op::ReviveKeyDisabled { name, key: id })
+                    .await?;
+            }
+            RestoreMode::OriginalName | RestoreMode::Disabled => {
                 self.propose_change(Op::ReviveKey { name, key: id }).await?;
             }
             RestoreMode::As(ref to) => self.restore_under_name(&name, id, to).await?,
@@ -163,7 +161,7 @@ impl<R: Replica> RaftKeyStore<R> {
             match key.record.latest().filter(|_| key.fits_one_value(&all)) {
                 Some(first) => open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed).map_err(failed),
                 None => Err(StoreError::Refused(
-                    "the removed key is disabled or has several versions, which an external keystore cannot store; \
+                    "the removed key is disabled or has versions or aliases, which an external keystore cannot store; \
                      migrate the keys into the cluster first"
                         .to_owned(),
                 )),
@@ -203,6 +201,9 @@ impl<R: Replica> RaftKeyStore<R> {
         id: RequestId,
         to: &str,
     ) -> Result<(), StoreError> {
+        check_name_level(&self.raft, to)
+            .await
+            .map_err(propose_error)?;
         for _ in 0..SEAL_ATTEMPTS_MAX {
             let op = self
                 .raft
@@ -249,6 +250,8 @@ fn describe_deleted_key(
     Some(DeletedKey {
         name: name.to_owned(),
         id,
+        created_at: deleted.key.created_at,
+        attributes: state.attributes(name, id).cloned().unwrap_or_default(),
         deleted_at: deleted.deleted_at,
         hours,
         restorable_versions: match hours {

@@ -5,6 +5,7 @@ use std::error::Error;
 use crate::keystore::StoreError;
 pub(super) use crate::keystore::unavailable::{CLUSTER_STORE, cluster_unavailable};
 use crate::keystore::unavailable::{NodeOutdated, NodeStarting};
+use crate::keystore::versions::unsupported;
 use crate::machine::Rejection;
 use crate::raft::{ClusterError, ProposeError};
 
@@ -39,6 +40,16 @@ pub(super) fn propose_error(error: ProposeError) -> StoreError {
         ProposeError::Rejected(Rejection::TooMany) => StoreError::Overloaded {
             store: CLUSTER_STORE,
         },
+        ProposeError::Rejected(error @ Rejection::LevelTooLow) => unsupported(
+            CLUSTER_STORE,
+            format!("{error}; update all members, then run 'kes cluster upgrade'"),
+        ),
+        ProposeError::Rejected(error @ Rejection::Protected) => {
+            StoreError::Refused(error.to_string())
+        }
+        ProposeError::Rejected(error @ Rejection::TooManyAttributes) => {
+            StoreError::LimitReached(error.to_string())
+        }
         error => failed(error),
     }
 }

@@ -18,9 +18,11 @@ use crate::crypto::at_rest::{Keyring, RootKey, RootKeyError};
 use crate::keystore::command::{ChangeOutcome, KeyCommand};
 use crate::keystore::recent_uses::UnreportedKeyUses;
 use crate::keystore::versions::{DeletedPage, StoredKey};
-use crate::keystore::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreFuture};
+use crate::keystore::{
+    Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreFuture,
+};
 use crate::machine::level::supported;
-use crate::machine::{Command, Op, Outcome, Proposal, RequestId, State};
+use crate::machine::{AliasTarget, Command, Op, Outcome, Proposal, RequestId, State};
 use crate::raft::{ClusterError, ProposeError, request_id};
 
 /// Fixed latency that this keystore reports in its status.
@@ -188,6 +190,22 @@ impl KeyStore for InMemoryKeyStore {
         limit: usize,
     ) -> StoreFuture<'a, DeletedPage> {
         self.0.list_deleted(prefix, start, limit)
+    }
+
+    fn find_alias<'a>(
+        &'a self,
+        alias: &'a str,
+        freshness: Freshness,
+    ) -> StoreFuture<'a, Option<AliasTarget>> {
+        self.0.find_alias(alias, freshness)
+    }
+
+    fn list_aliases<'a>(
+        &'a self,
+        start: &'a str,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
+        self.0.list_aliases(start, limit)
     }
 
     fn list<'a>(

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::claims::timeout_error;
 use super::error::{KeyLocationMismatch, cluster_unavailable, failed, propose_error, unavailable};
 use super::key_limit::key_limit_error;
-use super::replica::Replica;
+use super::replica::{Replica, check_name_level};
 use super::seals::{RecordSealer, SealError};
 use crate::base::clock::Timestamp;
 use crate::base::limits::KEEP_DELETED_HOURS;
@@ -24,12 +24,13 @@ use crate::base::secret::SecretBytes;
 use crate::keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use crate::keystore::versions::{DeletedPage, StoredKey};
 use crate::keystore::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing,
+    Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+    listing,
 };
 use crate::machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
 use crate::machine::{
-    KeyLocation, KeyRecord, Op, Outcome, Proposal, Rejection, RequestId, Sealed, SealedVersion,
-    SettingChange, State, VersionChange,
+    AliasTarget, KeyEdit, KeyLocation, KeyRecord, Op, Outcome, Proposal, Rejection, RequestId,
+    Sealed, SealedVersion, SettingChange, State, VersionChange,
 };
 use crate::raft::{ClusterError, ProposeError, RaftHandle, new_proposals, request_id};
 
@@ -149,8 +150,13 @@ impl<R: Replica> RaftKeyStore<R> {
         match command.change {
             Change::Create(ref value, _) => {
                 let create = |name, record| Op::CreateKey { name, record };
-                self.create_sealed(name, value, create).await?;
+                self.create_sealed(name, value, create, None).await?;
             }
+            Change::CreateWith(ref value, ref edit) => {
+                self.create_edited(name, value, edit).await?;
+            }
+            Change::Edit(ref edit) => self.edit(name, edit).await?,
+            Change::Alias(ref alias, ref change) => self.change_alias(name, alias, change).await?,
             Change::Rotate(ref value) => {
                 changed.version = self.add_and_activate_version(name, value).await?;
             }
@@ -202,7 +208,7 @@ impl<R: Replica> RaftKeyStore<R> {
             name,
             record,
         };
-        self.create_sealed(name.as_str(), value, create).await
+        self.create_sealed(name.as_str(), value, create, None).await
     }
 
     /// Deletes a key during a migration. `holder` must hold the lock on the key name.
@@ -237,12 +243,17 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    async fn create_sealed(
+    /// Encrypts `value` and proposes the operation that `create` builds. The same log entry applies `edit` to the new key.
+    pub(super) async fn create_sealed(
         &self,
         name: &str,
         value: &SecretBytes,
         create: impl Fn(String, KeyRecord) -> Op,
+        edit: Option<&KeyEdit>,
     ) -> Result<(), StoreError> {
+        check_name_level(&self.raft, name)
+            .await
+            .map_err(propose_error)?;
         let request_id = request_id().map_err(propose_error)?;
         for _ in 0..SEAL_ATTEMPTS_MAX {
             self.until_founded().await?;
@@ -261,7 +272,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 created_by: String::new(),
             };
             let op = create(name.to_owned(), record);
-            match self.create_with_schedule(request_id, op).await {
+            match self.create_with_settings(request_id, op, edit).await {
                 Ok(Outcome::Created) => return Ok(()),
                 // Retry, because the root key was rotated before the proposal was applied.
                 Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
@@ -272,27 +283,36 @@ impl<R: Replica> RaftKeyStore<R> {
         Err(unavailable(ClusterError::TimedOut))
     }
 
-    /// Proposes the creation of a key. If new keys rotate automatically, sets the schedule in the same log entry.
-    async fn create_with_schedule(
+    /// Proposes the creation of a key. The same log entry sets the default rotation schedule, if there is one, and applies
+    /// `edit`.
+    async fn create_with_settings(
         &self,
         request_id: RequestId,
         op: Op,
+        edit: Option<&KeyEdit>,
     ) -> Result<Outcome, ProposeError> {
         let every = self.rules.rotate_every;
-        let (Op::CreateKey { name, .. }, 1..) = (&op, every) else {
+        let has_schedule = every > 0 && self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL;
+        let (Op::CreateKey { name, .. }, true) = (&op, has_schedule || edit.is_some()) else {
             return self.raft.propose(request_id, op).await;
         };
-        if self.raft.with_state(State::level) < KEY_VERSIONS_LEVEL {
-            return self.raft.propose(request_id, op).await;
-        }
-        let schedule = Op::ChangeSetting {
+        let schedule = has_schedule.then(|| Op::ChangeSetting {
             name: name.clone(),
             key: request_id,
             change: SettingChange::RotateEvery(every),
-        };
+        });
+        let edit = edit.map(|edit| Op::EditKey {
+            name: name.clone(),
+            key: request_id,
+            edit: edit.clone(),
+        });
         let mut proposals = vec![Proposal { request_id, op }];
-        proposals.extend(new_proposals([schedule])?);
+        proposals.extend(new_proposals(schedule.into_iter().chain(edit))?);
         let outcomes = self.raft.propose_batch_with_ids(proposals).await?;
+        // Another request has used up the space for attributes since the caller checked it.
+        if outcomes.contains(&Outcome::Rejected(Rejection::TooManyAttributes)) {
+            return Err(ProposeError::Rejected(Rejection::TooManyAttributes));
+        }
         match outcomes.into_iter().next() {
             Some(Outcome::Rejected(rejection)) => Err(ProposeError::Rejected(rejection)),
             Some(outcome) => Ok(outcome),
@@ -359,10 +379,22 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
+    /// Reads from the state. Catches up with the leader first if `freshness` demands it, or if this node is stale.
+    pub(super) async fn read_state<T>(
+        &self,
+        freshness: Freshness,
+        read: impl FnOnce(&State) -> T,
+    ) -> Result<T, StoreError> {
+        if freshness == Freshness::Confirmed || self.raft.is_stale() {
+            self.raft.read_barrier().await.map_err(unavailable)?;
+        }
+        self.read_local(|state| Ok(read(state)))
+    }
+
     fn read_local<T>(
         &self,
-        open: impl Fn(&State) -> Result<Option<T>, SealError>,
-    ) -> Result<Option<T>, StoreError> {
+        open: impl FnOnce(&State) -> Result<T, SealError>,
+    ) -> Result<T, StoreError> {
         self.raft.with_state(|state| {
             self.check_key_location(state)?;
             if state.restore_in_progress().is_some() {
@@ -411,12 +443,7 @@ impl<R: Replica> RaftKeyStore<R> {
         limit: usize,
     ) -> Result<Page, StoreError> {
         // Catch up with the leader first, because clients assume that unlisted keys don't exist.
-        self.raft.read_barrier().await.map_err(unavailable)?;
-        self.raft.with_state(|state| {
-            self.check_key_location(state)?;
-            if state.restore_in_progress().is_some() {
-                return Err(unavailable(ClusterError::Restoring));
-            }
+        self.read_state(Freshness::Confirmed, |state| {
             let from = start.filter(|start| *start > prefix).unwrap_or(prefix);
             let names: Vec<String> = state
                 .keys_from(from)
@@ -425,8 +452,9 @@ impl<R: Replica> RaftKeyStore<R> {
                 .take(limit.saturating_add(1))
                 .map(str::to_owned)
                 .collect();
-            Ok(listing::page(names, prefix, start, limit))
+            listing::page(names, prefix, start, limit)
         })
+        .await
     }
 }
 
@@ -490,6 +518,27 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
         limit: usize,
     ) -> StoreFuture<'a, DeletedPage> {
         Box::pin(self.deleted_page(prefix, start, limit))
+    }
+
+    fn find_alias<'a>(
+        &'a self,
+        alias: &'a str,
+        freshness: Freshness,
+    ) -> StoreFuture<'a, Option<AliasTarget>> {
+        Box::pin(self.read_state(freshness, |state| state.alias_target(alias)))
+    }
+
+    fn list_aliases<'a>(
+        &'a self,
+        start: &'a str,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
+        Box::pin(self.read_state(Freshness::Confirmed, move |state| {
+            let aliases = state.aliases_from(start).take(limit);
+            aliases
+                .map(|(alias, target)| (alias.to_owned(), target))
+                .collect()
+        }))
     }
 
     fn list<'a>(

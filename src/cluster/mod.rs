@@ -8,6 +8,7 @@ mod coordinated_keystore;
 mod deleted_keys;
 mod error;
 mod in_memory;
+mod key_attributes;
 mod key_holders;
 mod key_limit;
 mod key_maintenance;

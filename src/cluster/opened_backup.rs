@@ -216,13 +216,21 @@ impl OpenedBackup {
 fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
     let NamedKeys { current, removed } = keys;
     let mut ops = Vec::new();
+    let restore_attributes = |key, attributes| Op::RestoreAttributes {
+        restore_id,
+        name: name.to_owned(),
+        key,
+        attributes,
+    };
     if let Some(key) = current {
+        let id = key.id();
         // Snapshot files don't record when a key was last used.
         let WholeKey {
             record,
             versions,
             settings,
             last_uses: _,
+            attributes,
         } = key;
         ops.push(Op::RestoreKey {
             restore_id,
@@ -244,8 +252,9 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
                 settings,
             });
         }
+        ops.extend(attributes.map(|attributes| restore_attributes(id, attributes)));
     }
-    for (deleted, versions) in removed.into_iter().map(RemovedKey::into_records) {
+    for (deleted, versions, attributes) in removed.into_iter().map(RemovedKey::into_records) {
         let key = deleted.key.request_id;
         ops.push(Op::RestoreDeleted {
             restore_id,
@@ -261,6 +270,7 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
                 record,
             });
         }
+        ops.extend(attributes.map(|attributes| restore_attributes(key, attributes)));
     }
     ops
 }

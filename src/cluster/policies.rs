@@ -406,7 +406,8 @@ fn change_of(state: &State, id: &RecordId) -> Option<ReplicatedChange> {
         | RecordKind::Settings
         | RecordKind::Use
         | RecordKind::Deleted
-        | RecordKind::DeletedVersion => None,
+        | RecordKind::DeletedVersion
+        | RecordKind::Attributes => None,
     }
 }
 

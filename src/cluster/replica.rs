@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use super::admin::members_with_old_records;
 use crate::base::limits::{WIPE_POLL_INTERVAL, WIPE_TIMEOUT};
-use crate::machine::{Op, Outcome, Proposal, RequestId, State};
+use crate::machine::level::level_of_name;
+use crate::machine::{Op, Outcome, Proposal, Rejection, RequestId, State};
 use crate::raft::{ClusterError, MemberObjection, ProposeError, RaftHandle, Withdrawal};
 
 /// One node's copy of the replicated state. Implemented by [`RaftHandle`] and by in-memory substitutes.
@@ -113,6 +114,22 @@ pub trait Replica: Send + Sync + 'static {
 
     /// Returns the name of this node.
     fn node_name(&self) -> String;
+}
+
+/// Checks that the feature level allows a key called `name`. Call this before proposing to store the name, because an
+/// older member can't read the log entry.
+pub(super) async fn check_name_level(
+    replica: &impl Replica,
+    name: &str,
+) -> Result<(), ProposeError> {
+    let is_allowed = || replica.with_state(State::level) >= level_of_name(name);
+    if !is_allowed() {
+        replica.read_barrier().await?;
+    }
+    match is_allowed() {
+        true => Ok(()),
+        false => Err(ProposeError::Rejected(Rejection::LevelTooLow)),
+    }
 }
 
 impl Replica for RaftHandle {

@@ -25,7 +25,6 @@ use super::seals::RecordSealer;
 use crate::base::limits::FORWARD_RETRY_PAUSE;
 use crate::base::task;
 use crate::crypto::at_rest::RootKeyId;
-use crate::machine::level::KEY_VERSIONS_LEVEL;
 use crate::machine::{Level, Outcome, Proposal, RecordCounts, Rejection, RestoreId, State};
 use crate::raft::{
     ClusterError, MemberObjection, ProposeError, RaftHandle, new_proposals, request_id,
@@ -66,10 +65,10 @@ pub enum RestoreError {
         "this cluster stores its keys in an external keystore; use 'kes migrate' to copy keys there"
     )]
     NoKeysHere,
-    /// The snapshot contains rotated keys, which the cluster's feature level doesn't support.
+    /// The snapshot contains keys that the cluster's feature level doesn't support.
     #[error(
-        "the snapshot contains rotated or removed keys, which require feature level {required}, and the cluster has level \
-         {level}; update all members, run 'kes cluster upgrade', and try again"
+        "the snapshot contains keys with versions, removals, attributes or dots in their names, which require feature \
+         level {required}, and the cluster has level {level}; update all members, run 'kes cluster upgrade', and try again"
     )]
     LevelTooLow {
         /// Feature level of the cluster.
@@ -291,8 +290,8 @@ impl RestoreCoordinator {
     /// Checks that the cluster's feature level supports everything in the snapshot.
     fn check_level(&self, backup: &State) -> Result<(), RestoreError> {
         let level = self.raft.with_state(State::level);
-        let required = backup.level_of_deleted_keys().max(KEY_VERSIONS_LEVEL);
-        match backup.needs_versions() && level < required {
+        let required = backup.level_of_keys();
+        match level < required {
             true => Err(RestoreError::LevelTooLow { level, required }),
             false => Ok(()),
         }

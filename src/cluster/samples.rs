@@ -2,16 +2,19 @@
 
 use std::io::Write;
 
+use super::replica::Replica;
 use super::seals::RecordSealer;
 use super::versions::seal_version;
 use crate::base::clock::Timestamp;
 use crate::base::secret::{Key256, SecretBytes};
 use crate::crypto::at_rest::{Keyring, RootKey, Sealer};
 use crate::machine::level::KEY_VERSIONS_LEVEL;
+use crate::machine::level::supported;
 use crate::machine::{
     AssignmentRecord, Command, KeyRecord, Op, Outcome, PolicyRecord, Proposal, Sealed,
     SealedVersion, State, VersionRecord, VersionStage, image,
 };
+use crate::raft::request_id;
 
 /// Returns a root key whose bytes all equal `byte`.
 pub(super) fn root_key(byte: u8) -> RootKey {
@@ -122,4 +125,12 @@ pub(super) fn backup(seals: &RecordSealer, state: &State) -> Vec<u8> {
     let mut content = Vec::new();
     image::write(state, &mut content).expect("an image");
     sealed(&seals.current_sealer(state).expect("a sealer"), &content)
+}
+
+/// Raises the cluster of `node` to the feature level of this release.
+pub(super) async fn raise_level(node: &impl Replica) {
+    let (id, level) = (request_id().expect("an ID"), supported());
+    node.propose(id, Op::RaiseLevel { level })
+        .await
+        .expect("raised");
 }

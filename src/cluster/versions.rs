@@ -125,6 +125,7 @@ impl<R: Replica> RaftKeyStore<R> {
             versions,
             settings,
             last_uses,
+            attributes,
         } = key;
         let last_use_of = |number: u32| {
             let found = last_uses.binary_search_by_key(&number, |(used, _)| *used);
@@ -135,6 +136,7 @@ impl<R: Replica> RaftKeyStore<R> {
         let mut opened = StoredKey {
             first_use: last_use_of(FIRST_VERSION),
             is_disabled: settings.is_disabled,
+            attributes: attributes.unwrap_or_default(),
             schedule: settings.schedule.map(|schedule| ScheduledRotation {
                 every: schedule.every,
                 next: schedule.next.saturating_sub(state.hours()),

@@ -17,7 +17,8 @@ use crate::base::task;
 use crate::keystore::command::{ChangeOutcome, KeyCommand};
 use crate::keystore::kes::KesStore;
 use crate::keystore::versions::{DeletedPage, StoredKey};
-use crate::keystore::{Page, StoreError};
+use crate::keystore::{Freshness, Page, StoreError};
+use crate::machine::AliasTarget;
 use crate::telemetry::request::with_current_request;
 use crate::telemetry::traces::child_span;
 
@@ -95,6 +96,33 @@ impl KeystoreHandle {
                 .await
         };
         self.read(StoreCall::List, "list", None, call).await
+    }
+
+    /// Looks up an alias with [`KeyStore::find_alias`](crate::keystore::KeyStore::find_alias). The lookup runs in the caller's
+    /// task, because it usually reads only this node's memory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster has to confirm the result and is unavailable.
+    pub async fn find_alias(
+        &self,
+        alias: &str,
+        freshness: Freshness,
+    ) -> Result<Option<AliasTarget>, StoreError> {
+        self.current().store.find_alias(alias, freshness).await
+    }
+
+    /// Lists aliases with [`KeyStore::list_aliases`](crate::keystore::KeyStore::list_aliases), in the caller's task.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster is unavailable.
+    pub async fn list_aliases(
+        &self,
+        start: &str,
+        limit: usize,
+    ) -> Result<Vec<(String, AliasTarget)>, StoreError> {
+        self.current().store.list_aliases(start, limit).await
     }
 
     /// Queries the given keystore's status, even if the last probe failed.

@@ -36,7 +36,7 @@ impl StoreCall {
     /// Returns the call type for `change`, and the verb that names its tracing span.
     pub fn of(change: &Change) -> (Self, &'static str) {
         match change {
-            Change::Create(..) => (Self::Create, "create"),
+            Change::Create(..) | Change::CreateWith(..) => (Self::Create, "create"),
             Change::Rotate(_) => (Self::Rotate, "rotate"),
             Change::Delete | Change::DeleteRestorably => (Self::Delete, "delete"),
             Change::Restore(Deleted::Key(_), _) => (Self::Change, "restore"),
@@ -45,6 +45,8 @@ impl StoreCall {
                 (Self::Change, "erase")
             }
             Change::Schedule(_)
+            | Change::Edit(_)
+            | Change::Alias(..)
             | Change::Disable(_)
             | Change::Enable(_)
             | Change::Remove(_)

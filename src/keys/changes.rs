@@ -1,6 +1,7 @@
 //! The code path for all key changes: checks the permission, sends the command to the keystore, updates the cache and
 //! writes the audit record.
 
+use super::attributes::{edit_summary, log_ignored_attributes};
 use super::aws_secrets::is_record_name;
 use super::error::KeyError;
 use super::handle::Keys;
@@ -9,6 +10,7 @@ use super::operation::{
     RestoreHow, Rotate, Schedule,
 };
 use super::permission::Permission;
+use crate::audit::Detail;
 use crate::base::clock::Timestamp;
 use crate::base::name::KeyName;
 use crate::base::secret::Key256;
@@ -18,7 +20,9 @@ use crate::crypto::key_version::KeyVersion;
 use crate::crypto::signing_secret::CLIENTS_KEY_CREATOR;
 use crate::gateway::StoreCall;
 use crate::keystore::StoreError;
-use crate::keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand, KeyOrigin};
+use crate::keystore::command::{
+    AliasChange, Change, ChangeOutcome, Deleted, KeyCommand, KeyOrigin,
+};
 
 /// A request that changes one key.
 pub trait ChangeRequest: KeyRequest {
@@ -51,20 +55,23 @@ impl Keys {
             true => CLIENTS_KEY_CREATOR,
             false => client.as_str(),
         };
-        let command = KeyCommand::new(name, request.into_change(creator)?);
+        let mut command = KeyCommand::new(name, request.into_change(creator)?);
         let (call, _) = StoreCall::of(&command.change);
         if !is_new {
             self.check_change(client, name, call).await?;
         }
-        if let Change::Restore(_, RestoreHow::As(other)) = &command.change {
+        for other in other_names(&command.change) {
             check_not_a_record(other)?;
             self.guard
                 .check_second_key(permission.request, R::OPERATION.path(), other)
                 .await?;
         }
+        if let Some(summary) = edit_summary(&command.change) {
+            permission.request.add_detail("edit", Detail::text(summary));
+        }
         let cache = self.cache.clone();
         let work = async move {
-            match execute(&cache, &command).await {
+            match execute_or_reduce(&cache, &mut command).await {
                 Ok(changed) => Ok((command, changed)),
                 Err(error) => Err(KeyError::store(call, error)),
             }
@@ -76,6 +83,15 @@ impl Keys {
     }
 }
 
+/// Returns the names that `change` affects in addition to the name of its key. The client needs the same permission for them.
+fn other_names(change: &Change) -> Vec<&str> {
+    match change {
+        Change::Alias(alias, AliasChange::MoveFrom(key)) => vec![key, alias],
+        Change::Restore(_, RestoreHow::As(other)) | Change::Alias(other, _) => vec![other],
+        _ => Vec::new(),
+    }
+}
+
 /// Rejects changes to the keys that record replacements of AWS secrets. Without such a key, old secrets would work again.
 fn check_not_a_record(name: &str) -> Result<(), KeyError> {
     match is_record_name(name) {
@@ -83,6 +99,26 @@ fn check_not_a_record(name: &str) -> Result<(), KeyError> {
             "the name '{name}' is reserved for a record of 'kes identity aws --replace', which cannot be changed"
         ))),
         false => Ok(()),
+    }
+}
+
+/// Executes `command`. If the keystore can't store the description and the tags of a new key, creates the key without them.
+async fn execute_or_reduce(
+    cache: &KeyCache,
+    command: &mut KeyCommand,
+) -> Result<ChangeOutcome, StoreError> {
+    match (execute(cache, command).await, &command.change) {
+        (Err(error), Change::CreateWith(value, edit))
+            if error.is_unsupported()
+                && edit.is_protected.is_none()
+                && edit.rotate_every.is_none() =>
+        {
+            command.change = Change::Create(value.clone(), KeyOrigin::Generated);
+            let created = execute(cache, command).await?;
+            log_ignored_attributes(command.name(), &error);
+            Ok(created)
+        }
+        (result, _) => result,
     }
 }
 
@@ -111,7 +147,14 @@ fn event_message((command, changed): &(KeyCommand, ChangeOutcome)) -> String {
         None => key.clone(),
     };
     match &command.change {
-        Change::Create(..) => format!("{key} created"),
+        Change::Create(..) | Change::CreateWith(..) => format!("{key} created"),
+        Change::Edit(edit) => match edit.is_protected {
+            Some(true) => format!("{key} edited; its deletion is not allowed"),
+            Some(false) => format!("{key} edited; its deletion is allowed"),
+            None => format!("{key} edited"),
+        },
+        Change::Alias(alias, AliasChange::Delete) => format!("alias '{alias}' of {key} deleted"),
+        Change::Alias(alias, _) => format!("alias '{alias}' refers to {key}"),
         Change::Rotate(_) => format!("{key} rotated to version {}", changed.version),
         Change::Delete | Change::DeleteRestorably => format!("{key} deleted"),
         Change::Schedule(0) => format!("scheduled rotation of {key} ended"),
@@ -128,7 +171,9 @@ fn event_message((command, changed): &(KeyCommand, ChangeOutcome)) -> String {
         Change::Purge(Deleted::AddedVersion(id, version), _) => {
             format!("version {version} of the key {id:032x} in {key} purged")
         }
-        Change::Restore(_, RestoreHow::OriginalName) => format!("{key} restored"),
+        Change::Restore(_, RestoreHow::OriginalName | RestoreHow::Disabled) => {
+            format!("{key} restored")
+        }
         Change::Restore(_, RestoreHow::As(other)) => format!("{key} restored as '{other}'"),
         Change::Restore(_, RestoreHow::AddToKey { .. }) => {
             format!("deleted {key} added to the current one")

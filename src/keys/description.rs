@@ -5,7 +5,8 @@ use std::cmp::Ordering;
 use super::encryption::{USES, use_bit};
 use super::error::KeyError;
 use super::handle::Keys;
-use super::operation::Describe;
+use super::listing::last_removed;
+use super::operation::{Configure, Describe};
 use super::permission::Permission;
 use crate::base::name::{KeyName, OwnedKeyName};
 use crate::cache::CachedKey;
@@ -14,6 +15,7 @@ use crate::crypto::version_mark::FIRST_VERSION;
 use crate::gateway::StoreCall;
 use crate::keystore::kes::KesStore;
 use crate::keystore::versions::{LastUse, StoredKey, StoredVersion, VersionState};
+use crate::machine::KeyAttributes;
 use crate::wire::key::{KeyDescription, KeyLastUse, KeyVersionDescription};
 
 impl Keys {
@@ -48,6 +50,66 @@ impl Keys {
         Ok(description)
     }
 
+    /// Describes a key like [`Self::describe`]. If no current key has the name, describes the key that was removed last, and
+    /// also returns the hours until it is purged.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if neither key exists, or if the keystore fails.
+    pub async fn describe_current_or_removed(
+        &self,
+        permission: Permission<'_, Describe>,
+    ) -> Result<(KeyDescription, Option<u64>), KeyError> {
+        let name = permission.target;
+        let not_found = match self.describe(permission, true).await {
+            Err(error) if error.is_not_found() && self.gateway().has_versions() => error,
+            described => return Ok((described?, None)),
+        };
+        let removed =
+            last_removed(self.first_removed_keys(name.as_str()).await?, name).ok_or(not_found)?;
+        let key = KeyDescription {
+            name: removed.name,
+            created_at: removed.created_at.to_rfc3339(),
+            ..KeyDescription::default()
+        };
+        Ok((with_attributes(key, removed.attributes), removed.hours))
+    }
+
+    /// Returns `wanted` without the settings that are turned off and that the key doesn't have. Tools send these as defaults,
+    /// also to keystores that can't store them.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the key doesn't exist or can't be read.
+    pub async fn needed_settings(
+        &self,
+        permission: &Permission<'_, Configure>,
+        wanted: Configure,
+    ) -> Result<Configure, KeyError> {
+        if wanted.every != Some(0) && wanted.is_protected != Some(false) {
+            return Ok(wanted);
+        }
+        let (name, gateway) = (permission.target, self.gateway());
+        let (has_schedule, is_protected) = match gateway.central() {
+            Some(central) => {
+                let key = self.describe_on_central(central, name, true).await?;
+                (key.rotate_every_hours.is_some(), key.deletion_protected)
+            }
+            None => {
+                // Request a version that no key has, so that a lagging node catches up first.
+                let key = gateway.get_from(gateway.current(), name, u32::MAX).await;
+                let key = key.map_err(|error| KeyError::store(StoreCall::Get, error))?;
+                (key.schedule.is_some(), key.attributes.is_protected)
+            }
+        };
+        Ok(Configure {
+            every: wanted.every.filter(|hours| *hours > 0 || has_schedule),
+            is_protected: wanted
+                .is_protected
+                .filter(|protects| *protects || is_protected),
+        })
+    }
+
     /// Fetches a key's metadata from the central KES server that acts as the keystore.
     pub(super) async fn describe_on_central(
         &self,
@@ -76,6 +138,22 @@ fn first_version(name: KeyName<'_>, key: &KeyVersion) -> KeyDescription {
     }
 }
 
+fn with_attributes(key: KeyDescription, attributes: KeyAttributes) -> KeyDescription {
+    let KeyAttributes {
+        description,
+        tags,
+        aliases,
+        is_protected,
+    } = attributes;
+    KeyDescription {
+        description,
+        tags,
+        aliases,
+        deletion_protected: is_protected,
+        ..key
+    }
+}
+
 fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription, DecodeError> {
     let first = KeyVersion::decode(stored.value.expose())?;
     let later = stored.later.iter().filter_map(|version| version.last_use);
@@ -98,13 +176,19 @@ fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription,
     let is_simple = stored.later.is_empty() && stored.first == VersionState::Enabled;
     let versions = std::iter::once(&stored_first).chain(&stored.later);
     let versions = versions.filter(|_| !is_simple).map(version);
+    let mut attributes = stored.attributes.clone();
+    for (added, _) in &stored.added {
+        attributes
+            .aliases
+            .extend(added.attributes.aliases.iter().cloned());
+    }
     Ok(KeyDescription {
         state: if stored.is_disabled { "disabled" } else { "" }.to_owned(),
         rotate_every_hours: stored.schedule.map(|schedule| schedule.every),
         rotate_in_hours: stored.schedule.map(|schedule| schedule.next),
         last_use: last.map(last_use),
         versions: versions.collect::<Result<_, _>>()?,
-        ..first_version(name, &first)
+        ..with_attributes(first_version(name, &first), attributes)
     })
 }
 

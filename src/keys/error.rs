@@ -56,6 +56,8 @@ pub enum KeyError {
     InvalidName(String),
     /// The pattern of a listing is invalid.
     InvalidPattern(String),
+    /// A description, tag or alias is invalid. The text says why.
+    InvalidAttribute(&'static str),
     /// The algorithm of an imported key is unknown.
     UnsupportedAlgorithm(String),
     /// The imported key has the wrong length for this algorithm.
@@ -98,6 +100,11 @@ impl KeyError {
         Self::store(StoreCall::Change, StoreError::Refused(reason.into()))
     }
 
+    /// Returns whether the keystore has confirmed that the key doesn't exist.
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Self::Store(_, error) if matches!(**error, StoreError::NotFound | StoreError::Deleted { .. }))
+    }
+
     /// Returns the status and message for the client.
     pub fn status_and_message(&self) -> StatusAndMessage {
         let fixed = |status: u16, message: &'static str| (status, Cow::Borrowed(message));
@@ -109,6 +116,7 @@ impl KeyError {
                 (406, format!("algorithm '{name}' is not supported").into())
             }
             Self::InvalidKeySize(name) => (406, format!("invalid key size for '{name}'").into()),
+            Self::InvalidAttribute(reason) => fixed(400, reason),
             Self::NoHmacKey => fixed(409, "key does not support HMAC"),
             Self::NotAuthentic | Self::VersionDisabled(_) => fixed(400, DECRYPT_FAILED),
             Self::Disabled => fixed(403, KEY_DISABLED),

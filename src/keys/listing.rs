@@ -3,15 +3,17 @@
 use super::error::KeyError;
 use super::handle::Keys;
 use super::operation::{
-    Deleted, List, ListDeleted, Listing, Operation, RemovedKeyPage, Restore, RestoreHow,
+    Deleted, KeyRequest as _, List, ListDeleted, Listing, Operation, RemovedKeyPage, Restore,
+    RestoreHow,
 };
 use super::permission::Permission;
 use crate::base::clock::Timestamp;
 use crate::base::limits::LIST_RESPONSE_BYTES_MAX;
-use crate::base::name::ListPattern;
+use crate::base::name::{KeyName, ListPattern};
 use crate::gateway::StoreCall;
 use crate::keystore::StoreError;
 use crate::keystore::versions::DeletedKey;
+use crate::machine::{AliasTarget, KeyAttributes};
 
 /// Number of key names to request per keystore call. It is large enough that most listings need one call, because some
 /// keystores scan all their names for every page.
@@ -55,6 +57,21 @@ impl Keys {
         }
     }
 
+    /// Lists at most `limit` stored aliases with their keys, from `start` (inclusive).
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the cluster is unavailable.
+    pub async fn list_aliases(
+        &self,
+        _permission: &Permission<'_, List>,
+        start: &str,
+        limit: usize,
+    ) -> Result<Vec<(String, AliasTarget)>, KeyError> {
+        let listed = self.gateway().list_aliases(start, limit).await;
+        listed.map_err(|error| KeyError::store(StoreCall::List, error))
+    }
+
     /// Lists the removed keys that can still be restored.
     ///
     /// # Errors
@@ -68,29 +85,38 @@ impl Keys {
             .await
     }
 
-    /// Restores the most recently removed key that has the name given in `permission`.
+    /// Restores the most recently removed key that has the name given in `permission`, as a disabled key.
     ///
     /// # Errors
     ///
     /// [`KeyError`] if there is no such key, or if listing or [`Self::change`] fails.
     pub async fn restore_last(&self, permission: Permission<'_, Restore>) -> Result<(), KeyError> {
         let name = permission.target;
-        let path = Operation::ListDeleted.path_of(name.as_str());
-        let deleted = self
-            .list_deleted_matching(&path, name.into())
-            .await?
-            .keys
-            .into_iter();
-        // Skip the removed keys that are part of the current key.
-        let deleted =
-            deleted.filter(|deleted| deleted.name == name.as_str() && deleted.hours.is_some());
-        let last = deleted.max_by_key(|deleted| deleted.deleted_at);
+        let last = last_removed(self.list_deleted_with_prefix(name.as_str()).await?, name);
         let last = last.ok_or_else(|| KeyError::store(StoreCall::Change, StoreError::NotFound))?;
         let restore = Restore {
             deleted: Deleted::Key(last.id),
-            how: RestoreHow::OriginalName,
+            how: RestoreHow::Disabled,
         };
         self.change(permission, restore).await.map(drop)
+    }
+
+    /// Returns the first page of the removed keys whose names start with `prefix`.
+    pub(super) async fn list_deleted_with_prefix(
+        &self,
+        prefix: &str,
+    ) -> Result<Vec<DeletedKey>, KeyError> {
+        // A pattern may end in a hyphen only before a `*`.
+        let pattern = if prefix.ends_with('-') {
+            &format!("{prefix}*")
+        } else {
+            prefix
+        };
+        let path = Operation::ListDeleted.path_of(pattern);
+        Ok(self
+            .list_deleted_matching(&path, ListDeleted::target(pattern)?)
+            .await?
+            .keys)
     }
 
     /// Lists the removed keys that match `pattern`. If the keystore is a central KES server, it is queried with the
@@ -119,6 +145,8 @@ impl Keys {
         let page = page.await.map_err(failed)?;
         let keys = page.keys.into_iter().map(|deleted| DeletedKey {
             name: deleted.name,
+            created_at: Timestamp::ZERO,
+            attributes: KeyAttributes::default(),
             id: u128::from_str_radix(&deleted.id, 16).unwrap_or_default(),
             deleted_at: Timestamp::parse_rfc3339(&deleted.deleted_at).unwrap_or(Timestamp::ZERO),
             hours: deleted.purge_in_hours,
@@ -132,4 +160,12 @@ impl Keys {
             continue_at: page.continue_at,
         })
     }
+}
+
+/// Returns the most recently removed key called `name`. Skips the removed keys that are part of the current key.
+pub(super) fn last_removed(keys: Vec<DeletedKey>, name: KeyName<'_>) -> Option<DeletedKey> {
+    let restorable = keys
+        .into_iter()
+        .filter(|key| key.name == name.as_str() && key.hours.is_some());
+    restorable.max_by_key(|key| key.deleted_at)
 }

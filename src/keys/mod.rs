@@ -12,6 +12,7 @@
 //! 3. Write the audit record with `Request::succeeded` or `Request::failed`, then respond. [`Keys::log_failure`] logs a
 //!    failure, and [`KeyError`] provides the message for the client.
 
+mod attributes;
 mod aws_secrets;
 mod by_size;
 mod changes;
@@ -19,6 +20,7 @@ mod clients_key;
 mod description;
 mod encryption;
 mod error;
+mod existence;
 mod handle;
 mod listing;
 mod operation;
@@ -35,8 +37,9 @@ pub use handle::Keys;
 #[cfg(test)]
 pub use operation::Listing;
 pub use operation::{
-    Create, DataKey, Decrypt, Delete, Deleted, Describe, Disable, Enable, Encrypt, Generate, Hmac,
-    Import, KeyRequest, List, ListDeleted, Operation, Purge, PurgePrecondition, Remove, Restore,
-    RestoreHow, Rewrap, Rotate, Schedule,
+    AliasChange, ChangeAlias, Configure, Create, CreateWith, DataKey, Decrypt, Delete, Deleted,
+    Describe, Disable, Edit, Enable, Encrypt, Generate, Hmac, Import, KeyRequest, List,
+    ListDeleted, Operation, Purge, PurgePrecondition, Remove, Restore, RestoreHow, Rewrap, Rotate,
+    Schedule,
 };
 pub use permission::Permission;

@@ -3,8 +3,11 @@
 use super::error::KeyError;
 use crate::base::name::{KeyName, ListPattern};
 use crate::base::secret::{Key256, SecretBytes};
-pub use crate::keystore::command::{Deleted, PurgePrecondition, RestoreMode as RestoreHow};
+pub use crate::keystore::command::{
+    AliasChange, Deleted, PurgePrecondition, RestoreMode as RestoreHow,
+};
 use crate::keystore::versions::DeletedKey;
+use crate::machine::KeyEdit;
 
 /// Kind of key operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,6 +48,8 @@ pub enum Operation {
     Purge,
     /// Lists removed keys ([`ListDeleted`]).
     ListDeleted,
+    /// Changes the attributes of a key ([`Edit`], [`ChangeAlias`]).
+    Edit,
 }
 
 impl Operation {
@@ -70,6 +75,7 @@ impl Operation {
             Self::Restore => "/v1/key/restore/",
             Self::Purge => "/v1/key/purge/",
             Self::ListDeleted => "/v1/key/deleted/",
+            Self::Edit => "/v1/key/edit/",
         }
     }
 
@@ -214,10 +220,33 @@ pub struct Purge {
 /// Lists removed keys that can still be restored.
 pub struct ListDeleted;
 
+/// Creates a key like [`Create`], with a description, tags, a deletion protection or a rotation schedule.
+pub struct CreateWith(pub KeyEdit);
+
+/// Changes the description, the tags or the deletion protection of a key.
+pub struct Edit(pub KeyEdit);
+
+/// Creates, moves or deletes an alias of a key.
+pub struct ChangeAlias {
+    /// The alias, without the prefix `alias/`.
+    pub alias: String,
+    /// What happens to the alias.
+    pub change: AliasChange,
+}
+
+/// Changes the settings that Vault configures in one request. It needs the same permission as [`Schedule`].
+pub struct Configure {
+    /// Hours between rotations, or `None` to keep the schedule. 0 disables scheduled rotation.
+    pub every: Option<u32>,
+    /// Whether requests to delete the key are rejected, or `None` to keep the setting.
+    pub is_protected: Option<bool>,
+}
+
 macro_rules! about_one_key {
-    ($($request:ident),*) => {$(
+    ($($request:ident),*) => { about_one_key!($($request: $request),*); };
+    ($($request:ident: $operation:ident),*) => {$(
         impl KeyRequest for $request {
-            const OPERATION: Operation = Operation::$request;
+            const OPERATION: Operation = Operation::$operation;
 
             type Target<'a> = KeyName<'a>;
 
@@ -230,8 +259,9 @@ macro_rules! about_one_key {
 
 about_one_key!(
     Create, Import, Describe, Delete, Generate, Encrypt, Decrypt, Hmac, Rotate, Rewrap, Schedule,
-    Disable, Enable, Remove, Restore, Purge
+    Disable, Enable, Remove, Restore, Purge, Edit
 );
+about_one_key!(CreateWith: Create, ChangeAlias: Edit, Configure: Schedule);
 
 macro_rules! about_several_keys {
     ($($request:ident),*) => {$(

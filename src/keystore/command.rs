@@ -6,10 +6,11 @@
 
 use futures_util::TryFutureExt as _;
 
-use super::versions::versions_unsupported;
+use super::versions::{attributes_unsupported, versions_unsupported};
 use super::{KeyStore, StoreError, StoreFuture};
 use crate::base::name::{KeyName, OwnedKeyName};
 use crate::base::secret::SecretBytes;
+use crate::machine::KeyEdit;
 
 /// A request to change one key.
 pub struct KeyCommand {
@@ -24,6 +25,12 @@ pub enum Change {
     /// Stores a value as a new key. Fails with [`StoreError::Exists`] if the name is taken, and with
     /// [`StoreError::Deleted`] if a deleted key still occupies the name.
     Create(SecretBytes, KeyOrigin),
+    /// Stores a generated value as a new key like [`Self::Create`], and edits that key in the same step.
+    CreateWith(SecretBytes, KeyEdit),
+    /// Changes the description, the tags, the deletion protection or the rotation schedule.
+    Edit(KeyEdit),
+    /// Changes the alias in the first field, which has no prefix `alias/`.
+    Alias(String, AliasChange),
     /// Adds a key version with the given value. The new version is used for encryption from then on.
     Rotate(SecretBytes),
     /// Deletes the key. Where possible, a cluster allows restoring the key for a limited time.
@@ -42,6 +49,17 @@ pub enum Change {
     Restore(Deleted, RestoreMode),
     /// Permanently deletes a removed version or key.
     Purge(Deleted, PurgePrecondition),
+}
+
+/// What happens to an alias in [`Change::Alias`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum AliasChange {
+    /// The key gets a new alias.
+    Create,
+    /// The key takes the alias from the key with this name.
+    MoveFrom(String),
+    /// The key, which may be removed, loses the alias.
+    Delete,
 }
 
 /// Where a new key's value came from.
@@ -73,6 +91,8 @@ pub enum Deleted {
 pub enum RestoreMode {
     /// Restore the key under its original name.
     OriginalName,
+    /// Restore the key under its original name, and disable it if the keystore can do both in one step.
+    Disabled,
     /// Restore the key under another name.
     As(String),
     /// Merge the removed key into the current key with the same name, so that old ciphertexts can be decrypted again.
@@ -134,6 +154,9 @@ impl KeyCommand {
                 Box::pin(create(self.name(), value.clone()).map_ok(changed))
             }
             Change::Delete => Box::pin(delete(self.name()).map_ok(changed)),
+            Change::CreateWith(..) | Change::Edit(_) | Change::Alias(..) => Box::pin(
+                std::future::ready(Err(attributes_unsupported(store.describe().kind))),
+            ),
             Change::Rotate(_)
             | Change::DeleteRestorably
             | Change::Schedule(_)

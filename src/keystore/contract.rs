@@ -79,6 +79,7 @@ pub(crate) async fn check_names<S: KeyStore>(
     a_deleted_name_can_be_used_again(&*make().await).await;
     listings_are_sorted_and_complete(&*make().await, names).await;
     pages_continue_where_they_ended(&*make().await).await;
+    names_with_dots_are_separate_keys(&*make().await).await;
     exactly_one_concurrent_create_succeeds(make().await).await;
     a_cancelled_create_is_atomic(&*make().await).await;
     let store = make().await;
@@ -129,6 +130,22 @@ async fn get_returns_the_stored_value(store: &impl KeyStore, values: AcceptedVal
     }
     for (key, stored) in cases {
         assert!(get(store, key).await == stored, "{key}");
+    }
+}
+
+async fn names_with_dots_are_separate_keys(store: &impl KeyStore) {
+    let keys = ["a-b-c", "a-b.c", "a.b-c"];
+    for key in keys {
+        store
+            .create(name(key), value(key.as_bytes()))
+            .await
+            .expect(key);
+    }
+    assert_eq!(list(store, "a", None, 10).await.0, keys);
+    store.delete(name("a-b.c")).await.expect("deleted");
+    assert_absent(store, "a-b.c").await;
+    for key in ["a-b-c", "a.b-c"] {
+        assert_eq!(get(store, key).await, key.as_bytes());
     }
 }
 

@@ -30,6 +30,7 @@ mod stale;
 mod stamps;
 mod sync;
 
+use std::borrow::Cow;
 use std::fs::{DirBuilder, File, Metadata};
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
@@ -48,7 +49,7 @@ use self::stamps::Stamps;
 use self::sync::DirectorySyncer;
 use super::{Page, StoreError, listing};
 use crate::base::limits::{KEY_FILES_TRIED_MAX, STORED_VALUE_BYTES_MAX};
-use crate::base::name::is_valid_name;
+use crate::base::name::{dotted_name_of_entry, entry_name, is_valid_name};
 use crate::base::secret::SecretBytes;
 use crate::crypto::cipher::OVERHEAD;
 
@@ -163,7 +164,7 @@ impl Directory {
 
     /// Writes a new file durably.
     pub(crate) fn create(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
-        self.ensure_name(name)?;
+        let name = &*self.file_name(name)?;
         if content.len() > STORED_VALUE_BYTES_MAX {
             let path = self.path.join(name);
             return Err(self.failed(FileError::TooLarge { path }));
@@ -174,13 +175,13 @@ impl Directory {
 
     /// Reads a file.
     pub(crate) fn get(&self, name: &str) -> Result<SecretBytes, StoreError> {
-        self.ensure_name(name)?;
+        let name = &*self.file_name(name)?;
         self.with_path_check(|| self.read(name))
     }
 
     /// Removes a file durably.
     pub(crate) fn delete(&self, name: &str) -> Result<(), StoreError> {
-        self.ensure_name(name)?;
+        let name = &*self.file_name(name)?;
         self.ensure_syncable()?;
         self.with_path_check(|| {
             // Track the delete as in progress until it is durable. A reader that misses the file then syncs the
@@ -292,12 +293,14 @@ impl Directory {
         let mut names = Vec::new();
         for entry in Dir::read_from(&self.opened)? {
             let entry = entry?;
-            let Ok(name) = entry.file_name().to_str() else {
+            let Ok(file) = entry.file_name().to_str() else {
                 continue;
             };
-            if is_valid_name(name)
+            let dotted = dotted_name_of_entry(file);
+            let name = dotted.as_deref().unwrap_or(file);
+            if (dotted.is_some() || is_valid_name(file))
                 && listing::belongs_to_listing(name, prefix, start)
-                && self.is_key_file(name, entry.file_type())?
+                && self.is_key_file(file, entry.file_type())?
             {
                 names.push(name.to_owned());
             }
@@ -320,12 +323,13 @@ impl Directory {
         }
     }
 
-    /// Rejects names that are unsafe in a path. Valid key names always pass; this is a last defense against untrusted
-    /// input.
-    fn ensure_name(&self, name: &str) -> Result<(), StoreError> {
-        match name.is_empty() || name.contains(['/', '\\', '.']) {
+    /// Returns the name of the file that stores the key `name`. Rejects names that are unsafe in a path. Valid key names
+    /// always pass; this is a last defense against untrusted input.
+    fn file_name<'a>(&self, name: &'a str) -> Result<Cow<'a, str>, StoreError> {
+        let file = entry_name(name);
+        match file.is_empty() || file.contains(['/', '\\', '.']) {
             true => Err(StoreError::InvalidName { store: self.store }),
-            false => Ok(()),
+            false => Ok(file),
         }
     }
 

@@ -58,6 +58,7 @@ use self::remote::CircuitView;
 use self::versions::{DeletedPage, StoredKey, versions_unsupported};
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
+use crate::machine::AliasTarget;
 
 /// Future of a keystore operation. Boxing is acceptable because keystores are not on the hot path.
 pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;
@@ -161,6 +162,14 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Returns whether the keystore, or the keystore of the central server, doesn't support the operation.
+    pub fn is_unsupported(&self) -> bool {
+        matches!(
+            self,
+            Self::Unsupported { .. } | Self::RejectedByCentral { status: 501, .. }
+        )
+    }
+
     /// Returns whether the error is transient, so that a retry may succeed.
     pub fn is_transient(&self) -> bool {
         matches!(
@@ -180,6 +189,15 @@ pub struct Page {
     pub names: Vec<String>,
     /// First name of the next page, or `None` if this is the last page.
     pub next: Option<String>,
+}
+
+/// How recent the result of a lookup must be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Freshness {
+    /// The state of this node is enough, as for a cached key.
+    Local,
+    /// The result must include every change that was acknowledged before the lookup.
+    Confirmed,
 }
 
 /// Kind and location of a keystore, for the startup banner and messages.
@@ -329,6 +347,24 @@ pub trait KeyStore: Any + Send + Sync {
         _limit: usize,
     ) -> StoreFuture<'a, DeletedPage> {
         Box::pin(async { Err(versions_unsupported(self.describe().kind)) })
+    }
+
+    /// Returns the key that `alias` refers to, or `None` if no such alias is stored. Only a cluster stores aliases.
+    fn find_alias<'a>(
+        &'a self,
+        _alias: &'a str,
+        _freshness: Freshness,
+    ) -> StoreFuture<'a, Option<AliasTarget>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Lists at most `limit` stored aliases in bytewise order, from `start` (inclusive).
+    fn list_aliases<'a>(
+        &'a self,
+        _start: &'a str,
+        _limit: usize,
+    ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     /// Lists at most `limit` names that start with `prefix` and are not less than `start`. A caller that follows

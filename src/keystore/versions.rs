@@ -10,6 +10,7 @@ use crate::base::secret::SecretBytes;
 use crate::crypto::key_version::{DecodeError, KeyVersion};
 use crate::crypto::version_mark::FIRST_VERSION;
 use crate::crypto::versioned_key::VersionedKey;
+use crate::machine::KeyAttributes;
 
 /// Message for a client whose request needs key versions, which this keystore doesn't support.
 const VERSIONS_UNSUPPORTED_MESSAGE: &str = "this keystore has one version of each key, and deletes keys for good; to rotate, disable or \
@@ -24,6 +25,13 @@ pub fn unsupported(store: &'static str, reason: impl Into<String>) -> StoreError
 /// Builds the error for a change that needs key versions, which the keystore doesn't support.
 pub fn versions_unsupported(store: &'static str) -> StoreError {
     unsupported(store, VERSIONS_UNSUPPORTED_MESSAGE)
+}
+
+/// Builds the error for a change of attributes that the keystore can't store.
+pub fn attributes_unsupported(store: &'static str) -> StoreError {
+    let reason = "this keystore stores no aliases, tags, descriptions, rotation periods or 'deletion_allowed: false'; leave \
+                  them out, or move the keys into a cluster with 'kes cluster migrate into-cluster'";
+    unsupported(store, reason)
 }
 
 /// Builds the error for refusing to remove a key that couldn't be restored afterwards. `reason` explains why it
@@ -101,6 +109,8 @@ pub struct StoredKey {
     /// Removed keys that were merged into this key, so that their ciphertexts can still be decrypted. The flag marks
     /// the one that provides the HMAC key.
     pub added: Vec<(Self, bool)>,
+    /// Description, tags, aliases and deletion protection.
+    pub attributes: KeyAttributes,
 }
 
 /// Schedule for the automatic rotation of a key.
@@ -122,6 +132,7 @@ impl From<SecretBytes> for StoredKey {
             is_disabled: false,
             schedule: None,
             added: Vec::new(),
+            attributes: KeyAttributes::default(),
         }
     }
 }
@@ -173,6 +184,10 @@ pub struct DeletedKey {
     pub name: String,
     /// ID that distinguishes this key from other removed keys with the same name.
     pub id: u128,
+    /// When the key was created. A central server doesn't report this.
+    pub created_at: Timestamp,
+    /// Description, tags and aliases. A central server doesn't report them.
+    pub attributes: KeyAttributes,
     /// When the key was removed.
     pub deleted_at: Timestamp,
     /// Hours until the key is purged. `None` if the key was merged into the current key with the same name.

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use super::codec;
 use super::command::{Command, Op, Proposal, RequestId, RestoreId};
 use super::deleted_keys::{DeletedKey, DeletedVersion};
-use super::key_settings::KeySettings;
+use super::key_attributes::KeyAttributes;
+use super::key_settings::{KeySettings, SettingChange};
 use super::key_uses::LastUse;
 use super::level::Level;
 use super::outcome::{Outcome, Rejection};
@@ -203,6 +204,10 @@ impl Batch<'_> {
                 wipes,
             } => self.erase_added_version(name, *key, *number, first.as_ref(), *wipes),
             Op::ReviveKey { name, key } => self.revive_key(name, *key),
+            Op::ReviveKeyDisabled { name, key } => {
+                self.revive_key(name, *key)?;
+                self.change_setting(name, *key, SettingChange::Disable)
+            }
             Op::MoveDeletedKey {
                 name,
                 key,
@@ -223,6 +228,21 @@ impl Batch<'_> {
                 expected,
                 sealed,
             } => self.reseal_deleted(name, *key, *version, expected, sealed),
+            Op::EditKey { name, key, edit } => self.edit_key(name, *key, edit),
+            Op::ChangeAlias { alias, from, to } => {
+                self.change_alias(alias, from.as_deref(), to.as_ref())
+            }
+            Op::RestoreAttributes {
+                name,
+                key,
+                attributes,
+                ..
+            }
+            | Op::MergeAttributes {
+                name,
+                key,
+                attributes,
+            } => self.import_attributes(name, *key, attributes),
             Op::MergeKeys { name, keys } => self.merge_keys(name, keys),
             Op::MergeVersion {
                 name,
@@ -273,6 +293,7 @@ impl Batch<'_> {
             | Op::RestoreDeleted { restore_id, .. }
             | Op::RestoreDeletedVersion { restore_id, .. }
             | Op::RestoreHours { restore_id, .. }
+            | Op::RestoreAttributes { restore_id, .. }
             | Op::RestorePolicy { restore_id, .. }
             | Op::RestoreIdentity { restore_id, .. } => match header.restoring {
                 Some(in_progress) if in_progress == *restore_id => Ok(()),
@@ -337,6 +358,7 @@ impl Batch<'_> {
 
     pub(super) fn delete_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
         let created_by = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
+        self.check_deletion_allowed(name)?;
         self.remove_predecessors(name, created_by)?;
         self.remove_key(name)
     }
@@ -349,6 +371,7 @@ impl Batch<'_> {
         self.put_settings(name, KeySettings::default())?;
         self.remove::<KeyRecord>(name)?;
         self.remove_versions(name)?;
+        self.drop_orphaned_attributes(name, created_by);
         self.remember_outcome(created_by, Outcome::Created);
         self.count_deletion();
         Ok(Outcome::Deleted)
@@ -488,6 +511,7 @@ impl Batch<'_> {
         self.clear::<LastUse>();
         self.clear::<DeletedKey>();
         self.clear::<DeletedVersion>();
+        self.clear::<KeyAttributes>();
         Ok(Outcome::Done)
     }
 
@@ -565,7 +589,7 @@ impl Batch<'_> {
     }
 
     pub(super) fn put<T: Record>(&mut self, name: &str, record: T) -> Result<(), Rejection> {
-        if !T::is_name(name) {
+        if !T::KIND.is_name(name) {
             return Err(Rejection::InvalidName);
         }
         let map = T::map(self.state);

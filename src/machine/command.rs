@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::deleted_keys::DeletedKey;
+use super::key_attributes::{KeyAttributes, KeyEdit};
 use super::key_settings::{KeySettings, SettingChange};
 use super::key_uses::KeyUse;
 use super::level::Level;
@@ -95,8 +96,8 @@ pub enum Op {
     },
     /// Permanently deletes a key.
     ///
-    /// Rejections: `NotFound` if the key doesn't exist, `OtherPlace` if keys are in an external keystore or being
-    /// migrated.
+    /// Rejections: `NotFound` if the key doesn't exist, `Protected` if its deletion is not allowed, `OtherPlace` if keys
+    /// are in an external keystore or being migrated.
     DeleteKey {
         /// Name of the key.
         name: String,
@@ -604,6 +605,59 @@ pub enum Op {
         deleted_at: Timestamp,
         /// Retention period in hours.
         hours: u32,
+    },
+    /// Changes the attributes and the rotation schedule of a key. Requires level 3.
+    ///
+    /// Rejections: those of [`Self::ChangeSetting`], `TooManyAttributes`.
+    EditKey {
+        /// Name of the key.
+        name: String,
+        /// Request ID of the proposal that created the key.
+        key: RequestId,
+        /// The changes to make.
+        edit: KeyEdit,
+    },
+    /// Creates, moves or deletes an alias. Requires level 3.
+    ///
+    /// Rejections: those of [`Self::EditKey`], `Exists` if a new alias is taken, `NotFound` if another alias doesn't
+    /// exist, `Changed` if it doesn't belong to `from`.
+    ChangeAlias {
+        /// The alias, without the prefix `alias/`.
+        alias: String,
+        /// Name of the current or removed key that has the alias, or `None` for a new alias.
+        from: Option<String>,
+        /// Name and ID of the current key that gets the alias, or `None` to delete the alias.
+        to: Option<(String, RequestId)>,
+    },
+    /// Writes the attributes of a current or removed key from the snapshot file. The key must be written first. Requires
+    /// level 3.
+    RestoreAttributes {
+        /// ID of the restore, from [`Self::BeginRestore`].
+        restore_id: RestoreId,
+        /// Name of the key.
+        name: String,
+        /// Request ID of the proposal that created the key.
+        key: RequestId,
+        /// The attributes to store.
+        attributes: KeyAttributes,
+    },
+    /// Adds attributes from a snapshot file to a current or removed key that never had any. Requires level 3.
+    ///
+    /// Rejections: `NotFound` if the key doesn't exist, `Exists` if an alias is taken, `TooManyAttributes`.
+    MergeAttributes {
+        /// Name of the key.
+        name: String,
+        /// Request ID of the proposal that created the key.
+        key: RequestId,
+        /// The attributes to store.
+        attributes: KeyAttributes,
+    },
+    /// Restores a removed key like [`Self::ReviveKey`], and disables it. Requires level 3.
+    ReviveKeyDisabled {
+        /// Name of the key.
+        name: String,
+        /// Request ID of the proposal that created the key.
+        key: RequestId,
     },
     /// Stores a dummy text. Only available at the test-only feature level.
     #[cfg(debug_assertions)]

@@ -4,7 +4,7 @@
 //! of the same name, which can then decrypt the removed key's ciphertexts.
 //!
 //! ```text
-//! id of the key       its name ‖ "." ‖ id of the request that created it, in 32 hex digits
+//! id of the key       its stem (`super::id_stem`) ‖ "." ‖ id of the request that created it, in 32 hex digits
 //! id of its version   id of the key ‖ "." ‖ number in 8 hex digits
 //! ```
 
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::Batch;
 use super::command::RequestId;
+use super::id_stem::{Stem, id_prefixes, split_id};
 use super::key_settings::KeySettings;
 use super::level::{KEY_VERSIONS_LEVEL, Level, REMOVED_KEY_RULES_LEVEL};
 use super::outcome::{Outcome, Rejection};
@@ -23,7 +24,6 @@ use super::versions::parse_number;
 use super::whole_key::{RemovedKey, WholeKey};
 use crate::base::clock::Timestamp;
 use crate::base::limits::{CLUSTER_DELETED_RESERVE, KEY_DELETED_MAX};
-use crate::base::name::is_valid_name;
 use crate::crypto::version_mark::FIRST_VERSION;
 
 /// Number of hex digits of a request ID in a record name. The fixed width makes the names sort by ID.
@@ -105,21 +105,21 @@ pub(super) struct DeletedVersion(pub(super) VersionRecord);
 
 /// Returns the record name for a removed key, built from its name and the request ID that created it.
 pub fn deleted_id(name: &str, key: RequestId) -> String {
-    format!("{name}.{key:0KEY_DIGITS$x}")
+    format!("{}.{key:0KEY_DIGITS$x}", Stem(name))
 }
 
 /// Returns the record name for one version of a removed key.
 pub fn deleted_version_id(name: &str, key: RequestId, number: u32) -> String {
-    format!("{name}.{key:0KEY_DIGITS$x}.{number:08x}")
+    format!("{}.{key:0KEY_DIGITS$x}.{number:08x}", Stem(name))
 }
 
 /// Splits a [`deleted_id`] into key name and request ID. Returns `None` if it is malformed.
 pub(super) fn parse_deleted_id(id: &str) -> Option<(&str, RequestId)> {
-    let (name, digits) = id.split_once('.')?;
+    let (name, digits) = split_id(id)?;
     let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_canonical = digits.len() == KEY_DIGITS && digits.bytes().all(is_digit);
     let key = RequestId::from_str_radix(digits, 16).ok()?;
-    (is_canonical && is_valid_name(name)).then_some((name, key))
+    is_canonical.then_some((name, key))
 }
 
 /// Splits a [`deleted_version_id`] into key name, request ID and version number. Returns `None` if it is malformed.
@@ -135,7 +135,7 @@ impl State {
         self.deleted.get(&deleted_id(name, key))
     }
 
-    /// Iterates over the removed keys in name order, starting at the record name `start`. Yields each key with its name
+    /// Iterates over the removed keys in ID order, starting at the record name `start`. Yields each key with its name
     /// and request ID.
     pub fn deleted_keys_from<'a>(
         &'a self,
@@ -147,6 +147,18 @@ impl State {
             let (name, key) = parse_deleted_id(id)?;
             Some((name, key, deleted))
         })
+    }
+
+    /// Iterates over the names of the removed keys that start with `prefix`, in ID order and from the name `start` on. A
+    /// name is repeated for each of its removed keys.
+    pub fn deleted_names(&self, prefix: &str, start: Option<&str>) -> impl Iterator<Item = &str> {
+        let start = start.map_or_else(String::new, |name| deleted_id(name, 0));
+        let ids = id_prefixes(prefix).into_iter().flat_map(move |prefix| {
+            let first = Ord::max(&prefix, &start).clone();
+            let found = self.deleted.range::<String, _>(first..);
+            found.take_while(move |(id, _)| id.starts_with(&prefix))
+        });
+        ids.filter_map(|(id, _)| Some(split_id(id)?.0))
     }
 
     /// Returns all removed keys named `name`, each with its request ID.
@@ -181,12 +193,6 @@ impl State {
         let last = Bound::Included(deleted_version_id(name, key, u32::MAX));
         let found = self.deleted_versions.range::<String, _>((first, last));
         found.filter_map(|(id, version)| Some((parse_deleted_version_id(id)?.2, &version.0)))
-    }
-
-    /// Returns the lowest feature level that can store all removed keys.
-    pub fn level_of_deleted_keys(&self) -> Level {
-        let levels = self.deleted.values().map(|deleted| deleted.stage.level());
-        levels.max().unwrap_or_default()
     }
 
     /// Returns whether there is space to keep the key `name` and all its versions after deletion. If not, deleting the
@@ -238,6 +244,7 @@ impl Batch<'_> {
         deleted_at: Timestamp,
         hours: u32,
     ) -> Result<Outcome, Rejection> {
+        self.check_deletion_allowed(name)?;
         match self.keep_as_removed(name, deleted_at, hours) {
             // Delete the key permanently, because a deletion must not fail for lack of space.
             Err(Rejection::TooMany) => self.delete_key(name),
@@ -488,6 +495,7 @@ impl Batch<'_> {
 
     pub(super) fn remove_deleted(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
         self.remove::<DeletedKey>(&deleted_id(name, key))?;
+        self.drop_orphaned_attributes(name, key);
         let numbers = self.state.deleted_versions_of(name, key);
         for number in numbers.map(|(number, _)| number).collect::<Vec<_>>() {
             self.remove::<DeletedVersion>(&deleted_version_id(name, key, number))?;

@@ -7,9 +7,8 @@
 //! ‖ SHA-256 of all before
 //! ```
 //!
-//! Version 1 has only the record kinds of the first release. Version 2 has all kinds, and is written only if the state
-//! contains a newer kind. Older releases must reject such an image: they would encrypt and authenticate with the wrong
-//! key version, or use a disabled one.
+//! Each version adds record kinds, and an image has the lowest version that can hold its records. Older releases must
+//! reject a later version: they would encrypt with the wrong key version, use a disabled one, or delete a protected key.
 //!
 //! Integers are big endian. The digest detects corruption, not forgery. Authenticity comes from the transport or from
 //! the enclosing snapshot file.
@@ -19,8 +18,9 @@ use std::io::{self, Read, Write};
 use sha2::{Digest, Sha256};
 
 use super::codec::CodecError;
+use super::key_attributes::KeyAttributes;
 use super::record::{Digest32, RecordId, RecordKind};
-use super::state::{RecordCounts, State};
+use super::state::{Record as _, RecordCounts, State};
 use crate::base::limits::{
     CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_KEYS_MAX, CLUSTER_POLICIES_MAX,
     CLUSTER_RESERVATIONS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
@@ -28,22 +28,25 @@ use crate::base::limits::{
 
 const MAGIC: [u8; 8] = *b"kes-imag";
 
-/// Image format version that only supports the record kinds from the first release.
-const VERSION: u8 = 1;
-
-/// Number of record kinds in the first release.
-const FIRST_KINDS: usize = 6;
+/// The image format versions, each with the number of record kinds that it supports.
+const VERSIONS: [(u8, usize); 3] = [(1, 6), (2, 11), (FULL_VERSION, RecordKind::ALL.len())];
 
 /// Image version that supports all record kinds.
-const FULL_VERSION: u8 = 2;
+const FULL_VERSION: u8 = 3;
 
 /// Returns the record kinds that an image format version supports, or `None` if the version is unknown.
 fn kinds(version: u8) -> Option<&'static [RecordKind]> {
-    match version {
-        VERSION => RecordKind::ALL.get(..FIRST_KINDS),
-        FULL_VERSION => Some(&RecordKind::ALL),
-        _ => None,
-    }
+    let (_, supported) = VERSIONS.into_iter().find(|(known, _)| *known == version)?;
+    RecordKind::ALL.get(..supported)
+}
+
+/// Returns the lowest image format version that supports all records of `state`.
+fn lowest_version(state: &State) -> u8 {
+    let found = VERSIONS.into_iter().find(|(_, supported)| {
+        let mut unsupported = RecordKind::ALL.iter().skip(*supported);
+        unsupported.all(|kind| count(state, *kind) == 0)
+    });
+    found.map_or(FULL_VERSION, |(version, _)| version)
 }
 
 /// Size of the two length fields before a record's ID.
@@ -103,11 +106,7 @@ pub fn write<W: Write>(state: &State, writer: &mut W) -> Result<Digest32, ImageE
         hash.update(bytes);
         writer.write_all(bytes)
     };
-    let mut later = RecordKind::ALL.iter().skip(FIRST_KINDS);
-    let version = match later.all(|kind| count(state, *kind) == 0) {
-        true => VERSION,
-        false => FULL_VERSION,
-    };
+    let version = lowest_version(state);
     put(&MAGIC)?;
     put(&[version])?;
     for kind in kinds(version).unwrap_or_default() {
@@ -166,6 +165,7 @@ pub fn read_counts<R: Read>(reader: &mut R) -> Result<RecordCounts, ImageError> 
             | RecordKind::Answer
             | RecordKind::Settings
             | RecordKind::Use
+            | RecordKind::Attributes
             | RecordKind::DeletedVersion => {}
         }
     }
@@ -198,6 +198,7 @@ fn count(state: &State, kind: RecordKind) -> u64 {
         RecordKind::Version => counts.versions,
         RecordKind::Settings => state.settings.size(),
         RecordKind::Use => state.uses.size(),
+        RecordKind::Attributes => state.attributes.size(),
         RecordKind::Deleted => counts.deleted,
         RecordKind::DeletedVersion => state.deleted_versions.size(),
     };
@@ -216,6 +217,7 @@ fn count_max(kind: RecordKind) -> u64 {
         RecordKind::Settings => CLUSTER_KEYS_MAX as u64,
         RecordKind::Use => (CLUSTER_KEYS_MAX + CLUSTER_VERSIONS_MAX) as u64,
         RecordKind::Deleted => CLUSTER_DELETED_MAX as u64,
+        RecordKind::Attributes => KeyAttributes::COUNT_MAX as u64,
     }
 }
 

@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::name::has_dots;
+
 /// A feature level. Level 0 has the formats of the first release.
 pub type Level = u32;
 
@@ -47,6 +49,12 @@ pub const ROOT_KEY_PROOFS_LEVEL: Level = 3;
 /// Feature level from which all members know that the secrets of AWS KMS clients can be replaced.
 pub const AWS_SECRET_REPLACEMENT_LEVEL: Level = 3;
 
+/// Feature level that introduced key names with dots.
+const DOTTED_NAMES_LEVEL: Level = 3;
+
+/// Feature level that introduced descriptions, tags, aliases and the protection against deletion.
+pub const KEY_ATTRIBUTES_LEVEL: Level = 3;
+
 /// Test-only feature level of [`super::Op::Note`].
 #[cfg(debug_assertions)]
 pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;
@@ -62,6 +70,15 @@ pub fn supported() -> Level {
     #[cfg(not(debug_assertions))]
     let level = RELEASE_LEVEL;
     level
+}
+
+/// Returns the feature level that is needed to store a key under `name`.
+pub fn level_of_name(name: &str) -> Level {
+    if has_dots(name) {
+        DOTTED_NAMES_LEVEL
+    } else {
+        0
+    }
 }
 
 /// Makes this process act as a release that supports `level`, to test clusters with mixed releases.

@@ -76,6 +76,7 @@ impl Batch<'_> {
             versions: merged.versions.clone(),
             settings,
             last_uses: Vec::new(),
+            attributes: None,
         };
         match &merged.record {
             MergedRecord::Current(..) if self.state.key(name).is_some() => Err(Rejection::Exists),
@@ -143,7 +144,8 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    fn has_key(&self, name: &str, id: RequestId) -> bool {
+    /// Returns whether the key `id` is stored under `name`, as the current key or as a removed key.
+    pub(super) fn has_key(&self, name: &str, id: RequestId) -> bool {
         self.check_key(name, id).is_ok() || self.state.deleted_key(name, id).is_some()
     }
 }

@@ -53,6 +53,10 @@ impl Batch<'_> {
             | Op::RestoreAddedVersion { .. }
             | Op::EraseAddedVersion { .. }
             | Op::MergeKeys { .. }
+            | Op::MergeAttributes { .. }
+            | Op::ReviveKeyDisabled { .. }
+            | Op::EditKey { .. }
+            | Op::ChangeAlias { .. }
             | Op::MergeVersion { .. } => place == KeyLocation::InCluster,
             Op::Reserve { name, .. } => {
                 place != KeyLocation::InCluster || self.state.reservation(name).is_some()
@@ -94,6 +98,7 @@ impl Batch<'_> {
             | Op::RestoreDeleted { .. }
             | Op::RestoreDeletedVersion { .. }
             | Op::RestoreHours { .. }
+            | Op::RestoreAttributes { .. }
             | Op::PurgeKey { .. }
             | Op::ResealDeleted { .. }
             | Op::NoteUses { .. }
@@ -200,6 +205,7 @@ impl Batch<'_> {
             self.clear::<KeyRecord>();
             self.clear::<KeySettings>();
             self.clear::<LastUse>();
+            self.drop_all_orphaned_attributes();
             self.set_key_location(KeyLocation::Elsewhere);
         }
     }

@@ -5,11 +5,14 @@
 //! decide whether a command is accepted are part of the format.
 
 mod added_keys;
+mod aliases;
 mod apply;
 pub mod codec;
 pub mod command;
 mod deleted_keys;
+mod id_stem;
 pub mod image;
+mod key_attributes;
 mod key_settings;
 mod key_uses;
 pub mod level;
@@ -28,8 +31,10 @@ mod versions;
 mod whole_key;
 
 pub use added_keys::KEY_PREDECESSORS_MAX;
+pub use aliases::AliasTarget;
 pub use command::{Command, Op, Proposal, RequestId, RestoreId};
 pub use deleted_keys::{DeletedKey, DeletedStage, deleted_id, deleted_version_id};
+pub use key_attributes::{KeyAttributes, KeyEdit};
 pub use key_settings::{KeySettings, Schedule, SettingChange};
 pub use key_uses::{KeyUse, LastUse};
 pub use level::{Level, MinimumRelease};

@@ -6,8 +6,8 @@ use super::command::{Op, RequestId};
 #[cfg(debug_assertions)]
 use super::level::TEST_ONLY_LEVEL;
 use super::level::{
-    KEPT_AFTER_MIGRATION_LEVEL, KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL, Level,
-    REMOVED_KEY_RULES_LEVEL,
+    KEPT_AFTER_MIGRATION_LEVEL, KEY_ATTRIBUTES_LEVEL, KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL, Level,
+    REMOVED_KEY_RULES_LEVEL, level_of_name,
 };
 use super::merge::MergedKey;
 use super::record::{Sealed, SealedVersion};
@@ -18,7 +18,14 @@ impl Op {
         match self {
             Self::RaiseLevel { level } => *level,
             Self::Exclude { .. } => 1,
-            Self::RestoreDeleted { deleted, .. } => deleted.stage.level(),
+            Self::CreateKey { name, .. }
+            | Self::CreateCopy { name, .. }
+            | Self::RestoreKey { name, .. }
+            | Self::Reserve { name, .. } => level_of_name(name),
+            Self::RestoreDeleted { name, deleted, .. } => {
+                deleted.stage.level().max(level_of_name(name))
+            }
+            Self::MoveDeletedKey { to, .. } => KEY_VERSIONS_LEVEL.max(level_of_name(to)),
             Self::AddVersion { .. }
             | Self::UseVersion { .. }
             | Self::RestoreVersion { .. }
@@ -27,7 +34,6 @@ impl Op {
             | Self::RestoreHours { .. }
             | Self::RetireKey { .. }
             | Self::ReviveKey { .. }
-            | Self::MoveDeletedKey { .. }
             | Self::AddDeletedKey { .. }
             | Self::PurgeKey { .. }
             | Self::ResealDeleted { .. }
@@ -40,12 +46,16 @@ impl Op {
             Self::RetireKeyRestorably { .. }
             | Self::MoveDeletedKeys { .. }
             | Self::RestoreAddedVersion { .. }
+            | Self::ReviveKeyDisabled { .. }
             | Self::EraseAddedVersion { .. } => REMOVED_KEY_RULES_LEVEL,
+            Self::EditKey { .. }
+            | Self::ChangeAlias { .. }
+            | Self::RestoreAttributes { .. }
+            | Self::MergeAttributes { .. } => KEY_ATTRIBUTES_LEVEL,
             Self::CutOver { .. } | Self::RetireCopy { .. } => KEPT_AFTER_MIGRATION_LEVEL,
             #[cfg(debug_assertions)]
             Self::Note { .. } => TEST_ONLY_LEVEL,
             Self::Found { .. }
-            | Self::CreateKey { .. }
             | Self::DeleteKey { .. }
             | Self::PutPolicy { .. }
             | Self::DeletePolicy { .. }
@@ -54,10 +64,8 @@ impl Op {
             | Self::BeginRootRotation { .. }
             | Self::Reseal { .. }
             | Self::EndRootRotation { .. }
-            | Self::Reserve { .. }
             | Self::Release { .. }
             | Self::BeginRestore { .. }
-            | Self::RestoreKey { .. }
             | Self::RestorePolicy { .. }
             | Self::RestoreIdentity { .. }
             | Self::EndRestore { .. }
@@ -66,7 +74,6 @@ impl Op {
             | Self::BeginMigration { .. }
             | Self::CompleteMigration { .. }
             | Self::EndMigration { .. }
-            | Self::CreateCopy { .. }
             | Self::DeleteCopy { .. } => 0,
         }
     }
@@ -134,6 +141,11 @@ impl Op {
             | Self::RestoreAddedVersion { .. }
             | Self::CutOver { .. }
             | Self::RetireCopy { .. }
+            | Self::ReviveKeyDisabled { .. }
+            | Self::EditKey { .. }
+            | Self::ChangeAlias { .. }
+            | Self::RestoreAttributes { .. }
+            | Self::MergeAttributes { .. }
             | Self::PassHour { .. } => (&[], None),
             #[cfg(debug_assertions)]
             Self::Note { .. } => (&[], None),
@@ -224,7 +236,12 @@ impl Op {
                 | Self::RestoreAddedVersion { .. }
                 | Self::CutOver { .. }
                 | Self::RetireCopy { .. }
+                | Self::ReviveKeyDisabled { .. }
                 | Self::EndRestore { .. } => FIXED,
+                Self::EditKey { edit, .. } => FIXED + edit.bytes(),
+                Self::ChangeAlias { alias, .. } => FIXED + alias.len(),
+                Self::RestoreAttributes { attributes, .. }
+                | Self::MergeAttributes { attributes, .. } => FIXED + attributes.bytes(),
                 #[cfg(debug_assertions)]
                 Self::Note { text } => FIXED + text.len(),
             }

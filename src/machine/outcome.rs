@@ -104,4 +104,14 @@ pub enum Rejection {
         "the deleted key includes others, and can be restored under another name only from feature level 3 on; run 'kes cluster upgrade'"
     )]
     HasPredecessors,
+    /// The key is protected against deletion. Exists since level 3.
+    #[error(
+        "deletion is not allowed for this key; allow it with 'kes key edit --deletion-allowed true NAME'"
+    )]
+    Protected,
+    /// The attributes exceed a limit of the key or of the cluster. Exists since level 3.
+    #[error(
+        "a key can have 50 tags, 50 aliases and 15 KiB of tags, aliases and description, and all keys 64 MiB"
+    )]
+    TooManyAttributes,
 }

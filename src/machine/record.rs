@@ -12,11 +12,12 @@ use sha2::{Digest, Sha256};
 use super::codec::{self, CodecError};
 use super::command::{RequestId, RestoreId};
 use super::deleted_keys::{parse_deleted_id, parse_deleted_version_id};
+use super::id_stem::split_id;
 use super::level::Level;
 use super::outcome::Outcome;
 use super::versions::parse_version_id;
 use crate::base::clock::Timestamp;
-use crate::base::name::is_valid_name;
+use crate::base::name::{is_valid_key_name, is_valid_name};
 use crate::crypto::at_rest::{self, ClusterId, Epoch};
 
 /// A SHA-256 digest.
@@ -444,11 +445,13 @@ pub enum RecordKind {
     Deleted,
     /// A version of a removed key, stored by `deleted_id` and version number.
     DeletedVersion,
+    /// [`KeyAttributes`](super::KeyAttributes) of a current or removed key, stored by `deleted_id`.
+    Attributes,
 }
 
 impl RecordKind {
     /// All kinds, in sort order.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Header,
         Self::Policy,
         Self::Identity,
@@ -460,7 +463,20 @@ impl RecordKind {
         Self::Use,
         Self::Deleted,
         Self::DeletedVersion,
+        Self::Attributes,
     ];
+
+    /// Returns whether `name` is valid for a record of this kind.
+    pub(super) fn is_name(self, name: &str) -> bool {
+        match self {
+            Self::Header => name.is_empty(),
+            Self::Policy | Self::Identity | Self::Answer => is_valid_name(name),
+            Self::Key | Self::Reservation | Self::Settings => is_valid_key_name(name),
+            Self::Version | Self::Use => parse_version_id(name).is_some(),
+            Self::Deleted | Self::Attributes => parse_deleted_id(name).is_some(),
+            Self::DeletedVersion => parse_deleted_version_id(name).is_some(),
+        }
+    }
 
     /// Returns the first byte of the encoded ID for records of this kind.
     fn tag(self) -> u8 {
@@ -476,6 +492,7 @@ impl RecordKind {
             Self::Use => 9,
             Self::Deleted => 10,
             Self::DeletedVersion => 11,
+            Self::Attributes => 12,
         }
     }
 }
@@ -498,7 +515,22 @@ impl RecordId {
         }
     }
 
-    /// Encodes the ID as one byte for the kind (1 to 11), followed by the name. The encoding preserves the sort order.
+    /// Returns the name of the key that the record belongs to, or `None` if it belongs to no key.
+    pub(super) fn key_name(&self) -> Option<&str> {
+        match self.kind {
+            RecordKind::Header | RecordKind::Policy | RecordKind::Identity | RecordKind::Answer => {
+                None
+            }
+            RecordKind::Key | RecordKind::Reservation | RecordKind::Settings => Some(&self.name),
+            RecordKind::Version
+            | RecordKind::Use
+            | RecordKind::Deleted
+            | RecordKind::DeletedVersion
+            | RecordKind::Attributes => Some(split_id(&self.name)?.0),
+        }
+    }
+
+    /// Encodes the ID as one byte for the kind (1 to 12), followed by the name. The encoding preserves the sort order.
     /// The storage layer may use other first bytes for its own data.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1 + self.name.len());
@@ -514,14 +546,7 @@ impl RecordId {
             .into_iter()
             .find(|kind| kind.tag() == *tag)?;
         let name = str::from_utf8(name).ok()?;
-        let fits = match kind {
-            RecordKind::Header => name.is_empty(),
-            RecordKind::Version | RecordKind::Use => parse_version_id(name).is_some(),
-            RecordKind::Deleted => parse_deleted_id(name).is_some(),
-            RecordKind::DeletedVersion => parse_deleted_version_id(name).is_some(),
-            _ => is_valid_name(name),
-        };
-        fits.then(|| Self::new(kind, name))
+        kind.is_name(name).then(|| Self::new(kind, name))
     }
 }
 
@@ -567,15 +592,15 @@ mod tests {
     proptest! {
         #[test]
         fn ids_sort_as_their_bytes(
-            a in (0..11_usize, "[a-b]{1,3}", 1..4_u32),
-            b in (0..11_usize, "[a-b]{1,3}", 1..4_u32),
+            a in (0..12_usize, "[a-b]{1,3}", 1..4_u32),
+            b in (0..12_usize, "[a-b]{1,3}", 1..4_u32),
         ) {
             let id = |(kind, name, number): (usize, String, u32)| match RecordKind::ALL[kind] {
                 RecordKind::Header => RecordId::new(RecordKind::Header, ""),
                 kind @ (RecordKind::Version | RecordKind::Use) => {
                     RecordId::new(kind, &version_id(&name, number))
                 }
-                kind @ RecordKind::Deleted => {
+                kind @ (RecordKind::Deleted | RecordKind::Attributes) => {
                     RecordId::new(kind, &deleted_id(&name, number.into()))
                 }
                 kind @ RecordKind::DeletedVersion => {

@@ -12,22 +12,21 @@ use sha2::{Digest, Sha256};
 
 use super::codec::{self, CodecError};
 use super::command::{RequestId, RestoreId};
-use super::deleted_keys::{DeletedKey, DeletedVersion, parse_deleted_id, parse_deleted_version_id};
+use super::deleted_keys::{DeletedKey, DeletedVersion};
 use super::image;
+use super::key_attributes::KeyAttributes;
 use super::key_settings::KeySettings;
 use super::key_uses::LastUse;
-use super::level::Level;
+use super::level::{KEY_ATTRIBUTES_LEVEL, KEY_VERSIONS_LEVEL, Level, level_of_name};
 use super::record::{
     AssignmentRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId, RecordKind,
     Reservation, RootKeyInfo, Sealed, StoredRequestOutcome, VersionRecord,
 };
-use super::versions::parse_version_id;
 use crate::base::clock::Timestamp;
 use crate::base::limits::{
     CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_KEYS_MAX, CLUSTER_POLICIES_MAX,
     CLUSTER_RESERVATIONS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
 };
-use crate::base::name::is_valid_name;
 use crate::crypto::at_rest::ClusterId;
 
 /// Records by name.
@@ -49,6 +48,11 @@ pub struct State {
     pub(super) uses: Map<LastUse>,
     pub(super) deleted: Map<DeletedKey>,
     pub(super) deleted_versions: Map<DeletedVersion>,
+    pub(super) attributes: Map<KeyAttributes>,
+    /// Index of `attributes`: the name of the record that contains each alias.
+    pub(super) aliases: Map<String>,
+    /// Total size of `attributes`.
+    pub(super) attribute_bytes: usize,
 }
 
 /// A write or deletion of one record, to be persisted after a command is applied.
@@ -248,6 +252,20 @@ impl State {
         self.versions.size() + self.settings.size() + self.deleted.size() > 0
     }
 
+    /// Returns the lowest feature level that can store all current and removed keys. Reads all names.
+    pub fn level_of_keys(&self) -> Level {
+        let names = self.key_names().into_iter().map(level_of_name);
+        let stages = self.deleted.values().map(|deleted| deleted.stage.level());
+        let versions = self.needs_versions().then_some(KEY_VERSIONS_LEVEL);
+        let attributes = (!self.attributes.is_empty()).then_some(KEY_ATTRIBUTES_LEVEL);
+        names
+            .chain(stages)
+            .chain(versions)
+            .chain(attributes)
+            .max()
+            .unwrap_or_default()
+    }
+
     /// Returns the SHA-256 digest of all records, which is equal on all nodes that have applied the same commands.
     /// Reads the whole state.
     ///
@@ -287,6 +305,9 @@ impl State {
             settings: self.settings.clone(),
             deleted: self.deleted.clone(),
             deleted_versions: self.deleted_versions.clone(),
+            attributes: self.attributes.clone(),
+            aliases: self.aliases.clone(),
+            attribute_bytes: self.attribute_bytes,
             reservations: Map::default(),
             answers: Map::default(),
             uses: Map::default(),
@@ -349,6 +370,7 @@ impl State {
             .chain(records_of(&self.uses))
             .chain(records_of(&self.deleted))
             .chain(records_of(&self.deleted_versions))
+            .chain(records_of(&self.attributes))
     }
 
     /// Returns whether the header is stored as a record. The default header is not, so an empty state has no records.
@@ -412,6 +434,11 @@ impl State {
             RecordKind::Settings => self.settings.insert_mut(name, codec::decode(value)?),
             RecordKind::Use => self.uses.insert_mut(name, codec::decode(value)?),
             RecordKind::Deleted => self.deleted.insert_mut(name, codec::decode(value)?),
+            RecordKind::Attributes => {
+                let attributes = codec::decode(value)?;
+                KeyAttributes::index(self, &name, Some(&attributes));
+                self.attributes.insert_mut(name, attributes);
+            }
             RecordKind::DeletedVersion => {
                 self.deleted_versions
                     .insert_mut(name, codec::decode(value)?);
@@ -438,11 +465,6 @@ pub(super) trait Record: Serialize + DeserializeOwned + Clone {
     const COUNT_MAX: usize;
 
     fn map(state: &mut State) -> &mut Map<Self>;
-
-    /// Returns whether `name` is valid for a record of this type.
-    fn is_name(name: &str) -> bool {
-        is_valid_name(name)
-    }
 
     /// Updates secondary indexes. Called before the record `name` is set to `new`, or removed if `new` is `None`.
     fn index(_state: &mut State, _name: &str, _new: Option<&Self>) {}
@@ -511,10 +533,6 @@ impl Record for VersionRecord {
     fn map(state: &mut State) -> &mut Map<Self> {
         &mut state.versions
     }
-
-    fn is_name(name: &str) -> bool {
-        parse_version_id(name).is_some()
-    }
 }
 
 impl Record for KeySettings {
@@ -533,10 +551,6 @@ impl Record for LastUse {
     fn map(state: &mut State) -> &mut Map<Self> {
         &mut state.uses
     }
-
-    fn is_name(name: &str) -> bool {
-        parse_version_id(name).is_some()
-    }
 }
 
 impl Record for DeletedKey {
@@ -546,10 +560,6 @@ impl Record for DeletedKey {
     fn map(state: &mut State) -> &mut Map<Self> {
         &mut state.deleted
     }
-
-    fn is_name(name: &str) -> bool {
-        parse_deleted_id(name).is_some()
-    }
 }
 
 impl Record for DeletedVersion {
@@ -558,10 +568,6 @@ impl Record for DeletedVersion {
 
     fn map(state: &mut State) -> &mut Map<Self> {
         &mut state.deleted_versions
-    }
-
-    fn is_name(name: &str) -> bool {
-        parse_deleted_version_id(name).is_some()
     }
 }
 

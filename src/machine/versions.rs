@@ -1,7 +1,7 @@
 //! Key versions after the first. Each version is a separate record, so that a key can have many.
 //!
 //! ```text
-//! id of the record   name of the key ‖ "." ‖ number in 8 hex digits
+//! id of the record   stem of the key (`super::id_stem`) ‖ "." ‖ number in 8 hex digits
 //! ```
 //!
 //! A version is first added and only later used for encryption, so that all members can receive it in between. Version
@@ -17,14 +17,14 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::Batch;
 use super::command::RequestId;
+use super::id_stem::{Stem, split_id};
 use super::level::REMOVED_KEY_RULES_LEVEL;
 use super::outcome::{Outcome, Rejection};
 use super::recent_changes::VersionChanges;
-use super::record::{Digest32, KeyRecord, Sealed, VersionRecord, VersionStage};
+use super::record::{Digest32, KeyRecord, RecordId, Sealed, VersionRecord, VersionStage};
 use super::state::State;
 use crate::base::clock::Timestamp;
 use crate::base::limits::KEY_VERSIONS_MAX;
-use crate::base::name::is_valid_name;
 use crate::crypto::version_mark::FIRST_VERSION;
 
 /// Lowest version number whose secret is stored in a separate record.
@@ -46,16 +46,15 @@ pub enum VersionChange {
 /// Number of hex digits of the version number in an ID. The fixed width makes IDs sort by number.
 const DIGITS: usize = 8;
 
-/// Returns the ID that is used to store and encrypt a key version. The ID is never a valid key name.
+/// Returns the ID that is used to store and encrypt a key version.
 pub fn version_id(name: &str, number: u32) -> String {
-    format!("{name}.{number:0DIGITS$x}")
+    format!("{}.{number:0DIGITS$x}", Stem(name))
 }
 
 /// Splits a [`version_id`] into key name and version number. Returns `None` if `id` is malformed.
 pub(super) fn parse_version_id(id: &str) -> Option<(&str, u32)> {
-    let (name, digits) = id.split_once('.')?;
-    let number = parse_number(digits)?;
-    is_valid_name(name).then_some((name, number))
+    let (name, digits) = split_id(id)?;
+    Some((name, parse_number(digits)?))
 }
 
 /// Parses the version number in a version ID. Returns `None` if the number is invalid or not in canonical form.
@@ -70,9 +69,7 @@ impl VersionChanges {
     /// Returns the names of the keys whose versions changed after `revision`, or `None` if any key may have changed.
     pub fn keys_changed_since(&self, revision: u64) -> Option<BTreeSet<&str>> {
         let changed = self.since(revision)?.into_iter();
-        // Key names contain no dot.
-        let names = changed.map(|id| id.name.split('.').next().unwrap_or_default());
-        Some(names.collect())
+        Some(changed.filter_map(RecordId::key_name).collect())
     }
 }
 

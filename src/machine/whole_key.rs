@@ -10,6 +10,8 @@ use super::command::RequestId;
 use super::deleted_keys::{
     DeletedKey, DeletedStage, DeletedVersion, deleted_id, deleted_version_id,
 };
+use super::id_stem::split_id;
+use super::key_attributes::KeyAttributes;
 use super::key_settings::KeySettings;
 use super::key_uses::LastUse;
 use super::outcome::Rejection;
@@ -40,6 +42,8 @@ pub struct WholeKey {
     pub settings: KeySettings,
     /// The last use of each version. Empty for a removed key.
     pub last_uses: Vec<(u32, LastUse)>,
+    /// Description, tags, aliases and deletion protection. `None` if the key never had any.
+    pub attributes: Option<KeyAttributes>,
 }
 
 /// A key that was removed.
@@ -73,6 +77,7 @@ impl WholeKey {
             versions,
             settings: _,
             last_uses: _,
+            attributes: _,
         } = self;
         let first = record.versions.iter_mut();
         let first = first.map(|first| (first.version, &mut first.sealed));
@@ -91,7 +96,7 @@ impl WholeKey {
     /// Returns whether the key fits into a keystore that stores only one value per name. `removed` are the removed keys
     /// with the same name.
     pub fn fits_one_value(&self, removed: &[RemovedKey]) -> bool {
-        // Ignore the rotation schedule and the last uses, because a migration drops them.
+        // Ignore the rotation schedule, the last uses, the description and the tags, because a migration drops them.
         let Self {
             record,
             versions,
@@ -101,9 +106,15 @@ impl WholeKey {
                     schedule: _,
                 },
             last_uses: _,
+            attributes,
         } = self;
         let is_added = |key: &RemovedKey| key.stage.added_to() == Some(record.request_id);
-        versions.is_empty() && !is_disabled && !removed.iter().any(is_added)
+        versions.is_empty()
+            && !is_disabled
+            && !removed.iter().any(is_added)
+            && attributes
+                .as_ref()
+                .is_none_or(KeyAttributes::are_informational)
     }
 }
 
@@ -130,8 +141,10 @@ impl State {
 
     /// Returns the current key named `name`, with all its versions and settings.
     pub fn whole_key(&self, name: &str) -> Option<WholeKey> {
+        let record = self.key(name)?.clone();
         Some(WholeKey {
-            record: self.key(name)?.clone(),
+            attributes: self.attributes(name, record.request_id).cloned(),
+            record,
             versions: clone_versions(self.version_records_of(name)),
             settings: self.settings(name),
             last_uses: self.uses_of(name).collect(),
@@ -152,6 +165,7 @@ impl State {
                 versions: clone_versions(self.deleted_versions_of(name, id)),
                 settings,
                 last_uses: Vec::new(),
+                attributes: self.attributes(name, id).cloned(),
             },
             removed_at: deleted_at,
             stage,
@@ -188,11 +202,17 @@ impl State {
             settings,
             deleted,
             deleted_versions,
+            attributes,
+            aliases: _,
+            attribute_bytes: _,
         } = self;
-        let ids = versions.keys().chain(settings.keys());
-        let ids = ids.chain(deleted.keys()).chain(deleted_versions.keys());
-        // An ID begins with the name, and names contain no dot.
-        ids.filter_map(|id| id.split('.').next()).collect()
+        let ids = versions
+            .keys()
+            .chain(deleted.keys())
+            .chain(deleted_versions.keys())
+            .chain(attributes.keys());
+        let names = ids.filter_map(|id| Some(split_id(id)?.0));
+        names.chain(settings.keys().map(String::as_str)).collect()
     }
 }
 
@@ -204,8 +224,13 @@ impl Batch<'_> {
             versions,
             settings,
             last_uses,
+            attributes,
         } = key;
+        let id = record.request_id;
         self.put(name, record)?;
+        if let Some(attributes) = attributes {
+            self.put(&deleted_id(name, id), attributes)?;
+        }
         for (number, version) in versions {
             self.put(&version_id(name, number), version)?;
         }
@@ -218,8 +243,11 @@ impl Batch<'_> {
     /// Stores a removed key under `name`.
     pub(super) fn put_removed(&mut self, name: &str, removed: RemovedKey) -> Result<(), Rejection> {
         let id = removed.key.id();
-        let (deleted, versions) = removed.into_records();
+        let (deleted, versions, attributes) = removed.into_records();
         self.put(&deleted_id(name, id), deleted)?;
+        if let Some(attributes) = attributes {
+            self.put(&deleted_id(name, id), attributes)?;
+        }
         for (number, version) in versions {
             let id = deleted_version_id(name, id, number);
             self.put(&id, DeletedVersion(version))?;
@@ -230,7 +258,7 @@ impl Batch<'_> {
 
 impl RemovedKey {
     /// Converts the removed key into the records that store it. The last uses are dropped.
-    pub fn into_records(self) -> (DeletedKey, Vec<(u32, VersionRecord)>) {
+    pub fn into_records(self) -> (DeletedKey, Vec<(u32, VersionRecord)>, Option<KeyAttributes>) {
         let Self {
             key:
                 WholeKey {
@@ -238,6 +266,7 @@ impl RemovedKey {
                     versions,
                     settings,
                     last_uses: _,
+                    attributes,
                 },
             removed_at,
             stage,
@@ -248,7 +277,7 @@ impl RemovedKey {
             deleted_at: removed_at,
             stage,
         };
-        (deleted, versions)
+        (deleted, versions, attributes)
     }
 }
 

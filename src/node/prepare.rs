@@ -18,7 +18,7 @@ use crate::api::{AwsSettings, PortApis, RouteSettingsTable};
 use crate::audit::{AuditLogSettings, OwnChangeRecorder};
 use crate::authz::policy_set::PolicySet;
 use crate::base::clock::Timestamp;
-use crate::base::name::KeyName;
+use crate::base::name::is_valid_name;
 use crate::cache::ExpirySettings;
 use crate::cluster::{InMemoryKeyStore, KeyLifecycleSettings};
 use crate::config::env::process_variable;
@@ -98,7 +98,7 @@ impl NonKeystoreConfig {
         let tls = tls.load()?;
         let policies = policies::from_config(config, started_at)?;
         for name in &config.keys {
-            if KeyName::parse(name).is_none() {
+            if !is_valid_name(name) {
                 return Err(NodeError::PredefinedKeyName(name.clone()));
             }
         }

@@ -111,6 +111,7 @@ fn creates_key_or_version(proposal: &Proposal) -> bool {
         | Op::RestoreHours { .. }
         | Op::RetireKey { .. }
         | Op::ReviveKey { .. }
+        | Op::ReviveKeyDisabled { .. }
         | Op::MoveDeletedKey { .. }
         | Op::AddDeletedKey { .. }
         | Op::PurgeKey { .. }
@@ -123,6 +124,10 @@ fn creates_key_or_version(proposal: &Proposal) -> bool {
         | Op::RestoreAddedVersion { .. }
         | Op::EraseAddedVersion { .. }
         | Op::NoteUses { .. }
+        | Op::EditKey { .. }
+        | Op::ChangeAlias { .. }
+        | Op::RestoreAttributes { .. }
+        | Op::MergeAttributes { .. }
         | Op::PassHour { .. } => false,
         #[cfg(debug_assertions)]
         Op::Note { .. } => false,

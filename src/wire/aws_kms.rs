@@ -51,10 +51,16 @@ pub struct AwsRequest {
     pub rotation_period_in_days: Option<u32>,
     /// Name of the key policy to read.
     pub policy_name: Option<String>,
-    /// Description of the key to create.
+    /// New description of the key.
     pub description: Option<String>,
-    /// Tags of the key to create.
-    pub tags: Option<Vec<IgnoredAny>>,
+    /// Tags to add to the key.
+    pub tags: Option<Vec<AwsTag>>,
+    /// Names of the tags to remove.
+    pub tag_keys: Option<Vec<String>>,
+    /// Alias to create, move or delete, with the prefix `alias/`.
+    pub alias_name: Option<String>,
+    /// ID or ARN of the key that gets the alias.
+    pub target_key_id: Option<String>,
     /// Key policy for the key to create.
     pub policy: Option<String>,
     /// Whether the key to create should be replicable to other regions.
@@ -71,6 +77,16 @@ pub struct AwsRequest {
     pub source_encryption_algorithm: Option<String>,
     /// For `ReEncrypt`: algorithm of the new ciphertext.
     pub destination_encryption_algorithm: Option<String>,
+}
+
+/// A tag of a key.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct AwsTag {
+    /// Name of the tag.
+    pub tag_key: String,
+    /// Value of the tag, which may be empty.
+    pub tag_value: String,
 }
 
 impl AwsRequest {

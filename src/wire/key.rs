@@ -1,5 +1,7 @@
 //! Request and response bodies of the routes that describe, list and manage keys.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -41,6 +43,32 @@ pub struct KeyDescription {
     /// Last use of the key, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_use: Option<KeyLastUse>,
+    /// Free text that describes the key.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub description: String,
+    /// Tag values by tag name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: BTreeMap<String, String>,
+    /// Aliases in the AWS KMS API, without the prefix `alias/`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub aliases: BTreeSet<String>,
+    /// Whether requests to delete the key are rejected.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deletion_protected: bool,
+}
+
+/// Request body of `/v1/key/edit/`. An omitted field changes nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct KeyEditRequest {
+    /// New description.
+    pub description: Option<String>,
+    /// Tags to add or replace.
+    pub tags: BTreeMap<String, String>,
+    /// Names of the tags to remove.
+    pub remove_tags: Vec<String>,
+    /// Whether the key may be deleted.
+    pub deletion_allowed: Option<bool>,
 }
 
 /// Last use of a key or a key version.
@@ -55,6 +83,9 @@ pub struct KeyLastUse {
 
 /// Query string that asks the server to include key versions in the description.
 pub const WITH_VERSIONS: &str = "?versions";
+
+/// Request header with which an edge server asks its central server to treat names with dots like all other names.
+pub const DOTTED_NAMES_HEADER: &str = "kes-dotted-names";
 
 /// One key version in a [`KeyDescription`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -221,11 +252,7 @@ mod tests {
             algorithm: "AES256".to_owned(),
             created_at: "2026-11-22T01:07:05.984083583Z".to_owned(),
             created_by: "3ecf".to_owned(),
-            versions: Vec::new(),
-            state: String::new(),
-            rotate_every_hours: None,
-            rotate_in_hours: None,
-            last_use: None,
+            ..KeyDescription::default()
         };
         let expected = b"{\"name\":\"my-key\",\"algorithm\":\"AES256\",\
             \"created_at\":\"2026-11-22T01:07:05.984083583Z\",\"created_by\":\"3ecf\"}\n";

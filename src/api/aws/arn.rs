@@ -1,13 +1,26 @@
 //! Key IDs and ARNs (Amazon Resource Names) of AWS KMS.
 
-/// Extracts the key name from an AWS key ID, which is the name itself, an alias, or the ARN of either.
+/// Start of every alias in a request or response.
+pub(super) const ALIAS_PREFIX: &str = "alias/";
+
+/// Extracts the name of the key or alias from an AWS key ID, which is a key name, an alias, or the ARN of either.
 pub(super) fn key_name(id: &str) -> &str {
-    let resource = match id.starts_with("arn:") {
+    let resource = resource_of(id);
+    alias_name(id)
+        .or(resource.strip_prefix("key/"))
+        .unwrap_or(resource)
+}
+
+/// Extracts the alias from an AWS key ID, without its prefix. Returns `None` if the ID is not an alias or its ARN.
+pub(super) fn alias_name(id: &str) -> Option<&str> {
+    resource_of(id).strip_prefix(ALIAS_PREFIX)
+}
+
+fn resource_of(id: &str) -> &str {
+    match id.starts_with("arn:") {
         true => id.splitn(6, ':').last().unwrap_or_default(),
         false => id,
-    };
-    let alias = resource.strip_prefix("alias/");
-    alias.or(resource.strip_prefix("key/")).unwrap_or(resource)
+    }
 }
 
 /// The partition, region and account in an ARN. They don't select a key, but clients compare the ARN in a response with the

@@ -3,7 +3,7 @@
 use crate::keys::Operation;
 use crate::wire::aws_kms::AwsRequest;
 
-use super::arn::key_name;
+use super::arn::ALIAS_PREFIX;
 use super::blob;
 
 /// An operation of AWS KMS.
@@ -32,6 +32,21 @@ pub(super) enum AwsOperation {
     ListKeyPolicies,
     ListGrants,
     ListResourceTags,
+    CreateAlias,
+    UpdateAlias,
+    DeleteAlias,
+    TagResource,
+    UntagResource,
+    UpdateKeyDescription,
+}
+
+/// What the key name in the KES path of a request is taken from.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum Target {
+    /// The final key name or listing pattern.
+    Name(String),
+    /// A key ID of AWS KMS, which may be an ARN or an alias.
+    KeyId(String),
 }
 
 /// Prefix for the placeholder that `new_name` returns if the random number generator fails. The placeholder is
@@ -39,7 +54,7 @@ pub(super) enum AwsOperation {
 pub(super) const NEW_KEY: &str = "aws-kms-new";
 
 /// The supported operations, with their names. The most frequent ones come first.
-pub(super) const OPERATIONS: [(&str, AwsOperation); 21] = [
+pub(super) const OPERATIONS: [(&str, AwsOperation); 27] = [
     ("Decrypt", AwsOperation::Decrypt),
     ("GenerateDataKey", AwsOperation::GenerateDataKey),
     ("Encrypt", AwsOperation::Encrypt),
@@ -64,6 +79,12 @@ pub(super) const OPERATIONS: [(&str, AwsOperation); 21] = [
     ("ListKeyPolicies", AwsOperation::ListKeyPolicies),
     ("ListGrants", AwsOperation::ListGrants),
     ("ListResourceTags", AwsOperation::ListResourceTags),
+    ("CreateAlias", AwsOperation::CreateAlias),
+    ("UpdateAlias", AwsOperation::UpdateAlias),
+    ("DeleteAlias", AwsOperation::DeleteAlias),
+    ("TagResource", AwsOperation::TagResource),
+    ("UntagResource", AwsOperation::UntagResource),
+    ("UpdateKeyDescription", AwsOperation::UpdateKeyDescription),
 ];
 
 impl AwsOperation {
@@ -103,27 +124,35 @@ impl AwsOperation {
             Self::DisableKey => Operation::Disable,
             Self::RotateKeyOnDemand => Operation::Rotate,
             Self::EnableKeyRotation | Self::DisableKeyRotation => Operation::Schedule,
+            Self::CreateAlias
+            | Self::UpdateAlias
+            | Self::DeleteAlias
+            | Self::TagResource
+            | Self::UntagResource
+            | Self::UpdateKeyDescription => Operation::Edit,
         }
     }
 
-    /// Returns the equivalent path in the KES API. For decryption, the key name in the ciphertext takes precedence.
-    pub(super) fn path(self, request: &AwsRequest) -> String {
-        let name = match self {
-            Self::ListKeys | Self::ListAliases => match &request.marker {
-                Some(marker) => return self.operation().path_of(&format!("*~{marker}")),
-                None => "*",
-            },
-            Self::CreateKey => return self.operation().path_of(&new_name()),
+    /// Returns the key or the listing that `request` is about. For decryption, the key name in the ciphertext takes precedence.
+    pub(super) fn target(self, request: AwsRequest) -> Target {
+        let id = match self {
+            Self::ListKeys | Self::ListAliases => {
+                // Stored aliases are listed before all keys.
+                let key = request
+                    .marker
+                    .filter(|marker| !marker.starts_with(ALIAS_PREFIX));
+                return Target::Name(key.map_or_else(|| "*".to_owned(), |key| format!("*~{key}")));
+            }
+            Self::CreateKey => return Target::Name(new_name()),
             Self::Decrypt | Self::ReEncrypt => match blob::parse(&request.ciphertext_blob) {
-                Some((name, _)) => name,
-                None => {
-                    let id = request.key_id.as_deref();
-                    id.or(request.source_key_id.as_deref()).map_or("", key_name)
-                }
+                Some((name, _)) => return Target::Name(name.to_owned()),
+                None => request.key_id.or(request.source_key_id),
             },
-            _ => request.key_id.as_deref().map_or("", key_name),
+            Self::CreateAlias | Self::UpdateAlias => request.target_key_id,
+            Self::DeleteAlias => request.alias_name,
+            _ => request.key_id,
         };
-        self.operation().path_of(name)
+        Target::KeyId(id.unwrap_or_default())
     }
 }
 
@@ -142,21 +171,24 @@ mod tests {
 
     #[test]
     fn a_ciphertext_names_its_key() {
-        let request = AwsRequest {
+        let request = || AwsRequest {
             key_id: Some("other".to_owned()),
             ciphertext_blob: blob::new("k", b"x"),
             ..AwsRequest::default()
         };
-        assert_eq!(AwsOperation::Decrypt.path(&request), "/v1/key/decrypt/k");
         assert_eq!(
-            AwsOperation::Encrypt.path(&request),
-            "/v1/key/encrypt/other"
+            AwsOperation::Decrypt.target(request()),
+            Target::Name("k".to_owned())
+        );
+        assert_eq!(
+            AwsOperation::Encrypt.target(request()),
+            Target::KeyId("other".to_owned())
         );
     }
 
     #[test]
     fn new_keys_get_unique_names() {
-        let path = || AwsOperation::CreateKey.path(&AwsRequest::default());
-        assert_ne!(path(), path());
+        let target = || AwsOperation::CreateKey.target(AwsRequest::default());
+        assert_ne!(target(), target());
     }
 }

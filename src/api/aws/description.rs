@@ -1,10 +1,10 @@
 //! Handlers of the AWS KMS operations that describe or list keys.
 //!
-//! Tools call these before they use a key. A key has no tags and no grants, and its only alias is `alias/NAME`.
+//! Tools call these before they use a key. A key has no grants, and has the alias `alias/NAME` besides the stored ones.
 
 use serde_json::{Value, json};
 
-use super::arn::ArnScope;
+use super::arn::{ALIAS_PREFIX, ArnScope};
 use super::call::AwsOperation;
 use super::json;
 use crate::api::context::Api;
@@ -13,11 +13,15 @@ use crate::api::reply::Reply;
 use crate::api::routed_request::RoutedRequest;
 use crate::base::clock::Timestamp;
 use crate::keys::{Describe, List, Permission};
+use crate::keystore::Freshness;
 use crate::wire::aws_kms::AwsRequest;
 use crate::wire::key::KeyDescription;
 
 /// Default number of keys per page of `ListKeys`.
 const LIST_PAGE: usize = 100;
+
+/// Maximum number of stored aliases per page of `ListAliases`.
+const STORED_ALIASES_PAGE_MAX: usize = 1000;
 
 /// Name of the only key policy, as in AWS.
 const POLICY_NAME: &str = "default";
@@ -37,7 +41,7 @@ pub(super) async fn describe(
     {
         return Err(ApiError::Unusable("PolicyName must be 'default'".into()));
     }
-    let known = api.keys().describe(permission, true).await?;
+    let (known, purge_in_hours) = api.keys().describe_current_or_removed(permission).await?;
     let scope = ArnScope::of(body.key_id.as_deref());
     let schedule = known.rotate_every_hours.filter(|every| *every > 0);
     Ok(json(&match call {
@@ -47,7 +51,14 @@ pub(super) async fn describe(
             "RotationPeriodInDays": schedule.map(|every| every / 24),
         }),
         AwsOperation::ListAliasesOfKey => {
-            json!({ "Aliases": [alias(&known.name, scope)], "Truncated": false })
+            let stored = known
+                .aliases
+                .iter()
+                .map(|name| alias(name, Some(&known.name), scope));
+            let aliases: Value = stored
+                .chain(alias_by_name(api, &known.name, scope).await?)
+                .collect();
+            json!({ "Aliases": aliases, "Truncated": false })
         }
         AwsOperation::GetKeyPolicy => {
             json!({ "PolicyName": POLICY_NAME, "Policy": default_policy(scope).to_string() })
@@ -56,44 +67,117 @@ pub(super) async fn describe(
             json!({ "PolicyNames": [POLICY_NAME], "Truncated": false })
         }
         AwsOperation::ListGrants => json!({ "Grants": [], "Truncated": false }),
-        AwsOperation::ListResourceTags => json!({ "Tags": [], "Truncated": false }),
-        _ => json!({ "KeyMetadata": metadata(&known, scope) }),
+        AwsOperation::ListResourceTags => {
+            let tags = known
+                .tags
+                .iter()
+                .map(|(name, value)| json!({ "TagKey": name, "TagValue": value }));
+            json!({ "Tags": Value::from_iter(tags), "Truncated": false })
+        }
+        _ => json!({ "KeyMetadata": metadata(&known, purge_in_hours, scope) }),
     }))
 }
 
-/// Handles `ListKeys` and `ListAliases`.
-pub(super) async fn list(
+/// Handles `ListKeys`.
+pub(super) async fn list_keys(
     api: &Api,
     request: &RoutedRequest<'_>,
-    call: AwsOperation,
+    body: &AwsRequest,
+) -> Result<Reply, ApiError> {
+    let (names, next) = key_names(api, Permission::of(&request.common)?, page_size(body)).await?;
+    let keys = names
+        .iter()
+        .map(|name| json!({ "KeyId": name, "KeyArn": ArnScope::of(None).key(name) }));
+    Ok(page("Keys", keys.collect(), next))
+}
+
+/// Handles `ListAliases` for all keys. Lists the stored aliases, and then `alias/NAME` for each key. The marker of the next
+/// page is a stored alias with its prefix, or a key name.
+pub(super) async fn list_aliases(
+    api: &Api,
+    request: &RoutedRequest<'_>,
     body: &AwsRequest,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<List>::of(&request.common)?;
-    let listing = api.keys().list(permission).await?;
-    let limit = body.limit.unwrap_or(LIST_PAGE).max(1);
-    let next = match listing.names.get(limit) {
-        Some(name) => Some(name.as_str()),
-        None => listing.continue_at.strip_prefix("*~"),
-    };
-    let (names, scope) = (listing.names.iter().take(limit), ArnScope::of(None));
-    let (field, items): (_, Value) = match call {
-        AwsOperation::ListAliases => ("Aliases", names.map(|name| alias(name, scope)).collect()),
-        _ => (
-            "Keys",
-            names
-                .map(|name| json!({ "KeyId": name, "KeyArn": scope.key(name) }))
-                .collect(),
-        ),
-    };
+    let (mut items, scope) = (Vec::new(), ArnScope::of(None));
+    if let Some(start) = body
+        .marker
+        .as_deref()
+        .unwrap_or(ALIAS_PREFIX)
+        .strip_prefix(ALIAS_PREFIX)
+    {
+        let limit = page_size(body).min(STORED_ALIASES_PAGE_MAX);
+        for (name, target) in api
+            .keys()
+            .list_aliases(&permission, start, limit + 1)
+            .await?
+        {
+            if items.len() == limit {
+                return Ok(page(
+                    "Aliases",
+                    items,
+                    Some(format!("{ALIAS_PREFIX}{name}")),
+                ));
+            }
+            items.push(alias(
+                &name,
+                (!target.is_replaced).then_some(&target.name),
+                scope,
+            ));
+        }
+    }
+    let (names, next) = key_names(api, permission, page_size(body) - items.len()).await?;
+    for name in names {
+        items.extend(alias_by_name(api, &name, scope).await?);
+    }
+    Ok(page("Aliases", items, next))
+}
+
+fn page_size(body: &AwsRequest) -> usize {
+    body.limit.unwrap_or(LIST_PAGE).max(1)
+}
+
+/// Returns at most `limit` key names, and the name that follows them, if any.
+async fn key_names(
+    api: &Api,
+    permission: Permission<'_, List>,
+    limit: usize,
+) -> Result<(Vec<String>, Option<String>), ApiError> {
+    let mut listing = api.keys().list(permission).await?;
+    let next = listing.names.get(limit).map(String::as_str);
+    let next = next
+        .or(listing.continue_at.strip_prefix("*~"))
+        .map(str::to_owned);
+    listing.names.truncate(limit);
+    Ok((listing.names, next))
+}
+
+fn page(field: &str, items: Vec<Value>, next: Option<String>) -> Reply {
     let mut page = json!({ field: items, "Truncated": next.is_some() });
     if let Some(next) = next {
         page["NextMarker"] = next.into();
     }
-    Ok(json(&page))
+    json(&page)
 }
 
-fn alias(name: &str, scope: ArnScope<'_>) -> Value {
-    json!({ "AliasName": format!("alias/{name}"), "AliasArn": scope.alias(name), "TargetKeyId": name })
+/// Describes the alias `alias/NAME` of the key `name`. Returns `None` if a stored alias has had that name first.
+async fn alias_by_name(
+    api: &Api,
+    name: &str,
+    scope: ArnScope<'_>,
+) -> Result<Option<Value>, ApiError> {
+    let stored = api.keys().find_alias(name, Freshness::Local).await?;
+    Ok(stored.is_none().then(|| alias(name, Some(name), scope)))
+}
+
+/// Describes the alias `name`. `key` is `None` if no key ID refers to the key of the alias.
+fn alias(name: &str, key: Option<&str>, scope: ArnScope<'_>) -> Value {
+    let mut alias =
+        json!({ "AliasName": format!("{ALIAS_PREFIX}{name}"), "AliasArn": scope.alias(name) });
+    if let Some(key) = key {
+        alias["TargetKeyId"] = key.into();
+    }
+    alias
 }
 
 /// Returns a key policy that leaves all decisions to the policies of the identities, as this server does.
@@ -110,24 +194,39 @@ fn default_policy(scope: ArnScope<'_>) -> Value {
     })
 }
 
-/// Returns the `KeyMetadata` of a key.
-pub(super) fn metadata(known: &KeyDescription, scope: ArnScope<'_>) -> Value {
-    let is_disabled = known.state == "disabled";
+/// Returns the `KeyMetadata` of a key. `purge_in_hours` is set if the key is removed.
+pub(super) fn metadata(
+    known: &KeyDescription,
+    purge_in_hours: Option<u64>,
+    scope: ArnScope<'_>,
+) -> Value {
+    let state = match (purge_in_hours, known.state.as_str()) {
+        (Some(_), _) => "PendingDeletion",
+        (None, "disabled") => "Disabled",
+        (None, _) => "Enabled",
+    };
     let created_at = Timestamp::parse_rfc3339(&known.created_at);
-    json!({
+    let mut metadata = json!({
         "AWSAccountId": scope.account,
         "KeyId": known.name,
         "Arn": scope.key(&known.name),
         "CreationDate": created_at.map_or(0, |time| time.seconds),
-        "Enabled": !is_disabled,
-        "Description": "",
+        "Enabled": state == "Enabled",
+        "Description": known.description,
         "KeyUsage": "ENCRYPT_DECRYPT",
-        "KeyState": if is_disabled { "Disabled" } else { "Enabled" },
+        "KeyState": state,
         "Origin": "AWS_KMS",
         "KeyManager": "CUSTOMER",
         "CustomerMasterKeySpec": "SYMMETRIC_DEFAULT",
         "KeySpec": "SYMMETRIC_DEFAULT",
         "EncryptionAlgorithms": ["SYMMETRIC_DEFAULT"],
         "MultiRegion": false,
-    })
+    });
+    if let Some(hours) = purge_in_hours {
+        metadata["DeletionDate"] = Timestamp::now()
+            .seconds
+            .saturating_add_unsigned(hours.saturating_mul(3600))
+            .into();
+    }
+    metadata
 }

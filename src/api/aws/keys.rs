@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::arn::{ArnScope, key_name};
+use super::arn::ArnScope;
 use super::call::AwsOperation;
-use super::description::{describe, list, metadata};
-use super::{blob, json, key_result_reply};
+use super::description::{describe, list_aliases, list_keys, metadata};
+use super::{aliases, blob, json, key_result_reply};
 use crate::api::context::Api;
 use crate::api::error::ApiError;
 use crate::api::reply::Reply;
@@ -17,9 +17,10 @@ use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
 use crate::crypto::random;
 use crate::keys::{
-    Create, DataKey, Decrypt, Delete, Disable, Enable, Encrypt, Generate, KeyError, Permission,
-    Restore, Rotate, Schedule,
+    CreateWith, DataKey, Decrypt, Delete, Disable, Edit, Enable, Encrypt, Generate, KeyError,
+    Permission, Restore, Rotate, Schedule,
 };
+use crate::machine::KeyEdit;
 use crate::wire::aws_kms::{AwsCryptoResponse, AwsRequest};
 use crate::wire::key::KeyDescription;
 
@@ -56,8 +57,16 @@ pub(super) async fn handle_operation(
         | AwsOperation::ListKeyPolicies
         | AwsOperation::ListGrants
         | AwsOperation::ListResourceTags => return describe(api, request, call, &body).await,
-        AwsOperation::ListKeys | AwsOperation::ListAliases => {
-            return list(api, request, call, &body).await;
+        AwsOperation::ListKeys => return list_keys(api, request, &body).await,
+        AwsOperation::ListAliases => return list_aliases(api, request, &body).await,
+        AwsOperation::CreateAlias | AwsOperation::UpdateAlias | AwsOperation::DeleteAlias => {
+            aliases::change(api, request, call, &body).await?;
+        }
+        AwsOperation::TagResource
+        | AwsOperation::UntagResource
+        | AwsOperation::UpdateKeyDescription => {
+            keys.edit_if_supported(Permission::of(common)?, Edit(edit_of(call, &body)?))
+                .await?;
         }
         AwsOperation::CreateKey => return create(api, request, name, &body).await,
         AwsOperation::ScheduleKeyDeletion => return delete(api, request, &arn(name)).await,
@@ -112,27 +121,46 @@ async fn create(
             "only keys with KeySpec SYMMETRIC_DEFAULT, KeyUsage ENCRYPT_DECRYPT and Origin AWS_KMS are supported",
         ));
     }
+    let create = CreateWith(edit_of(AwsOperation::CreateKey, body)?);
     api.keys()
-        .change(Permission::<Create>::of(&request.common)?, Create)
+        .change(Permission::of(&request.common)?, create)
         .await?;
-    let has_description = body
-        .description
-        .as_ref()
-        .is_some_and(|text| !text.is_empty());
-    if has_description || body.tags.as_ref().is_some_and(|tags| !tags.is_empty()) {
-        tracing::warn!(
-            key = name,
-            "the key was created without the description and the tags of its CreateKey request, which are not stored"
-        );
-    }
     let known = KeyDescription {
         name: name.to_owned(),
         created_at: Timestamp::now().to_rfc3339(),
+        description: body.description.clone().unwrap_or_default(),
         ..KeyDescription::default()
     };
     Ok(json(
-        &json!({ "KeyMetadata": metadata(&known, ArnScope::of(None)) }),
+        &json!({ "KeyMetadata": metadata(&known, None, ArnScope::of(None)) }),
     ))
+}
+
+/// Returns the changes to the description and the tags that a request asks for.
+fn edit_of(call: AwsOperation, body: &AwsRequest) -> Result<KeyEdit, ApiError> {
+    let tags = body.tags.as_ref().map(|tags| {
+        tags.iter()
+            .map(|tag| (tag.tag_key.clone(), tag.tag_value.clone()))
+            .collect()
+    });
+    let (mut edit, description) = (KeyEdit::default(), body.description.clone());
+    match call {
+        AwsOperation::TagResource => edit.tags = tags.ok_or(invalid_request("Tags is missing"))?,
+        AwsOperation::UntagResource => {
+            edit.removed_tags = body
+                .tag_keys
+                .clone()
+                .ok_or(invalid_request("TagKeys is missing"))?;
+        }
+        AwsOperation::UpdateKeyDescription => {
+            edit.description = Some(description.ok_or(invalid_request("Description is missing"))?);
+        }
+        _ => {
+            edit.description = description.filter(|text| !text.is_empty());
+            edit.tags = tags.unwrap_or_default();
+        }
+    }
+    Ok(edit)
 }
 
 async fn encrypt(
@@ -165,11 +193,13 @@ async fn decrypt(
     let permission = Permission::<Decrypt>::of(&request.common)?;
     let key = permission.name();
     let decrypt = decrypt_input(
+        api,
         key,
         &body.ciphertext_blob,
         body.key_id.as_deref(),
         body.encryption_context.as_ref(),
-    )?;
+    )
+    .await?;
     let plaintext = api.keys().use_key(permission, decrypt).await?.plaintext;
     Ok(key_result_reply(&AwsCryptoResponse {
         plaintext: Some(plaintext.expose()),
@@ -187,17 +217,22 @@ async fn re_encrypt(
     let permission = Permission::<Decrypt>::of(&request.common)?;
     let source = permission.name();
     let id = body.destination_key_id.as_deref();
-    let destination = key_name(id.ok_or_else(|| invalid_request("DestinationKeyId is missing"))?);
+    let destination = id.ok_or_else(|| invalid_request("DestinationKeyId is missing"))?;
+    let client = request.common.identity();
+    let destination =
+        &*aliases::resolve_for(api, client, AwsOperation::Encrypt, destination).await?;
     let destination =
         KeyName::parse(destination).ok_or_else(|| KeyError::InvalidName(destination.to_owned()))?;
     let may_encrypt = permission.authorize_additional::<Encrypt>(api.guard(), destination);
     let may_encrypt = may_encrypt.await?;
     let decrypt = decrypt_input(
+        api,
         source,
         &body.ciphertext_blob,
         body.source_key_id.as_deref(),
         body.source_encryption_context.as_ref(),
-    )?;
+    )
+    .await?;
     let plaintext = api.keys().use_key(permission, decrypt).await?.plaintext;
     let encrypt = Encrypt {
         plaintext,
@@ -289,13 +324,16 @@ fn invalid_request(text: &'static str) -> ApiError {
 
 /// Builds the decryption input from a ciphertext blob. Fails if the client's key ID refers to a different key. Also
 /// accepts KES and Vault ciphertexts, which contain no key name.
-fn decrypt_input(
+async fn decrypt_input(
+    api: &Api,
     key: KeyName<'_>,
     blob: &[u8],
     id: Option<&str>,
     bound_to: Option<&BTreeMap<String, String>>,
 ) -> Result<Decrypt, ApiError> {
-    if id.is_some_and(|id| key_name(id) != key.as_str()) {
+    if let Some(id) = id
+        && aliases::resolve(api, id, |name| name == key.as_str()).await? != key.as_str()
+    {
         return Err(ApiError::WrongKey);
     }
     let ciphertext = blob::parse(blob).map_or(blob, |(_, ciphertext)| ciphertext);

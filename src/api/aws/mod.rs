@@ -4,6 +4,7 @@
 //! read before authorization. After that, the request is handled like a KES request: policies, audit records, metrics
 //! and traces see the operation's KES path.
 
+mod aliases;
 mod arn;
 mod blob;
 mod call;
@@ -19,7 +20,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use self::call::{AwsOperation, OPERATIONS};
+use self::call::{AwsOperation, OPERATIONS, Target};
 use self::signature::{Authorization, SignedRequest};
 use super::context::Api;
 use super::dispatch::{FrontEndOperation, dispatch, log_failure, refuse};
@@ -94,8 +95,7 @@ pub(super) async fn respond(
         return call.error_reply(&ApiError::InvalidBody);
     };
     let call = call.for_request(&fields);
-    let path = call.path(&fields);
-    drop(fields);
+    let target = call.target(fields);
     let signed = SignedRequest {
         method: head.method,
         path: head.path,
@@ -120,6 +120,7 @@ pub(super) async fn respond(
     let Some(index) = index_of(Operation::Key(call.operation())) else {
         return error::unknown_operation();
     };
+    let (path, unresolved) = kes_path(api, &peer, call, &target).await;
     let mut request = RoutedRequest::new(api, head, &peer, index, Cow::Owned(path));
     if let Err(error) = signer {
         let error = ApiError::NoClientsKey(error);
@@ -136,13 +137,37 @@ pub(super) async fn respond(
     // A ciphertext of another service names no key, so no policy could allow the request. Report the real cause.
     let decrypts = matches!(call, AwsOperation::Decrypt | AwsOperation::ReEncrypt);
     let is_known = |identity| api.authorizer.is_known_identity(identity);
-    if decrypts && request.resource().is_empty() && peer.identity.as_ref().is_ok_and(is_known) {
-        return match api.guard().check(&mut request.common, Access::Identified) {
-            Ok(()) => refuse(api, call, &request, &KeyError::NotAuthentic.into()),
-            Err(refusal) => refuse(api, call, &request, &refusal.into()),
+    let is_foreign =
+        decrypts && request.resource().is_empty() && peer.identity.as_ref().is_ok_and(is_known);
+    if let Some(error) = unresolved.or(is_foreign.then_some(KeyError::NotAuthentic)) {
+        let error = match api.guard().check(&mut request.common, Access::Identified) {
+            Ok(()) => error.into(),
+            Err(refusal) => refusal.into(),
         };
+        log_failure(api, &request.common, &error);
+        return refuse(api, call, &request, &error);
     }
     dispatch(api, call, &mut request, &mut bytes).await
+}
+
+/// Returns the KES path of a request. If its alias can't be resolved, the path names the alias, and the error says why.
+async fn kes_path(
+    api: &Api,
+    peer: &Peer,
+    call: AwsOperation,
+    target: &Target,
+) -> (String, Option<KeyError>) {
+    let (name, error) = match (target, &peer.identity) {
+        (Target::Name(name), _) => (name.into(), None),
+        (Target::KeyId(id), Err(_)) => (arn::key_name(id).into(), None),
+        (Target::KeyId(id), Ok(client)) => {
+            match aliases::resolve_for(api, client, call, id).await {
+                Ok(name) => (name, None),
+                Err(error) => (arn::key_name(id).into(), Some(error)),
+            }
+        }
+    };
+    (call.operation().path_of(&name), error)
 }
 
 /// Verifies the request signature, and returns the signer's identity and which of its secrets it has used. The inner

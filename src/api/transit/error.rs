@@ -10,7 +10,6 @@ use crate::api::error::ApiError;
 use crate::api::error_reply::status_and_message;
 use crate::api::reply::Reply;
 use crate::keys::KeyError;
-use crate::keystore::StoreError;
 use crate::wire::transit::error_response;
 
 /// Returns the Vault response for `error`.
@@ -53,15 +52,11 @@ pub(super) fn status_and_text(
             400,
             "ciphertext or signature version is disallowed by policy (too old)",
         ),
-        ApiError::Key(KeyError::Store(_, error)) if is_absent(error) => missing_key_error(call),
+        ApiError::Key(error) if error.is_not_found() => missing_key_error(call),
         ApiError::MethodNotAllowed { .. } => fixed(405, "unsupported operation"),
         ApiError::InvalidBody => fixed(400, "failed to decode JSON input"),
         error => status_and_message(error),
     }
-}
-
-fn is_absent(error: &StoreError) -> bool {
-    matches!(error, StoreError::NotFound | StoreError::Deleted { .. })
 }
 
 /// Returns Vault's status and text for a missing key. Only reading and listing keys respond with 404.
@@ -79,6 +74,7 @@ fn missing_key_error(call: TransitOperation) -> (u16, Cow<'static, str>) {
 mod tests {
     use super::*;
     use crate::gateway::StoreCall;
+    use crate::keystore::StoreError;
 
     #[test]
     fn a_missing_key_is_reported_as_in_vault() {

@@ -12,8 +12,9 @@ use crate::api::routed_request::RoutedRequest;
 use crate::audit::Detail;
 use crate::base::clock::Timestamp;
 use crate::crypto::cipher::Cipher;
-use crate::keys::{Create, Delete, Describe, KeyError, List, Permission, Rotate, Schedule};
+use crate::keys::{Configure, CreateWith, Delete, Describe, KeyError, List, Permission, Rotate};
 use crate::keystore::StoreError;
+use crate::machine::KeyEdit;
 use crate::wire::key::KeyDescription;
 use crate::wire::transit::TransitKeySettings;
 
@@ -31,7 +32,7 @@ pub(super) async fn create(
     request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
-    let permission = Permission::<Create>::of(&request.common)?;
+    let permission = Permission::<CreateWith>::of(&request.common)?;
     let settings: TransitKeySettings = settings(body)?;
     match settings.kind.as_deref() {
         None | Some("" | "aes256-gcm96" | "chacha20-poly1305" | "xchacha20-poly1305") => {}
@@ -43,14 +44,13 @@ pub(super) async fn create(
     if settings.convergent_encryption == Some(true) {
         return Err(invalid_request("convergent encryption is not supported"));
     }
-    let every = check_settings(&settings)?;
-    if every.is_some_and(|every| every > 0) {
-        return Err(invalid_request(
-            "set auto_rotate_period with a request to the path 'config' of the key",
-        ));
-    }
+    let edit = KeyEdit {
+        rotate_every: check_settings(&settings)?.filter(|hours| *hours > 0),
+        is_protected: (settings.deletion_allowed == Some(false)).then_some(true),
+        ..KeyEdit::default()
+    };
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
-    match api.keys().change(permission, Create).await {
+    match api.keys().change(permission, CreateWith(edit)).await {
         Err(KeyError::Store(_, error)) if matches!(*error, StoreError::Exists) => {
             request
                 .common
@@ -84,17 +84,29 @@ pub(super) async fn rotate(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     Ok(data_reply(request, &data))
 }
 
-/// Changes the rotation period of a key, which is the only setting that can be changed.
+/// Changes the rotation period of a key, and whether the key may be deleted.
 pub(super) async fn configure(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
-    let permission = Permission::<Schedule>::of(&request.common)?;
-    let every = check_settings(&settings(body)?)?;
+    let permission = Permission::<Configure>::of(&request.common)?;
+    let settings: TransitKeySettings = settings(body)?;
+    let wanted = Configure {
+        every: check_settings(&settings)?,
+        is_protected: settings.deletion_allowed.map(|is_allowed| !is_allowed),
+    };
+    // Ceph 18 and 19 delete a key only after an empty response, as older releases of Vault sent it. Other clients read the
+    // key from the response, and unlike Ceph they send a user agent.
+    let is_ceph = (wanted.every, wanted.is_protected) == (None, Some(false))
+        && request.head.headers.text("user-agent").is_none();
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
-    if let Some(every) = every {
-        api.keys().change(permission, Schedule { every }).await?;
+    let needed = api.keys().needed_settings(&permission, wanted).await?;
+    if needed.every.is_some() || needed.is_protected.is_some() {
+        api.keys().change(permission, needed).await?;
+    }
+    if is_ceph {
+        return Ok(no_content());
     }
     let data = describe_after_change(api, describe).await;
     Ok(data_reply(request, &data.unwrap_or_default()))
@@ -141,11 +153,6 @@ fn check_settings(settings: &TransitKeySettings) -> Result<Option<u32>, ApiError
     if settings.exportable == Some(true) || settings.allow_plaintext_backup == Some(true) {
         return Err(invalid_request("keys cannot be exported"));
     }
-    if settings.deletion_allowed == Some(false) {
-        return Err(invalid_request(
-            "deletion_allowed is not supported; policies decide who may delete keys",
-        ));
-    }
     // Accept a minimum version of 0 or 1, which restricts nothing.
     if settings.min_decryption_version > Some(1) || settings.min_encryption_version > Some(1) {
         return Err(invalid_request(
@@ -190,7 +197,7 @@ fn key_data(known: &KeyDescription) -> Value {
     json!({
         "allow_plaintext_backup": false,
         "auto_rotate_period": every * SECONDS_PER_HOUR,
-        "deletion_allowed": true,
+        "deletion_allowed": !known.deletion_protected,
         "derived": false,
         "exportable": false,
         "imported_key": false,
@@ -247,11 +254,7 @@ mod tests {
 
     #[test]
     fn unsupported_key_settings_are_rejected() {
-        for settings in [
-            r#"{"exportable":true}"#,
-            r#"{"deletion_allowed":false}"#,
-            r#"{"min_decryption_version":2}"#,
-        ] {
+        for settings in [r#"{"exportable":true}"#, r#"{"min_decryption_version":2}"#] {
             let settings = serde_json::from_str(settings).expect("settings");
             assert!(check_settings(&settings).is_err());
         }

@@ -42,6 +42,9 @@ pub(in crate::cli) enum KeyCommand {
     /// Enable disabled keys
     #[command(override_usage = "kes key enable [options] <name>...")]
     Enable(NamesArgs),
+    /// Protect a key against deletion, or change its description or tags
+    #[command(override_usage = "kes key edit [options] <name>")]
+    Edit(KeyEditArgs),
     /// Manage individual versions of a key
     #[command(
         subcommand_required = true,
@@ -88,6 +91,30 @@ pub(in crate::cli) struct KeyRotateArgs {
     pub(in crate::cli) every: Option<u32>,
     #[command(flatten)]
     pub(in crate::cli) keys: NamesArgs,
+}
+
+/// Arguments of `kes key edit`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyEditArgs {
+    /// With false, reject all requests to delete the key; with true, allow them again
+    #[arg(long, value_name = "BOOL")]
+    pub(in crate::cli) deletion_allowed: Option<bool>,
+    /// Replace the description
+    #[arg(long, value_name = "TEXT")]
+    pub(in crate::cli) description: Option<String>,
+    /// Add or replace a tag; can be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_tag)]
+    pub(in crate::cli) tag: Vec<(String, String)>,
+    /// Remove a tag; can be repeated
+    #[arg(long, value_name = "NAME")]
+    pub(in crate::cli) remove_tag: Vec<String>,
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+}
+
+fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("use NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Arguments of `kes key restore`.

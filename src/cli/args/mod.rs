@@ -30,8 +30,8 @@ pub(super) use flags::{
 };
 pub(super) use identity::{IdentityArgs, IdentityAwsArgs, IdentityCommand, IdentityNewArgs};
 pub(super) use key::{
-    KeyCommand, KeyImportArgs, KeyListArgs, KeyPurgeArgs, KeyRemoveArgs, KeyRestoreArgs,
-    KeyRotateArgs, KeyVersionCommand,
+    KeyCommand, KeyEditArgs, KeyImportArgs, KeyListArgs, KeyPurgeArgs, KeyRemoveArgs,
+    KeyRestoreArgs, KeyRotateArgs, KeyVersionCommand,
 };
 pub(super) use kubernetes_kms::KubernetesKmsArgs;
 pub(super) use log::{LogArgs, LogCommand, LogLevelArgs};

@@ -42,7 +42,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             .removed_key_value(name.as_str(), id)
             .await?;
         let to = match how {
-            RestoreMode::OriginalName => name,
+            RestoreMode::OriginalName | RestoreMode::Disabled => name,
             RestoreMode::As(other) => KeyName::parse(other).ok_or(StoreError::InvalidName {
                 store: CLUSTER_STORE,
             })?,

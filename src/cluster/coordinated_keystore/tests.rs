@@ -112,7 +112,16 @@ async fn keeps_the_contract_whether_or_not_the_store_creates_atomically() {
             delay: Duration::from_millis(300),
             ..QUICK
         };
-        contract::check(4096, || Arc::clone(&TwoNodeCluster::new(manner).fronted[1])).await;
+        let values = contract::AcceptedValues {
+            large: 4096,
+            text_only: false,
+        };
+        let make = async || {
+            let pair = TwoNodeCluster::new(manner);
+            samples::raise_level(&pair.nodes[0]).await;
+            Arc::clone(&pair.fronted[1])
+        };
+        contract::check_with(values, make).await;
     }
 }
 

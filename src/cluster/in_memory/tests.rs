@@ -1,5 +1,7 @@
 //! Tests of the in-memory keystore. They also cover all key operations of a cluster, without network or disk.
 
+mod attributes;
+mod dotted_names;
 mod members;
 #[expect(dead_code, reason = "the tests in `cluster-tests` use more of it")]
 mod model;
@@ -147,6 +149,8 @@ fn a_new_version_does_not_reuse_a_version_number_of_an_added_key() {
 struct ModelHarness {
     store: RaftKeyStore<SingleReplica>,
     model: Model,
+    /// Names of the keys that are compared with the model.
+    names: &'static [&'static str],
     /// Seed of the latest root key.
     root: u8,
     /// HMAC of a fixed text, by the `uid` of the key that computed it.
@@ -165,6 +169,7 @@ impl ModelHarness {
         Self {
             store: RaftKeyStore::new(replica, Arc::new(seals)).with_rules(RULES),
             model: Model::default(),
+            names: &model::NAMES,
             root: 1,
             hmacs: BTreeMap::new(),
             ciphertexts: Vec::new(),
@@ -349,7 +354,7 @@ impl ModelHarness {
 
     /// Checks that exactly the expected ciphertexts can be decrypted, and that HMACs don't change.
     fn check(&mut self) {
-        for of in model::NAMES {
+        for &of in self.names {
             let key = self.key(of);
             assert_eq!(key.is_some(), self.model.has(of), "{of}");
             let Some(key) = key else { continue };

@@ -161,13 +161,17 @@ impl KeyStore for SingleNodeCluster {
 async fn keeps_the_contract() {
     let root = tempfile::tempdir().expect("a directory");
     let count = AtomicUsize::new(0);
-    contract::check(8 << 10, || {
+    let values = contract::AcceptedValues {
+        large: 8 << 10,
+        text_only: false,
+    };
+    let make = async || {
         let number = count.fetch_add(1, Ordering::Relaxed);
-        Arc::new(SingleNodeCluster::open(
-            &root.path().join(number.to_string()),
-        ))
-    })
-    .await;
+        let cluster = SingleNodeCluster::open(&root.path().join(number.to_string()));
+        crate::cluster::samples::raise_level(&cluster.store.raft).await;
+        Arc::new(cluster)
+    };
+    contract::check_with(values, make).await;
     let path = root.path().join("durable");
     contract::check_durable(|| Arc::new(SingleNodeCluster::open(&path))).await;
 }

@@ -30,9 +30,10 @@ pub enum MigrationError {
         .0.join(", ")
     )]
     NotShared(Vec<String>),
-    /// These keys have several versions, but an external keystore stores only one value per key.
+    /// These keys consist of more than a value, but an external keystore stores only one value per key.
     #[error(
-        "{} keys have been rotated, and an external keystore can store only one version of each key: {}",
+        "{} keys have been rotated or disabled, or have aliases or a deletion protection, and an external keystore can \
+         store only one version of each key: {}",
         .0.len(), join_truncated(.0)
     )]
     Rotated(Vec<String>),

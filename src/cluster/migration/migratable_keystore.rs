@@ -18,9 +18,9 @@ use crate::keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use crate::keystore::remote::CircuitView;
 use crate::keystore::versions::{DeletedPage, StoredKey, not_restorable, versions_unsupported};
 use crate::keystore::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+    Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
 };
-use crate::machine::{KeyLocation, State};
+use crate::machine::{AliasTarget, KeyLocation, State};
 use crate::raft::RaftHandle;
 
 /// Maximum number of attempts of a request. An attempt is repeated if the keys moved while it ran.
@@ -145,6 +145,7 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
             match command.change {
                 Change::Create(..)
                 | Change::Delete
+                | Change::CreateWith(..)
                 | Change::Restore(Deleted::Key(_), _)
                 | Change::Purge(Deleted::Key(_), _) => {
                     self.change_at_current_location(command).await
@@ -157,6 +158,8 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
                 Change::Rotate(_)
                 | Change::DeleteRestorably
                 | Change::Schedule(_)
+                | Change::Edit(_)
+                | Change::Alias(..)
                 | Change::Disable(_)
                 | Change::Enable(_)
                 | Change::Remove(_)
@@ -191,6 +194,25 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
             move |store| store.list_deleted(prefix, start, limit),
             |_| true,
         ))
+    }
+
+    fn find_alias<'a>(
+        &'a self,
+        alias: &'a str,
+        freshness: Freshness,
+    ) -> StoreFuture<'a, Option<AliasTarget>> {
+        Box::pin(self.read(
+            move |store| store.find_alias(alias, freshness),
+            move |_| freshness == Freshness::Confirmed,
+        ))
+    }
+
+    fn list_aliases<'a>(
+        &'a self,
+        start: &'a str,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
+        Box::pin(self.read(move |store| store.list_aliases(start, limit), |_| true))
     }
 
     fn list<'a>(

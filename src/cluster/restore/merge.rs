@@ -203,6 +203,7 @@ impl RestoreCoordinator {
                         Rejection::Exists
                         | Rejection::Changed
                         | Rejection::NotFound
+                        | Rejection::TooManyAttributes
                         | Rejection::WrongEpoch,
                     ) => {}
                     Outcome::Rejected(other) => return Err(ProposeError::Rejected(other).into()),

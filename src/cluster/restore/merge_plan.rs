@@ -47,6 +47,17 @@ pub enum MergeConflict {
         "a name has as many removed keys, or a key as many added keys, as the cluster can store; keep the snapshot"
     )]
     TooMany,
+    /// An alias of the snapshot's key refers to another key in the cluster.
+    #[error(
+        "an alias of a key was left out, because it refers to another key in the cluster; move it with the AWS KMS \
+         operation UpdateAlias"
+    )]
+    AliasTaken,
+    /// The attributes would exceed the size limit of the cluster.
+    #[error(
+        "the cluster has no space for the description, tags, aliases and deletion protection of a key"
+    )]
+    TooManyAttributes,
 }
 
 /// The next changes to apply for one key name.
@@ -55,7 +66,7 @@ pub(in crate::cluster) struct Plan {
     pub(in crate::cluster) steps: Vec<Step>,
     /// Whether the snapshot's current key has been deleted in the cluster.
     pub(super) is_deleted: bool,
-    pub(super) conflicts: BTreeSet<MergeConflict>,
+    pub(in crate::cluster) conflicts: BTreeSet<MergeConflict>,
     /// Whether the snapshot's current key has a secret that the cluster neither has nor remembers to have deleted.
     pub(super) has_unknown_secret: bool,
 }
@@ -191,6 +202,7 @@ impl Planner<'_> {
             None => {
                 *kept += usize::from(!is_current);
                 new.push(self.copy(entry, target, true)?);
+                self.merge_attributes(entry, None, is_current, plan);
             }
         }
         let is_added = |own: &&Entry| own.owner() == Some(target);
@@ -212,6 +224,7 @@ impl Planner<'_> {
                     added += 1;
                     // Keep the HMAC key of an existing key, because object stores derive credentials from it.
                     new.push(self.copy(part, target, own.is_none())?);
+                    self.merge_attributes(part, None, is_current, plan);
                 }
             }
         }
@@ -258,6 +271,7 @@ impl Planner<'_> {
             versions,
             settings: KeySettings::default(),
             last_uses: Vec::new(),
+            attributes: None,
         };
         let stage = DeletedStage::Added {
             to: entry.key.id(),
@@ -300,7 +314,8 @@ impl Planner<'_> {
     }
 
     fn push(&self, op: Op, request_id: Option<RequestId>, is_current: bool, plan: &mut Plan) {
-        plan.has_unknown_secret |= is_current && !matches!(op, Op::UseVersion { .. });
+        plan.has_unknown_secret |=
+            is_current && !matches!(op, Op::UseVersion { .. } | Op::MergeAttributes { .. });
         if op.level() > self.cluster.level() {
             plan.conflicts.insert(MergeConflict::LevelTooLow);
             return;
@@ -327,7 +342,7 @@ impl Planner<'_> {
         for (number, secret) in key.secrets_mut() {
             *secret = self.reseal(number, secret)?;
         }
-        // Snapshot files don't record when a key was last used.
+        // Snapshot files don't record when a key was last used. The next plan adds the attributes.
         let WholeKey {
             record,
             mut versions,
@@ -337,6 +352,7 @@ impl Planner<'_> {
                     schedule,
                 },
             last_uses: _,
+            attributes: _,
         } = key;
         for (_, version) in &mut versions {
             version.stage = self.to_cluster_stage(version.stage);
@@ -368,8 +384,8 @@ impl Planner<'_> {
         Ok(MergedKey { record, versions })
     }
 
-    /// Plans to add the versions that the cluster's key (`own`) is missing. Returns `false` if the snapshot's key turns
-    /// out to be a different key.
+    /// Plans to add the versions and attributes that the cluster's key (`own`) is missing. Returns `false` if the
+    /// snapshot's key turns out to be a different key.
     fn merge_versions(
         &self,
         entry: &Entry,
@@ -381,6 +397,7 @@ impl Planner<'_> {
             plan.conflicts.insert(MergeConflict::OtherKey);
             return Ok(false);
         }
+        self.merge_attributes(entry, Some(own), is_current, plan);
         let (key, encrypting) = (own.key.id(), own.key.encrypting_version());
         // `AddVersion` accepts only numbers from `next` on.
         let next = match self.cluster.level() >= REMOVED_KEY_RULES_LEVEL {
@@ -431,6 +448,47 @@ impl Planner<'_> {
             }
         }
         Ok(true)
+    }
+
+    /// Plans to copy the attributes of `entry`, if the cluster's key (`own`) never had any. For a key that the cluster
+    /// doesn't have yet, only reports the conflicts.
+    fn merge_attributes(
+        &self,
+        entry: &Entry,
+        own: Option<&Entry>,
+        is_current: bool,
+        plan: &mut Plan,
+    ) {
+        let is_missing = own.is_none_or(|own| own.key.attributes.is_none());
+        let Some(mut attributes) = entry.key.attributes.clone().filter(|_| is_missing) else {
+            return;
+        };
+        let wanted = attributes.aliases.len();
+        attributes
+            .aliases
+            .retain(|alias| !self.cluster.is_alias_taken(alias));
+        if attributes.aliases.len() < wanted {
+            plan.conflicts.insert(MergeConflict::AliasTaken);
+        }
+        let (name, key) = (self.name.to_owned(), own.unwrap_or(entry).key.id());
+        if self
+            .cluster
+            .check_attribute_limits(&name, key, &attributes)
+            .is_err()
+        {
+            plan.conflicts.insert(MergeConflict::TooManyAttributes);
+        } else if own.is_some() {
+            self.push(
+                Op::MergeAttributes {
+                    name,
+                    key,
+                    attributes,
+                },
+                None,
+                is_current,
+                plan,
+            );
+        }
     }
 
     /// Returns whether the snapshot's key and the cluster's key (`own`) match in all the versions they share.

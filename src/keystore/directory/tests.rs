@@ -90,7 +90,13 @@ fn unrelated_files_are_neither_listed_nor_served() {
     }
     std::fs::create_dir(directory.path.join("folder")).expect("a directory");
     assert_eq!(names(&directory), ["key"]);
-    for name in [temporary.as_str(), "README.md", "", "a/b", "..", "a\\b"] {
+    for result in [
+        directory.get("README.md").map(drop),
+        directory.delete("README.md"),
+    ] {
+        assert!(matches!(result, Err(StoreError::NotFound)));
+    }
+    for name in [temporary.as_str(), "", "a/b", "..", "a\\b"] {
         for result in [
             directory.get(name).map(drop),
             directory.create(name, b"x"),

@@ -1,7 +1,7 @@
 //! Forwards cryptographic operations and key metadata requests to the central server.
 
 use http::Method;
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_TYPE, HeaderName};
 use zeroize::Zeroizing;
 
 use super::error_mapping::{self};
@@ -150,11 +150,10 @@ impl KesStore {
 
     pub(super) async fn send(&self, request: &Request) -> Result<RemoteResponse, StoreError> {
         self.start_fail_back_if_due();
-        let answer = self
-            .shared
-            .client
-            .send(&self.for_cluster(request.clone())?)
-            .await;
+        let request = self.for_cluster(request.clone())?;
+        let request = request.header(HeaderName::from_static(key::DOTTED_NAMES_HEADER), "true");
+        let request = request.map_err(|error| error.into_store(STORE))?;
+        let answer = self.shared.client.send(&request).await;
         answer.map_err(|error| error.into_store(STORE))
     }
 

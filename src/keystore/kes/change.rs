@@ -12,10 +12,11 @@ use crate::keystore::command::{
     Change, ChangeOutcome, Deleted, KeyCommand, KeyOrigin, PurgePrecondition, RestoreMode,
 };
 use crate::keystore::remote::{Request, RetryPolicy};
-use crate::keystore::versions::versions_unsupported;
+use crate::keystore::versions::{unsupported, versions_unsupported};
+use crate::machine::KeyEdit;
 use crate::wire::go_json::to_go_json;
 use crate::wire::key::{
-    self, KeyVersionChangeRequest, RestoreOrPurgeRequest, RotationScheduleRequest,
+    self, KeyEditRequest, KeyVersionChangeRequest, RestoreOrPurgeRequest, RotationScheduleRequest,
 };
 use crate::wire::request;
 
@@ -62,6 +63,21 @@ impl KesStore {
                 "schedule",
                 to_go_json(&RotationScheduleRequest { every_hours }),
             ),
+            Change::CreateWith(..) | Change::Alias(..) => {
+                let reason = "an edge server cannot change aliases, or set attributes while it creates a key; send the request to the \
+                              central server";
+                return Err(unsupported(STORE, reason));
+            }
+            Change::Edit(ref edit) => {
+                // The central server has a route for the schedule and one for the attributes. Both changes can be repeated.
+                if let Some(hours) = edit.rotate_every {
+                    Box::pin(
+                        self.execute(&KeyCommand::new(command.name(), Change::Schedule(hours))),
+                    )
+                    .await?;
+                }
+                ("edit", to_go_json(&edit_request(edit.clone())))
+            }
             Change::Disable(version) => ("disable", of_version(version)),
             Change::Enable(version) => ("enable", of_version(version)),
             Change::Remove(version) => ("remove", of_version(Some(version))),
@@ -102,6 +118,15 @@ impl KesStore {
     }
 }
 
+fn edit_request(edit: KeyEdit) -> KeyEditRequest {
+    KeyEditRequest {
+        description: edit.description,
+        tags: edit.tags,
+        remove_tags: edit.removed_tags,
+        deletion_allowed: edit.is_protected.map(|is_protected| !is_protected),
+    }
+}
+
 fn restore_request(deleted: Deleted, how: &RestoreMode) -> RestoreOrPurgeRequest {
     let mut request = RestoreOrPurgeRequest::default();
     match deleted {
@@ -112,7 +137,7 @@ fn restore_request(deleted: Deleted, how: &RestoreMode) -> RestoreOrPurgeRequest
         Deleted::Key(id) => request.id = Some(format!("{id:032x}")),
     }
     match how {
-        RestoreMode::OriginalName => {}
+        RestoreMode::OriginalName | RestoreMode::Disabled => {}
         RestoreMode::As(to) => request.to = Some(to.clone()),
         RestoreMode::AddToKey { gives_hmac } => {
             request.add = true;

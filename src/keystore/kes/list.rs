@@ -58,7 +58,8 @@ fn is_token(pattern: &str) -> bool {
 /// Returns a list pattern that every KES server accepts. It matches all names that start with `prefix`, and possibly
 /// more.
 fn pattern_for(prefix: &str) -> &str {
-    match prefix.trim_end_matches('-') {
+    let before_dots = prefix.split('.').next().unwrap_or_default();
+    match before_dots.trim_end_matches('-') {
         "_" => "",
         pattern => pattern,
     }

@@ -4,7 +4,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use super::{CircuitView, HttpClient};
-use crate::base::name::KeyName;
+use crate::base::name::{KeyName, dotted_name_of_entry};
 use crate::base::secret::SecretBytes;
 use crate::keystore::command::{ChangeOutcome, KeyCommand};
 use crate::keystore::{
@@ -12,7 +12,7 @@ use crate::keystore::{
 };
 
 /// A remote service that stores one value per name. Every implementation is also a [`KeyStore`] and must satisfy that
-/// trait's contract.
+/// trait's contract. The methods get and list [entry names](crate::base::name::entry_name), which have no dots.
 pub trait RemoteStore: Send + Sync + 'static {
     /// Short name of the service, in errors and logs.
     const NAME: &'static str;
@@ -82,16 +82,21 @@ impl<S: RemoteStore> KeyStore for S {
     }
 
     fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
-        let create = |name, value| self.store(name, value);
-        command.create_or_delete(self, create, |name| self.remove(name))
+        let create = move |name: KeyName<'a>, value| async move {
+            self.store(name.to_entry_name().borrowed(), value).await
+        };
+        let delete = move |name: KeyName<'a>| async move {
+            self.remove(name.to_entry_name().borrowed()).await
+        };
+        command.create_or_delete(self, create, delete)
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(self.value(name))
+        Box::pin(async move { self.value(name.to_entry_name().borrowed()).await })
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(self.newest_value(name))
+        Box::pin(async move { self.newest_value(name.to_entry_name().borrowed()).await })
     }
 
     fn list<'a>(
@@ -100,7 +105,11 @@ impl<S: RemoteStore> KeyStore for S {
         start: Option<&'a str>,
         limit: usize,
     ) -> StoreFuture<'a, Page> {
-        Box::pin(async move { Ok(listing::page(self.names().await?, prefix, start, limit)) })
+        Box::pin(async move {
+            let entries = self.names().await?.into_iter();
+            let names = entries.map(|entry| dotted_name_of_entry(&entry).unwrap_or(entry));
+            Ok(listing::page(names, prefix, start, limit))
+        })
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {

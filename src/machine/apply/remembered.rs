@@ -116,6 +116,9 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::BeginRestore { .. }
         | Op::RetireKey { .. }
         | Op::ReviveKey { .. }
+        | Op::ReviveKeyDisabled { .. }
+        | Op::EditKey { .. }
+        | Op::ChangeAlias { .. }
         | Op::MoveDeletedKey { .. }
         | Op::AddDeletedKey { .. }
         | Op::PurgeKey { .. }
@@ -155,6 +158,8 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::EraseAddedVersion { .. }
         | Op::NoteUses { .. }
         | Op::MergeKeys { .. }
+        | Op::MergeAttributes { .. }
+        | Op::RestoreAttributes { .. }
         | Op::MergeVersion { .. }
         | Op::PassHour { .. } => false,
         #[cfg(debug_assertions)]
@@ -171,6 +176,9 @@ fn must_remember_rejection(op: &Op, rejection: Rejection) -> bool {
             | Op::DeleteKey { .. }
             | Op::RetireKey { .. }
             | Op::ReviveKey { .. }
+            | Op::ReviveKeyDisabled { .. }
+            | Op::EditKey { .. }
+            | Op::ChangeAlias { .. }
             | Op::MoveDeletedKey { .. }
             | Op::AddDeletedKey { .. }
             | Op::PurgeKey { .. }

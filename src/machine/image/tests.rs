@@ -109,9 +109,9 @@ fn the_format_does_not_change() {
 /// An older release must reject a rotated key, because it would encrypt with the wrong version.
 #[test]
 fn only_a_rotated_key_needs_the_new_version() {
-    assert_eq!(image_of(&sample())[8], VERSION);
+    assert_eq!(image_of(&sample())[8], 1);
     let image = image_of(&rotated());
-    assert_eq!(image[8], FULL_VERSION);
+    assert_eq!(image[8], 2);
     assert_eq!(parse(&image).expect("a state"), rotated());
     let counts = read_counts(&mut image.as_slice()).expect("counts");
     assert_eq!((counts.keys, counts.versions), (1, 1));
@@ -142,7 +142,7 @@ fn invalid_images_give_specific_errors() {
         parse(&with_digest(changed)).expect_err("an error")
     };
     assert!(matches!(changed(0, b'x'), ImageError::NotAnImage));
-    assert!(matches!(changed(8, 3), ImageError::UnknownVersion(3)));
+    assert!(matches!(changed(8, 4), ImageError::UnknownVersion(4)));
     // Corrupt the header count, the key count and the length of the header record.
     assert!(matches!(changed(16, 2), ImageError::TooLarge));
     assert!(matches!(changed(33, 1), ImageError::TooLarge));
@@ -256,7 +256,7 @@ proptest! {
     fn random_bytes_do_not_cause_a_panic(bytes: Vec<u8>) {
         prop_assert!(parse(&bytes).is_err());
         let mut image = MAGIC.to_vec();
-        image.push(VERSION);
+        image.push(1);
         image.extend_from_slice(&bytes);
         prop_assert!(parse(&image).is_err());
     }
@@ -264,7 +264,7 @@ proptest! {
     /// Random input with plausible counts and a matching digest, so that parsing gets past the head.
     #[test]
     fn random_records_with_a_valid_digest_do_not_cause_a_panic(
-        version in VERSION..=FULL_VERSION,
+        version in 1..=FULL_VERSION,
         counts: [bool; 11],
         records: Vec<u8>,
     ) {

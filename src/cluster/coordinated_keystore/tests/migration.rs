@@ -128,6 +128,7 @@ async fn keeps_the_contract_in_every_key_location() {
         for migrates in [false, true] {
             let make = async || {
                 let both = MigrationFixture::new(keys_elsewhere, SLOW);
+                samples::raise_level(&both.nodes[0]).await;
                 if migrates {
                     begin(&both.nodes[0], keys_elsewhere).await;
                 }

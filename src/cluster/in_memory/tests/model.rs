@@ -33,6 +33,8 @@ pub(crate) enum SettingChange {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RestoreMode {
     OriginalName,
+    /// The key is restored under its name, and is disabled.
+    Disabled,
     As(&'static str),
     /// The removed key becomes part of the current key with its name.
     AddToKey {
@@ -95,7 +97,12 @@ impl Step {
 }
 
 pub(crate) fn step() -> impl Strategy<Value = Step> {
-    let of = || prop::sample::select(&NAMES[..]);
+    step_with(&NAMES)
+}
+
+/// Generates a step for keys with the given names.
+pub(crate) fn step_with(names: &'static [&'static str]) -> impl Strategy<Value = Step> {
+    let of = || prop::sample::select(names);
     let number = || 1..4_u32;
     let change = prop_oneof![
         3 => Just(VersionChange::Disable),
@@ -418,7 +425,7 @@ impl Model {
             return StepResult::NotFound;
         };
         let to = match how {
-            RestoreMode::OriginalName => name,
+            RestoreMode::OriginalName | RestoreMode::Disabled => name,
             RestoreMode::As(to) => to,
             RestoreMode::AddToKey { gives_hmac } => {
                 let Some(key) = self.keys.get_mut(name) else {
@@ -445,7 +452,8 @@ impl Model {
         if self.has(to) {
             return StepResult::Exists;
         }
-        let key = self.deleted.remove(at).2;
+        let mut key = self.deleted.remove(at).2;
+        key.is_disabled |= matches!(how, RestoreMode::Disabled);
         self.keys.insert(to, key);
         StepResult::Done
     }

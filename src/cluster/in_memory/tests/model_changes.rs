@@ -25,6 +25,9 @@ pub(crate) fn change_of(step: Step, id: Option<u128>) -> Change {
         Step::Erase(_, number) => {
             Change::Purge(Deleted::Version(number), PurgePrecondition::Required)
         }
+        Step::Restore(_, _, model::RestoreMode::Disabled) => {
+            Change::Restore(key, RestoreMode::Disabled)
+        }
         Step::Restore(_, _, model::RestoreMode::OriginalName) => {
             Change::Restore(key, RestoreMode::OriginalName)
         }

@@ -1,0 +1,220 @@
+//! Tests key names with dots and key settings of the Vault transit API, and how the KES API treats such keys.
+
+use serde_json::{Value, json};
+
+use crate::central::{EDGE, central, edge_config};
+use crate::harness::certs::api_key;
+use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::{Server, TestDirectory, recorded_config};
+use crate::rotation::{assert_decrypts, decrypt, encrypt, rotate, send, send_ok};
+use crate::transit::{Client, ENABLED, single_node_server};
+
+/// Starts a cluster of one node, and waits for its final feature level.
+async fn cluster() -> Server {
+    let server = single_node_server(&TestDirectory::new());
+    let dial = ClientSettings::named(server.port, "admin");
+    send_ok(&dial, "PUT", "/v1/key/create/first", &Value::Null).await;
+    rotate(&dial, "first").await;
+    server
+}
+
+fn server_with(config: &str) -> Server {
+    Server::with_config(
+        &TestDirectory::new(),
+        "server.yml",
+        &format!("{config}{ENABLED}"),
+    )
+}
+
+fn kes(server: &Server, args: &[&str]) {
+    let output = server
+        .run
+        .kes(server.port, &api_key("admin"), &[args, &["-k"]].concat());
+    assert!(output.status.success(), "{args:?}: {output:?}");
+}
+
+/// Creates, uses and removes the key `orders.eu`, and returns one of its ciphertexts.
+async fn use_name_with_dots(server: &Server) -> Value {
+    let (vault, dial) = (
+        Client::admin(server.port),
+        ClientSettings::named(server.port, "admin"),
+    );
+    for (method, operation) in [
+        ("PUT", "create"),
+        ("PUT", "generate"),
+        ("DELETE", "delete"),
+        ("GET", "list"),
+    ] {
+        let response = send(
+            &dial,
+            method,
+            &format!("/v1/key/{operation}/orders.eu"),
+            &Value::Null,
+        )
+        .await;
+        assert!(
+            response.status == 400 && response.text().contains("invalid"),
+            "{operation}: {}",
+            response.text()
+        );
+    }
+    assert_eq!(
+        vault
+            .send("GET", "transit/keys/orders.eu", &Value::Null)
+            .await
+            .status,
+        404
+    );
+    for name in ["orders.eu", "orders-eu"] {
+        vault
+            .send_ok("POST", &format!("transit/keys/{name}"), &json!({}))
+            .await;
+    }
+    let ciphertext = encrypt(&dial, "orders.eu").await;
+    let body = json!({ "ciphertext": format!("vault:v1:{}", ciphertext.as_str().expect("text")), "context": "Y29udGV4dA==" });
+    vault
+        .send_ok("POST", "transit/decrypt/orders.eu", &body)
+        .await;
+    assert_eq!(decrypt(&dial, "orders-eu", &ciphertext).await.status, 400);
+    for (pattern, names) in [
+        ("orders*", json!(["orders-eu", "orders.eu"])),
+        ("orders.*", json!(["orders.eu"])),
+    ] {
+        assert_eq!(
+            send_ok(
+                &dial,
+                "GET",
+                &format!("/v1/key/list/{pattern}"),
+                &Value::Null
+            )
+            .await["names"],
+            names
+        );
+    }
+    // Ceph sends this request, without a user agent, before it deletes a key.
+    let allowed = vault
+        .send(
+            "POST",
+            "transit/keys/orders.eu/config",
+            &json!({ "deletion_allowed": true }),
+        )
+        .await;
+    assert_eq!(allowed.status, 204, "{}", allowed.text());
+    kes(server, &["key", "rm", "orders.eu"]);
+    assert_eq!(
+        vault
+            .send("POST", "transit/decrypt/orders.eu", &body)
+            .await
+            .status,
+        400
+    );
+    ciphertext
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn names_with_dots_work_in_a_cluster_in_a_directory_and_through_an_edge_server() {
+    let server = cluster().await;
+    let ciphertext = use_name_with_dots(&server).await;
+    kes(&server, &["key", "restore", "orders.eu"]);
+    assert_decrypts(
+        &ClientSettings::named(server.port, "admin"),
+        "orders.eu",
+        &ciphertext,
+    )
+    .await;
+
+    use_name_with_dots(&server_with(recorded_config("http.yml"))).await;
+
+    let central = central();
+    let ca = central.run.path("server.crt");
+    use_name_with_dots(&server_with(&edge_config(
+        &[central.port],
+        ca.to_str().expect("text"),
+        &api_key(EDGE),
+    )))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_stores_the_settings_that_terraform_sends() {
+    let server = cluster().await;
+    let vault = Client::admin(server.port);
+    let created = vault
+        .send_ok(
+            "POST",
+            "transit/keys/k",
+            &json!({ "auto_rotate_period": "2h" }),
+        )
+        .await;
+    assert_eq!(created["auto_rotate_period"], 7200);
+    let protect = json!({ "deletion_allowed": false, "auto_rotate_period": 0 });
+    let key = vault
+        .send_ok("POST", "transit/keys/k/config", &protect)
+        .await;
+    assert!(
+        key["deletion_allowed"] == false && key["auto_rotate_period"] == 0,
+        "{key}"
+    );
+
+    let dial = ClientSettings::named(server.port, "admin");
+    for path in ["/v1/transit/keys/k", "/v1/key/delete/k"] {
+        let response = send(&dial, "DELETE", path, &Value::Null).await;
+        assert!(
+            response.status == 409 && response.text().contains("kes key edit"),
+            "{}",
+            response.text()
+        );
+    }
+    let allow = Request::new("POST", "/v1/transit/keys/k/config").header("User-Agent", "curl");
+    let response = dial
+        .request(&allow.body(r#"{"deletion_allowed":true}"#))
+        .await
+        .expect("a response");
+    assert_eq!(response.json()["data"]["deletion_allowed"], true);
+    for (is_allowed, status) in [("false", 409), ("true", 204)] {
+        kes(
+            &server,
+            &["key", "edit", "--deletion-allowed", is_allowed, "k"],
+        );
+        assert_eq!(
+            vault
+                .send("DELETE", "transit/keys/k", &Value::Null)
+                .await
+                .status,
+            status
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_external_keystore_accepts_only_settings_that_are_turned_off() {
+    let server = server_with(recorded_config("http.yml"));
+    let vault = Client::admin(server.port);
+    for (method, path, body, status) in [
+        ("POST", "k", json!({ "auto_rotate_period": "2h" }), 501),
+        ("GET", "k", Value::Null, 404),
+        ("POST", "k", json!({ "auto_rotate_period": 0 }), 200),
+        (
+            "POST",
+            "k/config",
+            json!({ "deletion_allowed": true, "auto_rotate_period": 0 }),
+            200,
+        ),
+        (
+            "POST",
+            "k/config",
+            json!({ "deletion_allowed": false }),
+            501,
+        ),
+    ] {
+        let response = vault
+            .send(method, &format!("transit/keys/{path}"), &body)
+            .await;
+        assert_eq!(
+            response.status,
+            status,
+            "{path} {body}: {}",
+            response.text()
+        );
+    }
+}

@@ -1,0 +1,40 @@
+//! Key names with dots in the KES API.
+//!
+//! MinIO KES rejects such names as invalid. This API does the same, unless a key has the name: the Vault API creates
+//! such keys, and operators must be able to manage them.
+
+use super::context::Api;
+use super::routed_request::RoutedRequest;
+use crate::base::name::{KeyName, ListPattern, has_dots};
+use crate::keys::{KeyError, Operation};
+use crate::wire::key::DOTTED_NAMES_HEADER;
+
+/// Rejects a request whose key name or listing prefix has dots and matches no key. Other invalid names are left to the
+/// handlers.
+pub(super) async fn check(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    operation: Operation,
+) -> Result<(), KeyError> {
+    if request.head.headers.text(DOTTED_NAMES_HEADER).is_some() {
+        return Ok(());
+    }
+    let (keys, target) = (api.keys(), request.resource());
+    if matches!(operation, Operation::List | Operation::ListDeleted) {
+        let pattern = ListPattern::parse(target).filter(|pattern| has_dots(pattern.prefix));
+        return match pattern {
+            Some(pattern) if !keys.has_name_with_prefix(pattern.prefix).await? => {
+                Err(KeyError::InvalidPattern(target.to_owned()))
+            }
+            _ => Ok(()),
+        };
+    }
+    let Some(name) = KeyName::parse(target) else {
+        return Ok(());
+    };
+    let is_about_removed_key = matches!(operation, Operation::Restore | Operation::Purge);
+    match keys.exists(name).await? || (is_about_removed_key && keys.has_removed(name).await?) {
+        true => Ok(()),
+        false => Err(KeyError::InvalidName(target.to_owned())),
+    }
+}

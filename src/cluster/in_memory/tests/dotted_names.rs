@@ -1,0 +1,61 @@
+//! Tests of keys with dots in their names.
+
+use super::*;
+
+/// The longer names look like the IDs of a version of the first key, and would sort between its records.
+const NAMES: [&str; 3] = ["a", "a.00000002", "a.8"];
+
+#[test]
+fn a_name_with_dots_is_not_proposed_below_its_feature_level() {
+    let harness = ModelHarness::new();
+    harness
+        .propose(Op::RaiseLevel { level: 2 })
+        .expect("raised");
+    let created = expect_ready(harness.store.create(name("a.b"), value()));
+    assert!(created.is_err_and(|error| error.to_string().contains("kes cluster upgrade")));
+    harness
+        .propose(Op::RaiseLevel { level: 3 })
+        .expect("raised");
+    expect_ready(harness.store.create(name("a.b"), value())).expect("created");
+    assert_eq!(harness.store.raft.with_state(State::level_of_keys), 3);
+}
+
+#[test]
+fn each_removed_key_is_listed_once_for_every_prefix() {
+    let store = InMemoryKeyStore::new(RULES).expect("random bytes");
+    let names = ["a", "a-1", "a.8", "a.8.1", "a.9", "b", "b.1"];
+    for of in names.repeat(3) {
+        expect_ready(store.create(name(of), value())).expect("created");
+        expect_ready(store.delete(name(of))).expect("deleted");
+    }
+    for prefix in ["", "a", "a.", "a.8", "b", "c.d"] {
+        let page = |start: Option<&str>| {
+            expect_ready(store.list_deleted(prefix, start, 1)).expect("listed")
+        };
+        let pages = std::iter::successors(Some(page(None)), |(_, next)| {
+            Some(page(Some(next.as_ref()?)))
+        });
+        let mut found = Vec::from_iter(
+            pages
+                .take(20)
+                .flat_map(|(keys, _)| keys)
+                .map(|key| key.name),
+        );
+        found.sort();
+        let expected = names
+            .iter()
+            .filter(|of| of.starts_with(prefix))
+            .flat_map(|of| [*of; 3]);
+        assert_eq!(found, Vec::from_iter(expected), "{prefix}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 8))]
+
+    #[test]
+    fn random_key_operations_keep_similar_names_apart(steps in prop::collection::vec(model::step_with(&NAMES), 1..60)) {
+        let mut harness = ModelHarness { names: &NAMES, ..run_steps(&[]) };
+        steps.iter().for_each(|step| harness.run(step));
+    }
+}

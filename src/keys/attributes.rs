@@ -1,0 +1,124 @@
+//! Requests that change the description, the tags, the aliases or the deletion protection of a key.
+
+use super::changes::ChangeRequest;
+use super::error::KeyError;
+use super::handle::Keys;
+use super::operation::{ChangeAlias, Configure, CreateWith, Edit};
+use super::permission::Permission;
+use crate::base::name::KeyName;
+use crate::crypto::key_version::KeyVersion;
+use crate::keystore::StoreError;
+use crate::keystore::command::{AliasChange, Change, KeyOrigin};
+use crate::machine::KeyEdit;
+
+impl Keys {
+    /// Changes the description or the tags of a key. If the keystore can't store them, logs a warning and succeeds, so that
+    /// tools that tag every resource work with every keystore.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the key doesn't exist, or if the change is invalid or fails.
+    pub async fn edit_if_supported(
+        &self,
+        permission: Permission<'_, Edit>,
+        edit: Edit,
+    ) -> Result<(), KeyError> {
+        let name = permission.target;
+        match self.change(permission, edit).await {
+            Err(KeyError::Store(call, error)) if error.is_unsupported() => {
+                if !self.exists(name).await? {
+                    return Err(KeyError::store(call, StoreError::NotFound));
+                }
+                log_ignored_attributes(name, &error);
+                Ok(())
+            }
+            edited => edited.map(drop),
+        }
+    }
+}
+
+impl ChangeRequest for CreateWith {
+    fn into_change(self, creator: &str) -> Result<Change, KeyError> {
+        let value = KeyVersion::generate_encoded(creator).map_err(|_| KeyError::CreateFailed)?;
+        Ok(match self.0 == KeyEdit::default() {
+            true => Change::Create(value, KeyOrigin::Generated),
+            false => Change::CreateWith(value, validated(self.0)?),
+        })
+    }
+}
+
+impl ChangeRequest for Edit {
+    fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
+        validated(self.0).map(Change::Edit)
+    }
+}
+
+impl ChangeRequest for Configure {
+    fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
+        Ok(match (self.every, self.is_protected) {
+            (Some(every), None) => Change::Schedule(every),
+            (rotate_every, is_protected) => Change::Edit(KeyEdit {
+                is_protected,
+                rotate_every,
+                ..KeyEdit::default()
+            }),
+        })
+    }
+}
+
+impl ChangeRequest for ChangeAlias {
+    fn into_change(self, _creator: &str) -> Result<Change, KeyError> {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/_-".contains(&byte);
+        let alias = self.alias;
+        match (1..=250).contains(&alias.len())
+            && alias.bytes().all(is_allowed)
+            && !alias.starts_with("aws/")
+        {
+            true => Ok(Change::Alias(alias, self.change)),
+            false => Err(KeyError::InvalidAttribute(
+                "an alias has 1 to 250 letters, digits, '/', '_' and '-' after 'alias/', and does not begin with 'alias/aws/'",
+            )),
+        }
+    }
+}
+
+/// Checks the lengths in `edit` against the limits of AWS KMS.
+fn validated(edit: KeyEdit) -> Result<KeyEdit, KeyError> {
+    let length = |text: &String| text.chars().count();
+    let mut names = edit.tags.keys().chain(&edit.removed_tags);
+    let problem = if edit
+        .description
+        .as_ref()
+        .is_some_and(|text| length(text) > 8192)
+    {
+        "a description can have at most 8192 characters"
+    } else if !names.all(|name| (1..=128).contains(&length(name))) {
+        "the name of a tag must have 1 to 128 characters"
+    } else if edit.tags.values().any(|value| length(value) > 256) {
+        "the value of a tag can have at most 256 characters"
+    } else if edit.tags.len().max(edit.removed_tags.len()) > 50 {
+        "a request can change at most 50 tags"
+    } else {
+        return Ok(edit);
+    };
+    Err(KeyError::InvalidAttribute(problem))
+}
+
+/// Returns what the audit record says about a change of an alias or of the deletion protection, or `None` for other changes.
+pub(super) fn edit_summary(change: &Change) -> Option<&'static str> {
+    Some(match change {
+        Change::Alias(_, AliasChange::Create) => "alias created",
+        Change::Alias(_, AliasChange::MoveFrom(_)) => "alias moved",
+        Change::Alias(_, AliasChange::Delete) => "alias deleted",
+        Change::Edit(edit) | Change::CreateWith(_, edit) => match edit.is_protected? {
+            true => "deletion not allowed",
+            false => "deletion allowed",
+        },
+        _ => return None,
+    })
+}
+
+/// Warns that a request has succeeded although the keystore can't store its description or tags.
+pub(super) fn log_ignored_attributes(name: KeyName<'_>, reason: &StoreError) {
+    tracing::warn!(key = %name, %reason, "the key is stored without the description and the tags of the request");
+}

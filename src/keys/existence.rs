@@ -1,0 +1,88 @@
+//! Finds out whether a name is in use, for front ends that must know this before they can interpret a request.
+//!
+//! These functions take no permission, so the front end must not reveal their results to an unauthorized client.
+
+use super::error::KeyError;
+use super::handle::Keys;
+use crate::base::name::KeyName;
+use crate::gateway::StoreCall;
+use crate::keystore::Freshness;
+use crate::keystore::versions::DeletedKey;
+use crate::machine::AliasTarget;
+
+impl Keys {
+    /// Returns whether a current key is called `name`. A key that can't be decoded counts, so that it can be deleted.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the keystore fails.
+    pub async fn exists(&self, name: KeyName<'_>) -> Result<bool, KeyError> {
+        if self.cache.with_cached(name, |_| ()).is_some() {
+            return Ok(true);
+        }
+        let found = match self.gateway().central() {
+            Some(central) => self
+                .describe_on_central(central, name, false)
+                .await
+                .map(drop),
+            None => self
+                .cache
+                .load(name)
+                .await
+                .map(drop)
+                .map_err(KeyError::from),
+        };
+        match found {
+            Ok(()) | Err(KeyError::Corrupt(_)) => Ok(true),
+            Err(error) if error.is_not_found() => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the key that `alias` refers to, or `None` if no such alias is stored.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the cluster has to confirm the result and is unavailable.
+    pub async fn find_alias(
+        &self,
+        alias: &str,
+        freshness: Freshness,
+    ) -> Result<Option<AliasTarget>, KeyError> {
+        let found = self.gateway().find_alias(alias, freshness).await;
+        found.map_err(|error| KeyError::store(StoreCall::Get, error))
+    }
+
+    /// Returns whether a removed key is called `name`.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the keystore fails.
+    pub async fn has_removed(&self, name: KeyName<'_>) -> Result<bool, KeyError> {
+        let removed = self.first_removed_keys(name.as_str()).await?;
+        Ok(removed.iter().any(|key| key.name == name.as_str()))
+    }
+
+    /// Returns whether the name of a current or removed key starts with `prefix`.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the keystore fails.
+    pub async fn has_name_with_prefix(&self, prefix: &str) -> Result<bool, KeyError> {
+        let current = self.gateway().list(prefix, None, 1).await;
+        let current = current.map_err(|error| KeyError::store(StoreCall::List, error))?;
+        Ok(!current.names.is_empty() || !self.first_removed_keys(prefix).await?.is_empty())
+    }
+
+    /// Returns the first page of the removed keys whose names start with `prefix`, which includes all that are called
+    /// `prefix`. The page is empty if the keystore doesn't keep removed keys.
+    pub(super) async fn first_removed_keys(
+        &self,
+        prefix: &str,
+    ) -> Result<Vec<DeletedKey>, KeyError> {
+        match self.list_deleted_with_prefix(prefix).await {
+            Err(KeyError::Store(_, error)) if error.is_unsupported() => Ok(Vec::new()),
+            listed => listed,
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The *stem* of a record ID: its first part, which names the key. A dot and a version number or key ID follow it.
+//!
+//! The records of one key must form one range of IDs. If the stem were always the name, the records of `a.1` would sort
+//! between those of `a`. A name with dots is therefore enclosed in tildes, which sort after all characters of names.
+
+use std::fmt;
+
+use crate::base::name::{has_dots, is_valid_key_name, is_valid_name};
+
+const TILDE: char = '~';
+
+/// Formats a key name as the first part of a record ID.
+pub(super) struct Stem<'a>(pub(super) &'a str);
+
+impl fmt::Display for Stem<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match has_dots(self.0) {
+            true => write!(f, "{TILDE}{}{TILDE}", self.0),
+            false => f.write_str(self.0),
+        }
+    }
+}
+
+/// Splits a record ID into the key name and the text after the separating dot. Returns `None` if `id` is malformed.
+pub(super) fn split_id(id: &str) -> Option<(&str, &str)> {
+    let Some(enclosed) = id.strip_prefix(TILDE) else {
+        return id.split_once('.').filter(|(name, _)| is_valid_name(name));
+    };
+    let (name, rest) = enclosed.split_once(TILDE)?;
+    (has_dots(name) && is_valid_key_name(name)).then_some((name, rest.strip_prefix('.')?))
+}
+
+/// Returns the prefixes of the record IDs of all keys whose names start with `prefix`, in ascending order.
+pub(super) fn id_prefixes(prefix: &str) -> Vec<String> {
+    let enclosed = format!("{TILDE}{prefix}");
+    match prefix {
+        "" => vec![String::new()],
+        _ if has_dots(prefix) => vec![enclosed],
+        _ => vec![prefix.to_owned(), enclosed],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_has_exactly_one_stem() {
+        for (name, id) in [("a", "a.1.2"), ("a.1", "~a.1~.1.2")] {
+            assert_eq!(format!("{}.1.2", Stem(name)), id);
+            assert_eq!(split_id(id), Some((name, "1.2")));
+        }
+        for id in ["a", "~a~.1", "~a.1~1", "~a.1.2", "~a.~.1"] {
+            assert_eq!(split_id(id), None, "{id}");
+        }
+    }
+}
