@@ -127,3 +127,20 @@ fn a_wrong_pin_is_sent_once() {
     let told = String::from_utf8_lossy(&refused.stderr);
     assert!(told.contains("rejected the PIN"), "{told}");
 }
+
+#[test]
+fn a_module_that_cannot_read_its_tokens_names_the_likely_cause() {
+    let Some(hsm) = SoftHsm::start() else {
+        return;
+    };
+    let mut cluster = Cluster::prepare(1);
+    let node = &mut cluster.nodes[0];
+    hsm.configure_unseal(node, "123456");
+    hsm.set_unplugged(true);
+    let refused = node.try_root_key("wrap", "hsm");
+    let error = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        error.contains("this user can read its configuration"),
+        "{error}"
+    );
+}

@@ -15,7 +15,8 @@ use crate::auto_unseal::{has_root_key, rotate_root_key, use_key};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::files::{contains_bytes, files_below};
 use crate::harness::http::{ClientSettings, Request, Response};
-use crate::harness::server::{TestDirectory, output_within};
+use crate::harness::mount::{Mount, rerun_in_namespace};
+use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::single_node::generate_root_key;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::join_secrets::{new_secret, use_join_secret};
@@ -410,4 +411,36 @@ fn a_share_of_an_earlier_split_is_named_and_left_out() {
         "{combined:?}"
     );
     assert_eq!(run.read("combined.key"), run.read("plain.key"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_share_that_a_full_audit_disk_blocks_is_reported_with_that_cause() {
+    if rerun_in_namespace(
+        "key_shares::a_share_that_a_full_audit_disk_blocks_is_reported_with_that_cause",
+    ) {
+        return;
+    }
+    let mut cluster = Cluster::prepare(1);
+    let disk = cluster.nodes[0].run.path("audit");
+    std::fs::create_dir(&disk).expect("a directory");
+    // The disk is smaller than the space that the audit log reserves.
+    let _mount = Mount::tmpfs(&disk, "size=256k");
+    cluster.append_config_section(&format!(
+        "audit: {{ file: {{ path: '{}/log.jsonl' }} }}\n",
+        disk.display()
+    ));
+    let node = &cluster.nodes[0];
+    let (line, shares) = split(&node.run, &[]);
+    node.run.write("root.key", line);
+    node.write_current_config();
+    let _server = Server::start_blocked(&node.run, node.port);
+    until_sealed(&node.dial()).await;
+    let output = unseal(&node.run, &[node.dial()], &shares[0]).expect_err("no audit record");
+    assert!(
+        output
+            .lines()
+            .last()
+            .is_some_and(|line| line.contains("audit log not writable")),
+        "{output}"
+    );
 }

@@ -9,8 +9,9 @@ use crate::auto_unseal::PLAIN_ROOT_KEY;
 use crate::config_check::check;
 use crate::harness::certs::{api_key, identity};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::server::{Server, TestDirectory, free_port, output_within};
+use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+use crate::rotation::rotate;
 
 const CYCLE: &str = "this service cannot start without root key";
 
@@ -212,4 +213,46 @@ async fn a_denial_by_one_of_several_servers_names_that_server() {
         denied.contains("insufficient permissions (at https://"),
         "{denied}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disabled_version_of_the_wrapping_key_is_named_as_a_cause() {
+    let (central, mut cluster) = (cluster_with_all_apis().await, Cluster::prepare(1));
+    let (central, node) = (&central.nodes[0], &mut cluster.nodes[0]);
+    unseal_with(node, &services_of(central)[0]);
+    rotate(&central.dial(), "predefined-key").await;
+    let disabled = central.kes(&["key", "version", "disable", "-k", "predefined-key", "1"]);
+    assert!(disabled.status.success(), "{disabled:?}");
+    let (code, _, error) = check(&node.run, "server.yml");
+    assert_eq!(code, Some(1), "{error}");
+    assert!(
+        error.contains("is disabled") && error.contains("kes key info predefined-key"),
+        "{error}"
+    );
+}
+
+#[test]
+fn one_file_for_the_private_key_and_the_certificate_gets_both() {
+    let run = TestDirectory::new();
+    let config = recorded_config("http.yml")
+        .replace("server.key", "both.pem")
+        .replace("server.crt", "both.pem");
+    run.write("server.yml", run.fill_placeholders(&config, free_port()));
+    for cert in ["both.pem", "./both.pem"] {
+        let args = [
+            "identity",
+            "new",
+            "--force",
+            "--ip",
+            "127.0.0.1",
+            "--key",
+            "both.pem",
+            "--cert",
+            cert,
+        ];
+        let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
+        assert!(output.status.success(), "{output:?}");
+        let (code, _, error) = check(&run, "server.yml");
+        assert_eq!(code, Some(0), "{cert}: {error}");
+    }
 }

@@ -12,8 +12,9 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::harness::certs::{Credentials, server_pem};
 use crate::harness::http::ClientSettings;
-use crate::harness::server::{Server, TestDirectory, output_within};
-use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+use crate::harness::pty::Terminal;
+use crate::harness::server::{Server, TestDirectory, free_port, output_within};
+use crate::harness::wait::{WAIT_TIMEOUT, poll, wait_for};
 
 /// Extracts the API key from the server's output, like `awk '/API Key/{print $3}'`.
 fn api_key_of(server: &Server) -> String {
@@ -158,4 +159,23 @@ impl Drop for ImpostorTlsServer {
     fn drop(&mut self) {
         self.task.abort();
     }
+}
+
+#[test]
+fn the_development_server_says_that_it_listens_on_all_interfaces() {
+    let (run, address) = (TestDirectory::new(), format!("0.0.0.0:{}", free_port()));
+    let mut terminal = Terminal::spawn(&mut run.command(&["server", "--dev", "--addr", &address]));
+    poll(WAIT_TIMEOUT, || {
+        terminal
+            .output_so_far()
+            .contains("up and running")
+            .then_some(())
+    });
+    terminal.child.kill().expect("killed");
+    terminal.child.wait().expect("an exit status");
+    let banner = terminal.finish();
+    assert!(
+        banner.contains("all interfaces; restrict with '--addr"),
+        "{banner}"
+    );
 }

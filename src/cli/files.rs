@@ -159,6 +159,18 @@ fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
         })
 }
 
+/// Returns whether two paths name the same directory entry, which need not exist yet.
+pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
+    let directory = |path: &Path| {
+        std::path::absolute(path)
+            .ok()?
+            .parent()?
+            .canonicalize()
+            .ok()
+    };
+    one.file_name() == other.file_name() && directory(one) == directory(other)
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;

@@ -269,9 +269,6 @@ fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
 fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Failure> {
     let refused = |message: &str| Err(Failure::Refused(message.to_owned()));
     match (&args.key, &args.cert) {
-        (Some(key), Some(cert)) if key == cert => {
-            return refused("'--key' and '--cert' name the same file. Use two files");
-        }
         (Some(key), Some(cert)) => return Ok(Some(KeyPairFiles { key, cert })),
         (Some(_), None) => {
             return refused(
@@ -324,6 +321,13 @@ fn write_key_pair(
     let certificate = self_signed(args, key, expiry)?;
     let key_text = key_pem(key, args.encrypt)?;
     let text = pem::encode_certificate(&certificate);
+    if files::is_same_file(to.key, to.cert) {
+        let both = SecretBytes::new([key_text.expose().as_bytes(), text.as_bytes()].concat());
+        return Ok(
+            files::write_all_private(&[(to.key, both.expose())], args.force)
+                .map_err(IdentityError::from)?,
+        );
+    }
     // Write the key last: unlike the certificate, it can't be created again if the rollback fails.
     let pair = [
         (to.cert, text.as_bytes()),

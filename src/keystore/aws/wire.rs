@@ -228,3 +228,32 @@ pub(super) fn hint(answer: &RemoteResponse) -> Option<&'static str> {
         | AwsErrorCode::Throttled => return None,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_message_can_have_either_or_both_spellings() {
+        for fields in [
+            r#""message":"off""#,
+            r#""Message":"off""#,
+            r#""message":"off","Message":"off""#,
+        ] {
+            let response = RemoteResponse {
+                status: 400,
+                headers: http::HeaderMap::new(),
+                body: format!(r#"{{"__type":"DisabledException",{fields}}}"#)
+                    .into_bytes()
+                    .into(),
+                asked: String::new(),
+                may_have_been_done: false,
+            };
+            assert_eq!(
+                explain(&response).as_deref(),
+                Some("DisabledException: off"),
+                "{fields}"
+            );
+        }
+    }
+}

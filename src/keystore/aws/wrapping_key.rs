@@ -64,12 +64,7 @@ impl AwsWrappingKey {
             return Err(invalid_setting("key", "not specified"));
         }
         if settings.endpoint.is_empty() {
-            let domain = match settings.region.split('-').next() {
-                Some("cn") => "amazonaws.com.cn",
-                Some("eusc") => "amazonaws.eu",
-                _ => "amazonaws.com",
-            };
-            settings.endpoint = format!("https://kms.{}.{domain}", settings.region);
+            settings.endpoint = public_endpoint(&settings.region);
         }
         Ok(Self {
             api: Api::new(KMS, &settings)?,
@@ -133,5 +128,31 @@ impl WrappingKey for AwsWrappingKey {
             self.api.session.close().await;
             Ok(())
         })
+    }
+}
+
+/// Returns the URL of AWS KMS in `region`.
+fn public_endpoint(region: &str) -> String {
+    let domain = match region.split('-').next() {
+        Some("cn") => "amazonaws.com.cn",
+        Some("eusc") => "amazonaws.eu",
+        _ => "amazonaws.com",
+    };
+    format!("https://kms.{region}.{domain}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_partition_has_its_own_domain() {
+        for (region, expected) in [
+            ("eu-west-1", "https://kms.eu-west-1.amazonaws.com"),
+            ("cn-north-1", "https://kms.cn-north-1.amazonaws.com.cn"),
+            ("eusc-de-east-1", "https://kms.eusc-de-east-1.amazonaws.eu"),
+        ] {
+            assert_eq!(public_endpoint(region), expected);
+        }
     }
 }
