@@ -75,6 +75,7 @@ mod removed_keys;
 mod root_rotation;
 mod rotation;
 mod same_keystore;
+mod scheduled_snapshots;
 mod shared_keystore;
 mod single_node;
 mod start_order;

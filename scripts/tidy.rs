@@ -169,6 +169,7 @@ const THREAD_EXCEPTIONS: &[&str] = &[
     "storage/executor.rs",
     // The simulation has no snapshot files and no migrations.
     "cluster/backup.rs",
+    "cluster/scheduled_backups.rs",
     "cluster/restore.rs",
     "cluster/migration/",
 ];

@@ -760,6 +760,9 @@ pub struct DescribeResponse {
     /// The node's setting `cluster.rotate_keys`, or 0 if it has none. Older nodes omit this field.
     #[prost(uint32, optional, tag = "22")]
     pub rotate_every_hours: ::core::option::Option<u32>,
+    /// Absent if the node has no setting `cluster.snapshots`.
+    #[prost(message, optional, tag = "23")]
+    pub backups: ::core::option::Option<BackupStatus>,
 }
 /// Nested message and enum types in `DescribeResponse`.
 pub mod describe_response {
@@ -793,6 +796,26 @@ pub mod describe_response {
             }
         }
     }
+}
+/// A node's part in writing scheduled snapshot files.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct BackupStatus {
+    /// The node's setting `cluster.snapshots.interval`.
+    #[prost(uint64, tag = "1")]
+    pub interval_seconds: u64,
+    /// Unix time of the latest file in the node's directory, if there is one.
+    #[prost(int64, optional, tag = "2")]
+    pub latest: ::core::option::Option<i64>,
+    /// Unix time on the node's clock at which it has looked at its directory.
+    #[prost(int64, tag = "3")]
+    pub checked_at: i64,
+    /// Whether the node expects that it can write the next file.
+    #[prost(bool, tag = "4")]
+    pub is_candidate: bool,
+    /// Whether the node is writing a file, or is about to.
+    #[prost(bool, tag = "5")]
+    pub is_writing: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]

@@ -61,6 +61,8 @@ done <<OPTIONS
 --set rootKey.secret=a,admin.secret=b,tls.secret=c,tls.ca=ca.crt,admin.manageMembers=false
 --set serviceMonitor.enabled=true,serviceMonitor.identity=$identity,serviceMonitor.labels.release=prometheus
 --set storage.className=fast,networkPolicy=false,pod.priorityClassName=high,pod.volumes[0].name=x,pod.volumes[0].emptyDir.medium=Memory
+--set snapshots.enabled=true,snapshots.className=slow
+--set snapshots.enabled=true,snapshots.claim=backups
 --values $work/init.yaml
 OPTIONS
 for version in "$kubernetes" "$oldest"; do

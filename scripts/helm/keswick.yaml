@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 2712888194 25581
+# Chart: 2094063382 27095
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1

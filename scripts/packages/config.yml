@@ -49,6 +49,8 @@ keystore:
 #    node1: node1.example.org:7374
 #    node2: node2.example.org:7374
 #    node3: node3.example.org:7374
+#  snapshots:                      # mount another volume there: /usr/share/doc/keswick/snapshots.md
+#    directory: /var/backups/kes
 
 # A signed record of every request: /usr/share/doc/keswick/audit.md
 #audit:

@@ -16,6 +16,9 @@ fi
 if [ ! -d /var/lib/kes ]; then
     install -d -o kes -g kes -m 0700 /var/lib/kes
 fi
+if [ ! -d /var/backups/kes ]; then
+    install -d -o kes -g kes -m 0700 /var/backups/kes
+fi
 
 # Restart a running server with the new release. Don't start a stopped one.
 if [ -d /run/systemd/system ]; then

@@ -57,6 +57,25 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} could not read its root keys at a restart; do not restart it."
           runbook: src/docs/alerts.md#kesrootkeyunavailable
+      - alert: KesSnapshotTooOld
+        expr: >-
+          kes_cluster_snapshot_age_seconds{job="kes"} > 2 * kes_cluster_snapshot_interval_seconds{job="kes"}
+          and kes_raft_has_leader{job="kes"} == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} knows of no scheduled snapshot from the last {{ $value | humanizeDuration }}."
+          runbook: src/docs/alerts.md#kessnapshottooold
+      - alert: KesSnapshotFailing
+        expr: >-
+          kes_cluster_snapshot_failing{job="kes"} == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot write scheduled snapshots."
+          runbook: src/docs/alerts.md#kessnapshotfailing
       - alert: KesFollowerLagging
         expr: >-
           kes_raft_follower_lag_entries{job="kes"} > 1000

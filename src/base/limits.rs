@@ -247,6 +247,9 @@ pub const STATE_WRITE_PAUSE: Duration = Duration::from_millis(100);
 /// changes.
 pub const DISK_FREE_BYTES_MIN: u64 = 64 << 20;
 
+/// Free space that an uploaded or scheduled snapshot file must leave on the disk of the data directory.
+pub const DATA_DISK_RESERVE_BYTES: u64 = 256 << 20;
+
 /// Delay before a follower with a nearly full disk rejects Raft log entries, which the leader then sends again. It is
 /// well below the heartbeat interval, because the leader sends no heartbeat while it waits.
 pub const DISK_FULL_PAUSE: Duration = Duration::from_millis(20);

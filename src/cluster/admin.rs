@@ -13,6 +13,7 @@ use super::root_key_availability::RootKeyAvailability;
 use super::root_rotation::{RootRotationResult, RotationError, rotate};
 use super::seals::RecordSealer;
 use super::shared_keystore::SharedKeyStore;
+use crate::base::clock::Timestamp;
 use crate::base::phase::Phase;
 use crate::base::published::Published;
 use crate::base::task;
@@ -25,8 +26,9 @@ use crate::raft::{
     ReportedMemberStatus,
 };
 use crate::storage::NodeId;
-use crate::telemetry::metrics::ClusterStats;
+use crate::telemetry::metrics::{BackupStats, ClusterStats};
 use crate::telemetry::request::with_current_request;
+use crate::wire::scheduled_snapshots::ScheduledSnapshots;
 
 /// Handle for administering the cluster. Clones share their state.
 #[derive(Clone)]
@@ -38,6 +40,7 @@ pub struct ClusterAdmin {
     rotation: Arc<Semaphore>,
     kept: Arc<RootKeyAvailability>,
     backups: Backups,
+    scheduled: Published<Option<ScheduledSnapshots>>,
     restores: RestoreCoordinator,
     migration: Arc<MigrationProgress>,
     external: Published<Option<Arc<SharedKeyStore>>>,
@@ -121,6 +124,7 @@ impl ClusterAdmin {
         );
         Self {
             backups,
+            scheduled: Published::new(None),
             kept,
             restores: RestoreCoordinator::new(raft.clone(), Arc::clone(&seals), runtime.clone()),
             raft,
@@ -132,11 +136,29 @@ impl ClusterAdmin {
         }
     }
 
+    /// Makes the results of the [`BackupScheduler`](super::BackupScheduler) part of the metrics and reports.
+    pub fn with_scheduled_snapshots(
+        self,
+        scheduled: Published<Option<ScheduledSnapshots>>,
+    ) -> Self {
+        Self { scheduled, ..self }
+    }
+
+    /// Returns the state of the scheduled snapshots, or `None` if this node has no schedule.
+    pub(super) fn scheduled_snapshots(&self) -> Option<ScheduledSnapshots> {
+        Option::clone(&self.scheduled.load())
+    }
+
     /// Returns the cluster metrics of this node. Never blocks.
     pub fn metrics(&self) -> ClusterStats {
         ClusterStats {
             has_root_keys: self.kept.problem().is_none()
                 && self.kept.join_secret_problem().is_none(),
+            backups: self.scheduled_snapshots().map(|known| BackupStats {
+                age: known.age(Timestamp::now().seconds),
+                interval: known.interval,
+                is_failing: known.error.is_some(),
+            }),
             ..self.raft.metrics()
         }
     }

@@ -24,6 +24,7 @@ mod root_key_availability;
 mod root_rotation;
 #[cfg(test)]
 mod samples;
+mod scheduled_backups;
 mod seals;
 mod shared_keystore;
 mod versions;
@@ -37,7 +38,7 @@ pub use key_holders::{KeyShareCollector, Sealed, UnusableShare};
 pub use key_maintenance::{ClusterHourDuration, run_key_maintenance};
 pub use keystore::{KeyLifecycleSettings, RaftKeyStore};
 pub use migration::{CutOverError, MigratableKeyStore, MigrationError, MigrationProgress};
-pub use opened_backup::OpenBackupError;
+pub use opened_backup::{OpenBackupError, read_backup};
 pub use policies::{
     AssignedIdentities, EnforcedRevisionTracker, PolicyAdmin, PolicyChangeError,
     replicated_policies, replicated_update,
@@ -45,5 +46,6 @@ pub use policies::{
 pub use restore::{MergeConflict, MergeReport, RestoreError, UploadError};
 pub use root_key_availability::RootKeyAvailability;
 pub use root_rotation::RotationError;
+pub use scheduled_backups::{BackupSchedule, BackupScheduler};
 pub use seals::{RecordSealer, SealError};
 pub use shared_keystore::{NotShared, SharedKeyStore};

@@ -6,8 +6,8 @@ use std::iter::Peekable;
 use super::seals::{RecordSealer, SealError};
 use crate::base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX};
 use crate::crypto::at_rest::{
-    BackupError as SealedBackupError, BackupHeader, ClusterId, Epoch, FIRST_EPOCH, RootKeyId,
-    Sealer,
+    BackupError as SealedBackupError, BackupHeader, ClusterId, Epoch, FIRST_EPOCH, Keyring,
+    RootKeyId, Sealer,
 };
 use crate::machine::image::{self, ImageError};
 use crate::machine::level::supported;
@@ -210,6 +210,15 @@ impl OpenedBackup {
         let mut batches = self.batches(DRY_RUN_RESTORE_ID);
         batches.try_for_each(|batch| apply_ops(&mut state, batch))
     }
+}
+
+/// Decrypts and validates a snapshot file without a cluster, and returns its content. Blocks until done.
+///
+/// # Errors
+///
+/// [`OpenBackupError`] if the file cannot be read, decrypted or restored.
+pub fn read_backup(input: impl Read, keyring: Keyring) -> Result<State, OpenBackupError> {
+    Ok(OpenedBackup::open(input, &RecordSealer::new(keyring))?.state)
 }
 
 /// Builds the operations that restore the current key and all removed keys with the given name.

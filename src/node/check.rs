@@ -48,9 +48,11 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
         data: config.cluster.as_ref().map(|cluster| cluster.path.clone()),
         audit_log: audit_log::settings(&config).map(|audit| audit.file.path),
     };
+    let snapshots = snapshot_directory_warning(&config);
     let checked = check_config(config, address).await;
     let mut findings = checked.map_err(|error| files.explain(error))?;
     findings.warnings.extend(files.warnings());
+    findings.warnings.extend(snapshots);
     Ok(findings)
 }
 
@@ -129,6 +131,16 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         ));
     }
     checked.map(|()| findings)
+}
+
+/// Returns a warning if scheduled snapshots can't be written. The server starts all the same.
+fn snapshot_directory_warning(config: &Config) -> Option<String> {
+    let directory = &config.cluster.as_ref()?.snapshots.as_ref()?.directory;
+    let reason = os_error::reason(&check_directory(directory).err()?);
+    Some(format!(
+        "cluster.snapshots: this user cannot write to directory '{}': {reason}",
+        directory.display()
+    ))
 }
 
 /// Checks that a node could use the data directory at `path`. A running node may be using the directory.

@@ -6,6 +6,7 @@ mod key_shares;
 mod keystore;
 mod prepared;
 mod reload;
+mod snapshots;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use self::key_shares::fetch_root_keys_from_members;
 use self::keystore::check_key_location;
 pub(super) use self::prepared::{ClusterStartupSettings, ExternalKeystore, PreparedCluster};
 pub(super) use self::reload::ReloadedClusterSecrets;
+use self::snapshots::SnapshotTask;
 use super::error::NodeError;
 use super::listen::{bind, start_listening};
 use super::root_keys::RootKeySource;
@@ -97,6 +99,7 @@ pub(super) struct RunningCluster {
     /// The external keystore, if there is one.
     external: Published<Option<Arc<SharedKeyStore>>>,
     rules: KeyLifecycleSettings,
+    snapshots: SnapshotTask,
 }
 
 impl RunningCluster {
@@ -122,6 +125,7 @@ impl RunningCluster {
             join_secrets,
             external,
             can_migrate,
+            snapshots,
             rules,
         } = prepared;
         // Bind only. Connections are refused until the socket starts listening.
@@ -177,6 +181,12 @@ impl RunningCluster {
             node.until_founded().await;
         }
         let running = Self {
+            snapshots: SnapshotTask::start(
+                node.handle().clone(),
+                Arc::clone(&seals),
+                path.clone(),
+                snapshots,
+            ),
             path,
             issuer: CertificateIssuer::new(
                 node.handle().clone(),
@@ -255,6 +265,7 @@ impl RunningCluster {
             self.external.clone(),
             Handle::current(),
         )
+        .with_scheduled_snapshots(self.snapshots.overview.clone())
     }
 
     /// Applies the cluster's policies, now and whenever they change. Returns the interface for changing policies.
@@ -285,6 +296,7 @@ impl RunningCluster {
     pub(super) async fn stop(self) {
         // Break the reference cycle: the external keystore holds the Raft node, whose probe handler holds the keystore.
         self.external.publish(None);
+        drop(self.snapshots);
         self.node.stop().await;
     }
 }

@@ -289,6 +289,7 @@ async fn query_founders(
                 expects_cluster: settings.cluster_id.is_some(),
                 rejects_leader: false,
                 settings: None,
+                backups: None,
             };
             return (name.clone(), address.clone(), Ok(own));
         }
@@ -419,6 +420,7 @@ mod tests {
 
     fn founder_response(name: &str, id: NodeId, is_fresh: bool) -> FounderResponse {
         let description = NodeDescription {
+            backups: None,
             id,
             member: Member {
                 name: name.to_owned(),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 
 use super::actor::Proposer;
+use super::backup_status::BackupStatus;
 use super::barrier::CacheCatchUpTracker;
 use super::duplicate::DuplicateClusters;
 use super::elections::CampaignController;
@@ -82,6 +83,8 @@ pub(super) struct RaftShared {
     pub(super) is_removed: AtomicBool,
     pub(super) duplicates: DuplicateClusters,
     pub(super) last_reports: LastReports,
+    /// This node's part in writing scheduled snapshot files.
+    pub(super) backup_status: Published<Option<BackupStatus>>,
     pub(super) checkpoints: Checkpoints,
 }
 

@@ -4,6 +4,7 @@
 //! applied state. An actor batches proposals into log entries.
 
 pub(crate) mod actor;
+mod backup_status;
 mod barrier;
 mod bootstrap;
 mod detect_own_removal;
@@ -44,6 +45,7 @@ mod view_updates;
 mod wait_applied;
 mod withdrawals;
 
+pub use backup_status::BackupStatus;
 #[cfg(test)]
 pub use error::RespondingVoterCount;
 pub use error::{ClusterError, ProposeError};

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
+use super::backup_status::BackupStatus;
 use super::error::{ClusterError, ProposeError};
 use super::levels::LevelSupport;
 use super::member_settings::MemberSettings;
@@ -62,6 +63,8 @@ pub(super) struct NodeDescription {
     pub rejects_leader: bool,
     /// The node's settings that concern the whole cluster, if reported.
     pub settings: Option<MemberSettings>,
+    /// The node's part in writing scheduled snapshot files, if it has one.
+    pub backups: Option<BackupStatus>,
 }
 
 impl NodeDescription {

@@ -47,6 +47,7 @@ impl ControlRpc for RaftHandle {
                 expects_cluster: self.shared.settings.cluster_id.is_some(),
                 rejects_leader: self.conflicts_with_leader(),
                 settings: Some(self.shared.settings.shared()),
+                backups: **self.shared.backup_status.load(),
             }
         })
     }

@@ -274,6 +274,7 @@ impl ClusterNode {
             is_removed: AtomicBool::new(false),
             duplicates: DuplicateClusters::default(),
             last_reports: LastReports::default(),
+            backup_status: Published::new(None),
             checkpoints: Checkpoints::default(),
         };
         let raft_handle = RaftHandle {

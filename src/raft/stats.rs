@@ -69,6 +69,7 @@ impl RaftHandle {
             Some((member.member.name.clone(), lag))
         });
         ClusterStats {
+            backups: None,
             role: view.role.as_str(),
             leader: view.leader.as_ref().map(|(_, leader)| leader.name.clone()),
             term: view.term,

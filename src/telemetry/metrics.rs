@@ -23,7 +23,7 @@ use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 
 #[cfg(test)]
 pub use cluster::ROLES;
-pub use cluster::{ClusterStats, StorageStats};
+pub use cluster::{BackupStats, ClusterStats, StorageStats};
 pub use export::{MetricExport, MetricExportSettings};
 pub use exposition::{Format, MetricsSnapshot};
 use key_uses::KeyUseCounters;

@@ -16,6 +16,7 @@ pub mod policy;
 pub mod policy_request;
 pub mod request;
 pub mod response;
+pub mod scheduled_snapshots;
 pub mod status;
 pub mod transit;
 

@@ -49,6 +49,16 @@ storage:
   # The default class of the cluster, unless one is named.
   className: ""
 
+# Scheduled snapshots: see src/docs/snapshots.md
+snapshots:
+  enabled: false
+  interval: 1h
+  keep: 24
+  # A PersistentVolumeClaim of yours that all nodes can mount (ReadWriteMany). Without one, each node gets a second volume.
+  claim: ""
+  size: 10Gi
+  className: ""
+
 resources:
   requests:
     cpu: 250m

@@ -101,6 +101,7 @@ pub(in crate::cli) struct CutOverArgs {
 #[derive(Subcommand)]
 pub(in crate::cli) enum SnapshotCommand {
     Save(SnapshotSaveArgs),
+    Show(SnapshotShowArgs),
     Restore(RestoreArgs),
     Merge(SnapshotMergeArgs),
 }
@@ -289,6 +290,28 @@ pub(in crate::cli) struct RecoverArgs {
     /// Apply '--alone' even if a majority responds without this node, or a member has newer data
     #[arg(long)]
     pub(in crate::cli) force: bool,
+    #[arg(hide = true, num_args = 0..)]
+    pub(in crate::cli) rest: Vec<String>,
+}
+
+/// Verify a snapshot and list its content, without a server
+#[derive(Args)]
+#[command(
+    override_usage = "kes cluster snapshot show [options] <file>",
+    after_help = "The snapshot is encrypted, so the command needs its root key. It prints no key material.\n\n\
+                  Examples:\n    $ kes cluster snapshot show kes.snapshot\n    \
+                  $ kes cluster snapshot show --key root.key --json kes.snapshot"
+)]
+pub(in crate::cli) struct SnapshotShowArgs {
+    /// Use the root keys of the node with this configuration file
+    #[arg(long, value_name = "FILE", default_value = "/etc/kes/config.yml")]
+    pub(in crate::cli) config: PathBuf,
+    /// Use the root key in this file
+    #[arg(long, value_name = "FILE", conflicts_with = "config")]
+    pub(in crate::cli) key: Option<PathBuf>,
+    /// Print the content as JSON
+    #[arg(long)]
+    pub(in crate::cli) json: bool,
     #[arg(hide = true, num_args = 0..)]
     pub(in crate::cli) rest: Vec<String>,
 }

@@ -10,6 +10,7 @@ mod reset;
 mod root_key;
 mod shares;
 mod snapshot;
+mod snapshot_show;
 mod status;
 
 use std::path::Path;
@@ -25,8 +26,8 @@ use crate::wire::cluster::JoinRequest;
 use args::{
     ClusterCommand, JoinArgs, JoinSecretCommand, JoinSecretNewArgs, MigrateCommand, RecoverArgs,
     RootKeyCombineArgs, RootKeyCommand, RootKeyNewArgs, RootKeyRotateArgs, RootKeySplitArgs,
-    RootKeyWrapArgs, ServerCommandArgs, ServerConnectionFlags, SnapshotCommand, StatusArgs,
-    UnsealArgs,
+    RootKeyWrapArgs, ServerCommandArgs, ServerConnectionFlags, SnapshotCommand, SnapshotShowArgs,
+    StatusArgs, UnsealArgs,
 };
 
 /// Runs `kes cluster`.
@@ -39,6 +40,7 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), Failure> {
         Plan::Unseal(args) => shares::unseal(args),
         Plan::NewJoinSecret(args) => join_secret::create(args),
         Plan::Recover(args) => recover::run(args),
+        Plan::ShowSnapshot(args) => snapshot_show::run(args),
         Plan::Ask(flags, request) => block_on(server_request(flags, &request)),
     }
 }
@@ -91,6 +93,8 @@ enum Plan<'a> {
     NewJoinSecret(&'a JoinSecretNewArgs),
     /// Inspects or recovers the data of a stopped node on this host.
     Recover(&'a RecoverArgs),
+    /// Lists the content of a snapshot file on this host.
+    ShowSnapshot(&'a SnapshotShowArgs),
     /// Sends a request to a server.
     Ask(&'a ServerConnectionFlags, Request<'a>),
 }
@@ -205,6 +209,7 @@ impl<'a> Plan<'a> {
                     Ok(Request::Save(file(rest)?, args.force))
                 })
             }
+            SnapshotCommand::Show(args) => Ok(Self::ShowSnapshot(args)),
             SnapshotCommand::Restore(args) => {
                 Self::server_request("snapshot restore", &args.call, |rest| {
                     Ok(Request::Restore(file(rest)?))

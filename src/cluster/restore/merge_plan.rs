@@ -68,7 +68,7 @@ pub(in crate::cluster) struct Plan {
     pub(super) is_deleted: bool,
     pub(in crate::cluster) conflicts: BTreeSet<MergeConflict>,
     /// Whether the snapshot's current key has a secret that the cluster neither has nor remembers to have deleted.
-    pub(super) has_unknown_secret: bool,
+    pub(in crate::cluster) has_unknown_secret: bool,
 }
 
 /// One planned change.

@@ -7,11 +7,9 @@ use std::os::unix::fs::FileExt;
 use tokio::time::Instant;
 
 use crate::base::free_space::free_bytes;
+use crate::base::limits::DATA_DISK_RESERVE_BYTES;
 use crate::base::limits::RESTORE_BYTES_MAX;
 use crate::machine::RestoreId;
-
-/// Disk space that an upload must leave free for the node's own writes.
-const RESTORE_FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// A chunk was rejected. The upload is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -83,7 +81,7 @@ impl Upload {
             return Err(UploadError::TooLarge);
         }
         let room = rustix::fs::fstatvfs(&self.file).map_err(io::Error::from)?;
-        if free_bytes(&room) < RESTORE_FREE_BYTES_MIN.saturating_add(piece.len() as u64) {
+        if free_bytes(&room) < DATA_DISK_RESERVE_BYTES.saturating_add(piece.len() as u64) {
             return Err(UploadError::InsufficientSpace);
         }
         // If the write fails partway, a retry overwrites the partial data.

@@ -1,6 +1,7 @@
 //! Unvalidated values of the `cluster` section. Absent strings are empty. [`super::resolve`] reports missing and
 //! conflicting settings.
 
+use super::snapshots::RawSnapshotsConfig;
 use crate::base::duration::GoDuration;
 use crate::base::secret::SecretString;
 use crate::config::keystore::RawWrappingKeyConfig;
@@ -33,6 +34,7 @@ pub(in crate::config) struct RawClusterConfig {
     pub(super) raise_level_after: String,
     pub(super) keep_deleted: Option<GoDuration>,
     pub(super) rotate_keys: Option<GoDuration>,
+    pub(super) snapshots: Option<RawSnapshotsConfig>,
 }
 
 impl RawClusterConfig {
@@ -61,6 +63,7 @@ impl RawClusterConfig {
             raise_level_after: reader.string(&mut section, "raise_level_after"),
             keep_deleted: reader.optional_duration(&mut section, "keep_deleted"),
             rotate_keys: reader.optional_duration(&mut section, "rotate_keys"),
+            snapshots: RawSnapshotsConfig::read(reader, &mut section),
         };
         reader.close(&section);
         Some(file)

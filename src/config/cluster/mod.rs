@@ -4,11 +4,13 @@ mod address;
 mod file;
 mod key_source;
 mod resolve;
+mod snapshots;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::base::secret::SecretString;
+use crate::cluster::BackupSchedule;
 use crate::config::keystore::WrappingKeyConfig;
 use crate::crypto::at_rest::ClusterId;
 
@@ -56,6 +58,8 @@ pub struct ClusterConfig {
     pub keep_deleted_hours: u32,
     /// Interval in hours at which new keys are rotated automatically. 0 disables rotation.
     pub rotate_every_hours: u32,
+    /// Where and how often snapshot files are written, or `None` if this node writes none.
+    pub snapshots: Option<BackupSchedule>,
 }
 
 /// Source of secrets that all nodes of a cluster share.

@@ -34,7 +34,7 @@ const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
 /// election.
 const HEARTBEATS_PER_ELECTION: u32 = 3;
 
-const NOT_SPECIFIED: &str = "not specified";
+pub(super) const NOT_SPECIFIED: &str = "not specified";
 const NO_HOST_PORT: &str = "is not of the form HOST:PORT";
 
 impl RawClusterConfig {
@@ -76,6 +76,10 @@ impl RawClusterConfig {
             address,
             advertise,
             api,
+            snapshots: self
+                .snapshots
+                .map(|raw| raw.resolve(&self.path))
+                .transpose()?,
             path: self.path.into(),
             root_keys,
             join_secrets,
@@ -295,7 +299,7 @@ fn resolve_timing(
     Ok((beat, wait))
 }
 
-fn duration(key: &str, value: GoDuration) -> Result<Duration, ConfigError> {
+pub(super) fn duration(key: &str, value: GoDuration) -> Result<Duration, ConfigError> {
     value
         .to_std()
         .ok_or_else(|| invalid_value(key, &value.to_string(), "is negative"))
@@ -308,13 +312,13 @@ fn or_default(text: String, default: &str) -> String {
     }
 }
 
-fn invalid(key: &str, problem: &str) -> ConfigError {
+pub(super) fn invalid(key: &str, problem: &str) -> ConfigError {
     ConfigError::Cluster {
         key: key.to_owned(),
         problem: problem.to_owned(),
     }
 }
 
-fn invalid_value(key: &str, value: &str, problem: &str) -> ConfigError {
+pub(super) fn invalid_value(key: &str, value: &str, problem: &str) -> ConfigError {
     invalid(key, &format!("'{value}' {problem}"))
 }

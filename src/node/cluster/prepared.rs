@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::KeyLifecycleSettings;
+use crate::cluster::{BackupSchedule, KeyLifecycleSettings};
 use crate::config::{ClusterConfig, Config};
 use crate::keystore::{KeyStore, StoreDescription};
 use crate::node::error::NodeError;
@@ -28,6 +28,7 @@ pub(in crate::node) struct PreparedCluster {
     /// Whether keys may migrate between the cluster and the external keystore.
     pub(super) can_migrate: bool,
     pub(super) rules: KeyLifecycleSettings,
+    pub(super) snapshots: Option<BackupSchedule>,
 }
 
 /// An open external keystore and its related settings.
@@ -76,6 +77,7 @@ impl PreparedCluster {
             join_secrets: JoinSecrets::load(cluster)?,
             external: None,
             can_migrate: cluster.migrate,
+            snapshots: cluster.snapshots.clone(),
             rules: KeyLifecycleSettings {
                 deleted_for: cluster.keep_deleted_hours,
                 rotate_every: cluster.rotate_every_hours,

@@ -70,6 +70,7 @@ impl RunningCluster {
         self.join_secret_file
             .publish(prepared.join_secrets.file.clone());
         self.can_migrate.publish(prepared.can_migrate);
+        self.snapshots.set_schedule(prepared.snapshots);
         self.external.publish(external.clone());
         let store = self.store(external, prepared.can_migrate);
         let keyring = next.keyring();

@@ -40,10 +40,43 @@ pub struct ClusterStats {
     pub has_root_keys: bool,
     /// Number of keys that the cluster stores.
     pub keys: u64,
+    /// Statistics of the scheduled snapshots, or `None` if this node has no schedule.
+    pub backups: Option<BackupStats>,
     /// Storage statistics.
     pub storage: StorageStats,
     /// Name and expiry (Unix time) of each certificate used between nodes.
     pub certificates: Vec<(&'static str, i64)>,
+}
+
+/// Statistics of the scheduled snapshot files.
+#[derive(Clone, Copy, Debug)]
+pub struct BackupStats {
+    /// Seconds since any responding member wrote a file, or since the schedule began if there is no file.
+    pub age: u64,
+    /// Configured seconds between two files.
+    pub interval: u64,
+    /// Whether this node's last attempt failed.
+    pub is_failing: bool,
+}
+
+impl BackupStats {
+    fn add_to(self, families: &mut MetricFamilyBuilder) {
+        families.gauge(
+            "kes_cluster_snapshot_age_seconds",
+            "Seconds since the latest scheduled snapshot of any member that responds.",
+            self.age as f64,
+        );
+        families.gauge(
+            "kes_cluster_snapshot_interval_seconds",
+            "Configured time between two scheduled snapshots.",
+            self.interval as f64,
+        );
+        families.gauge(
+            "kes_cluster_snapshot_failing",
+            "1 if the last attempt of this node to write a scheduled snapshot failed, otherwise 0.",
+            f64::from(u8::from(self.is_failing)),
+        );
+    }
 }
 
 /// Storage statistics of a node at one point in time.
@@ -74,6 +107,9 @@ impl ClusterStats {
         self.add_log(families);
         self.add_proposals(families);
         self.storage.add_to(families);
+        if let Some(backups) = self.backups {
+            backups.add_to(families);
+        }
     }
 
     fn add_role_metrics(&self, families: &mut MetricFamilyBuilder) {

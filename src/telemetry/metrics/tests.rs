@@ -42,6 +42,11 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
     let times = Histogram::new(&LATENCY);
     times.observe_time(Duration::from_millis(4));
     let cluster = ClusterStats {
+        backups: Some(BackupStats {
+            age: 60,
+            interval: 3600,
+            is_failing: false,
+        }),
         role: "leader",
         leader: Some("node1".to_owned()),
         term: 3,

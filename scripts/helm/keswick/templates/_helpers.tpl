@@ -44,6 +44,12 @@ cluster:
   path: /var/lib/kes/data
   root_key:
     file: /etc/kes/root.key
+{{- if (.Values.snapshots).enabled }}
+  snapshots:
+    directory: /var/backups/kes
+    interval: {{ .Values.snapshots.interval | quote }}
+    keep: {{ .Values.snapshots.keep }}
+{{- end }}
 {{- end }}
 
 {{/* What StatefulSet and Jobs have in common: the beginning of the specification of a pod. */}}

@@ -117,7 +117,16 @@ spec:
         - name: tls
           mountPath: /tls
           readOnly: true
+        {{- if (.Values.snapshots).enabled }}
+        - name: snapshots
+          mountPath: /var/backups/kes
+        {{- end }}
   volumes:
+    {{- if and (.Values.snapshots).enabled .Values.snapshots.claim }}
+    - name: snapshots
+      persistentVolumeClaim:
+        claimName: {{ .Values.snapshots.claim }}
+    {{- end }}
     - name: config
       projected:
         defaultMode: 0440

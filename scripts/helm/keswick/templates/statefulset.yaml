@@ -37,3 +37,15 @@ spec:
         resources:
           requests:
             storage: {{ .Values.storage.size }}
+    {{- if and (.Values.snapshots).enabled (not .Values.snapshots.claim) }}
+    - metadata:
+        name: snapshots
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.snapshots.className }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.snapshots.size }}
+    {{- end }}

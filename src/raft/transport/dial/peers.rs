@@ -10,6 +10,7 @@ use super::Dialer;
 use super::link::{CallError, call_over, not_connected, request_with_timeout};
 use crate::crypto::at_rest::ClusterId;
 use crate::machine::{Command, Reply, codec};
+use crate::raft::BackupStatus;
 use crate::raft::error::{ClusterError, ProposeError};
 use crate::raft::levels::LevelSupport;
 use crate::raft::member_settings::MemberSettings;
@@ -289,6 +290,13 @@ fn description(
             duplicates,
             expects_cluster: answer.expects_cluster,
             rejects_leader: answer.rejects_leader,
+            backups: answer.backups.map(|status| BackupStatus {
+                interval_seconds: status.interval_seconds,
+                latest: status.latest,
+                checked_at: status.checked_at,
+                is_candidate: status.is_candidate,
+                is_writing: status.is_writing,
+            }),
             settings: answer.stale_reads_ms.map(|millis| MemberSettings {
                 stale_reads: Duration::from_millis(millis),
                 keep_deleted_hours: answer.keep_deleted_hours.unwrap_or_default(),
@@ -326,6 +334,7 @@ mod tests {
             stale_reads_ms: None,
             keep_deleted_hours: None,
             rotate_every_hours: None,
+            backups: None,
             level: 3,
             level_age_seconds: 4,
             clean_epoch: Some(5),

@@ -64,6 +64,13 @@ impl ControlService for NodeServer {
                 .map(|one| u64::try_from(one.stale_reads.as_millis()).unwrap_or(u64::MAX)),
             keep_deleted_hours: settings.map(|one| one.keep_deleted_hours),
             rotate_every_hours: settings.map(|one| one.rotate_every_hours),
+            backups: description.backups.map(|status| proto::BackupStatus {
+                interval_seconds: status.interval_seconds,
+                latest: status.latest,
+                checked_at: status.checked_at,
+                is_candidate: status.is_candidate,
+                is_writing: status.is_writing,
+            }),
         }))
     }
 

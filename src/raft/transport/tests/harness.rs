@@ -122,6 +122,7 @@ impl ControlRpc for StubControlService {
                 expects_cluster: false,
                 rejects_leader: false,
                 settings: None,
+                backups: None,
             }
         })
     }

@@ -1,0 +1,176 @@
+//! `kes cluster snapshot show`, which verifies a snapshot file and lists its content.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::args::SnapshotShowArgs;
+use super::{file, json_text, rows};
+use crate::base::clock::Timestamp;
+use crate::cli::arguments::Arguments;
+use crate::cli::block_on;
+use crate::cli::failure::Failure;
+use crate::cli::output::Output;
+use crate::crypto::at_rest::{Keyring, RootKeyId};
+use crate::machine::{State, WholeKey};
+use crate::node::{configured_root_keys, open_snapshot_file, read_root_key_file};
+
+/// The content of a snapshot file, as `--json` prints it. All names in it are validated, and safe to print.
+#[derive(Serialize)]
+struct Content<'a> {
+    cluster_id: String,
+    root_key_ids: Vec<String>,
+    /// Time of the newest key, version, removal, policy or assignment.
+    last_change: Option<String>,
+    /// Whether the cluster used an external keystore, or was migrating.
+    keys_elsewhere: bool,
+    keys: Vec<ListedKey<'a>>,
+    /// The assigned identities of each policy.
+    policies: BTreeMap<&'a str, Vec<&'a str>>,
+}
+
+#[derive(Serialize)]
+struct ListedKey<'a> {
+    name: &'a str,
+    /// `enabled`, `disabled`, `removed`, or `added` for a removed key that is part of another key.
+    state: &'static str,
+    /// Number of the version that encrypts.
+    version: u32,
+    created_at: String,
+}
+
+/// Runs `kes cluster snapshot show`.
+pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes cluster snapshot show", &args.rest);
+    let path = file(&mut arguments)?;
+    arguments.finish()?;
+    block_on(async {
+        let keyring = match &args.key {
+            Some(file) => read_root_key_file(file)
+                .map_err(|error| error.to_string())
+                .and_then(|key| Keyring::new(vec![key]).map_err(|error| error.to_string())),
+            None => configured_root_keys(&args.config)
+                .await
+                .map_err(|error| format!("{error}; use '--config' or '--key'")),
+        };
+        let state = keyring.and_then(|keyring| open_snapshot_file(path, keyring));
+        let state = state.map_err(|reason| {
+            Failure::Refused(format!(
+                "failed to open snapshot '{}': {reason}",
+                path.display()
+            ))
+        })?;
+        let (output, content) = (Output::detect(), Content::of(&state));
+        output.print(&match args.json {
+            true => json_text(&output, &content)?,
+            false => content.text(&output),
+        })
+    })
+}
+
+impl<'a> Content<'a> {
+    fn of(state: &'a State) -> Self {
+        Self {
+            cluster_id: state
+                .cluster_id()
+                .map(|id| id.to_string())
+                .unwrap_or_default(),
+            root_key_ids: state
+                .roots()
+                .iter()
+                .map(|root| RootKeyId(root.key_id).to_string())
+                .collect(),
+            last_change: state.latest_timestamp().map(whole_seconds),
+            keys_elsewhere: state.keys_elsewhere(),
+            keys: state
+                .key_names()
+                .into_iter()
+                .flat_map(|name| keys_named(state, name))
+                .collect(),
+            policies: state
+                .policies()
+                .map(|(name, _)| (name, state.assignees(name).collect()))
+                .collect(),
+        }
+    }
+
+    fn text(&self, output: &Output) -> String {
+        let current = self
+            .keys
+            .iter()
+            .filter(|key| matches!(key.state, "enabled" | "disabled"))
+            .count();
+        let elsewhere = if self.keys_elsewhere {
+            "; the cluster has an external keystore"
+        } else {
+            ""
+        };
+        let summary = [
+            ("Cluster", self.cluster_id.clone()),
+            ("Root key", self.root_key_ids.join(", ")),
+            (
+                "Changed",
+                self.last_change.clone().unwrap_or_else(|| "-".to_owned()),
+            ),
+            (
+                "Keys",
+                format!(
+                    "{current}, and {} removed{elsewhere}",
+                    self.keys.len() - current
+                ),
+            ),
+            ("Policies", self.policies.len().to_string()),
+        ];
+        let mut text = rows(output, &summary);
+        if !self.keys.is_empty() {
+            text += "\nState    Version Created              Key\n";
+            text.extend(self.keys.iter().map(|key| {
+                format!(
+                    "{:<8} {:<7} {} {}\n",
+                    key.state, key.version, key.created_at, key.name
+                )
+            }));
+        }
+        if !self.policies.is_empty() {
+            text += "\nIdentities Policy\n";
+            text.extend(
+                self.policies
+                    .iter()
+                    .map(|(name, identities)| format!("{:<10} {name}\n", identities.len())),
+            );
+        }
+        text
+    }
+}
+
+/// Lists the current key and the removed keys called `name`.
+fn keys_named<'a>(state: &State, name: &'a str) -> Vec<ListedKey<'a>> {
+    let listed = |key: &WholeKey, state| ListedKey {
+        name,
+        state,
+        version: key.encrypting_version(),
+        created_at: whole_seconds(key.record.created_at),
+    };
+    let keys = state.named_keys(name);
+    let current = keys.current.iter().map(|key| {
+        listed(
+            key,
+            if key.settings.is_disabled {
+                "disabled"
+            } else {
+                "enabled"
+            },
+        )
+    });
+    let removed = keys.removed.iter().map(|removed| {
+        listed(
+            &removed.key,
+            removed.stage.added_to().map_or("removed", |_| "added"),
+        )
+    });
+    current.chain(removed).collect()
+}
+
+fn whole_seconds(time: Timestamp) -> String {
+    Timestamp { nanos: 0, ..time }.to_rfc3339()
+}

@@ -1,0 +1,271 @@
+//! Writes, verifies and removes the scheduled snapshot files in one directory. All functions block.
+//!
+//! ```text
+//! kes-CLUSTER-20261228T070000Z.snapshot             a verified file
+//! kes-CLUSTER-20261228T070000Z.snapshot.lost-keys   has keys that the cluster lacks; never removed
+//! kes-CLUSTER-20261228T070000Z.snapshot.unverified  can't be compared with the cluster; never removed
+//! .kes-NODE.tmp                                     the file that a node is writing
+//! ```
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader, Write};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+
+use crate::base::free_space::free_bytes;
+use crate::base::limits::DATA_DISK_RESERVE_BYTES;
+use crate::base::os_error;
+use crate::cluster::backup::{BackupError, write_backup};
+use crate::cluster::opened_backup::{OpenBackupError, OpenedBackup};
+use crate::cluster::restore::merge_plan::plan;
+use crate::cluster::seals::RecordSealer;
+use crate::crypto::at_rest::{ClusterId, Keyring};
+use crate::machine::State;
+use crate::storage::NodeId;
+
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+const SUFFIX: &str = ".snapshot";
+const LOST_KEYS_SUFFIX: &str = ".lost-keys";
+const UNVERIFIED_SUFFIX: &str = ".unverified";
+
+/// Seconds by which the time of a file may be ahead of this node's clock. A later file was named by a wrong clock, and must
+/// not postpone the next one.
+const CLOCK_TOLERANCE_SECONDS: i64 = 60;
+
+/// Why a scheduled snapshot file can't be written.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BackupFileError {
+    #[error("directory '{}': {}", .0.display(), os_error::reason(.1))]
+    Io(PathBuf, io::Error),
+    #[error("directory '{}': {}", .0.display(), .1)]
+    Write(PathBuf, BackupError),
+    #[error("directory '{}': the file differs from what was written; check the disk: {}", .0.display(), .1)]
+    Verification(PathBuf, OpenBackupError),
+    #[error("the directory does not respond")]
+    TimedOut,
+    #[error("failed to run a thread")]
+    NoThread,
+}
+
+/// The files of one cluster in a directory. Other files are never touched.
+#[derive(Clone)]
+pub(super) struct BackupDirectory {
+    pub(super) path: PathBuf,
+    pub(super) cluster: ClusterId,
+    /// Number of verified files to keep.
+    pub(super) keep: usize,
+    /// The node's data directory.
+    pub(super) data: PathBuf,
+}
+
+/// What a [`BackupDirectory`] contains.
+#[derive(Default)]
+pub(super) struct DirectoryContent {
+    /// The verified files, newest first. Files from the future come last.
+    pub(super) files: Vec<PathBuf>,
+    /// Unix time of the newest file that is not from the future.
+    pub(super) latest: Option<i64>,
+    /// Number of files with keys that the cluster lacked.
+    pub(super) with_lost_keys: usize,
+}
+
+impl BackupDirectory {
+    /// Lists the files. `now` is the Unix time.
+    pub(super) fn read(&self, now: i64) -> Result<DirectoryContent, BackupFileError> {
+        let (mut files, mut with_lost_keys) = (Vec::new(), 0);
+        for entry in fs::read_dir(&self.path).map_err(|error| self.io_error(error))? {
+            let entry = entry.map_err(|error| self.io_error(error))?;
+            match entry
+                .file_name()
+                .to_str()
+                .and_then(|name| self.parse_name(name))
+            {
+                Some((time, "")) => files.push((
+                    (time <= now + CLOCK_TOLERANCE_SECONDS).then_some(time),
+                    entry.path(),
+                )),
+                Some((_, LOST_KEYS_SUFFIX)) => with_lost_keys += 1,
+                _ => {}
+            }
+        }
+        files.sort();
+        let latest = files.last().and_then(|(time, _)| *time);
+        let files = files.into_iter().rev().map(|(_, path)| path).collect();
+        Ok(DirectoryContent {
+            files,
+            latest,
+            with_lost_keys,
+        })
+    }
+
+    /// Writes and verifies a file with `state`, and then removes the oldest files. `now` is the Unix time.
+    pub(super) fn add(
+        &self,
+        state: &State,
+        seals: &RecordSealer,
+        now: i64,
+        node: NodeId,
+    ) -> Result<(), BackupFileError> {
+        let (older, state) = (self.read(now)?.files, state.for_backup());
+        let time = jiff::Timestamp::from_second(now).unwrap_or_default();
+        let path = self.path.join(format!(
+            "kes-{}-{}{SUFFIX}",
+            self.cluster,
+            time.strftime(TIME_FORMAT)
+        ));
+        if older.contains(&path) {
+            return Ok(());
+        }
+        let temporary = self.path.join(format!(".kes-{node:016x}.tmp"));
+        let written = self.write_verified(&temporary, &state, seals);
+        let renamed = written.and_then(|()| {
+            self.rename(&temporary, &path)
+                .map_err(|error| self.io_error(error))
+        });
+        // Ignore the error of the removal: the next attempt removes the file.
+        renamed.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+        tracing::debug!(file = %path.display(), keys = state.counts().keys, "scheduled snapshot written");
+        for (index, file) in older.iter().enumerate() {
+            let is_expired = index + 1 >= self.keep;
+            // Compare the previous file now, while the cluster still remembers which keys were deleted since.
+            if is_expired || index == 0 {
+                self.review(file, is_expired, &state, seals)
+                    .map_err(|error| self.io_error(error))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write_verified(
+        &self,
+        path: &Path,
+        state: &State,
+        seals: &RecordSealer,
+    ) -> Result<(), BackupFileError> {
+        let mut output = self.create(path).map_err(|error| self.io_error(error))?;
+        write_backup(state, Keyring::clone(&seals.keyring()), &mut output)
+            .map_err(|error| BackupFileError::Write(self.path.clone(), error))?;
+        output
+            .file
+            .sync_all()
+            .map_err(|error| self.io_error(error))?;
+        // Drop the cached pages, so that the verification reads the disk. Ignore the error: this is only advice.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::fs::fadvise(&output.file, 0, None, rustix::fs::Advice::DontNeed);
+        let file = File::open(path).map_err(|error| self.io_error(error))?;
+        let problem = match OpenedBackup::open(BufReader::new(file), seals) {
+            Ok(read) if read.state() == state => return Ok(()),
+            Ok(_) => OpenBackupError::Contradiction,
+            Err(error) => error,
+        };
+        Err(BackupFileError::Verification(self.path.clone(), problem))
+    }
+
+    fn create(&self, path: &Path) -> io::Result<SpaceCheckingFile> {
+        // Ignore the error: the file exists only if the node has crashed while it wrote the file.
+        let _ = fs::remove_file(path);
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path)?;
+        let is_on_data_disk = file.metadata()?.dev() == fs::metadata(&self.data)?.dev();
+        Ok(SpaceCheckingFile {
+            file,
+            is_on_data_disk,
+        })
+    }
+
+    /// Compares an older file with `state`. Removes the file if it has expired and nothing would be lost with it.
+    fn review(
+        &self,
+        path: &Path,
+        is_expired: bool,
+        state: &State,
+        seals: &RecordSealer,
+    ) -> io::Result<()> {
+        let opened = OpenedBackup::open(BufReader::new(File::open(path)?), seals);
+        let (suffix, reason) = match opened.and_then(|old| has_lost_keys(old.state(), state, seals)) {
+            Ok(false) if is_expired => return fs::remove_file(path),
+            Ok(false) => return Ok(()),
+            Ok(true) => (
+                LOST_KEYS_SUFFIX,
+                "it has keys that the cluster lacks and has not deleted; see 'kes cluster snapshot merge --dry-run'".to_owned(),
+            ),
+            Err(_) if !is_expired => return Ok(()),
+            Err(OpenBackupError::UnknownRootKey { key_id, .. }) => (UNVERIFIED_SUFFIX, format!("it needs the former root key {key_id}")),
+            Err(error) => (UNVERIFIED_SUFFIX, error.to_string()),
+        };
+        let mut kept = path.as_os_str().to_owned();
+        kept.push(suffix);
+        self.rename(path, Path::new(&kept))?;
+        tracing::warn!(file = %kept.display(), "this snapshot is kept until you remove it: {reason}");
+        Ok(())
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)?;
+        File::open(&self.path)?.sync_all()
+    }
+
+    /// Returns the Unix time in a file name and the text after `.snapshot`, or `None` if the file is not one of this cluster.
+    fn parse_name<'a>(&self, name: &'a str) -> Option<(i64, &'a str)> {
+        let (time, rest) = name
+            .strip_prefix(&format!("kes-{}-", self.cluster))?
+            .split_once(SUFFIX)?;
+        let time = Offset::UTC
+            .to_timestamp(DateTime::strptime(TIME_FORMAT, time).ok()?)
+            .ok()?;
+        Some((time.as_second(), rest))
+    }
+
+    fn io_error(&self, error: io::Error) -> BackupFileError {
+        BackupFileError::Io(self.path.clone(), error)
+    }
+}
+
+/// Returns whether `old` uses keys or versions that `new` lacks, and that were not deleted in between.
+fn has_lost_keys(old: &State, new: &State, seals: &RecordSealer) -> Result<bool, OpenBackupError> {
+    let mut unknown = 0;
+    for name in old
+        .key_names()
+        .into_iter()
+        .filter(|name| old.named_keys(name) != new.named_keys(name))
+    {
+        unknown += u64::from(plan(old, new, seals, name)?.has_unknown_secret);
+    }
+    // After thousands of changes, the cluster knows only how many keys were deleted, and not which ones.
+    let forgotten = match new.remembers_deletions_since(old) {
+        true => 0,
+        false => new.delete_epoch().saturating_sub(old.delete_epoch()),
+    };
+    Ok(unknown > forgotten)
+}
+
+/// A file that rejects writes which would take the space that the node's database needs.
+struct SpaceCheckingFile {
+    file: File,
+    is_on_data_disk: bool,
+}
+
+impl Write for SpaceCheckingFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.is_on_data_disk
+            && free_bytes(&rustix::fs::fstatvfs(&self.file)?)
+                < DATA_DISK_RESERVE_BYTES + bytes.len() as u64
+        {
+            let reserve = DATA_DISK_RESERVE_BYTES >> 20;
+            return Err(io::Error::other(format!(
+                "less than {reserve} MiB would be left on the disk of the data directory"
+            )));
+        }
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}

@@ -1,0 +1,298 @@
+//! Runs the schedulers of three nodes with a simulated clock, on real files.
+
+use std::cell::RefCell;
+use std::fs::{self, File};
+use std::path::Path;
+use std::rc::Rc;
+
+use futures_util::future::join_all;
+use tempfile::TempDir;
+
+use super::*;
+use crate::cluster::opened_backup::read_backup;
+use crate::cluster::samples;
+use crate::cluster::versions::seal_version;
+use crate::crypto::key_version::KeyVersion;
+use crate::machine::level::supported;
+use crate::machine::{KeyRecord, Op, SealedVersion};
+
+const INTERVAL: i64 = 6 * 3600;
+const KEEP: usize = 2;
+
+/// What the nodes share.
+#[derive(Default)]
+struct World {
+    now: i64,
+    state: State,
+    announced: [Option<BackupStatus>; 3],
+    /// Node that responds to the members, but can't get the latest state.
+    cut_off: Option<usize>,
+}
+
+struct TestNode(usize, Rc<RefCell<World>>);
+
+impl BackupNode for TestNode {
+    fn id(&self) -> NodeId {
+        self.0 as u64
+    }
+
+    fn now(&self) -> i64 {
+        self.1.borrow().now
+    }
+
+    fn cluster_id(&self) -> Option<ClusterId> {
+        self.1.borrow().state.cluster_id()
+    }
+
+    async fn confirmed_state(&self) -> Option<State> {
+        let world = self.1.borrow();
+        (world.cut_off != Some(self.0)).then(|| world.state.clone())
+    }
+
+    fn announce(&self, status: Option<BackupStatus>) {
+        self.1.borrow_mut().announced[self.0] = status;
+    }
+
+    async fn others(&self) -> Vec<(NodeId, BackupStatus)> {
+        let others = (0..)
+            .zip(self.1.borrow().announced)
+            .filter(|(id, _)| *id != self.id());
+        let others = others
+            .filter_map(|(id, status)| Some((id, status?)))
+            .collect();
+        // Let the other nodes run while the responses are on their way.
+        tokio::task::yield_now().await;
+        others
+    }
+}
+
+struct Site {
+    world: Rc<RefCell<World>>,
+    seals: Arc<RecordSealer>,
+    /// The scheduler of each running node.
+    nodes: [Option<BackupScheduler<TestNode>>; 3],
+    /// One directory for each node, or one for all.
+    directories: Vec<TempDir>,
+    requests: u128,
+}
+
+impl Site {
+    fn new(directories: usize) -> Self {
+        let seals = Arc::new(samples::seals(&[1]));
+        let world = World {
+            now: 1_800_000_000,
+            state: samples::founded(&seals),
+            ..World::default()
+        };
+        let mut site = Self {
+            world: Rc::new(RefCell::new(world)),
+            seals,
+            nodes: [None, None, None],
+            directories: (0..directories)
+                .map(|_| tempfile::tempdir().expect("a directory"))
+                .collect(),
+            requests: 100,
+        };
+        site.apply(Op::RaiseLevel { level: supported() });
+        site.run_all_except(None);
+        site
+    }
+
+    fn apply(&mut self, op: Op) {
+        self.requests += 1;
+        samples::apply(&mut self.world.borrow_mut().state, self.requests, op);
+    }
+
+    fn create(&mut self, name: &str) {
+        let value = KeyVersion::generate_encoded("").expect("a key");
+        let sealed =
+            seal_version(&self.seals, &self.world.borrow().state, name, 1, &value).expect("sealed");
+        let versions = vec![SealedVersion { version: 1, sealed }];
+        let record = KeyRecord {
+            request_id: 0,
+            versions,
+            created_at: Timestamp::ZERO,
+            created_by: String::new(),
+        };
+        self.apply(Op::CreateKey {
+            name: name.to_owned(),
+            record,
+        });
+    }
+
+    fn directory(&self, node: usize) -> &Path {
+        self.directories[node % self.directories.len()].path()
+    }
+
+    fn run_all_except(&mut self, stopped: Option<usize>) {
+        for (index, scheduler) in self.nodes.iter_mut().enumerate() {
+            let node = TestNode(index, Rc::clone(&self.world));
+            if stopped == Some(index) {
+                node.announce(None);
+                *scheduler = None;
+            } else if scheduler.is_none() {
+                // The data directory is on another file system, so that the free space of this host doesn't matter.
+                *scheduler = Some(BackupScheduler::new(
+                    node,
+                    Arc::clone(&self.seals),
+                    "/dev".into(),
+                    Published::new(None),
+                ));
+            }
+        }
+    }
+
+    /// Makes the writes of the node `failing` fail, by putting a directory in place of its temporary file.
+    fn fail_writes_of(&self, failing: Option<usize>) {
+        for node in 0..3 {
+            let path = self.directory(node).join(format!(".kes-{node:016x}.tmp"));
+            match (failing == Some(node), path.exists()) {
+                (true, false) => fs::create_dir(path).expect("created"),
+                (false, true) => fs::remove_dir(path).expect("removed"),
+                _ => {}
+            }
+        }
+    }
+
+    /// Advances the clock, and lets the nodes check often enough for each of them to get its turn.
+    async fn pass(&mut self, seconds: i64) {
+        self.world.borrow_mut().now += seconds;
+        let cluster = self.world.borrow().state.cluster_id().expect("an ID");
+        let interval = Duration::from_secs(INTERVAL.unsigned_abs());
+        let schedules = [0, 1, 2].map(|node| BackupSchedule {
+            directory: self.directory(node).to_owned(),
+            interval,
+            keep: KEEP,
+        });
+        for _ in 0..4 {
+            let nodes = self.nodes.iter_mut().zip(&schedules);
+            join_all(
+                nodes.filter_map(|(node, schedule)| Some(node.as_mut()?.check(schedule, cluster))),
+            )
+            .await;
+        }
+    }
+
+    /// Returns the files with this extension in all directories, oldest first.
+    fn files(&self, extension: &str) -> Vec<PathBuf> {
+        let entries = self
+            .directories
+            .iter()
+            .flat_map(|directory| fs::read_dir(directory).expect("a directory"));
+        let mut files = Vec::from_iter(entries.map(|entry| entry.expect("an entry").path()));
+        files.retain(|file| file.extension().is_some_and(|found| found == extension));
+        files.sort_by(|one, other| one.file_name().cmp(&other.file_name()));
+        files
+    }
+
+    /// Restores a file into an empty state machine, and returns its content.
+    fn open(&self, file: &Path) -> State {
+        read_backup(
+            File::open(file).expect("a file"),
+            (*self.seals.keyring()).clone(),
+        )
+        .expect("a snapshot")
+    }
+}
+
+#[tokio::test]
+async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
+    for (seed, directories) in [(1, 3), (2, 1)] {
+        let (mut site, mut rng, mut names) = (
+            Site::new(directories),
+            fastrand::Rng::with_seed(seed),
+            Vec::new(),
+        );
+        for step in 0..31 * 24 * 3600 / INTERVAL {
+            names.push(format!("key-{step}"));
+            site.create(&names[names.len() - 1]);
+            if rng.bool() {
+                let name = names.swap_remove(rng.usize(..names.len()));
+                site.apply(match rng.bool() {
+                    true => Op::DeleteKey { name },
+                    false => Op::RetireKey {
+                        name,
+                        deleted_at: Timestamp::ZERO,
+                        hours: 720,
+                    },
+                });
+            }
+            let (away, is_stopped) = (rng.bool().then(|| rng.usize(..3)), rng.bool());
+            site.run_all_except(away.filter(|_| is_stopped));
+            site.world.borrow_mut().cut_off = away;
+            site.fail_writes_of(rng.bool().then(|| rng.usize(..3)));
+
+            let before = site.files("snapshot");
+            site.pass(INTERVAL).await;
+            let files = site.files("snapshot");
+            let new = Vec::from_iter(files.iter().filter(|file| !before.contains(file)));
+            assert_eq!(new.len(), 1, "seed {seed}, step {step}");
+            assert!(
+                (before.len()..=KEEP * directories).contains(&files.len()),
+                "seed {seed}, step {step}"
+            );
+            assert_eq!(
+                site.open(new[0]).content_digest(),
+                site.world.borrow().state.content_digest()
+            );
+        }
+        assert_eq!(site.files("snapshot").len(), KEEP * directories);
+        assert_eq!(site.files("lost-keys"), [""; 0].map(PathBuf::from));
+    }
+}
+
+#[tokio::test]
+async fn a_file_with_a_lost_key_or_version_is_never_removed() {
+    for loses_key in [true, false] {
+        let mut site = Site::new(1);
+        site.create("old");
+        let old_disk = site.world.borrow().state.clone();
+        match loses_key {
+            true => site.create("new"),
+            false => samples::rotate(
+                &site.seals,
+                &mut site.world.borrow_mut().state,
+                "old",
+                b"version 2",
+            ),
+        }
+        site.pass(INTERVAL).await;
+        let complete = std::mem::replace(&mut site.world.borrow_mut().state, old_disk);
+        for _ in 0..=KEEP {
+            site.pass(INTERVAL).await;
+        }
+        assert_eq!(
+            site.open(&site.files("lost-keys")[0]).content_digest(),
+            complete.content_digest()
+        );
+    }
+}
+
+#[tokio::test]
+async fn corrupted_and_foreign_files_are_not_removed() {
+    let mut site = Site::new(1);
+    site.pass(INTERVAL).await;
+    fs::write(&site.files("snapshot")[0], "corrupted").expect("written");
+    let foreign = site
+        .directory(0)
+        .join(format!("kes-{:032x}-20200101T000000Z.snapshot", 7));
+    fs::write(&foreign, "of another cluster").expect("written");
+    for _ in 0..=KEEP {
+        site.pass(INTERVAL).await;
+    }
+    assert!(foreign.exists());
+    assert_eq!(site.files("unverified").len(), 1);
+}
+
+#[tokio::test]
+async fn a_file_from_the_future_does_not_postpone_the_next_one() {
+    let mut site = Site::new(1);
+    for (seconds, files) in [
+        (1000 * INTERVAL, 1),
+        (INTERVAL - 1, 1),
+        (-1000 * INTERVAL, 2),
+    ] {
+        site.pass(seconds).await;
+        assert_eq!(site.files("snapshot").len(), files);
+    }
+}

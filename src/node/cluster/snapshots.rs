@@ -1,0 +1,50 @@
+//! Runs the task that writes scheduled snapshots.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tokio::task::JoinHandle;
+
+use crate::base::published::Published;
+use crate::base::task;
+use crate::cluster::{BackupSchedule, BackupScheduler, RecordSealer};
+use crate::raft::RaftHandle;
+use crate::wire::scheduled_snapshots::ScheduledSnapshots;
+
+/// The running task. Dropping this value ends the task.
+pub(super) struct SnapshotTask {
+    schedule: Published<Option<BackupSchedule>>,
+    /// Results of the task, or `None` without a schedule.
+    pub(super) overview: Published<Option<ScheduledSnapshots>>,
+    task: JoinHandle<()>,
+}
+
+impl SnapshotTask {
+    /// Starts the task for the node with the data directory `data`. Without a schedule, the task waits for one.
+    pub(super) fn start(
+        raft: RaftHandle,
+        seals: Arc<RecordSealer>,
+        data: PathBuf,
+        schedule: Option<BackupSchedule>,
+    ) -> Self {
+        let (schedule, overview) = (Published::new(schedule), Published::new(None));
+        let task = task::spawn(
+            BackupScheduler::new(raft, seals, data, overview.clone()).run(schedule.clone()),
+        );
+        Self {
+            schedule,
+            overview,
+            task,
+        }
+    }
+
+    pub(super) fn set_schedule(&self, schedule: Option<BackupSchedule>) {
+        self.schedule.publish(schedule);
+    }
+}
+
+impl Drop for SnapshotTask {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}

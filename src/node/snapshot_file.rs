@@ -1,0 +1,45 @@
+//! Opens a snapshot file without a running server.
+
+use std::fs::File;
+use std::io::BufReader;
+use std::path::Path;
+
+use super::cluster::PreparedCluster;
+use super::error::NodeError;
+use super::unseal::UnwrapRetry;
+use crate::base::os_error;
+use crate::cluster::{KeyShareCollector, OpenBackupError, read_backup};
+use crate::config;
+use crate::crypto::at_rest::Keyring;
+use crate::machine::State;
+
+/// Returns the root keys of the node with the configuration file `path`. Unwraps them if necessary.
+///
+/// # Errors
+///
+/// [`NodeError`] if the configuration has no cluster, or a root key is unavailable.
+pub async fn configured_root_keys(path: &Path) -> Result<Keyring, NodeError> {
+    let cluster = PreparedCluster::load(&config::load(path)?)?;
+    let cluster = cluster.ok_or_else(|| {
+        NodeError::Cluster("the configuration has no section 'cluster'".to_owned())
+    })?;
+    let (_, root_keys, ..) = cluster.into_recovery_parts();
+    root_keys
+        .keyring(None, &[], &KeyShareCollector::default(), UnwrapRetry::Once)
+        .await
+}
+
+/// Verifies the snapshot file at `path`, and returns its content. Blocks.
+///
+/// # Errors
+///
+/// A message for the operator if the file cannot be read, decrypted or restored.
+pub fn open_snapshot_file(path: &Path, keyring: Keyring) -> Result<State, String> {
+    let file = File::open(path).map_err(|error| os_error::reason(&error))?;
+    read_backup(BufReader::new(file), keyring).map_err(|error| match error {
+        OpenBackupError::UnknownRootKey { key_id, .. } => {
+            format!("it needs root key {key_id}; name a file with that key in '--key'")
+        }
+        error => error.to_string(),
+    })
+}

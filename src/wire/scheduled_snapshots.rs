@@ -1,0 +1,28 @@
+//! What a node knows about the scheduled snapshots of its cluster.
+
+use serde::{Deserialize, Serialize};
+
+/// State of the scheduled snapshots, as one node sees it. Times are Unix times on that node's clock.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ScheduledSnapshots {
+    /// Value of `cluster.snapshots.interval`, in seconds.
+    pub interval: u64,
+    /// Time of the latest file of all members that respond, or `None` if they have no file.
+    pub latest: Option<i64>,
+    /// Time at which the node began to follow the schedule.
+    pub since: i64,
+    /// Value of `cluster.snapshots.directory`.
+    pub directory: String,
+    /// Why the node's last attempt failed, or `None` if it succeeded.
+    pub error: Option<String>,
+    /// Number of files in the directory that have keys which the cluster lacked.
+    pub files_with_lost_keys: usize,
+}
+
+impl ScheduledSnapshots {
+    /// Returns the seconds since the latest file was written, or since the schedule began if there is no file.
+    pub fn age(&self, now: i64) -> u64 {
+        u64::try_from(now.saturating_sub(self.latest.unwrap_or(self.since))).unwrap_or(0)
+    }
+}
