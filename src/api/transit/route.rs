@@ -9,6 +9,7 @@ use crate::api::route::{Operation, ROUTES, index_of};
 use crate::api::route_list::{FrontEnd, ListedRoute};
 use crate::api::settings::TransitSettings;
 use crate::keys;
+use crate::wire::transit::weak;
 
 /// An operation of the Vault API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -243,7 +244,7 @@ pub(super) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<&'a st
 }
 
 fn wants_list(head: &RequestHead<'_>) -> bool {
-    matches!(parameter(head.query, "list"), Some("true" | "1"))
+    weak::boolean(&parameter(head.query, "list").into()) == Some(true)
 }
 
 /// Builds a KES list pattern that matches all keys. The listing resumes at the `after` query parameter, if present.
@@ -323,7 +324,7 @@ mod tests {
             ),
             (
                 "GET",
-                "kms/transit/keys/?list=true&after=k",
+                "kms/transit/keys/?list=True&after=k",
                 TransitOperation::ListKeys,
                 "/v1/key/list/*~k",
             ),

@@ -31,7 +31,7 @@ pub fn seconds(value: &Value) -> Option<u64> {
 }
 
 /// Converts a boolean, a number, or a text that Go's `strconv.ParseBool` accepts. Returns `None` for other values.
-fn boolean(value: &Value) -> Option<bool> {
+pub fn boolean(value: &Value) -> Option<bool> {
     match value {
         Value::Bool(value) => Some(*value),
         Value::Number(number) => number.as_i64().map(|number| number != 0),
