@@ -5,24 +5,38 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 
-use super::balance::Balancer;
+use super::balance::{Balancer, ServerPermit};
 use super::endpoint::Endpoint;
 use super::error::ClientError;
 use super::transport::{Call, ServerResponse};
 use super::{Client, endpoint, retry};
 use crate::base::limits::SLOW_RESPONSE_NOTICE_DELAY;
 
-/// Most informative failure among the servers tried so far.
+/// The failures of the servers that one request has tried so far.
 #[derive(Default)]
-struct MostInformativeFailure(Option<Result<ServerResponse, ClientError>>);
+struct Failures {
+    most_informative: Option<Result<ServerResponse, ClientError>>,
+    /// Indices of the servers that have refused the connection, and have not been retried since.
+    refused: Vec<usize>,
+}
 
-impl MostInformativeFailure {
+impl Failures {
     /// Records a failure. A later connection error doesn't replace an error response, which is more informative.
-    fn record(&mut self, result: Result<ServerResponse, ClientError>) {
-        if result.is_ok() || !matches!(self.0, Some(Ok(_))) {
-            self.0 = Some(result);
+    fn record(&mut self, server: usize, result: Result<ServerResponse, ClientError>) {
+        if retry::is_refused(&result) {
+            self.refused.push(server);
+        }
+        if result.is_ok() || !matches!(self.most_informative, Some(Ok(_))) {
+            self.most_informative = Some(result);
         }
     }
+}
+
+/// What to do if a server refuses the connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnRefusal {
+    Retry,
+    Return,
 }
 
 impl Client {
@@ -36,46 +50,54 @@ impl Client {
         let balancer = self.balancer().await;
         let start = usize::try_from(retry::random_number()).unwrap_or(0) % self.endpoints.len();
         let round = balancer.server_order(start);
-        let mut last = MostInformativeFailure::default();
-        for &index in &round {
-            if let Some(turn) = balancer.try_acquire(index) {
-                let result = self.send_to(&self.endpoints[index], call).await;
-                let failed = retry::needs_failover(&result);
-                turn.finish(!failed);
-                if !failed {
-                    return result;
-                }
-                last.record(result);
+        let mut failures = Failures::default();
+        let healthy = round
+            .iter()
+            .copied()
+            .filter_map(|index| balancer.try_acquire(index));
+        let mut response = self.first_response(healthy, call, &mut failures).await;
+        let force = |index| balancer.force_acquire(index);
+        if response.is_none() && failures.most_informative.is_none() {
+            // All servers have failed recently. Try each once, without the extra entry for the preferred server.
+            let each = round[round.len() - self.endpoints.len()..].iter().copied();
+            response = self
+                .first_response(each.map(force), call, &mut failures)
+                .await;
+        }
+        for _ in 1..retry::ATTEMPTS_MAX {
+            if response.is_some() || failures.refused.is_empty() {
+                break;
             }
+            (self.pause)(retry::delay()).await;
+            let refused = std::mem::take(&mut failures.refused).into_iter();
+            response = self
+                .first_response(refused.map(force), call, &mut failures)
+                .await;
         }
-        match last.0 {
-            Some(result) => result,
-            None => self.try_all_servers(balancer, &round, call).await,
-        }
+        let result = response.map(Ok).or(failures.most_informative);
+        result.unwrap_or_else(|| Err(ClientError::Setup("no server to ask".to_owned())))
     }
 
-    /// Tries each server in turn. Used when all servers are being skipped because of recent failures.
-    async fn try_all_servers(
+    /// Tries `servers` in turn. Returns the first response that needs no failover, or `None` if all servers fail.
+    async fn first_response(
         &self,
-        balancer: &Balancer,
-        round: &[usize],
+        servers: impl Iterator<Item = ServerPermit<'_>>,
         call: &Call,
-    ) -> Result<ServerResponse, ClientError> {
-        // Skip the extra entry for the preferred server. The remaining entries list every server exactly once.
-        let each = &round[round.len() - self.endpoints.len()..];
-        let mut last = MostInformativeFailure::default();
-        for &index in each {
-            let turn = balancer.force_acquire(index);
-            let result = self.send_to(&self.endpoints[index], call).await;
+        failures: &mut Failures,
+    ) -> Option<ServerResponse> {
+        for permit in servers {
+            let index = permit.index;
+            let result = self
+                .send_with_notice(&self.endpoints[index], call, OnRefusal::Return)
+                .await;
             let failed = retry::needs_failover(&result);
-            turn.finish(!failed);
+            permit.finish(!failed);
             if !failed {
-                return result;
+                return result.ok();
             }
-            last.record(result);
+            failures.record(index, result);
         }
-        let nobody = || Err(ClientError::Setup("no server to ask".to_owned()));
-        last.0.unwrap_or_else(nobody)
+        None
     }
 
     async fn balancer(&self) -> &Balancer {
@@ -86,13 +108,24 @@ impl Client {
         self.balancer.get_or_init(new).await
     }
 
-    /// Sends `call` to `endpoint` with retries, and invokes the `waiting` callback if the response is slow.
+    /// Sends `call` to `endpoint` with retries, and to no other server.
     pub(super) async fn send_to(
         &self,
         endpoint: &Endpoint,
         call: &Call,
     ) -> Result<ServerResponse, ClientError> {
-        let mut answer = pin!(self.send_with_retries(endpoint, call));
+        self.send_with_notice(endpoint, call, OnRefusal::Retry)
+            .await
+    }
+
+    /// Sends `call` to `endpoint` with retries, and invokes the `waiting` callback if the response is slow.
+    async fn send_with_notice(
+        &self,
+        endpoint: &Endpoint,
+        call: &Call,
+        on_refusal: OnRefusal,
+    ) -> Result<ServerResponse, ClientError> {
+        let mut answer = pin!(self.send_with_retries(endpoint, call, on_refusal));
         if let Some(tell) = &self.waiting {
             match timeout(SLOW_RESPONSE_NOTICE_DELAY, &mut answer).await {
                 Ok(answer) => return answer,
@@ -106,6 +139,7 @@ impl Client {
         &self,
         endpoint: &Endpoint,
         call: &Call,
+        on_refusal: OnRefusal,
     ) -> Result<ServerResponse, ClientError> {
         let mut tries = 1;
         loop {
@@ -113,7 +147,8 @@ impl Client {
             if let Ok(answer) = &mut result {
                 answer.is_one_of_several = self.endpoints.len() > 1;
             }
-            if tries == retry::ATTEMPTS_MAX || !retry::is_retryable(&result) {
+            let fails_over = on_refusal == OnRefusal::Return && retry::is_refused(&result);
+            if fails_over || tries == retry::ATTEMPTS_MAX || !retry::is_retryable(&result) {
                 return result;
             }
             drop(result);

@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use crate::base::os_error;
 
+/// End of the cause in [`ClientError::Connection`] if no process listens on the server's port.
+pub(super) const CONNECTION_REFUSED: &str = "connection refused";
+
 /// An error returned by a client call.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -141,6 +144,11 @@ impl ClientError {
     /// Returns whether the connection failed, in which case a retry may help.
     pub fn is_connection(&self) -> bool {
         matches!(self, Self::Connection { .. })
+    }
+
+    /// Returns whether the connection was refused, so that the server hasn't received the request.
+    pub(super) fn is_connection_refused(&self) -> bool {
+        matches!(self, Self::Connection { cause, .. } if cause.ends_with(CONNECTION_REFUSED))
     }
 
     /// Returns whether this is an error response with exactly this status and message.

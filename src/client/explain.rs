@@ -7,7 +7,7 @@ use reqwest::Method;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 
 use super::endpoint::Endpoint;
-use super::error::ClientError;
+use super::error::{CONNECTION_REFUSED, ClientError};
 use crate::base::clock::Timestamp;
 use crate::crypto::system_roots;
 
@@ -67,7 +67,11 @@ pub(super) async fn to_client_error(
         None if has_message(error, "connection closed before message completed") => {
             "EOF".to_owned()
         }
-        None => root_cause_text(error),
+        // In TLS 1.3 a client learns only after its handshake that it was rejected, and HTTP/2 may drop that alert.
+None if root_cause_text(error) == "connection closed" => {
+"connection closed; if the server has rejected the client's certificate, its log has the reason".to_owned()
+}
+None => root_cause_text(error),
     })
 }
 
@@ -118,7 +122,7 @@ fn is_eof(error: &io::Error) -> bool {
 
 fn io_text(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
+        io::ErrorKind::ConnectionRefused => CONNECTION_REFUSED.to_owned(),
         io::ErrorKind::ConnectionReset => "connection reset by peer".to_owned(),
         io::ErrorKind::ConnectionAborted => "software caused connection abort".to_owned(),
         io::ErrorKind::HostUnreachable => "no route to host".to_owned(),

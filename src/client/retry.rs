@@ -29,6 +29,13 @@ pub(super) fn is_retryable(result: &Result<ServerResponse, ClientError>) -> bool
     }
 }
 
+/// Returns whether the server has refused the connection.
+pub(super) fn is_refused(result: &Result<ServerResponse, ClientError>) -> bool {
+    result
+        .as_ref()
+        .is_err_and(ClientError::is_connection_refused)
+}
+
 /// Returns whether to try another server: this one was unreachable or responded with a 5xx status.
 ///
 /// 501 is excluded, because the other servers won't implement the call either.

@@ -338,6 +338,40 @@ async fn an_error_response_is_preferred_to_a_connection_error() {
 }
 
 #[tokio::test]
+async fn a_refused_connection_is_retried_only_if_all_servers_fail() {
+    let server = Server::start(|_, _| json(200, "{}")).await;
+    // A bound socket that doesn't listen refuses connections, and keeps other tests from using its port.
+    let sockets = [(); 2].map(|()| {
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+        socket
+    });
+    let [first, second] = sockets
+        .each_ref()
+        .map(|socket| socket.local_addr().expect("an address"));
+    for (addresses, expected) in [
+        ([first, server.address], (true, 0)),
+        ([first, second], (false, 2)),
+    ] {
+        let endpoints = addresses.map(|address| address.to_string()).into();
+        let trust = TrustedServerCertificates::Pinned(vec![server.certificate.clone()]);
+        let (sleep, pauses) = counting_sleep();
+        let result = client_with(endpoints, Credentials::None, trust, sleep)
+            .ready()
+            .await;
+        assert_eq!((result.is_ok(), pauses.load(Ordering::Relaxed)), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_server_without_key_versions_is_named_as_too_old() {
+    let server = Server::start(|_, _| refusal(404, error::ROUTE_NOT_FOUND)).await;
+    let error = client(&[&server]).0.rotate_key("k").await.expect_err("404");
+    assert_eq!(error.status(), Some(404));
+    assert!(error.to_string().contains("older release"), "{error}");
+}
+
+#[tokio::test]
 async fn a_4xx_response_causes_no_failover() {
     let first = Server::start(|_, _| refusal(404, error::KEY_NOT_FOUND)).await;
     let second = Server::start(|_, _| refusal(501, "not implemented")).await;

@@ -30,6 +30,11 @@ const REDIRECTS_MAX: usize = 10;
 /// Maximum number of bytes read from an error response.
 const ERROR_BYTES_MAX: usize = 1 << 20;
 
+/// Operations below `/v1/key/` that MinIO KES and the first release don't have.
+const NEWER_KEY_OPERATIONS: [&str; 8] = [
+    "rotate", "schedule", "disable", "enable", "remove", "restore", "purge", "deleted",
+];
+
 /// A request that is not yet bound to a server.
 pub(super) struct Call {
     pub(super) method: Method,
@@ -202,6 +207,13 @@ fn redirect_target(
     }
 }
 
+fn is_newer_key_path(path: &str) -> bool {
+    let operation = path
+        .strip_prefix("/v1/key/")
+        .and_then(|rest| rest.split('/').next());
+    operation.is_some_and(|operation| NEWER_KEY_OPERATIONS.contains(&operation))
+}
+
 fn refused_redirect(call: &Call, endpoint: &Endpoint, location: &str) -> ClientError {
     ClientError::Redirect {
         method: go_method(&call.method),
@@ -238,6 +250,12 @@ impl ServerResponse {
         let message = error_message(status, self.content_type(), &body);
         if status == 404 && message == ROUTE_NOT_FOUND && is_cluster_only_path(&self.path) {
             return Err(ClientError::NotClustered);
+        }
+        if status == 404 && message == ROUTE_NOT_FOUND && is_newer_key_path(&self.path) {
+            let (message, server) = (message.trim_end(), &self.endpoint.text);
+            let message =
+                format!("{message}: {server} runs an older release without this operation");
+            return Err(ClientError::Api { status, message });
         }
         if self.is_one_of_several && message == NOT_ALLOWED {
             let message = format!("{message} (at {})", self.endpoint.text);
