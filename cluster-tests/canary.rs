@@ -35,7 +35,7 @@ const AUDIT: &str = "audit:\n  mode: required\n  file:\n    path: {RUN}/audit.js
 const SNAPSHOT_LIMIT: Duration = Duration::from_secs(400);
 
 /// A secret in all the encodings in which it could leak.
-struct Secret {
+pub(crate) struct Secret {
     what: &'static str,
     forms: Vec<(String, Vec<u8>)>,
 }
@@ -69,7 +69,7 @@ impl Secret {
     }
 
     /// Returns a description of the encoding in which `content` contains the secret, if any.
-    fn found_in(&self, content: &[u8]) -> Option<String> {
+    pub(crate) fn found_in(&self, content: &[u8]) -> Option<String> {
         let found = self
             .forms
             .iter()
@@ -113,13 +113,13 @@ async fn call(node: &Node, path: &str, body: &Value) -> Value {
     }
 }
 
-async fn import(node: &Node, name: &str) {
+pub(crate) async fn import(node: &Node, name: &str) {
     let import = json!({"key": CANARY, "cipher": "AES256"});
     call(node, &format!("/v1/key/import/{name}"), &import).await;
 }
 
 /// Uses the key once through each node. Returns the secrets that must not appear in any output.
-async fn use_key_and_collect_secrets(cluster: &Cluster) -> Vec<Secret> {
+pub(crate) async fn use_key_and_collect_secrets(cluster: &Cluster) -> Vec<Secret> {
     let nodes = &cluster.nodes;
     let encrypt = json!({"plaintext": PLAINTEXT});
     let encrypted = call(&nodes[0], "/v1/key/encrypt/canary", &encrypt).await;

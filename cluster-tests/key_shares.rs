@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::auto_unseal::{has_root_key, rotate_root_key, use_key};
+use crate::harness::certs::api_key;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::files::{contains_bytes, files_below};
 use crate::harness::http::{ClientSettings, Request, Response};
@@ -124,6 +125,12 @@ async fn nodes_are_sealed_until_enough_shares_are_submitted() {
         let text = answer.text();
         assert_eq!(answer.status, 503, "{text}");
         assert!(text.contains("has 0 of 3 key shares"), "{text}");
+        let diagnosis = people.kes(dial.port, &api_key("admin"), &["diagnose", "-k"]);
+        let findings = String::from_utf8_lossy(&diagnosis.stdout);
+        assert!(
+            findings.starts_with("critical  node") && findings.contains("has 0 of 3 key shares"),
+            "{diagnosis:?}"
+        );
         assert_eq!(dial.get("/v1/live").await.expect("alive").status, 200);
         // A sealed node responds with 503, never 403 or 404: the cluster may have the key or allow the request.
         let stranger = ClientSettings::named(dial.port, "unknown");

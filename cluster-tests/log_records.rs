@@ -51,7 +51,7 @@ fn records(stderr: &str) -> Vec<Value> {
 /// the first leader loses leadership, or a lagging node campaigns and is rejected.
 fn is_slow_start(record: &Value) -> bool {
     let text = record["msg"].as_str().unwrap_or_default();
-    text.contains("TLS handshake failed: tls handshake eof")
+    text.starts_with("starting an election: ")
         || text.contains("leader changed from ")
         || text.ends_with("has committed entries that are missing on this node")
 }

@@ -37,6 +37,7 @@ mod config_check;
 mod corruption;
 mod crash;
 mod crash_loop;
+mod diagnose;
 mod disk;
 mod docker;
 mod external_stores;

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::audit::config_at;
 use crate::central::edge_config;
 use crate::cluster::cluster_with_sealed_member;
+use crate::diagnose::until_finding;
 use crate::harness::certs::{api_key, client_pem, server_pem_with_lifetime};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
@@ -96,8 +97,13 @@ fn shorten_alert_durations(rules: &str) -> String {
             // out.
             false => line
                 .replace("[5m]", "[15s]")
+                .replace("[1m]", "[15s]")
                 .replace("[15m]", "[2m]")
                 .replace("> 512", "> 100")
+                .replace(
+                    "paused_seconds_total{job=\"kes\"}[15s]) > 5",
+                    "paused_seconds_total{job=\"kes\"}[15s]) > 2",
+                )
                 .replace(">= 800000", &format!(">= {MANY_KEYS}")),
         });
     lines.collect::<Vec<_>>().join("\n")
@@ -348,6 +354,47 @@ async fn cause_denials_and_failed_handshakes(stage: &mut MonitoredSetup) {
     is_over.store(true, Ordering::Relaxed);
 }
 
+/// Sends requests for a disabled key and for a key that doesn't exist.
+async fn use_unusable_keys(stage: &mut MonitoredSetup) {
+    let (dial, is_over) = (
+        stage.cluster.nodes[stage.leader].dial(),
+        Arc::new(AtomicBool::new(false)),
+    );
+    for change in ["create", "disable"] {
+        let change = Request::new("PUT", &format!("/v1/key/{change}/disabled")).body("{}");
+        stage
+            .load
+            .spawn(repeat(dial.clone(), change, Arc::clone(&is_over)));
+    }
+    for name in ["disabled", "missing"] {
+        stage.load.spawn(repeat(
+            dial.clone(),
+            encrypt_request(name),
+            Arc::clone(&is_over),
+        ));
+    }
+    stage
+        .until_firing(&["KesUnusableKeyRequested", "KesClientErrors"])
+        .await;
+    is_over.store(true, Ordering::Relaxed);
+}
+
+/// Pauses one leader after the other, each for longer than an election takes.
+async fn pause_leaders(stage: &mut MonitoredSetup) {
+    const ALERTS: [&str; 2] = ["KesLeaderChanges", "KesProcessPaused"];
+    let deadline = Instant::now() + LIMIT;
+    while !ALERTS.iter().all(|alert| stage.seen.contains(*alert)) {
+        assert!(Instant::now() < deadline, "only {:?} fire", stage.seen);
+        let leader = stage.cluster.leader().await;
+        stage.cluster.nodes[leader].server().pause();
+        pace(Duration::from_secs(3)).await;
+        stage.cluster.resume_all();
+        stage.cluster.until_all_ready().await;
+        stage.seen.append(&mut stage.prometheus.firing_alerts());
+    }
+    until_finding(stage.cluster.nodes[0].server(), "leader_changes", "node");
+}
+
 /// Gives the edge server a certificate that expires soon, and makes its central server respond slowly.
 async fn trigger_edge_alerts(stage: &mut MonitoredSetup) {
     let run = &stage.edge.run;
@@ -387,10 +434,12 @@ async fn trigger_disk_alerts(stage: &mut MonitoredSetup) {
     std::fs::remove_file(ballast).expect("remove");
 }
 
-/// Replaces the audit log with a directory, and sends more requests than the in-memory queue can hold.
+/// Deletes the audit log, replaces it with a directory, and sends more requests than the in-memory queue can hold.
 async fn trigger_audit_log_alerts(stage: &mut MonitoredSetup) {
-    let run = &stage.audited.run;
+    let run = Arc::clone(&stage.audited.run);
     let log = run.path("audit.jsonl");
+    std::fs::remove_file(&log).expect("removed");
+    stage.until_firing(&["KesAuditLogChanged"]).await;
     for number in 0.. {
         std::fs::rename(&log, run.path(&format!("moved-{number}"))).expect("moved");
         // Retry if the server has already created a new log file.
@@ -412,18 +461,39 @@ async fn trigger_audit_log_alerts(stage: &mut MonitoredSetup) {
     is_over.store(true, Ordering::Relaxed);
 }
 
-/// Replaces the server that has an audit log with a sealed node, which lacks the root key of its cluster.
+/// Replaces the server that has an audit log with a sealed node, which lacks the root key of its cluster. Its clock is
+/// wrong, too.
 async fn start_sealed_node(stage: &mut MonitoredSetup) {
     stage.audited.kill();
     let former = &stage.audited;
-    let _cluster = cluster_with_sealed_member(|node| {
+    let mut cluster = cluster_with_sealed_member(|node| {
+        let library = std::env::var("KES_TEST_FAKETIME").expect("KES_TEST_FAKETIME");
+        node.run.set_variable("LD_PRELOAD", &library);
+        node.run.set_variable("FAKETIME", "+3h");
+        node.run.set_variable("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         node.port = former.port;
         for name in ["server.crt", "server.key"] {
             node.run.write(name, former.run.read(name));
         }
     })
     .await;
-    stage.until_firing(&["KesSealed"]).await;
+    stage.until_firing(&["KesSealed", "KesClockWrong"]).await;
+    let server = cluster.nodes[0].server();
+    until_finding(server, "sealed", "late");
+    until_finding(server, "clock", "late");
+    server.until_logged(&["the clocks of late"]);
+}
+
+/// Makes the server with the audit log trust only the certificate of Prometheus, so that it rejects that of the admin.
+async fn reject_a_certificate(stage: &mut MonitoredSetup) {
+    let run = &stage.audited.run;
+    run.write("trusted.crt", client_pem("ops").0);
+    let config = run
+        .read("server.yml")
+        .replace("tls:\n", "tls:\n  auth: on\n  ca: trusted.crt\n");
+    run.write("server.yml", config);
+    stage.audited.reload();
+    stage.until_firing(&["KesClientCertificateRejected"]).await;
 }
 
 async fn create_many_keys(stage: &mut MonitoredSetup) {
@@ -496,6 +566,11 @@ async fn lose_nodes(stage: &mut MonitoredSetup) {
             "KesCacheOffline",
         ])
         .await;
+    let blamed = r#"ALERTS{alertname=~"KesKeystoreUnreachable|KesCacheOffline"} and on (instance) kes_raft_term"#;
+    assert!(
+        stage.prometheus.query(blamed).is_empty(),
+        "the cluster has no keystore"
+    );
     stage.cluster.resume_all();
 }
 
@@ -571,11 +646,14 @@ async fn every_query_has_data_and_every_alert_fires() {
     let quiet = stage.prometheus.firing_alerts();
     assert_eq!(quiet, BTreeSet::new(), "of a cluster that is well");
     cause_denials_and_failed_handshakes(&mut stage).await;
+    use_unusable_keys(&mut stage).await;
     trigger_edge_alerts(&mut stage).await;
     trigger_disk_alerts(&mut stage).await;
     trigger_audit_log_alerts(&mut stage).await;
+    reject_a_certificate(&mut stage).await;
     create_many_keys(&mut stage).await;
     lose_a_root_key(&mut stage).await;
+    pause_leaders(&mut stage).await;
     lose_nodes(&mut stage).await;
     overload(&mut stage).await;
     start_sealed_node(&mut stage).await;

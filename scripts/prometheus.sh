@@ -17,6 +17,7 @@ if [ -z "${KES_ISOLATED:-}" ]; then
         apt-get install -y --no-install-recommends prometheus
     fi
     need strace || { apt-get update && apt-get install -y --no-install-recommends strace; }
+    need faketime || { apt-get update && apt-get install -y --no-install-recommends faketime; }
     need python3 || { apt-get update && apt-get install -y --no-install-recommends python3; }
 
     step "rules and configuration"
@@ -37,5 +38,6 @@ ulimit -n 8192 2>/dev/null || true
 
 step "a cluster under a real Prometheus"
 KES_TEST_PROMETHEUS=$(command -v prometheus)
-export KES_TEST_PROMETHEUS KES_TEST_SMALL_DISK=$disk KES_TEST_PICTURE=${1:+$(realpath "$1")}
+KES_TEST_FAKETIME=$(find /usr/lib -maxdepth 3 -name libfaketimeMT.so.1 -print -quit)
+export KES_TEST_PROMETHEUS KES_TEST_FAKETIME KES_TEST_SMALL_DISK=$disk KES_TEST_PICTURE=${1:+$(realpath "$1")}
 scripts/test-filter.sh cluster prometheus:: --nocapture --test-threads=1

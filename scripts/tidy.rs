@@ -22,7 +22,7 @@ use syn::visit::Visit;
 const LAYERS: &[&[&str]] = &[
     &["base"],
     &["crypto", "wire", "telemetry"],
-    &["client", "authz", "audit", "machine"],
+    &["client", "authz", "audit", "diagnosis", "machine"],
     &["access", "keystore", "kubernetes_kms", "storage"],
     &["raft", "migration"],
     &["cluster"],

@@ -17,6 +17,7 @@ mod wire;
 mod audit;
 mod authz;
 mod client;
+mod diagnosis;
 mod machine;
 
 mod access;

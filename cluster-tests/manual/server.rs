@@ -23,6 +23,15 @@ pub(super) fn follow(manual: &Manual) {
     assert_eq!(plaintexts.count(), 2, "{printed}");
     reader.run_block("metrics.md", "kes identity new");
     reader.assert_works("export KES_API_KEY=$(cat admin.apikey)");
+    // Don't require the exit code 0, because a busy machine can cause warnings.
+    for start in ["kes cluster diagnose", "kes cluster diagnose --bundle"] {
+        let output = reader.try_run_block("diagnosis.md", start);
+        assert!(
+            !output.stdout.is_empty() && output.stderr.is_empty(),
+            "{output:?}"
+        );
+    }
+
     reader.run_block("logs.md", "kes log level");
 
     let page = "migrating-from-kes.md";

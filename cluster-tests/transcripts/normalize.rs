@@ -65,6 +65,7 @@ pub(super) fn output(text: &str) -> String {
                 r"(?m)^  Phase    ready\n  Keystore ok\n  · Store  [^\n]+\n  Cache    \d+ keys\n",
                 "",
             ),
+            (r"(?m)^  TLS      certificate valid until \S+\n", ""),
             (
                 r"(?m)^(plaintext|ciphertext)(:\s+)[A-Za-z0-9+/]+=*",
                 "$1$2<base64>",

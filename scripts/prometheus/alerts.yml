@@ -21,6 +21,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} was started more than twice within 15 minutes."
           runbook: src/docs/alerts.md#kescrashlooping
+      - alert: KesProcessPaused
+        expr: >-
+          increase(kes_process_paused_seconds_total{job="kes"}[5m]) > 5
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The process of {{ $labels.instance }} did not run for {{ $value | humanizeDuration }} within 5 minutes."
+          runbook: src/docs/alerts.md#kesprocesspaused
+      - alert: KesClockWrong
+        expr: >-
+          abs(kes_clock_seconds{job="kes"} - timestamp(kes_clock_seconds{job="kes"})) > 30
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clocks of {{ $labels.instance }} and Prometheus differ by {{ $value | humanizeDuration }}."
+          runbook: src/docs/alerts.md#kesclockwrong
       - alert: KesNoLeader
         expr: >-
           kes_raft_has_leader{job="kes"} == 0
@@ -32,13 +50,27 @@ groups:
           runbook: src/docs/alerts.md#kesnoleader
       - alert: KesNoQuorum
         expr: >-
-          kes_raft_contact_age_seconds{job="kes"} > 10 or kes_raft_contact_age_seconds{job="kes"} < 0
+          (kes_raft_contact_age_seconds{job="kes"} > 10 or kes_raft_contact_age_seconds{job="kes"} < 0)
+          unless (kes_storage_nearly_full{job="kes"} == 1 and kes_raft_has_leader{job="kes"} == 1)
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has had no contact with a quorum for {{ $value }} s."
+          summary: >-
+            {{ $labels.instance }} has had no contact with a quorum
+            {{ if lt $value 0.0 }}since its start{{ else }}for {{ $value | humanizeDuration }}{{ end }}.
+            {{- with printf "kes_cluster_reads_left_seconds{job='kes',instance='%s'} > 0" $labels.instance | query }}
+            It stops serving keys in {{ . | first | value | humanizeDuration }}.{{ end }}
           runbook: src/docs/alerts.md#kesnoquorum
+      - alert: KesLeaderChanges
+        expr: >-
+          increase(kes_raft_leader_changes_total{job="kes"}[15m]) >= 4
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has seen four or more leader changes within 15 minutes."
+          runbook: src/docs/alerts.md#kesleaderchanges
       - alert: KesSealed
         expr: >-
           kes_phase{job="kes",phase="sealed"} == 1
@@ -96,7 +128,7 @@ groups:
           runbook: src/docs/alerts.md#kesmanykeys
       - alert: KesKeystoreUnreachable
         expr: >-
-          kes_keystore_up{job="kes"} == 0
+          kes_keystore_up{job="kes"} == 0 unless kes_cluster_stores_keys{job="kes"} == 1
         for: 1m
         labels:
           severity: critical
@@ -114,7 +146,7 @@ groups:
           runbook: src/docs/alerts.md#keskeystorecircuitopen
       - alert: KesCacheOffline
         expr: >-
-          kes_cache_offline{job="kes"} == 1
+          kes_cache_offline{job="kes"} == 1 unless kes_cluster_stores_keys{job="kes"} == 1
         for: 1m
         labels:
           severity: critical
@@ -175,15 +207,51 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has lost {{ $value }} audit records, or their copies for the syslog server, within 15 minutes."
           runbook: src/docs/alerts.md#kesauditrecordslost
-      - alert: KesRequestsDenied
+      - alert: KesAuditLogChanged
         expr: >-
-          sum by (instance) (rate(kes_request_rejections_total{job="kes",cause=~"identity|policy"}[5m])) > 1
-        for: 5m
+          increase(kes_audit_foreign_changes{job="kes"}[15m]) > 0
+        for: 0m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} denies {{ $value }} requests per second."
+          summary: "Another process has changed or deleted the audit log of {{ $labels.instance }}."
+          runbook: src/docs/alerts.md#kesauditlogchanged
+      - alert: KesRequestsDenied
+        expr: >-
+          sum by (instance) (rate(kes_request_rejections_total{job="kes",cause=~"identity|policy"}[1m])) > 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} denies {{ $value | humanize }} requests per second; 'kes diagnose' names the clients."
           runbook: src/docs/alerts.md#kesrequestsdenied
+      - alert: KesUnusableKeyRequested
+        expr: >-
+          increase(kes_client_problems_total{job="kes",cause=~"removed_key|disabled_key"}[5m]) > 0
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A client of {{ $labels.instance }} needs a key that cannot be used ({{ $labels.cause }}); 'kes diagnose' names both."
+          runbook: src/docs/alerts.md#kesunusablekeyrequested
+      - alert: KesClientErrors
+        expr: >-
+          rate(kes_client_problems_total{job="kes",cause=~"missing_key|bad_ciphertext"}[1m]) > 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanize }} requests per second fail at {{ $labels.instance }} ({{ $labels.cause }}); 'kes diagnose' names the clients."
+          runbook: src/docs/alerts.md#kesclienterrors
+      - alert: KesClientCertificateRejected
+        expr: >-
+          increase(kes_client_problems_total{job="kes",cause="rejected_certificate"}[5m]) > 0
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} rejects the certificate of a client that has rights; 'kes diagnose' names it."
+          runbook: src/docs/alerts.md#kesclientcertificaterejected
       - alert: KesTlsHandshakeFailures
         expr: >-
           sum by (instance) (rate(kes_tls_handshakes_total{job="kes",result!="ok"}[5m])) > 1

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 use super::caller::AuthenticationError;
-use super::denials::DenialLogDeduplicator;
+use super::client_problems::{ClientProblem, ClientProblems};
 use super::request::{Failure, Request, RequestInfo};
 use crate::audit::{AuditLogUnwritable, AuditSink, Detail};
 use crate::authz::{AccessDenied, Authorizer, Permit};
 use crate::base::identity::Identity;
 use crate::telemetry::metrics::Rejection;
+use crate::wire::diagnosis::ClientProblemKind;
 use crate::wire::error::NOT_ALLOWED;
 
 /// Which clients may call a route.
@@ -113,8 +114,7 @@ pub struct Guard {
     pub(super) audit: AuditSink,
     /// Runtime for state-changing requests.
     pub(super) runtime: Handle,
-    /// Denials that were logged recently.
-    denials: Arc<DenialLogDeduplicator>,
+    problems: Arc<ClientProblems>,
     /// Returns whether key names are case-insensitive in the keystore.
     ignores_case: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Returns whether only the admin may use the key with this name.
@@ -129,7 +129,7 @@ impl Guard {
             authorizer,
             audit,
             runtime,
-            denials: Arc::default(),
+            problems: Arc::default(),
             ignores_case: Arc::new(|| false),
             is_reserved: Arc::new(|_| false),
         }
@@ -257,7 +257,9 @@ impl Guard {
         if checked == Err(Refusal::Undecided) {
             let reason =
                 "without a quorum of the cluster, this node cannot know the rights of the client";
-            self.log_rejection(request, &reason, request.is_unknown_client);
+            let problem =
+                request.problem(ClientProblemKind::Other, reason, request.is_unknown_client);
+            self.log_problem(request, &problem);
         }
         checked
     }
@@ -352,6 +354,9 @@ impl Guard {
         operation: &str,
         key: &str,
     ) -> Result<(), Refusal> {
+        if request.key_name() != Some(key) {
+            request.has_second_key.set(true);
+        }
         if request.trail.is_some() {
             request.add_detail("other_key", Detail::text(key));
         }
@@ -367,7 +372,12 @@ impl Guard {
             decided = self.decide(&request.identity, path);
         }
         decided.map(drop).map_err(|denied| {
-            request.log_denied(&denied, true);
+            let reason = denied.to_string();
+            let problem = ClientProblem {
+                topic: path,
+                ..request.problem(ClientProblemKind::Denied, &reason, false)
+            };
+            self.log_problem(request, &problem);
             Refusal::NotAllowed
         })
     }
@@ -409,26 +419,42 @@ impl Guard {
         }
     }
 
-    /// Logs the real cause of a failure that the response presents as a client error. The first occurrence is logged as
-    /// a warning.
-    pub fn log_hidden_cause(&self, request: &Request<'_>, cause: &str) {
-        self.log_rejection(request, &cause, false);
+    /// Returns the recent problems of all clients.
+    pub fn client_problems(&self) -> &ClientProblems {
+        &self.problems
     }
 
-    /// Logs why a request is rejected: as a warning the first time, and at debug level for repetitions.
+    /// Records and logs why an authorized client can't use the key that its request names.
+    pub fn log_key_problem(&self, request: &Request<'_>, kind: ClientProblemKind, cause: &str) {
+        let cause = match request.has_second_key.get() {
+            true => &format!("{cause} (or this applies to the second key of the request)"),
+            false => cause,
+        };
+        let problem = ClientProblem {
+            key: request.key_name(),
+            topic: cause,
+            ..request.problem(kind, cause, false)
+        };
+        self.log_problem(request, &problem);
+    }
+
+    /// Records and logs why a request is denied.
     fn log_rejection(
         &self,
         request: &Request<'_>,
         reason: &dyn fmt::Display,
         is_unknown_client: bool,
     ) {
-        let (identity, path) = (
-            &request.identity,
-            request.rule_to_suggest.unwrap_or(&request.info.path),
+        let reason = reason.to_string();
+        self.log_problem(
+            request,
+            &request.problem(ClientProblemKind::Denied, &reason, is_unknown_client),
         );
-        let is_news =
-            self.denials
-                .should_warn(identity, path, is_unknown_client, request.info.received);
-        request.log_denied(reason, is_news);
+    }
+
+    /// Logs a problem: as a warning the first time, and at debug level for repetitions and beyond the client's limit.
+    fn log_problem(&self, request: &Request<'_>, problem: &ClientProblem<'_>) {
+        let is_news = self.problems.record(problem, request.info.received);
+        request.log_denied(problem.message, is_news);
     }
 }

@@ -6,12 +6,13 @@
 
 mod caller;
 mod change;
-mod denials;
+mod client_problems;
 mod guard;
 mod request;
 #[cfg(test)]
 mod tests;
 
 pub use caller::{AuthenticationError, Peer};
+pub use client_problems::{ClientProblem, ClientProblems};
 pub use guard::{Access, Guard, Refusal};
 pub use request::{Failure, Request, RequestInfo};

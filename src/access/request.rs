@@ -14,6 +14,7 @@ use std::time::Instant;
 use tracing::{Instrument as _, Span};
 
 use super::caller::Peer;
+use super::client_problems::ClientProblem;
 use crate::audit::{
     AuditLog, AuditLogUnwritable, CLIENT_CLOSED_REQUEST, Detail, PendingWrite, RequestOutcome,
     RequestRecord, ResponseDelivery,
@@ -24,6 +25,7 @@ use crate::base::printable::truncate;
 use crate::base::redaction::redact_keys;
 use crate::base::trace::RequestTrace;
 use crate::telemetry::traces::SPAN_TARGET;
+use crate::wire::diagnosis::ClientProblemKind;
 
 /// Maximum length of a path in the error log. Clients without any rights can send much longer paths.
 const LOGGED_PATH_BYTES_MAX: usize = 512;
@@ -97,6 +99,8 @@ pub struct Request<'a> {
     pub(super) trail: Option<&'a AuditLog>,
     /// Whether the request's audit record still has to be written.
     pub(super) is_due: Cell<bool>,
+    /// Whether the request body names another key than the path.
+    pub(super) has_second_key: Cell<bool>,
     /// Additional fields of the audit record.
     details: RefCell<Vec<(&'static str, Detail)>>,
 }
@@ -112,6 +116,7 @@ impl<'a> Request<'a> {
             is_unknown_client: false,
             trail,
             is_due: Cell::new(false),
+            has_second_key: Cell::new(false),
             details: RefCell::default(),
         }
     }
@@ -124,6 +129,35 @@ impl<'a> Request<'a> {
     /// Returns whether a policy allowed the request, or the client is the admin.
     pub fn is_authorized(&self) -> bool {
         self.is_authorized
+    }
+
+    /// Returns the key name in the request's path, or `None` if the path names no key.
+    pub fn key_name(&self) -> Option<&str> {
+        self.info.path.get(self.info.key_at?..)
+    }
+
+    /// Describes a problem of this request's client.
+    pub(super) fn problem<'p>(
+        &'p self,
+        kind: ClientProblemKind,
+        message: &'p str,
+        is_unknown_client: bool,
+    ) -> ClientProblem<'p> {
+        let topic = match is_unknown_client {
+            false => self.rule_to_suggest.unwrap_or(&self.info.path),
+            true if self.identity.is_unknown() => message,
+            // An identity without a policy is denied for the same reason on every path.
+            true => "",
+        };
+        ClientProblem {
+            kind,
+            identity: &self.identity,
+            has_rights: !is_unknown_client,
+            ip: self.info.peer.ip,
+            topic,
+            key: None,
+            message,
+        }
     }
 
     /// Adds the field `name` to the audit record, or replaces it. Call this before the request's change begins.
@@ -231,18 +265,10 @@ impl<'a> Request<'a> {
     }
 
     /// Logs why the request was rejected. Logs a warning if `is_news` is true, and a debug message otherwise.
-    pub(super) fn log_denied(&self, reason: &dyn fmt::Display, is_news: bool) {
+    pub(super) fn log_denied(&self, reason: &str, is_news: bool) {
         match is_news {
-            true => log!(
-                warn,
-                self,
-                truncate(&reason.to_string(), LOGGED_REASON_BYTES_MAX)
-            ),
-            false => log!(
-                debug,
-                self,
-                truncate(&reason.to_string(), LOGGED_REASON_BYTES_MAX)
-            ),
+            true => log!(warn, self, truncate(reason, LOGGED_REASON_BYTES_MAX)),
+            false => log!(debug, self, truncate(reason, LOGGED_REASON_BYTES_MAX)),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Reports this node's readiness to the other nodes, and provides metrics to exporters.
 
 use super::context::{Api, Context};
+use super::diagnosis::own_report;
 use super::phase;
 use super::store_view::metric_values;
 use crate::base::phase::Phase;
@@ -17,6 +18,8 @@ impl Api {
                 Some(api) => phase::last_known(&api),
                 None => Phase::Draining,
             });
+            let weak = api.downgrade();
+            cluster.set_report_source(move |scope| Some(own_report(&weak.upgrade()?, scope)));
         }
         api
     }

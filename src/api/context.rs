@@ -3,10 +3,11 @@
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
 
+use super::config_summary::ConfigSummary;
 use super::drain::Draining;
 use super::error::ApiError;
 use super::route::RouteSettingsTable;
-use crate::access::Guard;
+use crate::access::{ClientProblems, Guard};
 use crate::audit::AuditSink;
 use crate::authz::Authorizer;
 use crate::base::published::Published;
@@ -19,6 +20,7 @@ use crate::telemetry::error_log::ErrorLog;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::process::Uptime;
 use crate::telemetry::traces::TracingState;
+use crate::wire::diagnosis::RestartHistory;
 
 /// The API of a node. Clones share their state.
 #[derive(Clone)]
@@ -63,6 +65,10 @@ pub struct Context {
     pub draining: Draining,
     /// Heartbeats from background threads, for the liveness check.
     pub pulses: Vec<ThreadHeartbeat>,
+    /// The parts of the configuration that a diagnosis reports.
+    pub config: Published<ConfigSummary>,
+    /// Earlier runs of this node. Empty on a standalone server.
+    pub restarts: RestartHistory,
 }
 
 impl Api {
@@ -113,6 +119,11 @@ impl Api {
     /// Returns the guard that authorizes requests.
     pub(super) fn guard(&self) -> &Guard {
         &self.0.guard
+    }
+
+    /// Returns the recent problems of all clients.
+    pub fn client_problems(&self) -> &ClientProblems {
+        self.0.guard.client_problems()
     }
 
     /// Returns the service that performs key operations.

@@ -15,7 +15,7 @@ use super::incoming::{Body, BodyReceiver};
 use super::reply::Reply;
 use super::route::Route;
 use super::routed_request::RoutedRequest;
-use super::{cluster_id, span};
+use super::{cluster_id, key_problems, span};
 use crate::access::{Failure, Refusal, Request};
 use crate::base::limits::REQUEST_BODY_TIMEOUT;
 use crate::telemetry::metrics::Metrics;
@@ -176,7 +176,10 @@ impl Failure for ErrorWithStatus<'_> {
 /// Logs an error's internal cause, if it has one. The client never sees the cause.
 pub(super) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
     if let ApiError::Key(error) = error {
-        return api.keys().log_failure(request, error);
+        return match key_problems::explain(api, request, error) {
+            Some((kind, cause)) => api.guard().log_key_problem(request, kind, &cause),
+            None => api.keys().log_failure(request, error),
+        };
     }
     let Some(cause) = error.cause() else { return };
     let is_logged = match error {

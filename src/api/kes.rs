@@ -14,13 +14,14 @@ use super::route::{Operation, ROUTES, Route, RouteMatch, find};
 use super::route_list::{FrontEnd, ListedRoute};
 use super::routed_request::RoutedRequest;
 use super::{
-    aws_secrets, backup, cluster, cluster_id, dotted_names, identity, key, lifecycle, log,
-    log_level, policy, status, unseal,
+    aws_secrets, backup, cluster, cluster_id, diagnosis, dotted_names, identity, key, lifecycle,
+    log, log_level, policy, status, unseal,
 };
 use crate::access::Access;
 use crate::base::name::has_dots;
 use crate::keys;
 use crate::telemetry::metrics::Rejection;
+use crate::wire::diagnosis::ReportScope;
 
 /// Maximum length of a request path.
 const PATH_BYTES_MAX: usize = 32 << 10;
@@ -187,6 +188,8 @@ impl FrontEndOperation for Operation {
             }
             Self::Status => Box::pin(status::status(api, request)).await,
             Self::Metrics => status::metrics(api, request),
+            Self::Diagnose => Ok(Box::pin(diagnosis::survey(api, ReportScope::Facts)).await),
+            Self::SupportBundle => Ok(Box::pin(diagnosis::survey(api, ReportScope::Bundle)).await),
             Self::ListRoutes => Ok(status::routes(api)),
             Self::DescribePolicy => Box::pin(policy::describe(api, request)).await,
             Self::ReadPolicy => Box::pin(policy::read(api, request)).await,

@@ -65,6 +65,22 @@ pub(super) fn last_known(api: &Api) -> Phase {
     if is_audit_log_unwritable(api) {
         return Phase::Unrecorded;
     }
+    key_availability(api)
+}
+
+/// Returns all known reasons why the node can't serve some requests. [`last_known`] returns only the first one.
+pub(super) fn all_obstacles(api: &Api) -> Vec<Phase> {
+    let mut phases = vec![last_known(api), key_availability(api)];
+    if api.cluster.as_ref().is_some_and(ClusterAdmin::is_disk_full) {
+        phases.push(Phase::DiskFull);
+    }
+    phases.retain(|phase| *phase != Phase::Ready);
+    phases.dedup();
+    phases
+}
+
+/// Returns the last known readiness of the cluster or keystore that has the keys.
+fn key_availability(api: &Api) -> Phase {
     if api.seal_status().is_some() {
         return Phase::Sealed;
     }

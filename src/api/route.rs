@@ -12,6 +12,7 @@ use crate::keys;
 use crate::telemetry::metrics::MeasuredRoute;
 use crate::wire::aws_secrets::AWS_SECRETS_PATH;
 use crate::wire::cluster::RESTORE_CHUNK_BYTES_MAX;
+use crate::wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH};
 
 /// Maximum body size of a policy assignment.
 const ASSIGN_BODY_BYTES_MAX: usize = 1 << 10;
@@ -33,6 +34,8 @@ pub(super) enum Operation {
     Ready,
     Status,
     Metrics,
+    Diagnose,
+    SupportBundle,
     ListRoutes,
     Key(keys::Operation),
     DescribePolicy,
@@ -87,6 +90,8 @@ impl Operation {
             Self::Ready
                 | Self::Status
                 | Self::Metrics
+                | Self::Diagnose
+                | Self::SupportBundle
                 | Self::ErrorLog
                 | Self::AuditLog
                 | Self::ClusterStatus
@@ -202,7 +207,7 @@ const fn policy_route(
 }
 
 /// All routes. The most frequently called ones come first.
-pub(super) static ROUTES: [Route; 58] = [
+pub(super) static ROUTES: [Route; 60] = [
     key_route(keys::Operation::Decrypt, "PUT", BODY_BYTES_MAX),
     key_route(keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
     key_route(keys::Operation::Encrypt, "PUT", BODY_BYTES_MAX),
@@ -234,6 +239,11 @@ pub(super) static ROUTES: [Route; 58] = [
     server_route(Operation::Status, "/v1/status", 15, true),
     server_route(Operation::Metrics, "/v1/metrics", 15, true),
     server_route(Operation::ListRoutes, "/v1/api", 10, true),
+    server_route(Operation::Diagnose, DIAGNOSE_PATH, 15, false),
+    Route {
+        access: Access::Admin,
+        ..server_route(Operation::SupportBundle, BUNDLE_PATH, 15, false)
+    },
     route(Operation::DescribePolicy, "GET", "/v1/policy/describe/", 0),
     route(Operation::ReadPolicy, "GET", "/v1/policy/read/", 0),
     route(Operation::ListPolicies, "GET", "/v1/policy/list/", 0),

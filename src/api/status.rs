@@ -11,6 +11,7 @@ use super::reply::Reply;
 use super::route::Operation;
 use super::routed_request::RoutedRequest;
 use super::store_view::{cache_status, keystore_status, metric_values};
+use crate::base::clock::Timestamp;
 use crate::base::phase::Phase;
 use crate::base::version::{COMMIT, VERSION};
 use crate::cluster::ClusterAdmin;
@@ -101,6 +102,15 @@ pub(super) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
         status.keystore = Some(keystore_status(&api.gateway.view()));
         status.cache = Some(cache_status(&api.cache));
         phase.as_str().clone_into(&mut status.phase);
+        if phase != Phase::Ready {
+            let others = phase::all_obstacles(api)
+                .into_iter()
+                .filter(|other| *other != phase);
+            status.other_phases = others.map(|other| other.as_str().to_owned()).collect();
+        }
+        if let Some(expiry) = api.metrics.certificate_expiry() {
+            status.certificate_expires = Timestamp::from_seconds(expiry).to_rfc3339();
+        }
         status.cluster = api.cluster.as_ref().map(cluster_status);
     }
     Ok(Reply::json(to_go_json(&status)))
@@ -116,7 +126,10 @@ fn cluster_status(cluster: &ClusterAdmin) -> NodeStatus {
         leader: leader.unwrap_or_default(),
         term: view.term,
         applied: view.applied_index,
-        problem: cluster.problem().unwrap_or_default(),
+        problem: cluster
+            .problem()
+            .or_else(|| cluster.read_deadline_warning())
+            .unwrap_or_default(),
     }
 }
 
@@ -166,6 +179,8 @@ fn is_listed(operation: Operation, has_cluster: bool) -> bool {
             | keys::Operation::Purge
             | keys::Operation::ListDeleted,
         )
+        | Operation::Diagnose
+        | Operation::SupportBundle
         | Operation::ChangeAwsSecrets => has_cluster,
         _ => true,
     }

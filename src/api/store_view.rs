@@ -76,6 +76,7 @@ pub(super) fn metric_values(api: &Api) -> NodeStats {
     NodeStats {
         phase: phase::last_known(api),
         error_events: api.error_log.events(),
+        client_problems: api.client_problems().totals(),
         keystore: keystore_metric_values(api),
         audit_queue: api.audit.queue_len() as u64,
         audit_file_queue: api

@@ -90,6 +90,8 @@ impl TestApi {
             uptime,
             draining,
             pulses: Vec::new(),
+            config: Published::new(Default::default()),
+            restarts: Default::default(),
         });
         Self {
             api,

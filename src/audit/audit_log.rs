@@ -16,7 +16,10 @@ use super::record::{RequestOutcome, RequestRecord};
 use super::settings::Mode;
 use super::slot::Slot;
 use crate::base::limits::{AUDIT_BUFFER_BYTES_MAX, AUDIT_UNAWAITED_BYTES_MAX, AUDIT_WRITE_TIMEOUT};
+use crate::base::published::Published;
+use crate::base::recent_events::RecentEvents;
 use crate::telemetry::audit::AuditMetrics;
+use crate::wire::diagnosis::AuditFacts;
 
 /// Tells the writer thread how to stop.
 pub(super) enum StopRequest {
@@ -43,6 +46,10 @@ pub(super) struct AuditLogState {
     pub(super) mode: Mode,
     pub(super) intake: RecordBuffers,
     is_writable: AtomicBool,
+    /// Reason of the latest failure to write the audit log.
+    pub(super) last_error: Published<String>,
+    /// When another process has changed, replaced or deleted the audit log.
+    foreign_changes: RecentEvents,
     /// Whether every successful response is held back until its audit record is written.
     responses_wait: AtomicBool,
     calls: DiskOperationTimer,
@@ -66,6 +73,8 @@ impl AuditLogState {
             mode,
             intake: RecordBuffers::new(node),
             is_writable: AtomicBool::new(true),
+            last_error: Published::new(String::new()),
+            foreign_changes: RecentEvents::default(),
             responses_wait: AtomicBool::new(true),
             calls: DiskOperationTimer::new(),
             lost: AtomicU64::new(0),
@@ -81,6 +90,26 @@ impl AuditLogState {
     pub(super) fn set_writable(&self, is_writable: bool) {
         self.is_writable.store(is_writable, Ordering::Relaxed);
         self.figures.set_writable(is_writable);
+    }
+
+    /// Records that another process has changed, replaced or deleted the audit log.
+    pub(super) fn record_foreign_change(&self) {
+        self.foreign_changes.record(());
+        self.figures.count_foreign_change();
+    }
+
+    fn facts(&self) -> AuditFacts {
+        const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+        let error = match self.is_writable.load(Ordering::Relaxed) {
+            true => self
+                .is_writer_hung(Instant::now())
+                .then(|| "disk is not responding".to_owned()),
+            false => Some(self.last_error.load().to_string()),
+        };
+        AuditFacts {
+            error,
+            foreign_changes: self.foreign_changes.within(DAY).len(),
+        }
     }
 
     /// Adds to the count of lost audit records.
@@ -293,6 +322,11 @@ impl AuditLog {
     /// Returns the size of the buffered records in bytes.
     pub fn buffered_bytes(&self) -> usize {
         self.shared().intake.bytes()
+    }
+
+    /// Returns the state of the audit log, for a diagnosis.
+    pub fn facts(&self) -> AuditFacts {
+        self.shared().facts()
     }
 
     /// Closes the audit log, waiting at most `timeout`. Records submitted later are lost.

@@ -42,6 +42,8 @@ pub(super) struct LogFile {
     /// Identifies the last log file that was moved away: device, inode and header sequence number. The file may
     /// reappear, for example if it was only hidden by a mount.
     moved: Option<((u64, u64), u64)>,
+    /// Whether another process has changed, replaced or deleted the file since [`Self::take_foreign_change`].
+    has_foreign_change: bool,
     syslog: Option<Syslog>,
     archive: RotatedFileArchiver,
 }
@@ -101,6 +103,7 @@ impl LogFile {
             is_dirty: false,
             aside: None,
             moved: None,
+            has_foreign_change: false,
             syslog: None,
             archive,
         };
@@ -175,6 +178,11 @@ impl LogFile {
 
     pub(super) fn public_key(&self) -> [u8; 32] {
         self.chain.public_key()
+    }
+
+    /// Returns whether another process has changed, replaced or deleted the file since the last call.
+    pub(super) fn take_foreign_change(&mut self) -> bool {
+        std::mem::take(&mut self.has_foreign_change)
     }
 
     /// Returns whether [`Self::sync`] has work to do.
@@ -319,6 +327,7 @@ impl LogFile {
                          new file"
                     );
                     self.abandon_file("removed");
+                    self.has_foreign_change = true;
                 }
                 PathState::Changed => {
                     tracing::error!(
@@ -328,6 +337,7 @@ impl LogFile {
                     );
                     let first = open.first;
                     self.abandon_file("changed");
+                    self.has_foreign_change = true;
                     self.aside = Some(first);
                 }
             }
@@ -374,8 +384,8 @@ impl LogFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        if let Some(there) = there
-            && inode(&there) == open.inode
+        if let Some(there) = &there
+            && inode(there) == open.inode
         {
             let is_changed =
                 there.len() < open.bytes || (there.len() > open.bytes && !open.is_torn);
@@ -385,6 +395,10 @@ impl LogFile {
             });
         }
         Ok(match open.file.metadata()?.nlink() {
+            // Editors such as `sed -i` replace the file with an edited copy.
+            0 if there.is_some_and(|there| there.is_file() && there.len() > 0) => {
+                PathState::Changed
+            }
             0 => PathState::Removed,
             _ => PathState::Moved,
         })
@@ -522,7 +536,7 @@ enum PathState {
     Moved,
     /// The open file was deleted.
     Removed,
-    /// Another process has truncated or appended to the open file.
+    /// Another process has truncated, appended to or replaced the open file.
     Changed,
 }
 

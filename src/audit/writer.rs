@@ -368,6 +368,9 @@ impl Writer {
         }
         self.lost_since = Instant::now();
         self.shared.set_writable(true);
+        if self.log.take_foreign_change() {
+            self.shared.record_foreign_change();
+        }
         if self.sync_due.is_none() && self.log.is_dirty() {
             let interval = match self.sync {
                 SyncPolicy::Interval(interval) => interval,
@@ -398,6 +401,7 @@ impl Writer {
             retry_at: now + AUDIT_RETRY_INTERVAL,
             logged_at: logged_at.filter(|_| !is_due).unwrap_or(now),
         });
+        self.shared.last_error.publish(reason.to_owned());
         self.shared.set_writable(false);
         if !is_ahead {
             self.group.fail_waiters();

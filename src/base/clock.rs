@@ -29,6 +29,11 @@ impl Timestamp {
         Self::from_jiff(jiff::Timestamp::now())
     }
 
+    /// Creates a timestamp from whole seconds since 1970.
+    pub fn from_seconds(seconds: i64) -> Self {
+        Self { seconds, nanos: 0 }
+    }
+
     /// Parses an RFC 3339 timestamp. Returns `None` if `text` is malformed.
     pub fn parse_rfc3339(text: &str) -> Option<Self> {
         text.parse::<jiff::Timestamp>().ok().map(Self::from_jiff)

@@ -62,6 +62,15 @@ impl GoDuration {
     }
 }
 
+/// Converts whole seconds to a duration that displays like `3h0m5s`.
+pub fn display_seconds(seconds: u64) -> GoDuration {
+    GoDuration(
+        i64::try_from(seconds)
+            .unwrap_or(i64::MAX)
+            .saturating_mul(1_000_000_000),
+    )
+}
+
 /// Parses one group such as `1.5h`. Returns its nanoseconds and the remaining text.
 fn parse_group(text: &str) -> Option<(i128, &str)> {
     let (whole, rest) = take_digits(text);

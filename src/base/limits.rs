@@ -161,12 +161,27 @@ pub const STORE_REPROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of log events queued per subscriber. A slow subscriber loses the oldest events.
 pub const LOG_SUBSCRIBER_QUEUE: usize = 1024;
 
-/// Maximum number of warnings about denied requests per [`DENIAL_WARNING_INTERVAL`]. The limit applies separately to
-/// clients with and without a policy.
-pub const DENIAL_WARNINGS_MAX: usize = 1000;
+/// Period for which a diagnosis counts restarts, leader changes and pauses.
+pub const RECENT_PERIOD: Duration = Duration::from_secs(15 * 60);
 
-/// Interval during which repeated denials of the same client and path cause only one warning.
-pub const DENIAL_WARNING_INTERVAL: Duration = Duration::from_secs(60 * 60);
+/// Largest difference between two clocks that is not reported. The alert `KesClockWrong` has the same threshold.
+pub const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(30);
+
+/// Largest replication lag in log entries that is not reported. The alert `KesFollowerLagging` has the same threshold.
+pub const LAG_ENTRIES_MAX: u64 = 1_000;
+
+/// Shortest delay of a timer that counts as a pause of the process.
+pub const PAUSE_MIN: Duration = Duration::from_secs(1);
+
+/// Total duration of the pauses within [`RECENT_PERIOD`] from which they are reported.
+pub const PAUSES_REPORTED_FROM: Duration = Duration::from_secs(5);
+
+/// Duration above which an fsync counts as slow. The alert `KesFsyncSlow` has the same threshold.
+pub const SLOW_FSYNC: Duration = Duration::from_millis(100);
+
+/// Number of keys from which a cluster is reported to be close to its limit. The alert `KesManyKeys` has the same
+/// threshold.
+pub const MANY_CLUSTER_KEYS: usize = CLUSTER_KEYS_MAX / 5 * 4;
 
 /// Maximum number of subscribers per log stream.
 pub const LOG_SUBSCRIBERS_MAX: usize = 256;

@@ -22,6 +22,7 @@ pub(crate) mod polling;
 pub mod printable;
 pub mod published;
 pub mod pulse;
+pub mod recent_events;
 pub mod redaction;
 pub mod secret;
 pub mod task;

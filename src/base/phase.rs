@@ -56,6 +56,11 @@ impl Phase {
         Self::Overloaded,
     ];
 
+    /// Returns the phase called `name`, or `None` if this release has no such phase.
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|phase| phase.as_str() == name)
+    }
+
     /// Returns the name of the phase in responses and metrics.
     pub fn as_str(self) -> &'static str {
         match self {

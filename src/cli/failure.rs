@@ -58,7 +58,7 @@ pub(super) enum Failure {
         /// printed.
         context: Option<String>,
     },
-    /// A server is not ready. The command has already printed the status, so no error message follows.
+    /// A server is not ready or needs attention. The command has already printed why, so no error message follows.
     #[error("not all servers are ready")]
     NotReady,
     /// Standard output cannot be written.

@@ -12,6 +12,7 @@ use super::time;
 use crate::base::base64;
 use crate::base::printable::escape_for_display;
 use crate::base::secret::SecretBytes;
+use crate::wire::error::KEY_NOT_FOUND;
 use crate::wire::key::KeyVersionDescription;
 
 /// Runs `kes key`.
@@ -64,10 +65,20 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let name = arguments.required("key name")?;
     arguments.finish()?;
     let client = connect::connect(args.insecure)?.client;
-    let key = client
-        .describe_key_with_versions(name)
-        .await
-        .or_failure("failed to describe keys: ")?;
+    let (key, context) = (
+        client.describe_key_with_versions(name).await,
+        "failed to describe keys: ",
+    );
+    if key
+        .as_ref()
+        .is_err_and(|error| error.is_api(404, KEY_NOT_FOUND))
+        && let Some(removal) = key_lifecycle::removal_text(&client, name).await
+    {
+        return Err(Failure::Refused(format!(
+            "{context}{KEY_NOT_FOUND}\n{removal}"
+        )));
+    }
+    let key = key.or_failure(context)?;
     let output = Output::detect();
     if args.json {
         return output.print_json(&key, false);

@@ -217,6 +217,17 @@ async fn deleted_keys(client: &Client, name: &str) -> Option<Vec<DeletedKeyDescr
     }
 }
 
+/// Describes when the key `name` was removed and how to restore it. Returns `None` if it is not known to be restorable.
+pub(super) async fn removal_text(client: &Client, name: &str) -> Option<String> {
+    let page = client.deleted_keys_page(name).await.ok()?;
+    let mut removed = page.keys.iter().filter(|key| key.name == name);
+    let (at, hours) = removed.find_map(|key| Some((&key.deleted_at, key.purge_in_hours?)))?;
+    let (at, left) = (time::format_in_server_zone(at), format_hours(hours));
+    Some(format!(
+        "It was removed at {at}, and can be restored for {left}: kes key restore {name}"
+    ))
+}
+
 /// Tells the user whether and how a just-removed key can be restored. `before` lists previously removed keys with the
 /// same name.
 async fn print_restore_hint(client: &Client, name: &str, before: &[DeletedKeyDescription]) {

@@ -14,6 +14,8 @@ mod cluster;
 mod completion;
 mod connect;
 pub mod dev_trust;
+mod diagnose;
+mod diagnose_bundle;
 mod duration;
 mod failure;
 mod files;
@@ -102,6 +104,7 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         Some(Command::Identity(args)) => block_on(identity::run(args)),
         Some(Command::Log(args)) => block_on(log::run(args)),
         Some(Command::Status(args)) => block_on(status::run(args)),
+        Some(Command::Diagnose(args)) => block_on(diagnose::run("kes diagnose", args)),
         Some(Command::Metric(args)) => block_on(metric::run(args)),
         Some(Command::Migrate(args)) => block_on_without_ctrl_c_handler(migrate::run(args)),
         Some(Command::KubernetesKms(args)) => {

@@ -7,9 +7,10 @@ use super::connect::{self, ConnectionFlagOverrides};
 use super::duration;
 use super::failure::{Failure, OrFailure};
 use super::output::{Output, Style};
-use super::status_table::Table;
+use super::status_table::{Table, all_phases};
 use super::units::{size, uptime};
 use super::watch::watch;
+use crate::base::printable::escape_for_display;
 use crate::client::{Client, ClientError};
 use crate::wire::status::{
     ApiRoute, CacheStatus, KeystoreMigration, KeystoreStatus, NodeStatus, StatusResponse,
@@ -144,6 +145,10 @@ struct StatusJson<'a> {
     keystore: Option<&'a KeystoreStatus>,
     #[serde(skip_serializing_if = "str::is_empty")]
     phase: &'a str,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    other_phases: &'a [String],
+    #[serde(skip_serializing_if = "str::is_empty")]
+    certificate_expires: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster: Option<&'a NodeStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -166,6 +171,8 @@ impl<'a> StatusJson<'a> {
             keystore_unavailable: status.keystore_unavailable,
             keystore: status.keystore.as_ref(),
             phase: &status.phase,
+            other_phases: &status.other_phases,
+            certificate_expires: &status.certificate_expires,
             cluster: status.cluster.as_ref(),
             cache: status.cache.as_ref(),
         }
@@ -221,7 +228,7 @@ fn details(output: &Output, status: &StatusResponse, latency_ms: u64) -> String 
     ]
     .concat();
     if !status.phase.is_empty() {
-        text.push_str(&row("Phase", &status.phase));
+        text.push_str(&row("Phase", &all_phases(status)));
     }
     let cluster = status.cluster.as_ref();
     if let Some(cluster) = cluster.filter(|cluster| !cluster.problem.is_empty()) {
@@ -242,6 +249,10 @@ fn details(output: &Output, status: &StatusResponse, latency_ms: u64) -> String 
     }
     if let Some(cache) = &status.cache {
         text.push_str(&row("Cache", &cache_text(cache)));
+    }
+    if !status.certificate_expires.is_empty() {
+        let end = escape_for_display(&status.certificate_expires);
+        text.push_str(&row("TLS", &format!("certificate valid until {end}")));
     }
     text
 }

@@ -6,6 +6,8 @@ use serde::Serialize;
 
 use super::failure::Failure;
 use super::output::{Output, Style, json};
+use crate::base::duration::display_seconds;
+use crate::base::printable::escape_for_display;
 use crate::client::{Client, ClientError};
 use crate::wire::status::StatusResponse;
 
@@ -80,15 +82,16 @@ impl Table {
 
     /// Formats the table as aligned text.
     pub(super) fn to_text(&self, output: &Output) -> String {
-        const HEADER: [&str; 9] = [
+        const HEADER: [&str; 10] = [
             "Server", "State", "Phase", "Version", "Latency", "Role", "Term", "Lag", "Keystore",
+            "Uptime",
         ];
-        let cells: Vec<[String; 9]> = self.endpoints.iter().map(Row::cells).collect();
-        let widths: [usize; 9] = std::array::from_fn(|column| {
+        let cells: Vec<[String; 10]> = self.endpoints.iter().map(Row::cells).collect();
+        let widths: [usize; 10] = std::array::from_fn(|column| {
             let longest = cells.iter().map(|cells| cells[column].chars().count());
             longest.max().unwrap_or(0).max(HEADER[column].len())
         });
-        let line = |cells: [&str; 9]| {
+        let line = |cells: [&str; 10]| {
             let padded = cells
                 .iter()
                 .zip(widths)
@@ -138,7 +141,7 @@ impl Row {
         Some(self.status.as_ref()?.cluster.as_ref()?.applied)
     }
 
-    fn cells(&self) -> [String; 9] {
+    fn cells(&self) -> [String; 10] {
         let none = || NONE.to_owned();
         let status = self.status.as_ref();
         let cluster = status.and_then(|status| status.cluster.as_ref());
@@ -150,15 +153,23 @@ impl Row {
         [
             self.endpoint.clone(),
             self.state.to_owned(),
-            status.map_or_else(none, |status| phase(status).to_owned()),
+            status.map_or_else(none, all_phases),
             status.map_or_else(none, |status| status.version.clone()),
             self.latency_ms.map_or_else(none, |ms| format!("{ms}ms")),
             cluster.map_or_else(none, |cluster| cluster.role.clone()),
             cluster.map_or_else(none, |cluster| cluster.term.to_string()),
             self.lag.map_or_else(none, |lag| lag.to_string()),
             keystore.unwrap_or_else(none),
+            status.map_or_else(none, |status| display_seconds(status.uptime).to_string()),
         ]
     }
+}
+
+/// Formats a server's phase (its readiness state), followed by any further reasons why it is not ready.
+pub(super) fn all_phases(status: &StatusResponse) -> String {
+    let others = status.other_phases.iter().map(String::as_str);
+    let phases = Vec::from_iter(std::iter::once(phase(status)).chain(others));
+    escape_for_display(&phases.join(", ")).into_owned()
 }
 
 /// Returns a server's phase (its readiness state). Falls back to the keystore status if the server reports no phase.
@@ -216,11 +227,11 @@ mod tests {
             palette: ColorSupport::None,
         };
         let expected = "  \
-            Server  State  Phase      Version  Latency  Role      Term  Lag  Keystore\n\
-            ● a:7373  up     ready      v1       3ms      leader    7     0    ok\n\
-            ● b:7373  down   -          -        -        -         -     -    -\n    \
+            Server  State  Phase      Version  Latency  Role      Term  Lag  Keystore  Uptime\n\
+            ● a:7373  up     ready      v1       3ms      leader    7     0    ok        0s\n\
+            ● b:7373  down   -          -        -        -         -     -    -         -\n    \
             not authorized\n\
-            ● c:7373  up     no quorum  v1       3ms      follower  7     2    ok\n";
+            ● c:7373  up     no quorum  v1       3ms      follower  7     2    ok        0s\n";
         assert_eq!(table.to_text(&output), expected);
         let line = table.to_json(false).expect("JSON");
         assert_eq!(line.lines().count(), 1, "{line}");

@@ -9,6 +9,17 @@ use tokio::io::AsyncWriteExt;
 use super::error::ClientError;
 use super::retry;
 
+/// Replaces the file at `path` with one that has `content` and that only its owner can read.
+///
+/// # Errors
+///
+/// [`ClientError::File`] if the file can't be written, or if `path` exists and is not a regular file.
+pub async fn write_private_file(path: &Path, content: &[u8]) -> Result<(), ClientError> {
+    let mut file = AtomicFile::create(path).await?;
+    file.write(content).await?;
+    file.finish().await
+}
+
 /// A file that is being written under a temporary name. Dropping it before [`Self::finish`] removes the file.
 pub(super) struct AtomicFile {
     file: File,

@@ -34,6 +34,7 @@ use crate::wire::status::{self, ApiRoute, StatusResponse, VersionResponse};
 mod atomic_file;
 mod balance;
 mod cluster;
+mod diagnosis;
 mod dispatch;
 mod endpoint;
 mod error;
@@ -47,6 +48,7 @@ mod stream;
 pub(crate) mod tls;
 mod transport;
 
+pub use atomic_file::write_private_file;
 pub use endpoint::without_scheme;
 pub use error::ClientError;
 pub use snapshot::SavedSnapshot;
@@ -117,7 +119,7 @@ pub enum TrustedServerCertificates {
 ///
 /// Every call can be cancelled at any time, and can fail with any [`ClientError`] that is not a configuration error.
 /// After a network failure or a 503, a request is tried up to three times on the same server, and then on the other
-/// servers.
+/// servers. A server that refuses the connection is retried only after the other servers have failed too.
 pub struct Client {
     endpoints: Vec<Endpoint>,
     texts: Vec<String>,

@@ -14,6 +14,7 @@ use super::root_rotation::{RootRotationResult, RotationError, rotate};
 use super::seals::RecordSealer;
 use super::shared_keystore::SharedKeyStore;
 use crate::base::clock::Timestamp;
+use crate::base::limits::LAG_ENTRIES_MAX;
 use crate::base::phase::Phase;
 use crate::base::published::Published;
 use crate::base::task;
@@ -177,6 +178,10 @@ impl ClusterAdmin {
         &self.migration
     }
 
+    pub(super) fn root_key_availability(&self) -> &RootKeyAvailability {
+        &self.kept
+    }
+
     pub(super) fn seals(&self) -> &RecordSealer {
         &self.seals
     }
@@ -285,6 +290,7 @@ impl ClusterAdmin {
             level,
             // Different settings don't make the cluster degraded, because they also occur during a rolling restart.
             problem: problem
+                .or_else(|| self.raft.read_deadline_warning())
                 .or_else(|| self.raft.settings_difference())
                 .or_else(|| key_limit_warning(state.counts().keys)),
         }
@@ -428,7 +434,6 @@ fn can_serve(phase: &str) -> bool {
 /// Returns whether this node is the leader and a member is far behind. Followers don't know the progress of other
 /// members.
 fn is_any_member_lagging(view: &ClusterView) -> bool {
-    const LAG_ENTRIES_MAX: u64 = 1_000;
     let is_behind = |matched: Option<u64>| {
         matched.is_some_and(|matched| matched.saturating_add(LAG_ENTRIES_MAX) < view.last_log_index)
     };

@@ -222,7 +222,7 @@ impl<R: Replica> RaftKeyStore<R> {
 }
 
 /// Returns metadata for the removed keys with the given name, most recently removed first.
-fn deleted_keys_newest_first(state: &State, name: &str) -> Vec<DeletedKey> {
+pub(super) fn deleted_keys_newest_first(state: &State, name: &str) -> Vec<DeletedKey> {
     let deleted = state.deleted_keys_of(name);
     let described =
         deleted.filter_map(|(id, deleted)| describe_deleted_key(state, name, id, deleted));

@@ -1,14 +1,11 @@
 //! Reports that a cluster is close to its maximum number of keys, or has reached it.
 
-use crate::base::limits::CLUSTER_KEYS_MAX;
+use crate::base::limits::{CLUSTER_KEYS_MAX, MANY_CLUSTER_KEYS};
 use crate::keystore::StoreError;
-
-/// Number of keys from which the status of the cluster has a warning. The alert `KesManyKeys` has the same threshold.
-const WARNING_THRESHOLD: usize = CLUSTER_KEYS_MAX / 5 * 4;
 
 /// Returns a warning if a cluster with this number of keys is close to its limit.
 pub(super) fn key_limit_warning(keys: usize) -> Option<String> {
-    (keys >= WARNING_THRESHOLD)
+    (keys >= MANY_CLUSTER_KEYS)
         .then(|| format!("the cluster has {keys} keys, and can have at most {CLUSTER_KEYS_MAX}"))
 }
 
@@ -31,7 +28,7 @@ mod tests {
         );
         let rules = include_str!("../../scripts/prometheus/alerts.yml");
         assert!(rules.contains(&format!(
-            "kes_cluster_keys{{job=\"kes\"}} >= {WARNING_THRESHOLD}\n"
+            "kes_cluster_keys{{job=\"kes\"}} >= {MANY_CLUSTER_KEYS}\n"
         )));
     }
 }

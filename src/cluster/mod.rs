@@ -7,6 +7,7 @@ mod claims;
 mod coordinated_keystore;
 mod deleted_keys;
 mod error;
+mod facts;
 mod in_memory;
 mod key_attributes;
 mod key_holders;

@@ -18,6 +18,10 @@ impl ClusterAdmin {
         if self.uses_external_keystore() {
             return None;
         }
+        // A node that has fallen behind with a full disk can't catch up, so a barrier would only time out.
+        if self.local_phase() == Some(Phase::DiskFull) {
+            return Some(Phase::DiskFull);
+        }
         match raft.read_barrier().await {
             Ok(()) => Some(Phase::Ready),
             Err(_) => Some(no_quorum_phase(raft)),
@@ -47,7 +51,8 @@ impl ClusterAdmin {
         self.raft().set_phase_source(phase);
     }
 
-    fn uses_external_keystore(&self) -> bool {
+    /// Returns whether the keys are in an external keystore, or are being migrated.
+    pub fn uses_external_keystore(&self) -> bool {
         self.raft()
             .with_state(|state| state.key_location() != KeyLocation::InCluster)
     }

@@ -19,6 +19,8 @@ pub struct RootKeyAvailability {
     problem: Published<Option<Problem>>,
     /// Whether the auto-unseal services can still unwrap the root keys.
     services: Published<UnwrapStatus>,
+    /// Errors of the auto-unseal services at their last test.
+    service_errors: Published<Vec<String>>,
     /// IDs of the root keys that the unseal services need in order to start.
     required_by_services: Published<Vec<RootKeyId>>,
     /// Why the join secrets couldn't be read at a restart.
@@ -49,6 +51,7 @@ impl Default for RootKeyAvailability {
         Self {
             problem: Published::new(None),
             services: Published::new(UnwrapStatus::Yes),
+            service_errors: Published::new(Vec::new()),
             required_by_services: Published::new(Vec::new()),
             join_secret_problem: Published::new(None),
         }
@@ -132,6 +135,11 @@ impl RootKeyAvailability {
             _ => {}
         }
         self.services.publish(next);
+        self.service_errors.publish(problems.to_vec());
+    }
+
+    pub(super) fn service_errors(&self) -> Vec<String> {
+        self.service_errors.load().to_vec()
     }
 
     /// Records the IDs of the root keys that the unseal services need in order to start.

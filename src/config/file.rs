@@ -46,6 +46,8 @@ pub(super) struct File {
     pub(super) warnings: Vec<String>,
     /// Warnings that may explain a configuration error, and are shown with it.
     pub(super) hints: Vec<String>,
+    /// The configured settings without secrets, one per line.
+    pub(super) listing: String,
 }
 
 #[derive(Default)]
@@ -110,6 +112,7 @@ impl File {
         } else {
             check_version_of_invalid(&root)?;
         }
+        file.listing = std::mem::take(&mut reader.listing).into_text();
         ReaderWarnings {
             warnings: file.warnings,
             hints: file.hints,

@@ -18,6 +18,7 @@ mod identities;
 pub mod keystore;
 mod lenient_yaml;
 pub mod level;
+mod listing;
 mod look_alikes;
 mod node;
 mod reader;
@@ -92,6 +93,8 @@ pub struct Config {
     pub audit: Option<AuditConfig>,
     /// One-line warnings about ineffective settings, such as unknown YAML keys or patterns that look like globs.
     pub warnings: Vec<String>,
+    /// The configured settings without secrets, one per line.
+    pub listing: String,
 }
 
 /// Settings of the `migrate` section.

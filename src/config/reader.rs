@@ -13,6 +13,7 @@ use crate::base::secret::SecretString;
 use crate::base::user_input;
 use crate::config::env::{Lookup, reference};
 use crate::config::error::ConfigError;
+use crate::config::listing::SettingsListing;
 use crate::config::node::{Kind, Node, Position, Scalar, Tag};
 use crate::config::section::{IgnoredKey, Section};
 
@@ -52,6 +53,8 @@ pub(super) struct Reader<'a> {
     /// Warnings that are also shown with a configuration error, because they may explain it.
     hints: Vec<(Position, String)>,
     visits: usize,
+    /// The settings that have been read, without secrets.
+    pub(super) listing: SettingsListing,
 }
 
 impl<'a> Reader<'a> {
@@ -63,6 +66,7 @@ impl<'a> Reader<'a> {
             warnings: Vec::new(),
             hints: Vec::new(),
             visits: 0,
+            listing: SettingsListing::default(),
         }
     }
 
@@ -258,7 +262,12 @@ impl<'a> Reader<'a> {
     pub(super) fn strings(&mut self, section: &mut Section, key: &'static str) -> Vec<String> {
         let items = self.list(section, key, "[]string");
         let values = items.iter().filter_map(|item| self.value(item, "string"));
-        values.map(|value| value.text.as_str().to_owned()).collect()
+        let texts = Vec::from_iter(values.map(|value| value.text.as_str().to_owned()));
+        let path = section.path_of(key);
+        for text in &texts {
+            self.listing.add_text(&path, text);
+        }
+        texts
     }
 
     /// Reads a list of strings or a single comma-separated string.
@@ -289,6 +298,7 @@ impl<'a> Reader<'a> {
         for item in items {
             match item.scalar() {
                 Some(scalar) if scalar.tag != Tag::Binary => {
+                    self.listing.add_text(&section.path_of(key), &scalar.text);
                     texts.push((item.at, scalar.text.as_str().to_owned()));
                 }
                 _ => self.mismatch(&item, "string", false),
@@ -314,6 +324,9 @@ impl<'a> Reader<'a> {
     fn text_of(&mut self, section: &mut Section, key: &'static str) -> Zeroizing<String> {
         let node = section.take(key);
         let value = node.and_then(|node| self.value(&node, "string"));
+        if let Some(value) = &value {
+            self.listing.add_text(&section.path_of(key), &value.text);
+        }
         value.map_or_else(Zeroizing::default, |value| value.text)
     }
 
@@ -341,8 +354,9 @@ impl<'a> Reader<'a> {
             Tag::Str => GoDuration::parse(&value.text),
             _ => None,
         };
-        if parsed.is_none() {
-            self.scalar_mismatch(node.at, value.tag, &value.text, KIND);
+        match &parsed {
+            Some(duration) => self.listing.add_public(&section.path_of(key), duration),
+            None => self.scalar_mismatch(node.at, value.tag, &value.text, KIND),
         }
         parsed
     }
@@ -356,7 +370,7 @@ impl<'a> Reader<'a> {
         let Some(value) = self.value(&node, KIND) else {
             return false;
         };
-        match value.text.as_str() {
+        let is_on = match value.text.as_str() {
             "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "true" | "True" | "TRUE" => {
                 true
             }
@@ -366,7 +380,9 @@ impl<'a> Reader<'a> {
                 self.scalar_mismatch(node.at, value.tag, text, KIND);
                 false
             }
-        }
+        };
+        self.listing.add_public(&section.path_of(key), &is_on);
+        is_on
     }
 
     /// Reads the scalar in `node`. Returns `None` for null. For a non-scalar, records an error and returns `None`.

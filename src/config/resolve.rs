@@ -85,6 +85,7 @@ pub(super) fn resolve(file: File) -> Result<Config, ConfigError> {
     let telemetry = file.telemetry.resolve()?;
     let audit = file.audit.map(RawAuditConfig::resolve).transpose()?;
     Ok(Config {
+        listing: file.listing,
         address: (!file.address.is_empty()).then_some(file.address),
         admin,
         tls,

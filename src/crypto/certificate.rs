@@ -208,6 +208,15 @@ pub fn identity_of(certificate_der: &[u8]) -> Result<Identity, CertificateError>
     spki_of(certificate_der).map(Identity::from_spki)
 }
 
+/// Returns the subject of a certificate as text, such as `CN=app`.
+///
+/// # Errors
+///
+/// [`CertificateError`] if the certificate is malformed.
+pub fn subject_of(certificate_der: &[u8]) -> Result<String, CertificateError> {
+    Ok(parse(certificate_der)?.subject().to_string())
+}
+
 /// Returns whether a certificate's BasicConstraints mark it as a CA.
 ///
 /// # Errors

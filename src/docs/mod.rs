@@ -24,6 +24,9 @@ pub mod cluster {}
 #[doc = include_str!("configuration.md")]
 pub mod configuration {}
 
+#[doc = include_str!("diagnosis.md")]
+pub mod diagnosis {}
+
 #[doc = include_str!("getting-started.md")]
 pub mod getting_started {}
 

@@ -14,7 +14,7 @@ use super::messages::{ReplaceStore, Stop};
 use crate::base::exit::ActorExitGuard;
 use crate::base::limits::{MAILBOX_CAPACITY, STORE_PROBE_INTERVAL, STORE_REPROBE_INTERVAL_MIN};
 use crate::keystore::StoreError;
-use crate::keystore::unavailable::is_node_starting;
+use crate::keystore::unavailable::{is_cluster_outage, is_node_starting};
 
 /// How often a key directory is checked for changes by other processes.
 const KEY_FILES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,6 +23,8 @@ const KEY_FILES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct GatewayActor {
     gateway: KeystoreHandle,
     is_probing: bool,
+    /// Whether the latest outage began with an error of the cluster, and not of an external keystore.
+    is_cluster_outage: bool,
     watch: ActorExitGuard,
 }
 
@@ -32,6 +34,7 @@ impl GatewayActor {
         Self {
             gateway,
             is_probing: false,
+            is_cluster_outage: false,
             watch,
         }
     }
@@ -89,7 +92,7 @@ impl GatewayActor {
 
     /// Publishes the result of a status probe. The result is discarded if the keystore was replaced or the key cache
     /// was invalidated during the probe.
-    fn publish_probe_result(&self, generation: u64, result: Result<Duration, StoreError>) {
+    fn publish_probe_result(&mut self, generation: u64, result: Result<Duration, StoreError>) {
         if generation != self.gateway.generation() {
             return;
         }
@@ -98,12 +101,22 @@ impl GatewayActor {
             // succeed as soon as it is ready.
             (StoreStatus::Online, Err(error)) if is_node_starting(&error) => {}
             (StoreStatus::Online, Err(error)) => {
-                tracing::warn!(%error, "keystore is offline");
+                self.is_cluster_outage = is_cluster_outage(&error);
+                match self.is_cluster_outage {
+                    true => tracing::warn!(%error, "this node is not in sync with the cluster"),
+                    false => tracing::warn!(%error, "keystore is offline"),
+                }
                 self.gateway.publish_status(StoreStatus::Offline);
             }
             (StoreStatus::Offline, Ok(_latency)) => {
                 let failed_requests = self.gateway.end_failures();
-                tracing::info!(failed_requests, "keystore is online again");
+                match self.is_cluster_outage {
+                    true => tracing::info!(
+                        failed_requests,
+                        "this node is in sync with the cluster again"
+                    ),
+                    false => tracing::info!(failed_requests, "keystore is online again"),
+                }
                 self.gateway.publish_status(StoreStatus::Online);
             }
             (StoreStatus::Online, Ok(_)) | (StoreStatus::Offline, Err(_)) => {}

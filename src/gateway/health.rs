@@ -9,6 +9,7 @@ use crate::base::name::{KeyName, OwnedKeyName};
 use crate::base::redaction::redact_urls;
 use crate::keystore::StoreError;
 use crate::keystore::command::{Change, Deleted};
+use crate::keystore::unavailable::is_cluster_outage;
 use crate::telemetry::metrics::histogram::{Histogram, HistogramView, LATENCY};
 
 /// Kind of keystore call. Used as a metric label.
@@ -171,6 +172,8 @@ struct HealthState {
 }
 
 struct OngoingFailure {
+    /// Whether the cluster has failed, and not an external keystore.
+    is_cluster_outage: bool,
     operation: StoreCall,
     outcome: CallOutcome,
     text: String,
@@ -248,6 +251,15 @@ impl Health {
 
 impl HealthState {
     fn record_success(&mut self, operation: StoreCall, time: Duration) {
+        // A cluster node reads keys from its own state, which doesn't show that the cluster works again.
+        if operation == StoreCall::Get
+            && self
+                .failure
+                .as_ref()
+                .is_some_and(|failing| failing.is_cluster_outage)
+        {
+            return;
+        }
         self.last_success = Some(Instant::now());
         if operation == StoreCall::Status {
             self.latency = Some(time);
@@ -268,6 +280,7 @@ impl HealthState {
         let now = Instant::now();
         let since = self.failure.as_ref().map_or(now, |failing| failing.since);
         self.failure = Some(OngoingFailure {
+            is_cluster_outage: is_cluster_outage(error),
             operation,
             outcome,
             text: redact_urls(&error.to_string()),
@@ -402,5 +415,18 @@ mod tests {
             times: times.view(),
         };
         assert_eq!(counters.view(), [expected]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_local_read_does_not_end_an_outage_of_the_cluster() {
+        let (health, minute) = (Health::default(), Duration::from_secs(60));
+        let no_quorum = crate::keystore::unavailable::cluster_unavailable("no quorum");
+        health.record_call::<()>(StoreCall::Status, &Err(no_quorum), Duration::ZERO);
+        tokio::time::advance(minute).await;
+        health.record_call(StoreCall::Get, &Ok(()), Duration::ZERO);
+        assert_eq!(health.view().failure.expect("a failure").since, minute);
+        assert_eq!(health.view().last_success, None);
+        health.record_call(StoreCall::Status, &Ok(()), Duration::ZERO);
+        assert_eq!(health.view().failure, None);
     }
 }

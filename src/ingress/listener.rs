@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -23,8 +23,8 @@ use super::connection::{ClientChain, peer};
 use super::eviction::{ConnectionSlot, until_evicted};
 use super::request_handler::{Connection, RequestHandler};
 use super::stream::IdentifiedStream;
-use super::tls::TlsState;
-use super::{http1, http2, plain_http};
+use super::tls::{TlsState, with_rejected_certificate};
+use super::{handshake_log, http1, http2, plain_http};
 use crate::api::deadline::with_lazy_timeout;
 use crate::api::{Api, PortApis};
 use crate::base::limits::{KEEP_ALIVE, SHUTDOWN_GRACE, TLS_HANDSHAKE_TIMEOUT};
@@ -213,18 +213,22 @@ impl Service<TcpStream> for Worker {
 
 async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: ConnectionSlot) {
     configure(&stream);
-    let metrics = &shared.exchange.api.metrics;
+    let api = &shared.exchange.api;
     let address = stream.peer_addr().ok();
     let tls = shared.exchange.tls.load_full();
     let config = tls.config(!shared.exchange.port.kes);
-    let Some(stream) = handshake(config, stream, address, metrics).await else {
+    let Some(stream) = handshake(config, stream, address, api).await else {
         return;
     };
     let (_, session) = stream.get_ref();
     let certificates = session.peer_certificates().unwrap_or_default();
     let is_http2 = session.alpn_protocol() == Some(b"h2");
     let chain = ClientChain::new(certificates, &tls);
-    let connection = Rc::new(Connection::new(peer(address, certificates), chain));
+    let peer = peer(address, certificates);
+    if let (Some(certificate), None) = (certificates.first(), &tls.verifier) {
+        handshake_log::report_if_expired(api, &peer, certificate);
+    }
+    let connection = Rc::new(Connection::new(peer, chain));
     slot.get_or_init(|| Rc::clone(&connection));
     let stream = IdentifiedStream::new(stream, Rc::clone(&connection), !is_http2);
     if is_http2 {
@@ -262,9 +266,9 @@ async fn handshake(
     config: &Arc<ServerConfig>,
     stream: TcpStream,
     address: Option<SocketAddr>,
-    metrics: &Metrics,
+    api: &Api,
 ) -> Option<TlsStream<TcpStream>> {
-    let started = Instant::now();
+    let (started, metrics) = (Instant::now(), &api.metrics);
     let has_data = Cell::new(false);
     let accept = async {
         let mut first = [0; 5];
@@ -273,8 +277,9 @@ async fn handshake(
         let acceptor = TlsAcceptor::from(Arc::clone(config));
         acceptor.accept(stream).await
     };
-    let accepted = with_lazy_timeout(TLS_HANDSHAKE_TIMEOUT, accept);
-    let (how, reason) = match accepted.await {
+    let accept = pin!(with_lazy_timeout(TLS_HANDSHAKE_TIMEOUT, accept));
+    let (accepted, rejected) = with_rejected_certificate(accept).await;
+    let (how, reason) = match accepted {
         Some(Ok(stream)) => {
             metrics.record_handshake(HandshakeOutcome::Ok, started.elapsed());
             return Some(stream);
@@ -287,8 +292,7 @@ async fn handshake(
     if how == HandshakeOutcome::Disconnected && !has_data.get() {
         return None;
     }
-    let from = address.map_or_else(|| "unknown".to_owned(), |address| address.to_string());
-    tracing::info!("http: TLS handshake error from {from}: {reason}");
+    handshake_log::report_failure(api, address, &reason, rejected.as_ref());
     None
 }
 

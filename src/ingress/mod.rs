@@ -10,6 +10,7 @@ pub(crate) mod certificate_expiry;
 mod connection;
 mod date;
 mod eviction;
+mod handshake_log;
 mod head_timeout;
 mod http1;
 mod http2;

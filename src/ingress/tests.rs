@@ -67,6 +67,8 @@ impl RunningServer {
         let (drain, draining) = drain_signal();
         let api = Api::new(Context {
             pulses: Vec::new(),
+            config: Published::new(Default::default()),
+            restarts: Default::default(),
             authorizer,
             cache: KeyCache::new(gateway.clone()),
             gateway,

@@ -15,6 +15,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, version};
 use zeroize::Zeroizing;
 
+pub(super) use self::client_verifier::with_rejected_certificate;
 use self::client_verifier::{ClientVerifier, TrustedIssuers};
 use crate::base::clock::Timestamp;
 use crate::base::identity::Identity;

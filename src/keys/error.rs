@@ -39,6 +39,10 @@ pub fn cluster_error_response(error: &ClusterError) -> StatusAndMessage {
             503,
             format!("cluster is temporarily unavailable: {error}").into(),
         ),
+        ClusterError::DiskFull(node) => (
+            DISK_FULL.0,
+            format!("{} (node '{node}')", DISK_FULL.1).into(),
+        ),
         _ => CLUSTER_UNAVAILABLE,
     }
 }
@@ -148,9 +152,6 @@ impl KeyError {
             | Self::CreateFailed
             | Self::RotateFailed => Some("random number generator or cipher failed".to_owned()),
             Self::Overloaded => Some("overloaded: a queue is full".to_owned()),
-            Self::VersionDisabled(version) => Some(format!(
-                "the ciphertext needs version {version} of the key, which is disabled or removed"
-            )),
             Self::ClientsKey => Some(
                 "only the admin may use this key: it gives the secrets of AWS KMS clients"
                     .to_owned(),
@@ -204,7 +205,11 @@ fn store_error_response(call: StoreCall, error: &StoreError) -> StatusAndMessage
         (StoreError::Unavailable { .. }, _) => return KEYSTORE_UNAVAILABLE,
         // The keystore hasn't failed, so the client may retry on this or another node.
         (StoreError::Overloaded { .. }, _) => return OVERLOADED,
-        (StoreError::Full { .. }, _) => return DISK_FULL,
+        (StoreError::Full { source, .. }, _) => {
+            return source
+                .downcast_ref()
+                .map_or(DISK_FULL, cluster_error_response);
+        }
         (StoreError::Unsupported { source, .. }, _) => return (501, source.to_string().into()),
         (StoreError::Refused(reason), _) => return (409, reason.clone().into()),
         (StoreError::LimitReached(reason), _) => return (507, reason.clone().into()),

@@ -8,6 +8,7 @@ use crate::access::{Guard, Request};
 use crate::cache::KeyCache;
 use crate::gateway::KeystoreHandle;
 use crate::telemetry::metrics::Metrics;
+use crate::wire::diagnosis::ClientProblemKind;
 
 /// Performs operations on keys. Clones share their state.
 #[derive(Clone)]
@@ -42,8 +43,10 @@ impl Keys {
             KeyError::Store(_, error) => self.gateway().record_failure(error),
             KeyError::Overloaded => self.gateway().record_refusal(&cause),
             // Log the first such error for each client and key, so that operators see which clients are affected.
-            KeyError::VersionDisabled(_) | KeyError::ClientsKey => {
-                return self.guard.log_hidden_cause(request, &cause);
+            KeyError::ClientsKey => {
+                return self
+                    .guard
+                    .log_key_problem(request, ClientProblemKind::Denied, &cause);
             }
             _ => true,
         };

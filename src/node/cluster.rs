@@ -8,7 +8,7 @@ mod prepared;
 mod reload;
 mod snapshots;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ use super::waiting::retry_while_unavailable;
 use super::{level_age, node_key, policies, root_keys};
 use crate::authz::Authorizer;
 use crate::authz::actor::AuthzActor;
+use crate::base::clock::Timestamp;
 use crate::base::exit::ActorExitGuard;
 use crate::base::published::Published;
 use crate::base::task;
@@ -214,6 +215,13 @@ impl RunningCluster {
             });
         running.offer_key_shares();
         drop(task::spawn(running.node.handle().clone().watch_members()));
+        drop(task::spawn(
+            running
+                .node
+                .handle()
+                .clone()
+                .watch_clocks_and_round_trips(Timestamp::now),
+        ));
         root_keys::monitor_root_keys(
             running.node.handle().clone(),
             running.root_key_place.clone(),
@@ -252,6 +260,10 @@ impl RunningCluster {
         let can_change =
             |state: &State| state.cluster_id().is_some() && state.restore_in_progress().is_none();
         view.is_leader() && view.members.len() == 1 && raft.with_state(can_change)
+    }
+
+    pub(super) fn data_directory(&self) -> &Path {
+        &self.path
     }
 
     /// Returns the interface for administering the cluster.

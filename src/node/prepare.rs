@@ -13,8 +13,8 @@ use super::migration::StoreFingerprints;
 use super::open_keystore::UnconnectedKeystore;
 use super::tls::TlsSettings;
 use super::unseal::ConfigFile;
-use super::{audit_log, policies, routes};
-use crate::api::{AwsSettings, PortApis, RouteSettingsTable};
+use super::{audit_log, config_summary, policies, routes};
+use crate::api::{AwsSettings, ConfigSummary, PortApis, RouteSettingsTable};
 use crate::audit::{AuditLogSettings, OwnChangeRecorder};
 use crate::authz::policy_set::PolicySet;
 use crate::base::clock::Timestamp;
@@ -61,6 +61,7 @@ pub struct PreparedConfig {
     pub(super) exports: TelemetryExportSettings,
     /// Maximum number of keys that get their own usage metrics.
     pub(super) metric_keys: usize,
+    pub(super) summary: ConfigSummary,
 }
 
 /// The settings of a running node on which the preparation of its next configuration depends.
@@ -177,6 +178,7 @@ impl PreparedConfig {
             warnings,
         } = NonKeystoreConfig::of(&config, &tls_settings, started_at)?;
         let routes = routes::table(&config);
+        let summary = config_summary::summarize(&config);
         let creator = key_creator(&config);
         let prints = StoreFingerprints::of(&config);
         let audit = audit_log::settings(&config);
@@ -232,6 +234,7 @@ impl PreparedConfig {
             creator,
             exports,
             metric_keys,
+            summary,
             address: config.address,
             warnings,
         })
@@ -278,6 +281,7 @@ impl PreparedConfig {
                 ..KeyCreationSettings::default()
             },
             metric_keys: 0,
+            summary: ConfigSummary::default(),
             exports: export::settings(telemetry, None)?,
         })
     }

@@ -13,13 +13,15 @@ pub(super) use self::start::serve;
 use super::actor_reply::send_with_reply;
 use super::audit_log;
 use super::cluster::RunningCluster;
+use super::config_summary::after_reload;
 use super::error::NodeError;
 use super::keystore::{NextKeystore, PreparedKeystore, create_predefined_keys};
 use super::listen::{DEFAULT_ADDRESS, listen_address};
 use super::logs::Telemetry;
 use super::migration::CurrentMigration;
 use super::prepare::{AppliedSettings, PreparedConfig};
-use crate::api::{DrainSignal, PortApis, RouteSettingsTable};
+use super::restarts::RestartRecord;
+use crate::api::{ConfigSummary, DrainSignal, PortApis, RouteSettingsTable};
 use crate::audit::actor::AuditConsoleSettings;
 use crate::audit::{AuditLogSettings, AuditSink};
 use crate::authz::actor::AuthzActor;
@@ -71,6 +73,9 @@ pub struct Node {
     at_start: StartupSettings,
     applied: Published<AppliedSettings>,
     migration: CurrentMigration,
+    summary: Published<ConfigSummary>,
+    /// `None` for a standalone server, which has no data directory.
+    restarts: Option<RestartRecord>,
 }
 
 fn configured_address(prepared: &PreparedConfig) -> &str {
@@ -187,6 +192,8 @@ impl Node {
             ..(*applied).clone()
         });
         self.routes.publish(prepared.routes);
+        self.summary
+            .publish(after_reload(&self.summary.load(), prepared.summary));
         self.metrics.set_max_counted_keys(prepared.metric_keys);
         self.telemetry
             .configure(prepared.error_levels, prepared.format);
@@ -267,6 +274,7 @@ impl Node {
     /// flushes the logs.
     pub async fn shut_down(self) {
         self.draining.begin();
+        let has_failed = self.deaths.borrow().is_some();
         let (reply, drained) = oneshot::channel();
         if self.ingress.try_send(Drain { reply }).is_ok() {
             let limit = SHUTDOWN_GRACE + Duration::from_secs(1);
@@ -276,6 +284,9 @@ impl Node {
         self.migration.stop().await;
         let closed = gateway::actor::close(&self.gateway_actor, &self.gateway);
         let _ = tokio::time::timeout(SHUTDOWN_GRACE, closed).await;
+        if let Some(restarts) = self.restarts.filter(|_| !has_failed) {
+            restarts.record_shutdown().await;
+        }
         if let Some(cluster) = self.cluster {
             cluster.report_key_uses(self.cache.uses()).await;
             cluster.stop().await;

@@ -28,14 +28,15 @@ use super::pre_vote::{Electorate, PreVoteOutcome, pre_vote_timeout};
 use super::view::QuorumContactTracker;
 use crate::base::backoff::random_up_to;
 use crate::base::clock::{SystemClock, Timestamp};
-use crate::base::limits::LEADER_QUORUM_TIMEOUT;
+use crate::base::limits::{LEADER_QUORUM_TIMEOUT, PAUSE_MIN};
+use crate::base::recent_events::RecentEvents;
 use crate::storage::{LogId, Member, NodeId, Vote, WriteDelay};
 
 /// Placeholder node ID, lower than the ID of every real node.
 const PLACEHOLDER_NODE_ID: NodeId = 0;
 
 /// A series of pre-votes (trial elections) in which no majority of the voters responded.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct FailedPreVoteStreak {
     turnout: RespondingVoterCount,
     last: Instant,
@@ -77,6 +78,8 @@ struct Inner {
     is_retired: AtomicBool,
     /// Whether this node has campaigned since it started.
     has_campaigned: AtomicBool,
+    /// When this process resumed after it had not run for a while.
+    resumptions: RecentEvents,
 }
 
 /// Result of one iteration of the election loop.
@@ -110,6 +113,7 @@ impl CampaignController {
             is_barred: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             has_campaigned: AtomicBool::new(false),
+            resumptions: RecentEvents::default(),
         }))
     }
 
@@ -129,7 +133,7 @@ impl CampaignController {
     /// Returns the number of responding voters if a majority has been unreachable for longer than `limit`, or `None`
     /// otherwise.
     pub(super) fn quorum_lost_for(&self, limit: Duration) -> Option<RespondingVoterCount> {
-        let alone = (*self.quorum_loss())?;
+        let alone = self.quorum_loss().clone()?;
         let is_heard = self.time_since_leader_contact() < self.0.timing.lease;
         (!is_heard && alone.time > limit).then_some(alone.turnout)
     }
@@ -145,7 +149,9 @@ impl CampaignController {
         // Cap the time that is counted for one pre-vote. A longer interval means that the process was suspended.
         let longest = pre_vote_timeout(lease) + lease * 2;
         let mut alone = self.quorum_loss();
-        let (time, last) = alone.map_or((Duration::ZERO, began), |alone| (alone.time, alone.last));
+        let (time, last) = alone
+            .as_ref()
+            .map_or((Duration::ZERO, began), |alone| (alone.time, alone.last));
         *alone = Some(FailedPreVoteStreak {
             turnout,
             last: now,
@@ -243,7 +249,11 @@ impl CampaignController {
                 // time.
                 ElectionStep::Stands => lease + random_up_to(lease),
             };
-            tokio::time::sleep(pause).await;
+            let due = Instant::now() + pause;
+            tokio::time::sleep_until(due).await;
+            if due.elapsed() >= PAUSE_MIN {
+                self.0.resumptions.record(());
+            }
         }
     }
 
@@ -310,8 +320,8 @@ impl CampaignController {
         let outcome = electorate
             .run_pre_vote(&*self.0.peers, last_log_id, lease, refusals)
             .await;
-        match outcome {
-            PreVoteOutcome::Alone(turnout) => self.record_no_quorum(turnout, began),
+        match &outcome {
+            PreVoteOutcome::Alone(turnout) => self.record_no_quorum(turnout.clone(), began),
             PreVoteOutcome::Won | PreVoteOutcome::Refused => self.record_quorum(),
         }
         if outcome != PreVoteOutcome::Won {
@@ -322,7 +332,13 @@ impl CampaignController {
         if !self.is_election_due(vote).await {
             return ElectionStep::Wait(lease / 4);
         }
-        tracing::debug!("no contact with a leader, starting an election");
+        match self.0.heard.age() {
+            Some(silence) if vote.is_committed() => tracing::info!(
+                "starting an election: no message from the leader for {} ms",
+                silence.as_millis()
+            ),
+            _ => tracing::debug!("no contact with a leader, starting an election"),
+        }
         self.campaign().await;
         // Wait until the vote is stored, because the requests are only sent afterwards.
         self.stored_vote().await;
@@ -398,6 +414,9 @@ impl CampaignController {
         let reason = match self.is_retired() {
             true => "this node does not serve",
             false if is_alone || unanswered < limit => return,
+            false if !self.0.resumptions.within(limit).is_empty() => {
+                "this process did not run for a while"
+            }
             false => "no response from a majority of the voters",
         };
         tracing::warn!("stepping down as leader: {reason}");

@@ -7,19 +7,23 @@ use crate::machine::codec::CodecError;
 use crate::machine::{Outcome, Rejection};
 
 /// How many voters respond to this node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RespondingVoterCount {
     /// Number of voters that respond, including this node.
     pub answering: usize,
-    /// Total number of voters.
-    pub voters: usize,
+    /// Names of the voters that don't respond.
+    pub missing: Vec<String>,
 }
 
 impl fmt::Display for RespondingVoterCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { answering, voters } = self;
+        let Self { answering, missing } = self;
+        let (voters, missing) = (answering + missing.len(), missing.join(", "));
         let verb = if *answering == 1 { "answers" } else { "answer" };
-        write!(f, "{answering} of {voters} members {verb}")
+        write!(
+            f,
+            "{answering} of {voters} members {verb} (missing: {missing})"
+        )
     }
 }
 

@@ -18,9 +18,11 @@ use super::keystore_probe::ProbeHandler;
 use super::levels::FeatureLevelTracker;
 use super::log_divergence::LeaderRejectionTracker;
 use super::log_loss::LogLossTracker;
+use super::member_probes::RoundTrips;
 use super::member_settings::LastReports;
 use super::peers::{NodeDescription, PeerClient};
 use super::query_batcher::QueryBatcher;
+use super::reports::ReportSource;
 use super::retry::LeaderRetryPolicy;
 use super::root_key_request::{KeyShareRequestHandler, RootKeyRequestHandler};
 use super::settings::Settings;
@@ -30,11 +32,12 @@ use super::transport::tls::ClusterTls;
 use super::used_root_keys::UsedRootKeys;
 use super::view::{ClusterView, QuorumContactTracker, ReportedMemberStatus};
 use super::withdrawals::Checkpoints;
+use crate::base::duration::display_seconds;
 use crate::base::limits::BARRIER_TIMEOUT;
 use crate::base::phase::Phase;
 use crate::base::published::Published;
 use crate::crypto::at_rest::RootKeyId;
-use crate::machine::{PolicyChanges, State, VersionChanges};
+use crate::machine::{KeyLocation, PolicyChanges, State, VersionChanges};
 use crate::storage::{DbError, LogId, NodeId, StorageHandle, TypeConfig};
 
 pub(super) type Raft = openraft::Raft<TypeConfig>;
@@ -85,6 +88,7 @@ pub(super) struct RaftShared {
     pub(super) last_reports: LastReports,
     /// This node's part in writing scheduled snapshot files.
     pub(super) backup_status: Published<Option<BackupStatus>>,
+    pub(super) round_trips: Published<RoundTrips>,
     pub(super) checkpoints: Checkpoints,
 }
 
@@ -93,6 +97,8 @@ pub(super) struct RaftShared {
 pub(super) struct NodeCallbacks {
     /// Returns this node's readiness.
     phase: OnceLock<Box<dyn Fn() -> Phase + Send + Sync>>,
+    /// Returns the facts about this node for a diagnosis.
+    pub(super) report: OnceLock<ReportSource>,
     /// Handles probes with which other nodes check that this node uses the same external keystore.
     pub(super) keystore_probe: OnceLock<ProbeHandler>,
     /// Returns a root key to a restarted member that previously held it.
@@ -308,6 +314,23 @@ impl RaftHandle {
         self.is_removed() || age.is_none_or(|age| age > self.shared.settings.stale_reads_max)
     }
 
+    /// Returns the time until this node stops serving keys. Returns `None` if it has a quorum or has never had one, or if
+    /// the keys are in an external keystore.
+    pub fn reads_left(&self) -> Option<Duration> {
+        let (age, settings) = (self.contact_age()?, self.settings());
+        let needs_quorum = self.with_state(State::key_location) != KeyLocation::Elsewhere;
+        (needs_quorum && age > settings.election_timeout_max())
+            .then(|| settings.stale_reads_max.saturating_sub(age))
+    }
+
+    /// Describes when this node will stop serving keys. Returns `None` if that is not ahead.
+    pub fn read_deadline_warning(&self) -> Option<String> {
+        let left = display_seconds(self.reads_left().filter(|_| !self.is_stale())?.as_secs());
+        Some(format!(
+            "this node is not in sync with a quorum, and stops serving keys in {left} (`cluster.stale_reads`)"
+        ))
+    }
+
     /// Waits until this node has applied every change that any node acknowledged before this call. Afterwards, a record
     /// that is missing locally doesn't exist.
     ///
@@ -339,6 +362,10 @@ impl RaftShared {
         let is_alone = heard.is_none_or(|age| age > self.settings.election_timeout_max());
         match (&view.leader, is_alone) {
             (None, _) => ClusterError::NoLeader,
+            // A follower with a full disk accepts no entries, so it can't catch up even though there is a quorum.
+            (Some(_), true) if self.storage.is_nearly_full() && !view.is_leader() => {
+                ClusterError::DiskFull(self.settings.name.clone())
+            }
             (Some(_), true) => ClusterError::NoQuorum,
             (Some(_), false) => ClusterError::TimedOut,
         }

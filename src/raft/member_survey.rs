@@ -5,6 +5,8 @@
 //! a root key rotation, a restore, a purge, raising the feature level, and a disaster recovery. Each step decides by
 //! itself what a member's silence means.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 
 use super::error::ClusterError;
@@ -43,12 +45,17 @@ pub(super) enum MemberResponse {
 }
 
 impl MemberResponse {
-    /// Queries `member`, and repeats failed calls until there have been `attempts` calls.
-    async fn query(peers: &dyn PeerClient, member: &MemberView, attempts: u32) -> Self {
+    /// Queries `member`, and repeats failed calls until there have been `attempts` calls. Each call may take `timeout`.
+    pub(super) async fn query(
+        peers: &dyn PeerClient,
+        member: &MemberView,
+        attempts: u32,
+        timeout: Duration,
+    ) -> Self {
         let address = &member.member.cluster_address;
         let mut reason = String::new();
         for _ in 0..attempts {
-            reason = match peers.describe(address, DESCRIBE_TIMEOUT).await {
+            reason = match peers.describe(address, timeout).await {
                 Ok(status) if status.id == member.id => return Self::Present(Box::new(status)),
                 Ok(_) => {
                     return Self::Absent(format!(
@@ -57,7 +64,7 @@ impl MemberResponse {
                 }
                 Err(ClusterError::Excluded) => return Self::Excludes,
                 Err(ClusterError::LeaderUnreachable(reason)) => reason,
-                Err(ClusterError::TimedOut) => format!("no response within {DESCRIBE_TIMEOUT:?}"),
+                Err(ClusterError::TimedOut) => format!("no response within {timeout:?}"),
                 Err(error) => error.to_string(),
             };
         }
@@ -101,7 +108,7 @@ impl MemberSurvey {
         attempts: u32,
     ) -> Self {
         let queries = members.into_iter().map(|member| async move {
-            let response = MemberResponse::query(peers, &member, attempts).await;
+            let response = MemberResponse::query(peers, &member, attempts, DESCRIBE_TIMEOUT).await;
             (member, response)
         });
         Self {

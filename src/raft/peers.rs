@@ -16,6 +16,7 @@ use crate::crypto::at_rest::{ClusterId, Epoch, RootKeyId};
 use crate::machine::Command;
 use crate::machine::level::Level;
 use crate::storage::{LogId, Member, NodeId};
+use crate::wire::diagnosis::{NodeReport, ReportScope};
 
 /// Future returned by a call to another node.
 pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -100,6 +101,16 @@ pub(crate) trait PeerClient: Send + Sync + 'static {
         member: &'a Member,
         timeout: Duration,
     ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>>;
+
+    /// Requests the facts about the member `node` for a diagnosis. Returns `None` if the member doesn't respond, is
+    /// starting or stopping, or runs an older release.
+    fn report<'a>(
+        &'a self,
+        node: NodeId,
+        member: &'a Member,
+        scope: ReportScope,
+        timeout: Duration,
+    ) -> PeerFuture<'a, Option<NodeReport>>;
 
     /// Forwards `command` to `leader`, which writes it to the log.
     fn propose<'a>(

@@ -37,7 +37,7 @@ pub(crate) struct PreVoteReply {
 }
 
 /// Result of a pre-vote (trial election).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum PreVoteOutcome {
     /// A majority would vote for this node.
     Won,
@@ -127,13 +127,16 @@ impl Electorate {
     }
 
     fn failure_outcome(&self, answering: &BTreeSet<NodeId>) -> PreVoteOutcome {
-        match self.is_majority(answering) {
-            true => PreVoteOutcome::Refused,
-            false => PreVoteOutcome::Alone(RespondingVoterCount {
-                answering: answering.len(),
-                voters: self.others.len() + 1,
-            }),
+        if self.is_majority(answering) {
+            return PreVoteOutcome::Refused;
         }
+        let silent = self.others.iter().filter(|(id, _)| !answering.contains(id));
+        let mut missing = Vec::from_iter(silent.map(|(_, member)| member.name.clone()));
+        missing.sort();
+        PreVoteOutcome::Alone(RespondingVoterCount {
+            answering: answering.len(),
+            missing,
+        })
     }
 
     fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
@@ -175,10 +178,14 @@ mod tests {
     #[test]
     fn a_voter_that_refuses_counts_as_reachable() {
         let mut three = electorate(&[&[1, 2, 3]]);
-        three.others = vec![(2, Member::default()), (3, Member::default())];
+        let named = |name: &str| Member {
+            name: name.to_owned(),
+            ..Member::default()
+        };
+        three.others = vec![(2, named("node2")), (3, named("node3"))];
         let alone = PreVoteOutcome::Alone(RespondingVoterCount {
             answering: 1,
-            voters: 3,
+            missing: vec!["node2".to_owned(), "node3".to_owned()],
         });
         assert_eq!(three.failure_outcome(&BTreeSet::from([1])), alone);
         assert_eq!(

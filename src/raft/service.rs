@@ -16,6 +16,7 @@ use crate::base::version::VERSION;
 use crate::crypto::at_rest::RootKeyId;
 use crate::machine::Command;
 use crate::storage::{LogId, Member, NodeId};
+use crate::wire::diagnosis::{NodeReport, ReportScope};
 
 impl ControlRpc for RaftHandle {
     fn describe(&self) -> RpcFuture<'_, NodeDescription> {
@@ -50,6 +51,10 @@ impl ControlRpc for RaftHandle {
                 backups: **self.shared.backup_status.load(),
             }
         })
+    }
+
+    fn report(&self, scope: ReportScope) -> Option<NodeReport> {
+        self.shared.callbacks.report.get()?(scope)
     }
 
     fn record_duplicate(&self, name: &str) {

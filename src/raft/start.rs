@@ -21,6 +21,7 @@ use super::leadership_transfer::transfer_leadership;
 use super::levels::{FeatureLevelTracker, manage_feature_level};
 use super::log_divergence::LeaderRejectionTracker;
 use super::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
+use super::member_probes::RoundTrips;
 use super::member_settings::LastReports;
 use super::old_records::remove_old_records;
 use super::peers::PeerClient;
@@ -275,6 +276,7 @@ impl ClusterNode {
             duplicates: DuplicateClusters::default(),
             last_reports: LastReports::default(),
             backup_status: Published::new(None),
+            round_trips: Published::new(RoundTrips::default()),
             checkpoints: Checkpoints::default(),
         };
         let raft_handle = RaftHandle {

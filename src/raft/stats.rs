@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use super::handle::RaftHandle;
 use super::view::ClusterView;
+use crate::base::recent_events::RecentEvents;
+use crate::machine::{KeyLocation, State};
 use crate::storage::{Member, NodeId};
 use crate::telemetry::metrics::ClusterStats;
 use crate::telemetry::metrics::histogram::{COUNT, Histogram, LATENCY};
@@ -20,6 +22,8 @@ pub(super) struct RaftStats {
     pub(super) waiting: AtomicUsize,
     elections: AtomicU64,
     leader_changes: AtomicU64,
+    /// Name of the former leader, for each recent leader change.
+    pub(super) former_leaders: RecentEvents<String>,
 }
 
 impl RaftStats {
@@ -31,6 +35,7 @@ impl RaftStats {
             waiting: AtomicUsize::new(0),
             elections: AtomicU64::new(0),
             leader_changes: AtomicU64::new(0),
+            former_leaders: RecentEvents::default(),
         }
     }
 
@@ -50,6 +55,7 @@ impl RaftStats {
         }
         let (_, former) = last_leader.replace(leader.clone())?;
         self.leader_changes.fetch_add(1, Ordering::Relaxed);
+        self.former_leaders.record(former.name.clone());
         Some(former)
     }
 }
@@ -88,6 +94,8 @@ impl RaftHandle {
             ],
             batches: counted.batches.view(),
             keys: self.with_state(|state| state.counts().keys) as u64,
+            stores_keys: self.with_state(State::key_location) == KeyLocation::InCluster,
+            reads_left: self.reads_left(),
             // The caller overrides this value with the actual root key status.
             has_root_keys: true,
             storage: shared.storage.metrics(),

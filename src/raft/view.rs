@@ -160,6 +160,13 @@ impl ClusterView {
             .find(|member| member.member.name == name)
     }
 
+    /// Returns all members except this node.
+    pub fn other_members(&self) -> impl Iterator<Item = &MemberView> {
+        self.members
+            .iter()
+            .filter(|member| member.id != self.node_id)
+    }
+
     /// Returns the voters.
     pub fn voters(&self) -> impl Iterator<Item = &MemberView> {
         self.members.iter().filter(|member| member.is_voter)

@@ -346,7 +346,9 @@ impl StorageHandle {
     /// [`DbError`] if [`Self::read_disk_stats`] fails.
     pub fn measure_free_space(&self) -> Result<(), DbError> {
         let figures = self.read_disk_stats()?;
-        self.disk.space().record_measurement(figures);
+        self.disk
+            .space()
+            .record_measurement(self.directory(), figures);
         Ok(())
     }
 
@@ -361,6 +363,8 @@ impl StorageHandle {
             snapshot_bytes: seen.snapshot_bytes,
             database_bytes: seen.database_bytes,
             free_bytes: seen.free_bytes,
+            needed_bytes: seen.needed_bytes(),
+            slow_fsyncs: counted.slow_syncs(),
             is_nearly_full: self.is_nearly_full(),
         }
     }

@@ -4,10 +4,10 @@
 //! writes that can't be rejected: votes, membership changes, entries that the leader sends before it learns of the full
 //! disk, and a Raft snapshot with a second copy of the state.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::stats::DiskStats;
-use crate::base::limits::DISK_FREE_BYTES_MIN;
 use crate::base::published::Published;
 
 /// Result of the last measurement of disk space.
@@ -33,21 +33,17 @@ impl DiskSpace {
         self.is_nearly_full.load(Ordering::Relaxed)
     }
 
-    /// Stores a measurement, and logs when the disk becomes nearly full or recovers.
-    pub(super) fn record_measurement(&self, figures: DiskStats) {
-        let DiskStats {
-            free_bytes,
-            database_bytes,
-            ..
-        } = figures;
+    /// Stores a measurement of the disk with `directory`, and logs when the disk becomes nearly full or recovers.
+    pub(super) fn record_measurement(&self, directory: &Path, figures: DiskStats) {
         self.seen.publish(figures);
-        let needed = DISK_FREE_BYTES_MIN.saturating_add(database_bytes);
+        let (free_bytes, needed) = (figures.free_bytes, figures.needed_bytes());
         let is_nearly_full = free_bytes < needed;
         let was_nearly_full = self.is_nearly_full.swap(is_nearly_full, Ordering::Relaxed);
         match (was_nearly_full, is_nearly_full) {
             (false, true) => tracing::error!(
                 free_bytes,
                 needed_bytes = needed,
+                path = %directory.display(),
                 "disk space low; rejecting writes until space is freed"
             ),
             (true, false) => {
@@ -61,6 +57,7 @@ impl DiskSpace {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::limits::DISK_FREE_BYTES_MIN;
 
     #[test]
     fn a_disk_is_nearly_full_until_a_second_copy_of_the_database_fits() {
@@ -73,11 +70,14 @@ mod tests {
             (DISK_FREE_BYTES_MIN + 1, 1, false),
             (u64::MAX - 1, u64::MAX, true),
         ] {
-            space.record_measurement(DiskStats {
-                free_bytes: free,
-                database_bytes: database,
-                ..DiskStats::default()
-            });
+            space.record_measurement(
+                Path::new("data"),
+                DiskStats {
+                    free_bytes: free,
+                    database_bytes: database,
+                    ..DiskStats::default()
+                },
+            );
             assert_eq!(space.is_nearly_full(), is_nearly_full, "{free} {database}");
         }
     }

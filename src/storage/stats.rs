@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::base::limits::{DISK_FREE_BYTES_MIN, SLOW_FSYNC};
 use crate::telemetry::metrics::histogram::{Histogram, LATENCY};
 
 /// Metrics for fsyncs and for writing Raft snapshots.
@@ -13,6 +14,8 @@ pub(super) struct DiskMetrics {
     sync_us_total: AtomicU64,
     sync_us_last: AtomicU64,
     sync_us_max: AtomicU64,
+    /// One bit for each of the last 64 fsyncs, which is set if the fsync was slow.
+    slow_syncs: AtomicU64,
 }
 
 /// Storage statistics at one point in time.
@@ -36,6 +39,13 @@ pub struct DiskStats {
     pub free_bytes: u64,
 }
 
+impl DiskStats {
+    /// Returns the free space below which optional writes are rejected.
+    pub(super) fn needed_bytes(&self) -> u64 {
+        DISK_FREE_BYTES_MIN.saturating_add(self.database_bytes)
+    }
+}
+
 impl DiskMetrics {
     pub(super) fn new() -> Self {
         Self {
@@ -45,6 +55,7 @@ impl DiskMetrics {
             sync_us_total: AtomicU64::new(0),
             sync_us_last: AtomicU64::new(0),
             sync_us_max: AtomicU64::new(0),
+            slow_syncs: AtomicU64::new(0),
         }
     }
 
@@ -58,9 +69,17 @@ impl DiskMetrics {
         &self.snapshot_times
     }
 
+    /// Returns the number of slow fsyncs among the last 64.
+    pub(super) fn slow_syncs(&self) -> u32 {
+        self.slow_syncs.load(Ordering::Relaxed).count_ones()
+    }
+
     /// Counts an fsync. Called by one thread only.
     pub(super) fn record_sync(&self, took: Duration) {
         self.sync_times.observe_time(took);
+        let earlier = self.slow_syncs.load(Ordering::Relaxed) << 1;
+        self.slow_syncs
+            .store(earlier | u64::from(took > SLOW_FSYNC), Ordering::Relaxed);
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.sync_us_total.fetch_add(took, Ordering::Relaxed);
@@ -78,5 +97,18 @@ impl DiskMetrics {
             sync_time_max: duration(&self.sync_us_max),
             ..DiskStats::default()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_fsyncs_count_until_64_later_ones_have_followed() {
+        let metrics = DiskMetrics::new();
+        (0..3).for_each(|_| metrics.record_sync(2 * SLOW_FSYNC));
+        (0..62).for_each(|_| metrics.record_sync(SLOW_FSYNC));
+        assert_eq!(metrics.slow_syncs(), 2);
     }
 }

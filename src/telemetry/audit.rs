@@ -14,6 +14,7 @@ pub struct AuditMetrics {
     lost: IntCounter,
     refused: IntCounter,
     syslog_lost: IntCounter,
+    foreign_changes: IntCounter,
     writable: IntGauge,
     write_time: Histogram,
 }
@@ -42,6 +43,11 @@ impl AuditMetrics {
                 registry,
                 "kes_audit_syslog_lost",
                 "Number of lines of the audit file that were not sent to the syslog server.",
+            )?,
+            foreign_changes: counter(
+                registry,
+                "kes_audit_foreign_changes",
+                "Number of times another process changed, replaced or deleted the audit file.",
             )?,
             writable: gauge(
                 registry,
@@ -75,6 +81,11 @@ impl AuditMetrics {
     /// Counts lines that were not sent to the syslog server.
     pub fn count_syslog_lost(&self, lines: u64) {
         self.syslog_lost.inc_by(lines);
+    }
+
+    /// Counts that another process has changed, replaced or deleted the audit log.
+    pub fn count_foreign_change(&self) {
+        self.foreign_changes.inc();
     }
 
     /// Sets whether the audit log is writable.

@@ -21,11 +21,16 @@ use super::slog::{Format, Record, Severity};
 use super::traces::TracingState;
 use crate::base::clock::Timestamp;
 use crate::base::limits::{LOG_SUBSCRIBER_QUEUE, LOG_SUBSCRIBERS_MAX};
+use crate::base::printable::truncate;
 use crate::base::published::Published;
+use crate::base::recent_events::RecentEvents;
 
 const MODULE: &str = "module";
 const REQUEST_ID: &str = "req.id";
 const TRACE_ID: &str = "trace.id";
+
+/// Maximum length of a line that is kept for support bundles.
+const KEPT_LINE_BYTES_MAX: usize = 1024;
 
 /// The error log of the process, shared by all clones.
 #[derive(Clone)]
@@ -38,6 +43,8 @@ struct Shared {
     console: Console,
     subscribers: broadcast::Sender<Arc<str>>,
     events: AtomicU64,
+    /// The latest lines, for support bundles.
+    latest: RecentEvents<String>,
 }
 
 impl ErrorLog {
@@ -53,6 +60,7 @@ impl ErrorLog {
             console,
             subscribers,
             events: AtomicU64::new(0),
+            latest: RecentEvents::default(),
         }))
     }
 
@@ -100,6 +108,11 @@ impl ErrorLog {
         self.0.events.load(Ordering::Relaxed)
     }
 
+    /// Returns the latest lines in the text format, oldest first.
+    pub fn latest_lines(&self) -> String {
+        self.0.latest.within(std::time::Duration::MAX).concat()
+    }
+
     /// Subscribes to new error log lines. Returns `None` if there are too many subscribers.
     pub fn subscribe(&self) -> Option<broadcast::Receiver<Arc<str>>> {
         (self.0.subscribers.receiver_count() < LOG_SUBSCRIBERS_MAX)
@@ -109,6 +122,9 @@ impl ErrorLog {
     fn write(&self, record: &Record) {
         self.0.events.fetch_add(1, Ordering::Relaxed);
         let text = record.to_text();
+        self.0
+            .latest
+            .record(format!("{}\n", truncate(&text, KEPT_LINE_BYTES_MAX)));
         if self.0.subscribers.receiver_count() > 0 {
             // Ignore the error: the last subscriber has just disconnected.
             let _ = self.0.subscribers.send(Arc::from(text.as_str()));

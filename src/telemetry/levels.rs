@@ -34,8 +34,8 @@ fn module_of(folder: &str) -> &str {
     match folder {
         "access" | "keys" => "api",
         "cluster" | "migration" => "gateway",
-        // This folder implements a command and logs nothing.
-        "kubernetes_kms" => "cli",
+        // These folders implement commands and log nothing.
+        "diagnosis" | "kubernetes_kms" => "cli",
         folder => folder,
     }
 }

@@ -35,8 +35,10 @@ use tls::TlsMetrics;
 
 use super::audit::AuditMetrics;
 use super::keystore::{KeystoreMetrics, KeystoreStats};
+use super::pauses::Pauses;
 use super::process::{ProcessStats, Uptime, processors, usable_processors};
 use super::traces::SpanCounters;
+use crate::base::clock::Timestamp;
 use crate::base::phase::Phase;
 use crate::base::version::VERSION;
 
@@ -61,6 +63,7 @@ pub struct Metrics {
     requests: RequestMetrics,
     tls: TlsMetrics,
     key_uses: KeyUseCounters,
+    pauses: Pauses,
     /// Counters of successful and of failed metric exports.
     exports: [IntCounter; 2],
 }
@@ -72,6 +75,8 @@ pub struct NodeStats {
     pub phase: Phase,
     /// Number of records written to the error log.
     pub error_events: u64,
+    /// Number of problems that clients had, by cause.
+    pub client_problems: Vec<(&'static str, u64)>,
     /// Statistics of the keystore and the cache.
     pub keystore: KeystoreStats,
     /// Number of audit events waiting to be written.
@@ -140,6 +145,7 @@ impl Metrics {
             requests: RequestMetrics::new(routes),
             tls: TlsMetrics::new(),
             key_uses: KeyUseCounters::new(),
+            pauses: Pauses::default(),
             exports: export::counters(&registry)?,
             registry,
             uptime,
@@ -219,6 +225,16 @@ impl Metrics {
         self.tls.set_expiry(seconds);
     }
 
+    /// Returns the Unix time at which the server certificate expires, or `None` if it is unknown.
+    pub fn certificate_expiry(&self) -> Option<i64> {
+        self.tls.expiry()
+    }
+
+    /// Returns the times for which this process didn't run.
+    pub fn pauses(&self) -> &Pauses {
+        &self.pauses
+    }
+
     /// Counts an audit event.
     pub fn count_audit_event(&self) {
         self.audit_events.inc();
@@ -280,6 +296,21 @@ impl Metrics {
             },
         );
         process.add_to(&mut families);
+        self.pauses.add_to(&mut families);
+        families.gauge(
+            "kes_clock_seconds",
+            "Time on the clock of the server, in seconds since 1970.",
+            Timestamp::now().seconds as f64,
+        );
+        families.counters(
+            "kes_client_problems_total",
+            "Number of requests and connections with a problem of the client, by cause.",
+            |family| {
+                for (cause, count) in &figures.client_problems {
+                    family.add(&[("cause", cause)], *count as f64);
+                }
+            },
+        );
         families.gauges(
             "kes_build_info",
             "The version of the server, as a label.",

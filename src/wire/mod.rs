@@ -6,6 +6,7 @@
 pub mod aws_kms;
 pub mod aws_secrets;
 pub mod cluster;
+pub mod diagnosis;
 pub mod error;
 pub mod go_json;
 pub mod identity;

@@ -61,6 +61,12 @@ pub struct StatusResponse {
     /// `draining`, `disk full`, `keystore unreachable`, `keystore unavailable` or `overloaded`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub phase: String,
+    /// Further reasons why the server can't serve requests, as names of phases. Only sent to authorized clients.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub other_phases: Vec<String>,
+    /// When the server certificate expires, in RFC 3339 format. Only sent to authorized clients.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub certificate_expires: String,
     /// Cluster node status. Only sent to authorized clients, and not by MinIO KES.
     #[serde(
         skip_serializing_if = "Option::is_none",
@@ -206,6 +212,8 @@ mod tests {
 
     fn status() -> StatusResponse {
         StatusResponse {
+            other_phases: Vec::new(),
+            certificate_expires: String::new(),
             version: "2025-03-12T09-35-18Z".to_owned(),
             os: "linux".to_owned(),
             arch: "amd64".to_owned(),

@@ -5,6 +5,7 @@
 
 mod audit;
 mod completion;
+mod diagnose;
 mod flags;
 mod identity;
 mod key;
@@ -24,6 +25,7 @@ use clap::{Parser, Subcommand};
 use super::cluster::args::ClusterCommand;
 pub(super) use audit::{AuditCommand, AuditKeyArgs, AuditVerifyArgs};
 pub(super) use completion::{CompletionArgs, Shell};
+pub(super) use diagnose::DiagnoseArgs;
 pub(super) use flags::{
     ColorFlag, DescribeArgs, EnclaveFlag, InsecureFlag, ListArgs, NamesArgs, WatchFlag, When,
     parse_bool,
@@ -111,6 +113,8 @@ pub(super) enum Command {
     },
     Log(LogArgs),
     Status(StatusArgs),
+    #[command(override_usage = "kes diagnose [options]")]
+    Diagnose(DiagnoseArgs),
     Metric(MetricArgs),
     Migrate(MigrateArgs),
     KubernetesKms(KubernetesKmsArgs),

@@ -4,12 +4,14 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::args::{ColorFlag, EnclaveFlag, InsecureFlag, WatchFlag};
+use crate::cli::args::{ColorFlag, DiagnoseArgs, EnclaveFlag, InsecureFlag, WatchFlag};
 
 /// The commands under `kes cluster`.
 #[derive(Subcommand)]
 pub(in crate::cli) enum ClusterCommand {
     Status(StatusArgs),
+    #[command(override_usage = "kes cluster diagnose [options]")]
+    Diagnose(DiagnoseArgs),
     Bootstrap(BootstrapArgs),
     Join(JoinArgs),
     Promote(PromoteArgs),

@@ -15,12 +15,13 @@ mod status;
 
 use std::path::Path;
 
+use super::args::DiagnoseArgs;
 use super::arguments::Arguments;
-use super::block_on;
 use super::connect::{self, ConnectionFlagOverrides};
 use super::failure::{Failure, OrFailure};
 use super::output::{Output, print_labeled_error, quote};
 use super::watch::watch;
+use super::{block_on, diagnose};
 use crate::client::{Client, ClientError};
 use crate::wire::cluster::JoinRequest;
 use args::{
@@ -41,6 +42,7 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), Failure> {
         Plan::NewJoinSecret(args) => join_secret::create(args),
         Plan::Recover(args) => recover::run(args),
         Plan::ShowSnapshot(args) => snapshot_show::run(args),
+        Plan::Diagnose(args) => block_on(diagnose::run("kes cluster diagnose", args)),
         Plan::Ask(flags, request) => block_on(server_request(flags, &request)),
     }
 }
@@ -95,6 +97,8 @@ enum Plan<'a> {
     Recover(&'a RecoverArgs),
     /// Lists the content of a snapshot file on this host.
     ShowSnapshot(&'a SnapshotShowArgs),
+    /// Collects facts from all given servers, and prints the findings.
+    Diagnose(&'a DiagnoseArgs),
     /// Sends a request to a server.
     Ask(&'a ServerConnectionFlags, Request<'a>),
 }
@@ -158,6 +162,7 @@ impl<'a> Plan<'a> {
                 Self::server_request("upgrade", &args.call, |_| Ok(Request::Upgrade))
             }
             ClusterCommand::Recover(args) => Ok(Self::Recover(args)),
+            ClusterCommand::Diagnose(args) => Ok(Self::Diagnose(args)),
             ClusterCommand::Unseal(args) => Ok(Self::Unseal(args)),
             ClusterCommand::Snapshot { command } => Self::from_snapshot_command(command),
             ClusterCommand::Migrate { command } => Self::from_migrate_command(command),

@@ -41,7 +41,9 @@ pub(super) fn failure_text(args: &StatusArgs, failure: &Failure) -> String {
 
 /// Formats the status as human-readable text. Colors don't change the text.
 fn status_text(output: &Output, status: &ClusterStatus) -> String {
+    let is_partly_full = status.health == ClusterHealth::DiskFull && has_quorum_with_space(status);
     let style = match status.health {
+        _ if is_partly_full => WARNING,
         ClusterHealth::Healthy => GOOD,
         ClusterHealth::Degraded | ClusterHealth::Restoring => WARNING,
         ClusterHealth::DiskFull
@@ -49,13 +51,29 @@ fn status_text(output: &Output, status: &ClusterStatus) -> String {
         | ClusterHealth::NotAMember
         | ClusterHealth::Unknown => BAD,
     };
-    let mut text = format!("{} {}\n", output.paint(style, "●"), status.health.as_str());
+    let extent = match is_partly_full {
+        true => " on a minority; the other members accept changes",
+        false => "",
+    };
+    let mut text = format!(
+        "{} {}{extent}\n",
+        output.paint(style, "●"),
+        status.health.as_str()
+    );
     text.push_str(&rows(output, &summary(status)));
     if !status.members.is_empty() {
         text.push('\n');
         text.push_str(&member_table(output, &status.members));
     }
     text
+}
+
+/// Returns whether a majority of the voters, including the leader, is reachable and has disk space.
+fn has_quorum_with_space(status: &ClusterStatus) -> bool {
+    let voters = status.members.iter().filter(|member| member.voter);
+    let (working, others): (Vec<_>, Vec<_>) =
+        voters.partition(|member| member.reachable && !member.disk_full);
+    working.len() > others.len() && working.iter().any(|member| member.name == status.leader)
 }
 
 fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
@@ -78,11 +96,13 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             ("Policies", status.policies.to_string()),
             ("Identities", status.identities.to_string()),
         ]);
-        rows.extend(
-            status
-                .level
-                .map(|level| ("Level", level_text(level, status))),
-        );
+        rows.push((
+            "Level",
+            match status.level {
+                Some(level) => level_text(level, status),
+                None => "unknown: this node runs an older release".to_owned(),
+            },
+        ));
         if !status.problem.is_empty() {
             rows.push(("Problem", status.problem.clone()));
         }

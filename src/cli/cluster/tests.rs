@@ -205,6 +205,7 @@ async fn the_status_is_printed_as_a_table() {
   Keys       3
   Policies   2
   Identities 1
+  Level      unknown: this node runs an older release
 
   Member Role    Voter Address             Version Applied Lag Health
   n1     leader  yes   n1.example.org:7374 v       42      0   ok
@@ -236,6 +237,20 @@ async fn the_status_says_why_a_member_is_unreachable() {
         text.contains("\n  No contact node-2: connection refused\n"),
         "{text}"
     );
+}
+
+#[tokio::test]
+async fn a_full_disk_is_an_outage_only_if_it_blocks_changes() {
+    let partly = "● disk full on a minority; the other members accept changes";
+    for (full, expected) in [("c", partly), ("a", "● disk full"), ("bc", "● disk full")] {
+        let members = ["a", "b", "c"].map(|name| {
+serde_json::json!({"name": name, "voter": true, "reachable": true, "disk_full": full.contains(name)})
+});
+        let status = serde_json::json!({"health": "disk full", "leader": "a", "members": members});
+        let server = Server::start(move |_, _| json(200, &status.to_string())).await;
+        let text = run_and_capture("kes cluster status", &server, &PIPE).await;
+        assert_eq!(text.expect("a status").lines().next(), Some(expected));
+    }
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 //! therefore don't matter, and even X.509 version 1 is accepted. The handshake signature is always verified against the
 //! key in the first certificate.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
@@ -14,6 +15,19 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use crate::crypto::certificate::spki_of;
 use crate::crypto::chain::{FallbackVerifier, Purpose};
+
+tokio::task_local! {
+    /// The client certificate that the current handshake has rejected.
+    static REJECTED: Cell<Option<CertificateDer<'static>>>;
+}
+
+/// Runs `handshake`, and also returns the client's certificate if it was rejected. The errors of rustls don't include it.
+pub(in crate::ingress) async fn with_rejected_certificate<T>(
+    handshake: impl Future<Output = T>,
+) -> (T, Option<CertificateDer<'static>>) {
+    let with_certificate = async { (handshake.await, REJECTED.with(Cell::take)) };
+    REJECTED.scope(Cell::new(None), with_certificate).await
+}
 
 /// Accepts a client certificate whose key the client holds.
 #[derive(Debug)]
@@ -54,10 +68,16 @@ impl ClientCertVerifier for ClientVerifier {
             return spki(end_entity).map(|_| ClientCertVerified::assertion());
         };
         let verified = webpki.verify_client_cert(end_entity, intermediates, now);
-        verified.or_else(|refusal| {
+        let verified = verified.or_else(|refusal| {
             fallback.verify_rejected(refusal, end_entity, intermediates, Purpose::Client, now)?;
             Ok(ClientCertVerified::assertion())
-        })
+        });
+        if verified.is_err() {
+            // Ignore the error: it occurs if the certificate is verified outside of a handshake.
+            let _ =
+                REJECTED.try_with(|rejected| rejected.set(Some(end_entity.clone().into_owned())));
+        }
+        verified
     }
 
     fn verify_tls12_signature(

@@ -62,7 +62,7 @@ fn errors_are_returned_and_logged_as_documented() {
     };
     let alone = RespondingVoterCount {
         answering: 1,
-        voters: 3,
+        missing: vec!["node2".to_owned(), "node3".to_owned()],
     };
     let cases: Vec<Case> = vec![
         (
@@ -215,8 +215,8 @@ fn errors_are_returned_and_logged_as_documented() {
                 cluster_unavailable(ClusterError::LostQuorum(alone)),
             ),
             503,
-            "cluster is temporarily unavailable: no quorum: 1 of 3 members answers",
-            Some("cluster: no quorum: 1 of 3 members answers"),
+            "cluster is temporarily unavailable: no quorum: 1 of 3 members answers (missing: node2, node3)",
+            Some("cluster: no quorum: 1 of 3 members answers (missing: node2, node3)"),
             None,
         ),
         (store(StoreCall::Get, refusal), 413, "too large", None, None),
@@ -274,4 +274,21 @@ async fn a_repeated_failure_cause_is_logged_once() {
         assert!(line.contains(" level=ERROR "), "{line}");
         assert!(line.contains(cause) && line.contains(request), "{line}");
     }
+}
+
+#[test]
+fn the_response_to_a_full_disk_names_the_node() {
+    let source = ClusterError::DiskFull("node2".to_owned()).into();
+    let error = store(
+        StoreCall::Create,
+        StoreError::Full {
+            store: "cluster",
+            source,
+        },
+    );
+    let (status, message) = error.status_and_message();
+    assert!(
+        status == 503 && message.ends_with("is nearly full (node 'node2')"),
+        "{message}"
+    );
 }

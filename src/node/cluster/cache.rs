@@ -1,7 +1,7 @@
 //! Keeps a node's key cache consistent with the cluster.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
@@ -49,6 +49,7 @@ impl RunningCluster {
         raft.register_key_cache_progress(index);
         let following = follow_changes(raft.clone(), cache.clone(), followed);
         drop(task::spawn(following));
+        drop(task::spawn(announce_read_deadline(raft.clone())));
         drop(task::spawn(follow_staleness(raft, gateway)));
         cache
     }
@@ -102,6 +103,22 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
     }
 }
 
+/// Logs when this node will stop serving keys, once for each loss of the quorum that outlasts an election.
+async fn announce_read_deadline(raft: RaftHandle) {
+    const LOGGED_AFTER: Duration = Duration::from_secs(5);
+    let mut is_logged = false;
+    loop {
+        tokio::time::sleep(STALENESS_INTERVAL).await;
+        let warning = raft
+            .read_deadline_warning()
+            .filter(|_| raft.contact_age() > Some(LOGGED_AFTER));
+        if let Some(warning) = warning.as_ref().filter(|_| !is_logged) {
+            tracing::warn!("{warning}; run 'kes cluster diagnose'");
+        }
+        is_logged = warning.is_some();
+    }
+}
+
 /// Invalidates the cache while this node can't reach a quorum, because it would miss key deletions.
 ///
 /// Keys stored in the cluster can't be reloaded during that time. Keys from an external keystore are reloaded
@@ -114,7 +131,7 @@ async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
         tokio::time::sleep(STALENESS_INTERVAL).await;
         let (is_stale, is_refusing) = (raft.is_stale(), raft.refuses_leader());
         if is_stale && !was_stale && !is_refusing {
-            tracing::warn!(
+            tracing::error!(
                 "quorum lost for longer than cluster.stale_reads; no longer serving cached keys"
             );
         }

@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use super::{Node, StartupSettings};
-use crate::api::{self, Api, Draining, PortApis, RouteSettingsTable};
+use crate::api::{self, Api, ConfigSummary, Draining, PortApis, RouteSettingsTable};
 use crate::audit::AuditSink;
 use crate::audit::actor::AuditConsoleSettings;
 use crate::authz::Authorizer;
@@ -33,10 +33,12 @@ use crate::node::listen::{self, listen_address};
 use crate::node::logs::Telemetry;
 use crate::node::migration::CurrentMigration;
 use crate::node::prepare::{AppliedSettings, PreparedConfig};
+use crate::node::restarts::RestartRecord;
 use crate::node::startup_server::{BlockedStartup, StartupServer};
 use crate::node::{audit_log, pulse};
 use crate::telemetry::metrics::{MetricExport, MetricExportSettings, Metrics};
 use crate::telemetry::process::usable_processors;
+use crate::wire::diagnosis::RestartHistory;
 
 /// The parts of a node that need no keystore. A node whose startup is blocked has them too.
 struct CommonParts {
@@ -45,6 +47,7 @@ struct CommonParts {
     metrics: Arc<Metrics>,
     routes: Published<RouteSettingsTable>,
     pulses: Vec<ThreadHeartbeat>,
+    summary: Published<ConfigSummary>,
 }
 
 impl CommonParts {
@@ -65,6 +68,8 @@ impl CommonParts {
             uptime: self.telemetry.uptime,
             draining,
             pulses: self.pulses.clone(),
+            config: self.summary.clone(),
+            restarts: RestartHistory::default(),
         }
     }
 }
@@ -143,6 +148,7 @@ impl Node {
             metrics,
             routes: Published::new(prepared.routes),
             pulses: pulse::start(),
+            summary: Published::new(prepared.summary),
         };
         creator.recorder.connect(common.audit.audit_log());
         let tls = Published::new(prepared.tls);
@@ -165,8 +171,10 @@ impl Node {
         drop(starting);
 
         let (authz, authorizer) = AuthzActor::start_with(prepared.policies, watch("authorization"));
+        let mut restarts = None;
         let mut policies = None;
         if let Some(cluster) = &cluster {
+            restarts = Some(RestartRecord::record_start(cluster.data_directory()).await);
             let watch = watch("cluster policy");
             policies = Some(cluster.follow_policies(&authz, &authorizer, watch).await?);
         }
@@ -188,6 +196,10 @@ impl Node {
             cluster: cluster.as_ref().map(RunningCluster::admin),
             key_holders: cluster.is_some().then_some(key_holders),
             policies,
+            restarts: restarts
+                .as_ref()
+                .map(|record| record.history.clone())
+                .unwrap_or_default(),
             ..common.context(authorizer, cache.clone(), draining_seen)
         });
 
@@ -220,6 +232,8 @@ impl Node {
             at_start,
             applied,
             migration,
+            summary: common.summary,
+            restarts,
         })
     }
 }
@@ -255,12 +269,15 @@ fn bind_other_addresses(
     Ok(Listeners { main, open })
 }
 
-/// Creates the node's metrics, with separate usage counters for up to `keys` keys.
+/// Creates the node's metrics, with separate usage counters for up to `keys` keys. Starts measuring pauses.
 fn create_metrics(telemetry: &Telemetry, keys: usize) -> Result<Arc<Metrics>, NodeError> {
     let metrics = Metrics::new(telemetry.uptime, api::measured_routes())?;
     metrics.register_span_counters(telemetry.traces.counters())?;
     metrics.set_max_counted_keys(keys);
-    Ok(Arc::new(metrics))
+    let metrics = Arc::new(metrics);
+    let watched = Arc::clone(&metrics);
+    drop(task::spawn(async move { watched.pauses().watch().await }));
+    Ok(metrics)
 }
 
 fn export_metrics(

@@ -135,6 +135,17 @@ impl Acceptor {
     }
 
     fn log_rejection(&mut self, address: SocketAddr, refused: &AcceptError) {
+        // A peer that closes the connection was not rejected. Usually it has stopped waiting for this node.
+        if let AcceptError::Handshake(error) = refused
+            && matches!(
+                error.kind(),
+                io::ErrorKind::UnexpectedEof
+                    | io::ErrorKind::ConnectionReset
+                    | io::ErrorKind::BrokenPipe
+            )
+        {
+            return tracing::debug!(%address, "a connection on the cluster port ended during the handshake");
+        }
         let now = Instant::now();
         let is_due = self
             .logged_at

@@ -39,6 +39,7 @@ use crate::raft::view::QuorumContactTracker;
 use crate::storage::{
     Contradiction, EntryFingerprint, LogId, Member, NodeId, StorageHandle, TypeConfig, Vote,
 };
+use crate::wire::diagnosis::{NodeReport, ReportScope};
 
 /// Future returned by an RPC handler.
 pub(in crate::raft) type RpcFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -47,6 +48,9 @@ pub(in crate::raft) type RpcFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Sen
 pub(in crate::raft) trait ControlRpc: Send + Sync + 'static {
     /// Returns this node's ID, addresses and status.
     fn describe(&self) -> RpcFuture<'_, NodeDescription>;
+    /// Returns the facts about this node for a diagnosis, or `None` while it is starting or stopping.
+    fn report(&self, scope: ReportScope) -> Option<NodeReport>;
+
     /// Records that the node `name` belongs to a second cluster with the same ID.
     fn record_duplicate(&self, name: &str);
     /// Checks whether this node uses the same external keystore as the caller.

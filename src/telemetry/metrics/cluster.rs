@@ -42,6 +42,10 @@ pub struct ClusterStats {
     pub keys: u64,
     /// Statistics of the scheduled snapshots, or `None` if this node has no schedule.
     pub backups: Option<BackupStats>,
+    /// Whether the cluster stores the keys itself, and uses no external keystore.
+    pub stores_keys: bool,
+    /// Time until this node stops serving keys. `None` if it has a quorum, or needs none to serve keys.
+    pub reads_left: Option<Duration>,
     /// Storage statistics.
     pub storage: StorageStats,
     /// Name and expiry (Unix time) of each certificate used between nodes.
@@ -94,6 +98,10 @@ pub struct StorageStats {
     pub database_bytes: u64,
     /// Free space on the file system of the data directory.
     pub free_bytes: u64,
+    /// Free space below which optional writes are rejected.
+    pub needed_bytes: u64,
+    /// Number of slow fsyncs among the last 64.
+    pub slow_fsyncs: u32,
     /// Whether the disk is so full that optional writes are rejected.
     pub is_nearly_full: bool,
 }
@@ -104,6 +112,7 @@ pub const ROLES: [&str; 5] = ["leader", "follower", "candidate", "learner", "sto
 impl ClusterStats {
     pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
         self.add_role_metrics(families);
+        self.add_key_availability(families);
         self.add_log(families);
         self.add_proposals(families);
         self.storage.add_to(families);
@@ -178,6 +187,23 @@ impl ClusterStats {
             "kes_raft_contact_age_seconds",
             "Seconds since the last contact with a quorum, -1 if there was none.",
             self.contact_age.map_or(-1.0, |age| age.as_secs_f64()),
+        );
+    }
+
+    fn add_key_availability(&self, families: &mut MetricFamilyBuilder) {
+        families.gauge(
+            "kes_cluster_stores_keys",
+            "1 if the cluster stores the keys and uses no external keystore, otherwise 0.",
+            f64::from(u8::from(self.stores_keys)),
+        );
+        families.gauges(
+            "kes_cluster_reads_left_seconds",
+            "Seconds until this node stops serving keys; only reported while it has no quorum.",
+            |family| {
+                if let Some(left) = self.reads_left {
+                    family.add(&[], left.as_secs_f64());
+                }
+            },
         );
     }
 

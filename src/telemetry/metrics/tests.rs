@@ -63,6 +63,8 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
         batches: HistogramView::empty(&COUNT),
         has_root_keys: true,
         keys: 7,
+        stores_keys: true,
+        reads_left: Some(Duration::from_secs(200)),
         storage: StorageStats {
             fsyncs: times.view(),
             snapshots: times.view(),
@@ -70,6 +72,8 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
             snapshot_bytes: 1000,
             database_bytes: 2000,
             free_bytes: 3000,
+            needed_bytes: 2500,
+            slow_fsyncs: 0,
             is_nearly_full: false,
         },
         certificates: vec![("cluster_node", 1_800_000_000)],
@@ -77,6 +81,7 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
     let figures = NodeStats {
         phase: Phase::Sealed,
         error_events: 3,
+        client_problems: vec![("removed_key", 1)],
         keystore: KeystoreStats {
             calls: vec![KeystoreCallStats {
                 operation: "get",

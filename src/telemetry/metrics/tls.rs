@@ -80,6 +80,10 @@ impl TlsMetrics {
         self.expiry.store(seconds, Ordering::Relaxed);
     }
 
+    pub(super) fn expiry(&self) -> Option<i64> {
+        Some(self.expiry.load(Ordering::Relaxed)).filter(|expiry| *expiry != NO_TIME)
+    }
+
     /// Adds the TLS metrics. `others` are the names and expiry times of the node's other certificates.
     pub(super) fn add_to(
         &self,
@@ -106,12 +110,11 @@ impl TlsMetrics {
             "Duration of successful TLS handshakes.",
             &self.times.view(),
         );
-        let own = self.expiry.load(Ordering::Relaxed);
         families.gauges(
             "kes_tls_certificate_expiry_timestamp_seconds",
             "When a certificate that this node presents expires, in seconds since 1970.",
             |family| {
-                let own = (own != NO_TIME).then_some(("server", own));
+                let own = self.expiry().map(|expiry| ("server", expiry));
                 for (certificate, expiry) in own.iter().chain(others) {
                     family.add(&[("certificate", certificate)], *expiry as f64);
                 }

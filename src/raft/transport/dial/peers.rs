@@ -19,11 +19,13 @@ use crate::raft::peers::{NodeDescription, PeerClient, PeerFuture};
 use crate::raft::pre_vote::PreVoteReply;
 use crate::raft::transport::channel::Connection;
 use crate::raft::transport::proto::describe_response::State;
+use crate::raft::transport::proto::report_request::Scope;
 use crate::raft::transport::refusal::{cluster_error, is_exclusion};
 use crate::raft::transport::root_keys::ids_from;
 use crate::raft::transport::traced::{call_span, inject_trace_context};
 use crate::raft::transport::{convert, proto};
 use crate::storage::{LogId, Member, NodeId};
+use crate::wire::diagnosis::{NodeReport, ReportScope};
 
 impl PeerClient for Dialer {
     fn describe<'a>(
@@ -52,6 +54,30 @@ impl PeerClient for Dialer {
             let answer = call.await.map_err(|error| cluster_error(&error))?;
             description(answer, node)
         })
+    }
+
+    fn report<'a>(
+        &'a self,
+        node: NodeId,
+        member: &'a Member,
+        scope: ReportScope,
+        timeout: Duration,
+    ) -> PeerFuture<'a, Option<NodeReport>> {
+        let scope = match scope {
+            ReportScope::Clock => Scope::Unspecified,
+            ReportScope::Facts => Scope::Facts,
+            ReportScope::Bundle => Scope::Bundle,
+        };
+        let request = request_with_timeout(
+            proto::ReportRequest {
+                scope: scope.into(),
+            },
+            timeout,
+        );
+        let call = self.control((node, member), timeout, |mut client| async move {
+            client.report(request).await
+        });
+        Box::pin(async move { serde_json::from_slice(&call.await.ok()?.json).ok() })
     }
 
     fn propose<'a>(

@@ -14,9 +14,11 @@ use crate::machine::{LoggedCommand, Reply, codec};
 use crate::raft::error::ClusterError;
 use crate::raft::membership::RemovalRequest;
 use crate::raft::transport::proto::control_service_server::ControlService;
+use crate::raft::transport::proto::report_request::Scope;
 use crate::raft::transport::refusal::excludes_caller;
 use crate::raft::transport::traced::server_span;
 use crate::raft::transport::{convert, probe, proto, root_keys};
+use crate::wire::diagnosis::ReportScope;
 
 #[tonic::async_trait]
 impl ControlService for NodeServer {
@@ -71,6 +73,28 @@ impl ControlService for NodeServer {
                 is_candidate: status.is_candidate,
                 is_writing: status.is_writing,
             }),
+        }))
+    }
+
+    async fn report(
+        &self,
+        request: Request<proto::ReportRequest>,
+    ) -> Result<Response<proto::ReportResponse>, Status> {
+        let peer = self.peer(&request)?;
+        self.ensure_member(peer.node)?;
+        let scope = match request.get_ref().scope() {
+            Scope::Unspecified => ReportScope::Clock,
+            Scope::Facts => ReportScope::Facts,
+            Scope::Bundle => ReportScope::Bundle,
+        };
+        if scope == ReportScope::Bundle {
+            // A join secret alone must not reveal this node's settings and log.
+            self.ensure_may_change_policies(&peer)?;
+        }
+        let report = self.control.report(scope);
+        let json = report.and_then(|report| serde_json::to_vec(&report).ok());
+        Ok(Response::new(proto::ReportResponse {
+            json: json.unwrap_or_default().into(),
         }))
     }
 

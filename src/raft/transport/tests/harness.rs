@@ -35,6 +35,7 @@ use crate::raft::view::QuorumContactTracker;
 use crate::storage::{
     DiskHooks, LogId, Member, NodeId, NoopDiskHooks, Storage, StorageHandle, TypeConfig,
 };
+use crate::wire::diagnosis::{NodeReport, ReportScope};
 
 /// Timeout that is longer than any step of a test may take.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -125,6 +126,10 @@ impl ControlRpc for StubControlService {
                 backups: None,
             }
         })
+    }
+
+    fn report(&self, _: ReportScope) -> Option<NodeReport> {
+        None
     }
 
     fn record_duplicate(&self, _: &str) {}

@@ -1,0 +1,118 @@
+//! Tracks the problems of clients, such as denied requests, for the error log, the metrics and a diagnosis.
+//!
+//! Clients without rights are tracked separately, because new identities cost them nothing. They can't displace the
+//! clients that have rights. Successful requests never get here.
+
+mod log_limit;
+mod recent;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use self::log_limit::{LogDecision, LogLimiter};
+use self::recent::RecentProblems;
+use crate::base::identity::Identity;
+use crate::wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
+
+/// Maximum number of entries in each table. A new entry replaces the least recently used one.
+const ENTRIES_MAX: usize = 1000;
+
+/// One request or connection with a problem.
+#[derive(Clone, Copy)]
+pub struct ClientProblem<'a> {
+    /// Kind of the problem.
+    pub kind: ClientProblemKind,
+    /// Identity of the client, which may be unknown or unproven.
+    pub identity: &'a Identity,
+    /// Whether the client has proven an identity that is the admin or has a policy.
+    pub has_rights: bool,
+    /// IP address of the client, if known.
+    pub ip: Option<IpAddr>,
+    /// Text that is the same for repetitions of the problem, such as the path. Each topic is logged once an hour.
+    pub topic: &'a str,
+    /// Name of the affected key, if any.
+    pub key: Option<&'a str>,
+    /// Description of the problem.
+    pub message: &'a str,
+}
+
+/// The problems of all clients of this server.
+#[derive(Default)]
+pub struct ClientProblems {
+    with_rights: Mutex<Tables>,
+    without_rights: Mutex<Tables>,
+    totals: [AtomicU64; ClientProblemKind::ALL.len()],
+}
+
+#[derive(Default)]
+struct Tables {
+    log: LogLimiter,
+    recent: RecentProblems,
+}
+
+impl ClientProblems {
+    /// Records a problem, and returns whether the caller should log it. Logs when a client exceeds its limit of lines.
+    pub fn record(&self, problem: &ClientProblem<'_>, now: Instant) -> bool {
+        let mut tables = self.tables(problem.has_rights);
+        if let Some(total) = self.totals.get(problem.kind as usize) {
+            total.fetch_add(1, Ordering::Relaxed);
+            tables.recent.record(problem, now);
+        }
+        let decision = tables.log.decide(problem, now);
+        drop(tables);
+        if let LogDecision::LimitExceeded { client, lines } = &decision {
+            tracing::warn!(
+                cause = problem.kind.as_str(),
+                "{client} has reached its limit of {lines} log lines an hour for this cause; further ones are left out, \
+                 and 'kes diagnose' counts them"
+            );
+        }
+        decision == LogDecision::Log
+    }
+
+    /// Returns the most frequent problems of the last hour, and the number of entries that are left out.
+    pub fn summaries(&self, now: Instant) -> (Vec<ClientProblemSummary>, usize) {
+        let [(known, more_known), (unknown, more_unknown)] =
+            [true, false].map(|has_rights| self.tables(has_rights).recent.summaries(now));
+        ([known, unknown].concat(), more_known + more_unknown)
+    }
+
+    /// Returns the name of each kind of problem, and how often it has occurred since the start.
+    pub fn totals(&self) -> Vec<(&'static str, u64)> {
+        let totals = ClientProblemKind::ALL.iter().zip(&self.totals);
+        totals
+            .map(|(kind, total)| (kind.as_str(), total.load(Ordering::Relaxed)))
+            .collect()
+    }
+
+    fn tables(&self, has_rights: bool) -> MutexGuard<'_, Tables> {
+        let tables = match has_rights {
+            true => &self.with_rights,
+            false => &self.without_rights,
+        };
+        // Ignore poisoning: the worst consequence is a wrong count.
+        tables.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the entry of `table` for `key`, with the time of its last use. A missing entry is created, and replaces the
+/// least recently used one if the table is full.
+fn entry_of<K: Clone + Eq + Hash, V: Default>(
+    table: &mut HashMap<K, (Instant, V)>,
+    key: K,
+    now: Instant,
+) -> &mut (Instant, V) {
+    if table.len() >= ENTRIES_MAX && !table.contains_key(&key) {
+        let oldest = table.iter().min_by_key(|(_, (used_at, _))| *used_at);
+        if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
+            table.remove(&oldest);
+        }
+    }
+    table.entry(key).or_insert_with(|| (now, V::default()))
+}

@@ -1,0 +1,74 @@
+//! Summarizes the recent problems of each client, whether or not they were logged.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use super::{ClientProblem, entry_of};
+use crate::base::printable::truncate;
+use crate::base::redaction::redact_keys;
+use crate::wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
+
+/// Time without a repetition after which a problem is dropped.
+const RETENTION: Duration = Duration::from_secs(60 * 60);
+
+/// Maximum number of clients that are reported for each kind of problem.
+pub(super) const CLIENTS_PER_KIND_MAX: usize = 10;
+
+/// Maximum number of key names in a summary.
+const KEYS_MAX: usize = 5;
+
+/// Maximum length of the message in a summary.
+const MESSAGE_BYTES_MAX: usize = 512;
+
+/// A summary for each client and kind of problem, with the time of the latest problem.
+#[derive(Default)]
+pub(super) struct RecentProblems(
+    HashMap<(String, ClientProblemKind), (Instant, ClientProblemSummary)>,
+);
+
+impl RecentProblems {
+    pub(super) fn record(&mut self, problem: &ClientProblem<'_>, now: Instant) {
+        let ip = problem.ip.map(|ip| ip.to_string()).unwrap_or_default();
+        let client = match problem.identity.is_unknown() {
+            true => ip.clone(),
+            false => problem.identity.to_string(),
+        };
+        let (latest, summary) = entry_of(&mut self.0, (client, problem.kind), now);
+        if now.duration_since(std::mem::replace(latest, now)) >= RETENTION {
+            *summary = ClientProblemSummary::default();
+        }
+        summary.count += 1;
+        summary.ip = ip;
+        truncate(problem.message, MESSAGE_BYTES_MAX).clone_into(&mut summary.message);
+        if summary.keys.len() < KEYS_MAX {
+            summary.keys.extend(problem.key.map(str::to_owned));
+        }
+    }
+
+    /// Returns the summaries of the most active clients, and the number of summaries that are left out.
+    pub(super) fn summaries(&self, now: Instant) -> (Vec<ClientProblemSummary>, usize) {
+        let age = |latest: &Instant| now.duration_since(*latest).as_secs();
+        let recent = self
+            .0
+            .iter()
+            .filter(|(_, (latest, _))| age(latest) < RETENTION.as_secs());
+        let mut recent = Vec::from_iter(recent);
+        // Compare the age in minutes first, so that a flood that has ended doesn't hide a current problem.
+        recent.sort_by_key(|((_, kind), (latest, summary))| {
+            (*kind, age(latest) / 60, Reverse(summary.count))
+        });
+        let by_kind = recent.chunk_by(|((_, one), _), ((_, next), _)| one == next);
+        let reported = by_kind.flat_map(|entries| entries.iter().take(CLIENTS_PER_KIND_MAX));
+        let reported = reported.map(|((client, kind), (latest, summary))| ClientProblemSummary {
+            kind: *kind,
+            client: client.clone(),
+            age: age(latest),
+            message: redact_keys(&summary.message).into_owned(),
+            ..summary.clone()
+        });
+        let reported = Vec::from_iter(reported);
+        let left_out = recent.len() - reported.len();
+        (reported, left_out)
+    }
+}

@@ -1,0 +1,78 @@
+//! Tests that the problems of one client don't hide those of another.
+
+use std::net::Ipv6Addr;
+
+use super::log_limit::{LINES_PER_ADDRESS_MAX, LINES_PER_IDENTITY_MAX, PERIOD};
+use super::recent::CLIENTS_PER_KIND_MAX;
+use super::*;
+use crate::telemetry::error_log::tests::capture_log_lines;
+
+fn identity(number: usize) -> Identity {
+    Identity::from_spki(&number.to_be_bytes())
+}
+
+fn denial<'a>(identity: &'a Identity, topic: &'a str) -> ClientProblem<'a> {
+    ClientProblem {
+        kind: ClientProblemKind::Denied,
+        identity,
+        has_rights: true,
+        ip: Some([192, 0, 2, 1].into()),
+        topic,
+        key: None,
+        message: "denied",
+    }
+}
+
+#[test]
+fn a_repetition_is_logged_once_an_hour_and_always_counted() {
+    let (problems, client, now) = (ClientProblems::default(), identity(1), Instant::now());
+    let logged =
+        [now, now + PERIOD / 2, now + PERIOD].map(|at| problems.record(&denial(&client, "/a"), at));
+    assert_eq!(logged, [true, false, true]);
+    assert_eq!(problems.summaries(now + PERIOD).0[0].count, 3);
+    assert_eq!(problems.summaries(now + 2 * PERIOD), (Vec::new(), 0));
+    assert!(problems.totals().contains(&("denied", 3)));
+}
+
+#[test]
+fn the_limit_is_reported_and_applies_to_one_client_and_cause() {
+    let (problems, client, now) = (ClientProblems::default(), identity(1), Instant::now());
+    let lines = capture_log_lines(|_| {
+        let logged =
+            (0..2000).filter(|path| problems.record(&denial(&client, &path.to_string()), now));
+        assert_eq!(logged.count(), LINES_PER_IDENTITY_MAX);
+    });
+    assert_eq!(lines.len(), 1, "{lines:?}");
+    assert!(lines[0].contains(&format!("{client} has reached its limit")));
+    assert!(problems.record(&denial(&identity(2), "/a"), now));
+    let other_cause = ClientProblem {
+        kind: ClientProblemKind::RemovedKey,
+        ..denial(&client, "/a")
+    };
+    assert!(problems.record(&other_cause, now));
+}
+
+#[test]
+fn a_host_with_ever_new_identities_hides_no_other_client() {
+    let (problems, now) = (ClientProblems::default(), Instant::now());
+    let record = |network: u128, number: usize| {
+        let client = identity(number);
+        let ip = Ipv6Addr::from_bits(network << 64 | number as u128);
+        problems.record(
+            &ClientProblem {
+                has_rights: false,
+                ip: Some(ip.into()),
+                ..denial(&client, "")
+            },
+            now,
+        )
+    };
+    assert!(problems.record(&denial(&identity(0), "/a"), now));
+    let logged = (1..2 * ENTRIES_MAX).filter(|number| record(1, *number));
+    assert_eq!(logged.count(), LINES_PER_ADDRESS_MAX);
+    assert_eq!([record(2, 9999), record(2, 9999)], [true, false]);
+    let (summaries, left_out) = problems.summaries(now);
+    assert_eq!(summaries[0].client, identity(0).as_str());
+    assert_eq!(summaries[1].client, identity(9999).as_str());
+    assert_eq!(left_out, ENTRIES_MAX - CLIENTS_PER_KIND_MAX);
+}

@@ -1,0 +1,122 @@
+//! Handler of `/v1/diagnose`, which reports facts about this server and the other members of its cluster.
+//!
+//! The handler needs no quorum, keystore or disk, because it is needed most when those fail.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Resource, getrlimit};
+
+use super::context::Api;
+use super::phase;
+use super::reply::Reply;
+use super::store_view::{cache_status, keystore_status, metric_values};
+use crate::audit::AuditLog;
+use crate::base::clock::Timestamp;
+use crate::base::phase::Phase;
+use crate::base::printable::truncate;
+use crate::base::version::VERSION;
+use crate::cluster::ClusterAdmin;
+use crate::telemetry::memory_limit::memory_limit;
+use crate::telemetry::metrics::Format;
+use crate::telemetry::process::ProcessStats;
+use crate::wire::diagnosis::{BundleFiles, NodeReport, ReportScope, Survey, Usage};
+use crate::wire::go_json::to_go_json;
+
+/// How long the other members may take to send their facts.
+const FACTS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the other members may take to send their files of a support bundle.
+const BUNDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum size of the settings and of the metrics in a bundle, so that a report fits into one message between nodes.
+const FILE_BYTES_MAX: usize = 512 << 10;
+
+/// Responds with the reports of this server and of the members that it reaches.
+pub(super) async fn survey(api: &Api, scope: ReportScope) -> Reply {
+    let timeout = match scope {
+        ReportScope::Clock | ReportScope::Facts => FACTS_TIMEOUT,
+        ReportScope::Bundle => BUNDLE_TIMEOUT,
+    };
+    let members = async {
+        match &api.cluster {
+            Some(cluster) => cluster.collect_reports(scope, timeout).await,
+            None => Vec::new(),
+        }
+    };
+    let refresh_keystore_status = async {
+        if has_external_keystore(api) {
+            // Ignore the result: the gateway records it, and the report has the last known status after a timeout.
+            let _ = tokio::time::timeout(FACTS_TIMEOUT, api.gateway.probe_now()).await;
+        }
+    };
+    let (members, ()) = tokio::join!(members, refresh_keystore_status);
+    let server = own_report(api, scope);
+    Reply::json(to_go_json(&Survey { server, members }))
+}
+
+/// Returns the facts about this server.
+pub(super) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
+    let time = Some(Timestamp::now().seconds);
+    if scope == ReportScope::Clock {
+        return NodeReport {
+            time,
+            ..NodeReport::default()
+        };
+    }
+    let (config, process) = (api.config.load(), ProcessStats::read());
+    let (clients, more_clients) = api.client_problems().summaries(Instant::now());
+    NodeReport {
+        name: config.node.clone(),
+        version: VERSION.to_owned(),
+        time,
+        uptime: Duration::from_secs_f64(api.uptime.seconds()).as_secs(),
+        not_ready: not_ready(api),
+        certificate_expires: api.metrics.certificate_expiry(),
+        memory: Usage {
+            used: process.heap_bytes,
+            limit: memory_limit(),
+        },
+        open_files: Usage {
+            used: process.open_files,
+            limit: getrlimit(Resource::Nofile).current,
+        },
+        paused_seconds: api.metrics.pauses().recent_total().as_secs(),
+        keystore: has_external_keystore(api).then(|| keystore_status(&api.gateway.view())),
+        cache: cache_status(&api.cache),
+        audit: api.audit.audit_log().map(AuditLog::facts),
+        settings: config.shared.clone(),
+        clients,
+        more_clients,
+        restarts: api.restarts.clone(),
+        cluster: api.cluster.as_ref().map(ClusterAdmin::facts),
+        files: (scope == ReportScope::Bundle).then(|| bundle_files(api)),
+    }
+}
+
+fn has_external_keystore(api: &Api) -> bool {
+    let cluster = api.cluster.as_ref();
+    cluster.map_or(!api.is_clustered(), ClusterAdmin::uses_external_keystore)
+}
+
+fn not_ready(api: &Api) -> BTreeMap<String, String> {
+    let described = phase::all_obstacles(api).into_iter().map(|phase| {
+        let sealed = api.seal_status().filter(|_| phase == Phase::Sealed);
+        let details = sealed.map(|sealed| sealed.to_string()).unwrap_or_default();
+        (phase.as_str().to_owned(), details)
+    });
+    described.collect()
+}
+
+fn bundle_files(api: &Api) -> BundleFiles {
+    let metrics = api
+        .metrics
+        .snapshot(&metric_values(api))
+        .render(Format::Text);
+    let metrics = metrics.unwrap_or_else(|error| format!("# {error}\n"));
+    BundleFiles {
+        settings: truncate(&api.config.load().listing, FILE_BYTES_MAX).to_owned(),
+        log: api.error_log.latest_lines(),
+        metrics: truncate(&metrics, FILE_BYTES_MAX).to_owned(),
+    }
+}

@@ -1,0 +1,95 @@
+//! Explains to the operator why a client can't use a key. The client's response has fewer details.
+
+use super::context::Api;
+use crate::access::Request;
+use crate::base::clock::Timestamp;
+use crate::base::redaction::redact_urls;
+use crate::keys::{KeyError, Operation};
+use crate::keystore::StoreError;
+use crate::machine::VersionStage;
+use crate::wire::diagnosis::ClientProblemKind;
+
+/// The operations that use a key. Clients call the other operations to find out whether a key exists.
+const USES: [Operation; 5] = [
+    Operation::Decrypt,
+    Operation::Generate,
+    Operation::Encrypt,
+    Operation::Hmac,
+    Operation::Rewrap,
+];
+
+/// Returns the kind and description of the problem, or `None` if `error` isn't about an unusable key or ciphertext.
+pub(super) fn explain(
+    api: &Api,
+    request: &Request<'_>,
+    error: &KeyError,
+) -> Option<(ClientProblemKind, String)> {
+    let path = Some(&request.info.path).filter(|_| request.is_authorized())?;
+    let name = USES
+        .iter()
+        .find_map(|operation| path.strip_prefix(operation.path()))?;
+    Some(match error {
+        KeyError::Store(_, error) => match **error {
+            StoreError::NotFound => missing_key(api, name),
+            StoreError::Deleted { .. } => (
+                ClientProblemKind::RemovedKey,
+                redact_urls(&error.to_string()),
+            ),
+            _ => return None,
+        },
+        KeyError::Disabled => (
+            ClientProblemKind::DisabledKey,
+            format!("key '{name}' is disabled; 'kes key enable {name}' enables it"),
+        ),
+        KeyError::VersionDisabled(number) => (
+            ClientProblemKind::DisabledKey,
+            unusable_version(api, name, *number),
+        ),
+        KeyError::NotAuthentic => (ClientProblemKind::BadCiphertext, bad_ciphertext(api, name)),
+        _ => return None,
+    })
+}
+
+/// Returns when the key `name` was removed and for how many more hours it can be restored, or `None` if it can't be.
+fn removal(api: &Api, name: &str) -> Option<(Timestamp, u64)> {
+    let (at, hours) = api.cluster.as_ref()?.latest_removal(name)?;
+    Some((Timestamp::from_seconds(at.seconds), hours))
+}
+
+fn missing_key(api: &Api, name: &str) -> (ClientProblemKind, String) {
+    let Some((at, hours)) = removal(api, name) else {
+        return (
+            ClientProblemKind::MissingKey,
+            format!("key '{name}' does not exist"),
+        );
+    };
+    let text = format!(
+        "key '{name}' was removed at {at}; 'kes key restore {name}' brings it back within {hours} hours"
+    );
+    (ClientProblemKind::RemovedKey, text)
+}
+
+fn bad_ciphertext(api: &Api, name: &str) -> String {
+    let cause = match removal(api, name) {
+        Some((at, _)) => &format!(
+            "it may belong to the key of this name that was removed at {at}; see 'kes key restore --add {name}'"
+        ),
+        None => "it belongs to another key or context, or is damaged",
+    };
+    format!("key '{name}' cannot decrypt a ciphertext: {cause}")
+}
+
+fn unusable_version(api: &Api, name: &str, number: u32) -> String {
+    let cluster = api.cluster.as_ref();
+    let state = match cluster.and_then(|cluster| cluster.version_stage(name, number)) {
+        Some(VersionStage::Disabled) => {
+            format!("disabled; 'kes key version enable {name} {number}' enables it")
+        }
+        Some(VersionStage::Removed { .. }) => {
+            format!("removed; 'kes key version restore {name} {number}' brings it back")
+        }
+        Some(VersionStage::Erased) => "erased; only an earlier snapshot has it".to_owned(),
+        _ => format!("disabled or removed; see 'kes key info {name}' and 'kes key ls --deleted'"),
+    };
+    format!("the ciphertext needs version {number} of the key, which is {state}")
+}

@@ -1,0 +1,65 @@
+//! Provides facts about the cluster and its keys for a diagnosis. Needs no leader and no quorum.
+
+use std::time::Duration;
+
+use super::admin::ClusterAdmin;
+use super::deleted_keys::deleted_keys_newest_first;
+use crate::base::clock::Timestamp;
+use crate::machine::VersionStage;
+use crate::wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMember};
+
+impl ClusterAdmin {
+    /// Returns the facts about this node as a member of its cluster.
+    pub fn facts(&self) -> MemberFacts {
+        let secrets = self.root_key_availability();
+        MemberFacts {
+            restart_problem: secrets.problem().or_else(|| secrets.join_secret_problem()),
+            unseal_errors: secrets.service_errors(),
+            ..self.raft().facts()
+        }
+    }
+
+    /// Registers the callback that provides this node's report to other members. Only the first call has an effect.
+    pub fn set_report_source(
+        &self,
+        source: impl Fn(ReportScope) -> Option<NodeReport> + Send + Sync + 'static,
+    ) {
+        self.raft().set_report_source(source);
+    }
+
+    /// Requests the reports of all other members, and waits up to `timeout` for them.
+    pub async fn collect_reports(
+        &self,
+        scope: ReportScope,
+        timeout: Duration,
+    ) -> Vec<SurveyedMember> {
+        self.raft().collect_reports(scope, timeout).await
+    }
+
+    /// Describes when this node will stop serving keys for lack of a quorum. Returns `None` if that is not ahead.
+    pub fn read_deadline_warning(&self) -> Option<String> {
+        self.raft().read_deadline_warning()
+    }
+
+    /// Returns whether this node's disk is too full to accept changes.
+    pub fn is_disk_full(&self) -> bool {
+        self.raft().is_disk_full()
+    }
+
+    /// Returns when the key `name` was last removed, and for how many more hours it can be restored. Returns `None` if no
+    /// key with this name can be restored.
+    pub fn latest_removal(&self, name: &str) -> Option<(Timestamp, u64)> {
+        let removed = self
+            .raft()
+            .with_state(|state| deleted_keys_newest_first(state, name));
+        removed
+            .iter()
+            .find_map(|key| Some((key.deleted_at, key.hours?)))
+    }
+
+    /// Returns the stage of a version of the key `name`, or `None` if the cluster has no record of that version.
+    pub fn version_stage(&self, name: &str, number: u32) -> Option<VersionStage> {
+        self.raft()
+            .with_state(|state| Some(state.version(name, number)?.stage))
+    }
+}

@@ -1,0 +1,126 @@
+//! Lists the settings of a configuration file without secrets, for support bundles.
+//!
+//! A text is shown only if its setting is known to be harmless, so a new setting is hidden until it is added here.
+//! Comments and unknown keys are never listed.
+
+use std::fmt::Display;
+
+use crate::base::printable::escape_for_display;
+use crate::base::redaction::redact_keys;
+
+/// Sections in which no setting is secret.
+const PUBLIC_SECTIONS: [&str; 5] = ["admin.", "keys.", "log.", "policy.", "transit."];
+
+/// Settings that are not secret, by the end of their path.
+const PUBLIC_SETTINGS: [&str; 24] = [
+    "address",
+    "advertise",
+    "aws_kms.clients_key",
+    "aws_kms.hosts",
+    "cluster.api",
+    "cluster.id",
+    "cluster.keep_deleted",
+    "cluster.name",
+    "cluster.rotate_keys",
+    "compress",
+    "endpoint",
+    "engine",
+    "identities",
+    "mode",
+    "namespace",
+    "path",
+    "prefix",
+    "protocol",
+    "region",
+    "sampling",
+    "size",
+    "sync",
+    "tls.auth",
+    "version",
+];
+
+/// Maximum size of the listing of the policies, and of the listing of all other settings.
+const PART_BYTES_MAX: usize = 128 << 10;
+
+/// The settings that have been read, as lines of the form `path: value`.
+#[derive(Default)]
+pub(super) struct SettingsListing {
+    policies: String,
+    others: String,
+}
+
+impl SettingsListing {
+    /// Adds a setting whose `text` may be secret.
+    pub(super) fn add_text(&mut self, path: &str, text: &str) {
+        // In a URL, these characters indicate credentials or a query.
+        match is_public(path) && !text.contains(['@', '?', '#']) {
+            true => self.add_public(path, &text),
+            false => self.add_public(path, &"(hidden)"),
+        }
+    }
+
+    /// Adds a setting whose `value` can't be secret, such as a duration.
+    pub(super) fn add_public(&mut self, path: &str, value: &dyn Display) {
+        let part = match path.starts_with("policy.") {
+            true => &mut self.policies,
+            false => &mut self.others,
+        };
+        if part.len() >= PART_BYTES_MAX {
+            return;
+        }
+        part.push_str(&escape_for_display(&redact_keys(&format!(
+            "{path}: {value}"
+        ))));
+        part.push('\n');
+        if part.len() >= PART_BYTES_MAX {
+            part.push_str("(truncated)\n");
+        }
+    }
+
+    pub(super) fn into_text(self) -> String {
+        self.others + &self.policies
+    }
+}
+
+fn is_public(path: &str) -> bool {
+    let ends_with = |end: &&str| {
+        path.strip_suffix(end)
+            .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    };
+    PUBLIC_SECTIONS
+        .iter()
+        .any(|section| path.starts_with(section))
+        || PUBLIC_SETTINGS.iter().any(ends_with)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn secrets_comments_and_unknown_keys_are_left_out() {
+        let yaml = "# SECRET
+admin: { identity: disabled }
+tls: { key: k, cert: c, password: SECRET, SECRET: SECRET }
+cache: { expiry: { any: 5m } }
+policy: { app: { allow: [ /v1/status, '/v1/identity/describe/kes:v1:SECRET' ] } }
+telemetry: { traces: { endpoint: 'https://otel:4317', headers: { path: SECRET } } }
+keystore:
+  vault:
+    endpoint: https://user:SECRET@vault:8200
+    prefix: kes
+    approle: { id: SECRET, secret: '${VARIABLE}' }
+";
+        let env = |name: &str| (name == "VARIABLE").then(|| "SECRET".to_owned());
+        let listing = crate::config::file::File::parse(yaml, &env)
+            .expect("valid")
+            .listing;
+        assert!(!listing.contains("SECRET"), "{listing}");
+        for line in [
+            "cache.expiry.any: 5m0s",
+            "keystore.vault.prefix: kes",
+            "keystore.vault.approle.secret: (hidden)",
+            "policy.app.allow: /v1/status",
+        ] {
+            assert!(listing.contains(line), "{line}: {listing}");
+        }
+    }
+}

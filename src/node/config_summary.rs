@@ -1,0 +1,98 @@
+//! Extracts the parts of a configuration that a diagnosis reports and compares between members.
+
+use std::collections::BTreeSet;
+
+use sha2::{Digest as _, Sha256};
+
+use crate::api::ConfigSummary;
+use crate::base::redaction::redact_keys;
+use crate::config::{ClusterConfig, Config, PolicyConfig};
+
+/// Names and values of settings.
+type Settings = Vec<(&'static str, String)>;
+
+/// Returns the summary of `config`, for a node that starts with it.
+pub(super) fn summarize(config: &Config) -> ConfigSummary {
+    let cluster = config.cluster.as_ref();
+    let shared =
+        cluster.map(|cluster| [access_settings(config), startup_settings(cluster)].concat());
+    let shared = shared.into_iter().flatten();
+    ConfigSummary {
+        node: cluster
+            .map(|cluster| cluster.name.clone())
+            .unwrap_or_default(),
+        shared: shared
+            .map(|(name, value)| (name.to_owned(), redact_keys(&value).into_owned()))
+            .collect(),
+        listing: config.listing.clone(),
+    }
+}
+
+/// Returns the summary of a node that has reloaded its configuration. Settings that need a restart keep their values.
+pub(super) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> ConfigSummary {
+    let kept = running.shared.clone().into_iter();
+    next.shared
+        .extend(kept.filter(|(name, _)| name.starts_with("cluster.") || name == "audit"));
+    next.node.clone_from(&running.node);
+    next
+}
+
+/// Returns the settings that decide whether a client is served and recorded.
+fn access_settings(config: &Config) -> Settings {
+    let switch = |is_on| String::from(if is_on { "on" } else { "off" });
+    let transit = config.transit.as_ref();
+    vec![
+        ("admin.identity", config.admin.to_string()),
+        ("policy", policy_digest(&config.policies)),
+        ("tls.auth", switch(config.tls.verify_clients)),
+        ("audit", switch(config.audit.is_some())),
+        (
+            "transit.mount",
+            transit.map_or_else(|| switch(false), |transit| transit.mount.clone()),
+        ),
+        ("aws_kms", switch(config.aws_kms.is_enabled)),
+        ("aws_kms.clients_key", config.aws_kms.clients_key.clone()),
+    ]
+}
+
+fn startup_settings(cluster: &ClusterConfig) -> Settings {
+    vec![
+        ("cluster.stale_reads", format!("{:?}", cluster.stale_reads)),
+        (
+            "cluster.timing.heartbeat",
+            format!("{:?}", cluster.heartbeat),
+        ),
+        ("cluster.timing.election", format!("{:?}", cluster.election)),
+        (
+            "cluster.keep_deleted",
+            format!("{}h", cluster.keep_deleted_hours),
+        ),
+        (
+            "cluster.rotate_keys",
+            format!("{}h", cluster.rotate_every_hours),
+        ),
+    ]
+}
+
+/// Returns a short digest of `policies` that doesn't depend on the order of policies, rules or identities.
+fn policy_digest(policies: &[PolicyConfig]) -> String {
+    let mut entries = BTreeSet::new();
+    for policy in policies {
+        let name = policy.name.as_str();
+        entries.extend(policy.allow.iter().map(|rule| [name, "allow", rule]));
+        entries.extend(policy.deny.iter().map(|rule| [name, "deny", rule]));
+        entries.extend(
+            policy
+                .identities
+                .iter()
+                .map(|id| [name, "identity", id.as_str()]),
+        );
+    }
+    let mut hash = Sha256::new();
+    for text in entries.into_iter().flatten() {
+        hash.update(text);
+        hash.update([0]);
+    }
+    let [a, b, c, d, ..]: [u8; 32] = hash.finalize().into();
+    format!("digest {:08x}", u32::from_be_bytes([a, b, c, d]))
+}

@@ -1,0 +1,65 @@
+//! Records in the data directory when a cluster node was restarted, and whether it was shut down before.
+//!
+//! The file only serves the diagnosis. It is not synced, and a missing or damaged file counts as a first start.
+
+use std::path::{Path, PathBuf};
+
+use crate::base::clock::Timestamp;
+use crate::base::limits::SHUTDOWN_GRACE;
+use crate::base::task;
+use crate::wire::diagnosis::RestartHistory;
+
+/// File with the history as the next start will find it.
+const FILE: &str = "restarts";
+
+/// Maximum number of restarts that are remembered.
+const RESTARTS_MAX: usize = 20;
+
+/// The restart history of a running node.
+pub(super) struct RestartRecord {
+    path: PathBuf,
+    pub(super) history: RestartHistory,
+}
+
+impl RestartRecord {
+    /// Records that the node with the data directory `data` has started. Logs if its previous run had no shutdown.
+    pub(super) async fn record_start(data: &Path) -> Self {
+        let path = data.join(FILE);
+        let stored = tokio::fs::read(&path).await.unwrap_or_default();
+        let history = serde_json::from_slice(&stored).map(|mut history: RestartHistory| {
+            history.times.push(Timestamp::now().seconds);
+            history
+                .times
+                .drain(..history.times.len().saturating_sub(RESTARTS_MAX));
+            history
+        });
+        let record = Self {
+            path,
+            history: history.unwrap_or_default(),
+        };
+        if record.history.crashed {
+            tracing::warn!(
+                "the previous run of this node ended without a shutdown: it was killed, failed or lost power"
+            );
+        }
+        record.write(true).await;
+        record
+    }
+
+    /// Records that the node was shut down on request.
+    pub(super) async fn record_shutdown(&self) {
+        self.write(false).await;
+    }
+
+    async fn write(&self, crashed: bool) {
+        let (path, times) = (self.path.clone(), self.history.times.clone());
+        let write = task::spawn_blocking(move || {
+            std::fs::write(
+                path,
+                serde_json::to_vec(&RestartHistory { times, crashed })?,
+            )
+        });
+        // Ignore errors: the storage reports a full or failing disk.
+        let _ = tokio::time::timeout(SHUTDOWN_GRACE, write).await;
+    }
+}

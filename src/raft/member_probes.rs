@@ -1,0 +1,160 @@
+//! Periodically measures the round-trip time to each other member, and logs if the member's clock differs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::handle::RaftHandle;
+use super::view::MemberView;
+use crate::base::clock::Timestamp;
+use crate::base::duration::display_seconds;
+use crate::base::limits::{CLOCK_DIFFERENCE_MAX, DESCRIBE_TIMEOUT};
+use crate::wire::diagnosis::ReportScope;
+
+/// How often the other members are probed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Number of consecutive probes whose shortest time counts as the round-trip time. A busy processor delays single probes.
+const SAMPLES: usize = 4;
+
+/// The durations of the latest consecutive probes of each member, newest first.
+#[derive(Default)]
+pub(super) struct RoundTrips(BTreeMap<String, Vec<Duration>>);
+
+/// Result of a probe to which a member has responded.
+struct Probe {
+    member: String,
+    round_trip: Duration,
+    own_time: i64,
+    member_time: i64,
+}
+
+impl RoundTrips {
+    /// Returns the round-trip time in milliseconds of each member that has enough samples.
+    pub(super) fn shortest_ms(&self) -> BTreeMap<String, u64> {
+        let complete = self.0.iter().filter(|(_, times)| times.len() == SAMPLES);
+        let shortest = complete.filter_map(|(name, times)| {
+            Some((
+                name.clone(),
+                times.iter().min()?.as_millis().try_into().ok()?,
+            ))
+        });
+        shortest.collect()
+    }
+
+    /// Returns the samples after another round of probes. Drops the members that didn't respond.
+    fn after(&self, probes: &[Probe]) -> Self {
+        let samples = probes.iter().map(|probe| {
+            let earlier = self.0.get(&probe.member).into_iter().flatten().copied();
+            let times = std::iter::once(probe.round_trip).chain(earlier);
+            (probe.member.clone(), times.take(SAMPLES).collect())
+        });
+        Self(samples.collect())
+    }
+}
+
+impl Probe {
+    /// Logs when the member's clock begins or ceases to differ. `differing` has the members that were logged as differing.
+    fn log_clock_change(&self, differing: &mut BTreeSet<String>) {
+        let (name, limit) = (&self.member, CLOCK_DIFFERENCE_MAX.as_secs());
+        let difference = self.member_time.abs_diff(self.own_time);
+        if difference > limit && differing.insert(name.clone()) {
+            tracing::warn!(
+                "the clocks of {name} ({}) and of this node ({}) differ by {}; synchronize them (NTP)",
+                Timestamp::from_seconds(self.member_time),
+                Timestamp::from_seconds(self.own_time),
+                display_seconds(difference)
+            );
+        } else if difference < limit / 2 && differing.remove(name) {
+            tracing::info!("the clocks of {name} and of this node agree again");
+        }
+    }
+}
+
+impl RaftHandle {
+    /// Probes the other members again and again. `wall_clock` returns this node's time. Never returns.
+    pub async fn watch_clocks_and_round_trips(self, wall_clock: fn() -> Timestamp) {
+        let mut differing = BTreeSet::new();
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            let view = self.view();
+            let probes = view
+                .other_members()
+                .map(|member| self.probe_member(member, wall_clock));
+            let probes = Vec::from_iter(join_all(probes).await.into_iter().flatten());
+            differing.retain(|name: &String| view.member(name).is_some());
+            for probe in &probes {
+                probe.log_clock_change(&mut differing);
+            }
+            let round_trips = &self.shared.round_trips;
+            round_trips.publish(round_trips.load().after(&probes));
+        }
+    }
+
+    /// Probes one member. Returns `None` if it doesn't respond in time, or runs an older release.
+    async fn probe_member(
+        &self,
+        member: &MemberView,
+        wall_clock: fn() -> Timestamp,
+    ) -> Option<Probe> {
+        let (began, peers) = (Instant::now(), &self.shared.peers);
+        let report = peers.report(
+            member.id,
+            &member.member,
+            ReportScope::Clock,
+            DESCRIBE_TIMEOUT,
+        );
+        let probe = Probe {
+            member_time: report.await?.time?,
+            own_time: wall_clock().seconds,
+            round_trip: began.elapsed(),
+            member: member.member.name.clone(),
+        };
+        // If this process was suspended during the call, the member's time is outdated.
+        (probe.round_trip <= DESCRIBE_TIMEOUT).then_some(probe)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::telemetry::error_log::tests::capture_log_lines;
+
+    fn probe(millis: u64, member_time: i64) -> Probe {
+        Probe {
+            member: "node2".to_owned(),
+            round_trip: Duration::from_millis(millis),
+            own_time: 0,
+            member_time,
+        }
+    }
+
+    #[test]
+    fn only_consecutive_slow_probes_make_a_slow_round_trip() {
+        let mut trips = RoundTrips::default();
+        let shortest = [900, 2, 400, 300, 500, 600].map(|millis| {
+            trips = trips.after(&[probe(millis, 0)]);
+            trips.shortest_ms().get("node2").copied()
+        });
+        assert_eq!(shortest, [None, None, None, Some(2), Some(2), Some(300)]);
+    }
+
+    #[test]
+    fn a_differing_clock_is_logged_once_with_both_times() {
+        let lines = capture_log_lines(|_| {
+            let mut differing = BTreeSet::new();
+            for time in [1, 10_800, 10_800, 30, 31, 0, 0] {
+                probe(1, time).log_clock_change(&mut differing);
+            }
+        });
+        assert_eq!(lines.len(), 2, "{lines:?}");
+        let text =
+            "node2 (1970-01-01T03:00:00Z) and of this node (1970-01-01T00:00:00Z) differ by 3h0m0s";
+        assert!(
+            lines[0].contains(text) && lines[1].contains("agree again"),
+            "{lines:?}"
+        );
+    }
+}

@@ -1,0 +1,69 @@
+//! Detects that the process didn't run for a while, for example because of a CPU limit or swapping.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::metrics::MetricFamilyBuilder;
+use crate::base::limits::{PAUSE_MIN, PAUSES_REPORTED_FROM, RECENT_PERIOD};
+use crate::base::recent_events::RecentEvents;
+
+/// Interval of the timer whose delay is measured.
+const TICK: Duration = Duration::from_millis(250);
+
+/// Minimum interval between two warnings about pauses.
+const LOG_INTERVAL: Duration = Duration::from_secs(5 * 60);
+
+/// The pauses of this process.
+#[derive(Default)]
+pub struct Pauses {
+    recent: RecentEvents<Duration>,
+    total_ms: AtomicU64,
+}
+
+impl Pauses {
+    /// Measures pauses, and logs when they add up. Never returns.
+    pub async fn watch(&self) {
+        let (mut ticked_at, mut logged_at) = (Instant::now(), None::<Instant>);
+        loop {
+            sleep(TICK).await;
+            let delay = std::mem::replace(&mut ticked_at, Instant::now())
+                .elapsed()
+                .saturating_sub(TICK);
+            if delay < PAUSE_MIN {
+                continue;
+            }
+            self.recent.record(delay);
+            self.total_ms.fetch_add(
+                u64::try_from(delay.as_millis()).unwrap_or(0),
+                Ordering::Relaxed,
+            );
+            let total = self.recent_total();
+            if total >= PAUSES_REPORTED_FROM
+                && logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
+            {
+                logged_at = Some(ticked_at);
+                tracing::warn!(
+                    "this process did not run for {} s of the last 15 minutes; check CPU limits, swapping and the load \
+                     of the machine",
+                    total.as_secs()
+                );
+            }
+        }
+    }
+
+    /// Returns the total duration of the pauses within [`RECENT_PERIOD`].
+    pub fn recent_total(&self) -> Duration {
+        self.recent.within(RECENT_PERIOD).iter().sum()
+    }
+
+    pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
+        let total = Duration::from_millis(self.total_ms.load(Ordering::Relaxed));
+        families.counters(
+            "kes_process_paused_seconds_total",
+            "Time for which the process did not run, counting pauses of at least a second.",
+            |family| family.add(&[], total.as_secs_f64()),
+        );
+    }
+}

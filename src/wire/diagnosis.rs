@@ -1,0 +1,260 @@
+//! Response body of `/v1/diagnose`: the facts from which `kes diagnose` derives its findings.
+//!
+//! Nodes of different releases exchange [`NodeReport`], so the default of each field must mean that nothing is wrong.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::status::{CacheStatus, KeystoreStatus, reader};
+
+/// Path of the route that returns a [`Survey`].
+pub const DIAGNOSE_PATH: &str = "/v1/diagnose";
+
+/// Path of the route that returns a [`Survey`] with the [`BundleFiles`] of each node.
+pub const BUNDLE_PATH: &str = "/v1/diagnose/bundle";
+
+/// How much of a [`NodeReport`] is filled in.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReportScope {
+    /// Only the time on the node's clock.
+    Clock,
+    /// Everything except the files of a support bundle.
+    Facts,
+    /// Everything.
+    Bundle,
+}
+
+/// The report of one server, and the results of its queries to the other members of its cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Survey {
+    /// Report of the responding server.
+    pub server: NodeReport,
+    /// The other members. Empty for a single server, and for a node whose startup is blocked.
+    pub members: Vec<SurveyedMember>,
+}
+
+/// Result of querying one member.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SurveyedMember {
+    /// Name of the member.
+    pub name: String,
+    /// Address for other nodes, as `HOST:PORT`.
+    pub address: String,
+    /// Whether the member counts towards the quorum.
+    pub voter: bool,
+    /// Report of the member, or `None` if it didn't respond.
+    pub report: Option<NodeReport>,
+    /// Why the member didn't respond.
+    pub error: String,
+}
+
+/// Facts about one server.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeReport {
+    /// Value of `cluster.name`. Empty for a single server.
+    pub name: String,
+    /// Release of the server.
+    pub version: String,
+    /// Unix time on the server's clock. `None` if the report has only the few facts that older releases provide.
+    pub time: Option<i64>,
+    /// Seconds since the server started.
+    pub uptime: u64,
+    /// All reasons why the server is not ready: the name of a phase, and details that may be empty.
+    pub not_ready: BTreeMap<String, String>,
+    /// Unix time at which the server certificate expires, if known.
+    pub certificate_expires: Option<i64>,
+    /// Memory of the process, in bytes.
+    pub memory: Usage,
+    /// Open files and sockets of the process.
+    pub open_files: Usage,
+    /// Seconds for which the process didn't run in the last 15 minutes.
+    pub paused_seconds: u64,
+    /// Status of the external keystore. `None` if the cluster stores the keys.
+    pub keystore: Option<KeystoreStatus>,
+    /// Status of the key cache.
+    pub cache: CacheStatus,
+    /// State of the audit log, or `None` if there is none.
+    pub audit: Option<AuditFacts>,
+    /// Values of the settings that should be the same on all members.
+    pub settings: BTreeMap<String, String>,
+    /// The clients that had problems in the last hour. A long list is truncated.
+    pub clients: Vec<ClientProblemSummary>,
+    /// Number of entries that were truncated from `clients`.
+    pub more_clients: usize,
+    /// Earlier runs of a cluster node.
+    pub restarts: RestartHistory,
+    /// Facts about a cluster node. `None` for a single server, and for a node whose startup is blocked.
+    pub cluster: Option<MemberFacts>,
+    /// The server's part of a support bundle, if requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<BundleFiles>,
+}
+
+/// Use of a limited resource.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Usage {
+    /// Amount in use.
+    pub used: u64,
+    /// Available amount, or `None` if it is unlimited or unknown.
+    pub limit: Option<u64>,
+}
+
+/// State of a server's audit log.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AuditFacts {
+    /// Why the audit log can't be written, or `None` if it can.
+    pub error: Option<String>,
+    /// How often another process has changed, replaced or deleted the audit log in the last 24 hours.
+    pub foreign_changes: usize,
+}
+
+/// Earlier runs of a cluster node.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestartHistory {
+    /// Unix times of the latest restarts, oldest first.
+    pub times: Vec<i64>,
+    /// Whether the previous run ended without a shutdown.
+    pub crashed: bool,
+}
+
+/// Facts that only a cluster node has.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberFacts {
+    /// ID of the cluster in hex. Empty if unknown.
+    pub cluster_id: String,
+    /// Whether the node counts towards the quorum.
+    pub voter: bool,
+    /// Name of the leader, or `None` if the node knows of none.
+    pub leader: Option<String>,
+    /// Whether the node rejects the leader, because it has changes that the leader lacks.
+    pub rejects_leader: bool,
+    /// Names of the nodes that have lost leadership in the last 15 minutes, one for each leader change.
+    pub former_leaders: Vec<String>,
+    /// Replication lag of each other member in log entries. Only the leader reports it.
+    pub lags: BTreeMap<String, u64>,
+    /// Seconds until the node stops serving keys. `None` if it has a quorum, or needs none to serve keys.
+    pub reads_left: Option<u64>,
+    /// Shortest recent round-trip time to each other member, in milliseconds.
+    pub round_trips_ms: BTreeMap<String, u64>,
+    /// Feature level of the cluster, if known.
+    pub level: Option<u32>,
+    /// Highest feature level that the node supports.
+    pub supported_level: u32,
+    /// Number of keys that the cluster stores.
+    pub keys: u64,
+    /// Path of the data directory.
+    pub directory: String,
+    /// Free space on the file system of the data directory.
+    pub free_bytes: u64,
+    /// Free space below which the node rejects changes.
+    pub needed_bytes: u64,
+    /// Number of slow fsyncs among the last 64.
+    pub slow_fsyncs: u32,
+    /// Unix time at which the node's certificate for the cluster port expires, if known.
+    pub certificate_expires: Option<i64>,
+    /// Why the node couldn't load a root key or join secret at a restart.
+    pub restart_problem: Option<String>,
+    /// Errors of the unseal services at their last test.
+    pub unseal_errors: Vec<String>,
+    /// Description of a second cluster with the same ID, if there is one.
+    pub duplicate: Option<String>,
+}
+
+/// Why requests or connections of a client fail, or need attention.
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientProblemKind {
+    /// The client uses a removed key.
+    RemovedKey,
+    /// The client uses a disabled key, or a version that is disabled or removed.
+    DisabledKey,
+    /// The client uses a key that doesn't exist.
+    MissingKey,
+    /// The client's ciphertext can't be decrypted.
+    BadCiphertext,
+    /// The client has no identity, or lacks a permission.
+    Denied,
+    /// The handshake rejected a certificate whose identity has rights.
+    RejectedCertificate,
+    /// The client's certificate has expired, and is accepted because `tls.auth` is off.
+    ExpiredCertificate,
+    /// The handshake failed for another reason.
+    Handshake,
+    /// The cause lies with the server, or is known only to a newer release.
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+impl ClientProblemKind {
+    /// All kinds that lie with the client, in the order of their declaration.
+    pub const ALL: [Self; 8] = [
+        Self::RemovedKey,
+        Self::DisabledKey,
+        Self::MissingKey,
+        Self::BadCiphertext,
+        Self::Denied,
+        Self::RejectedCertificate,
+        Self::ExpiredCertificate,
+        Self::Handshake,
+    ];
+
+    /// Returns the name used in JSON, log records and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::RemovedKey => "removed_key",
+            Self::DisabledKey => "disabled_key",
+            Self::MissingKey => "missing_key",
+            Self::BadCiphertext => "bad_ciphertext",
+            Self::Denied => "denied",
+            Self::RejectedCertificate => "rejected_certificate",
+            Self::ExpiredCertificate => "expired_certificate",
+            Self::Handshake => "handshake",
+            Self::Other => "other",
+        }
+    }
+}
+
+/// Recent problems of one kind that one client had.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientProblemSummary {
+    /// Kind of the problems.
+    pub kind: ClientProblemKind,
+    /// Identity of the client, or its IP address if it has no identity.
+    pub client: String,
+    /// The client's latest IP address. Empty if unknown.
+    pub ip: String,
+    /// Names of the affected keys. A long list is truncated.
+    pub keys: BTreeSet<String>,
+    /// Number of affected requests or connections.
+    pub count: u64,
+    /// Seconds since the latest problem.
+    pub age: u64,
+    /// Description of the latest problem.
+    pub message: String,
+}
+
+/// One server's part of a support bundle.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BundleFiles {
+    /// The configured settings without secrets, one per line.
+    pub settings: String,
+    /// The latest lines of the error log.
+    pub log: String,
+    /// The metrics, in the Prometheus text format.
+    pub metrics: String,
+}
+
+reader!(parse_survey -> Survey, "/v1/diagnose");
