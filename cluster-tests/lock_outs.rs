@@ -112,7 +112,7 @@ async fn a_predefined_key_that_replaces_a_removed_one_names_the_way_back() {
     let mut cluster = cluster_with_all_apis().await;
     let node = &mut cluster.nodes[0];
     // A rotation succeeds when the cluster has the feature level that also keeps removed keys.
-    crate::rotation::rotate(&node.dial(), "predefined-key").await;
+    rotate(&node.dial(), "predefined-key").await;
     let secrets = |node: &Node| {
         node.kes(&["identity", "aws", "-k", &identity("admin")])
             .stdout

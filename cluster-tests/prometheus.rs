@@ -511,6 +511,16 @@ async fn create_many_keys(stage: &mut MonitoredSetup) {
     is_over.store(true, Ordering::Relaxed);
 }
 
+fn schedule_snapshots_without_a_directory(stage: &mut MonitoredSetup) {
+    let [follower, _] = stage.followers();
+    let node = &mut stage.cluster.nodes[follower];
+    node.replace_in_config(
+        "\ncluster:\n",
+        "\ncluster:\n  snapshots: { directory: missing, interval: 1s }\n",
+    );
+    node.reload();
+}
+
 /// Temporarily removes a node's root key file, so that the key exists only in its memory.
 async fn lose_a_root_key(stage: &mut MonitoredSetup) {
     let run = Arc::clone(&stage.cluster.nodes[stage.followers()[0]].run);
@@ -652,7 +662,11 @@ async fn every_query_has_data_and_every_alert_fires() {
     trigger_audit_log_alerts(&mut stage).await;
     reject_a_certificate(&mut stage).await;
     create_many_keys(&mut stage).await;
+    schedule_snapshots_without_a_directory(&mut stage);
     lose_a_root_key(&mut stage).await;
+    stage
+        .until_firing(&["KesSnapshotFailing", "KesSnapshotTooOld"])
+        .await;
     pause_leaders(&mut stage).await;
     lose_nodes(&mut stage).await;
     overload(&mut stage).await;

@@ -103,10 +103,10 @@ async fn use_name_with_dots(server: &Server) -> Value {
     kes(server, &["key", "rm", "orders.eu"]);
     assert_eq!(
         vault
-            .send("POST", "transit/decrypt/orders.eu", &body)
+            .send("GET", "transit/keys/orders.eu", &Value::Null)
             .await
             .status,
-        400
+        404
     );
     ciphertext
 }
@@ -115,13 +115,11 @@ async fn use_name_with_dots(server: &Server) -> Value {
 async fn names_with_dots_work_in_a_cluster_in_a_directory_and_through_an_edge_server() {
     let server = cluster().await;
     let ciphertext = use_name_with_dots(&server).await;
+    let dial = ClientSettings::named(server.port, "admin");
+    assert_eq!(decrypt(&dial, "orders.eu", &ciphertext).await.status, 400);
+    server.until_logged(&["key 'orders.eu' was removed"]);
     kes(&server, &["key", "restore", "orders.eu"]);
-    assert_decrypts(
-        &ClientSettings::named(server.port, "admin"),
-        "orders.eu",
-        &ciphertext,
-    )
-    .await;
+    assert_decrypts(&dial, "orders.eu", &ciphertext).await;
 
     use_name_with_dots(&server_with(recorded_config("http.yml"))).await;
 

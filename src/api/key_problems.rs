@@ -37,6 +37,8 @@ pub(super) fn explain(
             ),
             _ => return None,
         },
+        // The KES API rejects a name with dots as invalid if no current key has it.
+        KeyError::InvalidName(_) if removal(api, name).is_some() => missing_key(api, name),
         KeyError::Disabled => (
             ClientProblemKind::DisabledKey,
             format!("key '{name}' is disabled; 'kes key enable {name}' enables it"),

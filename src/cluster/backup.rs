@@ -16,6 +16,7 @@ use super::opened_backup::{BackupSummary, OpenBackupError};
 use super::root_key_availability::RootKeyAvailability;
 use super::seals::{RecordSealer, SealError};
 use crate::base::clock::Timestamp;
+use crate::base::published::Published;
 use crate::base::task;
 use crate::crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, Keyring, RootKeyId, Sealer};
 use crate::crypto::random;
@@ -58,6 +59,8 @@ pub struct BackupTruncated;
 pub struct BackupStream {
     pieces: mpsc::Receiver<BackupMessage>,
     has_ended: bool,
+    /// Receives the Unix time at which the last chunk was read.
+    completed_at: Published<Option<i64>>,
 }
 
 /// A message from the snapshot writer thread. `End` is sent explicitly, so that a closed channel is never mistaken for
@@ -83,7 +86,10 @@ impl BackupStream {
         }
         self.has_ended = true;
         match piece {
-            Some(_) => None,
+            Some(_) => {
+                self.completed_at.publish(Some(Timestamp::now().seconds));
+                None
+            }
             None => Some(Err(BackupTruncated)),
         }
     }
@@ -97,6 +103,7 @@ pub struct Backups {
     runtime: Handle,
     permits: Arc<Semaphore>,
     kept: Arc<RootKeyAvailability>,
+    last_download: Published<Option<i64>>,
 }
 
 impl Backups {
@@ -112,6 +119,7 @@ impl Backups {
             kept,
             runtime,
             permits: Arc::new(Semaphore::new(BACKUPS_MAX)),
+            last_download: Published::new(None),
         }
     }
 
@@ -124,7 +132,15 @@ impl Backups {
     pub async fn begin(&self) -> Result<BackupStream, BackupError> {
         let permit = self.permit()?;
         self.raft.read_barrier().await?;
-        self.begin_from_state(self.raft.state(), permit)
+        Ok(BackupStream {
+            completed_at: self.last_download.clone(),
+            ..self.begin_from_state(self.raft.state(), permit)?
+        })
+    }
+
+    /// Returns the Unix time at which a client last downloaded a current snapshot, or `None` if none has since this node started.
+    pub(super) fn last_download(&self) -> Option<i64> {
+        **self.last_download.load()
     }
 
     /// Starts a snapshot file from this node's local data, for use when the cluster has no quorum. Also returns the
@@ -228,6 +244,7 @@ fn stream(
     BackupStream {
         pieces,
         has_ended: false,
+        completed_at: Published::new(None),
     }
 }
 

@@ -15,6 +15,8 @@ impl ClusterAdmin {
         MemberFacts {
             restart_problem: secrets.problem().or_else(|| secrets.join_secret_problem()),
             unseal_errors: secrets.service_errors(),
+            snapshots: self.scheduled_snapshots(),
+            snapshot_downloaded: self.backups().last_download(),
             ..self.raft().facts()
         }
     }

@@ -104,7 +104,7 @@ pub struct BackupScheduler<N = RaftHandle> {
     status: BackupStatus,
     /// Whether the node could not get the latest state at its last attempt.
     is_cut_off: bool,
-    /// Unix time and message of the last failure, if no file was written since.
+    /// Unix time and message of the last failure, if the directory has no newer file.
     failure: Option<(i64, String)>,
 }
 
@@ -177,12 +177,8 @@ impl<N: BackupNode> BackupScheduler<N> {
                 self.node.now(),
                 self.node.id(),
             );
-            let written = self
-                .run_file_operation(move || target.add(&state, &seals, now, node))
+            self.run_file_operation(move || target.add(&state, &seals, now, node))
                 .await;
-            if written.is_some() && self.failure.take().is_some() {
-                tracing::info!("scheduled snapshots are written again");
-            }
         }
         self.refresh(schedule, &directory).await;
     }
@@ -198,6 +194,14 @@ impl<N: BackupNode> BackupScheduler<N> {
             .run_file_operation(move || directory.read(now))
             .await
             .unwrap_or_default();
+        // Any newer file ends a failure, because this node may never get another turn in a shared directory.
+        if self
+            .failure
+            .take_if(|(at, _)| content.latest > Some(*at))
+            .is_some()
+        {
+            tracing::info!("scheduled snapshots are written again");
+        }
         self.status = BackupStatus {
             interval_seconds: schedule.interval.as_secs(),
             latest: content.latest,

@@ -9,7 +9,14 @@ use crate::base::printable::escape_for_display;
 use crate::base::redaction::redact_keys;
 
 /// Sections in which no setting is secret.
-const PUBLIC_SECTIONS: [&str; 5] = ["admin.", "keys.", "log.", "policy.", "transit."];
+const PUBLIC_SECTIONS: [&str; 6] = [
+    "admin.",
+    "cluster.snapshots.",
+    "keys.",
+    "log.",
+    "policy.",
+    "transit.",
+];
 
 /// Settings that are not secret, by the end of their path.
 const PUBLIC_SETTINGS: [&str; 24] = [

@@ -10,6 +10,7 @@ mod node;
 mod observations;
 mod reachability;
 mod readiness;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 
@@ -23,6 +24,7 @@ pub fn diagnose(observed: &Observations<'_>) -> Vec<Finding> {
         readiness::findings,
         node::findings,
         cluster::findings,
+        snapshots::findings,
         clients::findings,
     ];
     let mut findings = Vec::from_iter(rules.iter().flat_map(|rule| rule(observed)));

@@ -6,6 +6,7 @@ use crate::wire::diagnosis::{
     AuditFacts, ClientProblemKind, ClientProblemSummary, MemberFacts, NodeReport, Survey,
     SurveyedMember, Usage,
 };
+use crate::wire::scheduled_snapshots::ScheduledSnapshots;
 
 const NOW: i64 = 1_800_000_000;
 const DAY: i64 = 86_400;
@@ -49,11 +50,16 @@ fn survey(server: NodeReport, others: [(&str, Option<NodeReport>); 2]) -> Survey
     }
 }
 
-/// Returns the findings, without the note about a cluster that has all its voters.
+/// Returns the findings, without the notes that every healthy cluster has.
 fn findings_of<const N: usize>(surveys: [Survey; N]) -> Vec<Finding> {
     let responses = surveys.map(|survey| ("address".to_owned(), Ok(survey)));
     let mut findings = diagnose(&Observations::new(&responses, NOW));
-    findings.retain(|finding| (finding.severity, finding.code) != (Note, "failure_tolerance"));
+    findings.retain(|finding| {
+        !matches!(
+            (finding.severity, finding.code),
+            (Note, "failure_tolerance" | "snapshot_age")
+        )
+    });
     findings
 }
 
@@ -248,4 +254,35 @@ fn in_a_partition_the_larger_side_decides_about_the_quorum() {
     );
     facts(&mut larger.server).cluster_id.push('b');
     assert_eq!(findings_of([larger, alone])[0].code, "different_clusters");
+}
+
+#[test]
+fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys() {
+    let on_time = || ScheduledSnapshots {
+        interval: 3600,
+        latest: Some(NOW - 7200),
+        ..ScheduledSnapshots::default()
+    };
+    let overdue = ScheduledSnapshots {
+        latest: Some(NOW - DAY),
+        ..on_time()
+    };
+    let failing = ScheduledSnapshots {
+        error: Some("full".to_owned()),
+        ..on_time()
+    };
+    let with_lost_keys = ScheduledSnapshots {
+        files_with_lost_keys: 1,
+        ..on_time()
+    };
+    for (snapshots, expected) in [
+        (on_time(), None),
+        (overdue, Some((Warning, "snapshot_age"))),
+        (failing, Some((Warning, "snapshot_failing"))),
+        (with_lost_keys, Some((Critical, "snapshot_has_lost_keys"))),
+    ] {
+        check(expected.as_slice(), |report| {
+            facts(report).snapshots = Some(snapshots)
+        });
+    }
 }

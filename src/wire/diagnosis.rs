@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::scheduled_snapshots::ScheduledSnapshots;
 use super::status::{CacheStatus, KeystoreStatus, reader};
 
 /// Path of the route that returns a [`Survey`].
@@ -166,6 +167,10 @@ pub struct MemberFacts {
     pub unseal_errors: Vec<String>,
     /// Description of a second cluster with the same ID, if there is one.
     pub duplicate: Option<String>,
+    /// State of the scheduled snapshots, or `None` if the node has no schedule.
+    pub snapshots: Option<ScheduledSnapshots>,
+    /// Unix time of the last `kes cluster snapshot save` through this node since it started, if any.
+    pub snapshot_downloaded: Option<i64>,
 }
 
 /// Why requests or connections of a client fail, or need attention.

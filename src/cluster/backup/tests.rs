@@ -56,6 +56,7 @@ async fn dropping_the_stream_stops_the_writer() {
 async fn a_closed_channel_is_reported_as_truncation() {
     let (sender, pieces) = mpsc::channel(2);
     let mut stream = BackupStream {
+        completed_at: Published::new(None),
         pieces,
         has_ended: false,
     };

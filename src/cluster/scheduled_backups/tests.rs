@@ -142,11 +142,11 @@ impl Site {
         }
     }
 
-    /// Makes the writes of the node `failing` fail, by putting a directory in place of its temporary file.
-    fn fail_writes_of(&self, failing: Option<usize>) {
+    /// Makes the writes of the nodes in `failing` fail, by putting directories in place of their temporary files.
+    fn fail_writes_of(&self, failing: &[usize]) {
         for node in 0..3 {
             let path = self.directory(node).join(format!(".kes-{node:016x}.tmp"));
-            match (failing == Some(node), path.exists()) {
+            match (failing.contains(&node), path.exists()) {
                 (true, false) => fs::create_dir(path).expect("created"),
                 (false, true) => fs::remove_dir(path).expect("removed"),
                 _ => {}
@@ -220,7 +220,7 @@ async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
             let (away, is_stopped) = (rng.bool().then(|| rng.usize(..3)), rng.bool());
             site.run_all_except(away.filter(|_| is_stopped));
             site.world.borrow_mut().cut_off = away;
-            site.fail_writes_of(rng.bool().then(|| rng.usize(..3)));
+            site.fail_writes_of(rng.bool().then(|| rng.usize(..3)).as_slice());
 
             let before = site.files("snapshot");
             site.pass(INTERVAL).await;
@@ -294,5 +294,23 @@ async fn a_file_from_the_future_does_not_postpone_the_next_one() {
     ] {
         site.pass(seconds).await;
         assert_eq!(site.files("snapshot").len(), files);
+    }
+}
+
+#[tokio::test]
+async fn all_nodes_stop_reporting_an_error_when_their_shared_directory_works_again() {
+    let mut site = Site::new(1);
+    for failing in [&[0, 1, 2][..], &[]] {
+        site.fail_writes_of(failing);
+        site.pass(INTERVAL).await;
+        let overviews = site
+            .nodes
+            .iter()
+            .flatten()
+            .map(|node| Option::clone(&node.overview.load()));
+        assert_eq!(
+            overviews.filter_map(|overview| overview?.error).count(),
+            failing.len()
+        );
     }
 }
