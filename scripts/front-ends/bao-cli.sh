@@ -2,58 +2,43 @@
 # Tests the Vault transit API with the command line and the agent of OpenBao, with the commands of its tutorials.
 # Usage: scripts/front-ends/bao-cli.sh KES BAO
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --loopback bash "$0" "$@"
-cd "$(dirname "$0")/../.."
-kes=$(realpath "$1") program=$(realpath "$2")
+# shellcheck source=scripts/front-ends/steps.sh
+. "$(dirname "$0")/steps.sh"
 
-export DEV_CLUSTER_CONFIG=$'transit:\n  enabled: true\n'
-. scripts/front-ends/cluster.sh
-# `bao login` stores its token in the home directory.
-bao() { env -i HOME="$work" BAO_ADDR="${address:-$second}" BAO_CACERT="$SSL_CERT_FILE" ${token:+BAO_TOKEN="$token"} "$program" "$@"; }
-rejects() { # MESSAGE ARGUMENT...
-    local output
-    if output=$(bao "${@:2}" 2>&1) || [[ $output != *"$1"* ]]; then
-        echo "bao ${*:2} was not rejected with '$1': $output" >&2
-        exit 1
-    fi
+program=$clients # the second argument
+bao() { client "$program" "$@"; }
+plaintext=$(base64 <<<"$secret")
+encrypt() { bao write -field=ciphertext "transit/encrypt/$1" plaintext="$plaintext" >"$2"; }
+rotate() { bao write -f "transit/keys/$1/rotate"; }
+log_in() {
+    environment+=(VAULT_TOKEN=) # use the token that `bao login` stores in the home directory
+    bao login -no-print - <<<"$api_key"
 }
-plaintext=$(base64 <<<"4111 1111 1111 1111")
-decrypts() { [ "$(bao write -field=plaintext transit/decrypt/orders ciphertext="$1")" = "$plaintext" ]; }
 
+step "tutorial"
 bao status
-bao login -no-print - <<<"$KES_API_KEY"
-bao secrets list | grep '^transit/'
-bao write -f transit/keys/orders
-bao write transit/keys/orders/config deletion_allowed=true auto_rotate_period=720h min_decryption_version=1
-old=$(bao write -field=ciphertext transit/encrypt/orders plaintext="$plaintext")
-bao write -f transit/keys/orders/rotate
-new=$(bao write -field=ciphertext transit/rewrap/orders ciphertext="$old")
-[[ $new == vault:v2:* ]]
-decrypts "$old"
-address=https://127.0.0.1:$((first + 20)) decrypts "$new"
-bao write -field=ciphertext transit/datakey/plaintext/orders bits=512
-bao write -format=json transit/decrypt/orders - <<<"{\"batch_input\": [{\"ciphertext\": \"$new\"}]}" | grep -F "$plaintext"
-bao list transit/keys | grep -x orders
-rejects "response wrapping is not supported" write -wrap-ttl=5m -f transit/datakey/plaintext/orders
-rejects "no handler for route" write secret/a b=c
-rejects "'policies' is not supported" token create -policy=other
+log_in
+prints '^transit/' bao secrets list
+bao write -f transit/keys/cards
+bao write transit/keys/cards/config deletion_allowed=false auto_rotate_period=720h min_decryption_version=1
+encrypt cards card
+rotate cards
+bao write -field=ciphertext transit/rewrap/cards ciphertext=@card >rewrapped
+prints '^vault:v2:' cat rewrapped
+prints '^vault:v2:' bao write -field=ciphertext transit/datakey/plaintext/cards bits=512
+prints "$plaintext" bao write -format=json transit/decrypt/cards - <<<"{\"batch_input\": [{\"ciphertext\": \"$(cat rewrapped)\"}]}"
+prints '^cards$' bao list transit/keys
+rejects "response wrapping is not supported" bao write -wrap-ttl=5m -f transit/datakey/plaintext/cards
+rejects "no handler for route" bao write secret/a b=c
+rejects "'policies' is not supported" bao token create -policy=other
+rejects "deletion is not allowed" bao delete transit/keys/cards
+bao write transit/keys/cards/config deletion_allowed=true
+bao delete transit/keys/cards
+rejects "No value found" bao read transit/keys/cards
 
-# A client with a policy for one key, and a child token of that client.
-key=$("$kes" identity 2>/dev/null)
-"$kes" policy create orders - <<<'{"allow": ["/v1/key/decrypt/orders"]}'
-"$kes" policy assign orders "$("$kes" identity of "$key")"
-child=$(token=$key bao token create -ttl=20m -field=token)
-token=$child bao token lookup | grep '^expire_time *20'
-token=$child decrypts "$new"
-token=$child rejects "permission denied" write transit/encrypt/orders plaintext="$plaintext"
-
-# The agent reads the token of `bao login`, and adds it to the requests of its clients.
+# In the common steps, `bao` encrypts at a node, and decrypts through an agent that adds the token of `bao login`.
 agent=127.0.0.1:$((first + 25))
-cat >"$work/agent.hcl" <<END
-vault {
-  address = "$second"
-  ca_cert = "$SSL_CERT_FILE"
-}
+cat >agent.hcl <<END
 auto_auth {
   method "token_file" {
     config = { token_file_path = "$work/.vault-token" }
@@ -67,12 +52,23 @@ listener "tcp" {
   tls_disable = true
 }
 END
-env -i HOME="$work" "$program" agent -config="$work/agent.hcl" >"$work/agent.log" 2>&1 &
-pids+=($!)
-$kill_node
-for attempt in $(seq 100); do
-    ! address=http://$agent token=none decrypts "$new" 2>/dev/null || break
-    [ "$attempt" -lt 100 ] || { cat "$work/agent.log" >&2; exit 1; }
-    sleep 0.1
-done
-echo "the command line and the agent work"
+through_agent() { client env VAULT_ADDR="http://$agent" VAULT_TOKEN=none "$program" "$@"; }
+decrypt() { through_agent write -field=plaintext "transit/decrypt/$1" ciphertext="@$2" | base64 -d; }
+reconnect() {
+    connect "$@"
+    log_in
+    daemon agent "$program" agent -config=agent.hcl
+    wait_for is_listening "${agent#*:}"
+    wait_for through_agent token lookup >/dev/null
+}
+bao write -f transit/keys/orders.eu
+bao write -f transit/keys/other
+common_steps orders.eu other "permission denied" encrypt decrypt
+
+step "a child token has the rights of its parent"
+parent=$(api_key_for orders.eu decrypt)
+connect 2 "$parent"
+environment+=(VAULT_TOKEN="$(bao token create -ttl=20m -field=token)")
+prints '^expire_time *20' bao token lookup
+prints "$plaintext" bao write transit/decrypt/orders.eu ciphertext=@new
+rejects "permission denied" encrypt orders.eu denied

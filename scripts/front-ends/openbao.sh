@@ -64,8 +64,8 @@ start_bao() {
     pids+=("$bao")
 }
 until_status() { # CODE: exit code of `bao status` to wait for (0: unsealed, 2: sealed)
-    local attempt code
-    for attempt in $(seq 300); do
+    local code
+    for _ in $(seq 300); do
         code=0
         "$tools/bin/bao" status >"$work/status" 2>&1 || code=$?
         [ "$code" != "$1" ] || return 0

@@ -1,122 +1,78 @@
 // Command kubernetes stores Secrets like a Kubernetes API server, using Kubernetes' own encryption code:
 //
-//	kubernetes CONFIG ROTATE KILL
+//	kubernetes CONFIG ADDRESS FOLDER
 //
-// CONFIG is the file for --encryption-provider-config. ROTATE is a shell command that rotates the key, and KILL is one
-// that kills a node. An in-memory map replaces etcd.
+// CONFIG is the file for --encryption-provider-config. The command serves PUT and GET of /secrets/NAME, and
+// /healthz/kms-providers, at ADDRESS. Files in FOLDER replace etcd.
 package main
 
 import (
-	"bytes"
 	"context"
-	"fmt"
+	"io"
 	"log"
-	"net/http/httptest"
+	"net/http"
 	"os"
-	"os/exec"
-	"time"
+	"path/filepath"
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apiserver/pkg/server/options/encryptionconfig"
 	"k8s.io/apiserver/pkg/storage/value"
 )
 
-const (
-	count  = 100
-	prefix = "k8s:enc:kms:v2:keswick:"
-	// Timeout for each wait. An API server checks for a key rotation only once a minute.
-	limit = 2 * time.Minute
-)
+// A store keeps each Secret in an encrypted file.
+type store struct {
+	transformer value.Transformer
+	folder      string
+}
 
-// An apiServer encrypts what it writes to the storage. It keeps decrypted keys in memory.
-type apiServer struct{ value.Transformer }
-
-func start(ctx context.Context, config string) apiServer {
-	loaded, err := encryptionconfig.LoadEncryptionConfig(ctx, config, false, "")
+func (s store) write(request *http.Request) ([]byte, error) {
+	name := request.PathValue("name")
+	plaintext, err := io.ReadAll(request.Body)
 	if err != nil {
-		log.Fatal(err)
+		return nil, err
 	}
-	until("the API server is healthy", func() error {
-		return loaded.HealthChecks[0].Check(httptest.NewRequest("GET", "/healthz", nil))
+	stored, err := s.transformer.TransformToStorage(request.Context(), plaintext, value.DefaultContext(name))
+	if err != nil {
+		return nil, err
+	}
+	return nil, os.WriteFile(filepath.Join(s.folder, name), stored, 0o600)
+}
+
+func (s store) read(request *http.Request) ([]byte, error) {
+	name := request.PathValue("name")
+	stored, err := os.ReadFile(filepath.Join(s.folder, name))
+	if err != nil {
+		return nil, err
+	}
+	plaintext, _, err := s.transformer.TransformFromStorage(request.Context(), stored, value.DefaultContext(name))
+	return plaintext, err
+}
+
+func handle(pattern string, handler func(*http.Request) ([]byte, error)) {
+	http.HandleFunc(pattern, func(response http.ResponseWriter, request *http.Request) {
+		body, err := handler(request)
+		if err != nil {
+			http.Error(response, err.Error(), http.StatusInternalServerError)
+		} else if _, err := response.Write(body); err != nil {
+			log.Print(err)
+		}
 	})
-	return apiServer{loaded.Transformers[schema.GroupResource{Resource: "secrets"}]}
-}
-
-func until(what string, isSo func() error) {
-	start := time.Now()
-	for {
-		err := isSo()
-		if err == nil {
-			fmt.Printf("%s after %v\n", what, time.Since(start).Round(time.Millisecond))
-			return
-		}
-		if time.Since(start) > limit {
-			log.Fatalf("not in %v: %s: %v", limit, what, err)
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
-}
-
-func run(command string) {
-	if output, err := exec.Command("sh", "-c", command).CombinedOutput(); err != nil {
-		log.Fatalf("%s: %v: %s", command, err, output)
-	}
-}
-
-func name(number int) string      { return fmt.Sprintf("/registry/secrets/default/secret-%d", number) }
-func plaintext(number int) []byte { return fmt.Appendf(nil, "what secret %d holds", number) }
-
-func (server apiServer) write(storage map[string][]byte, number int) {
-	path := name(number)
-	stored, err := server.TransformToStorage(context.Background(), plaintext(number), value.DefaultContext(path))
-	if err != nil {
-		log.Fatalf("write %s: %v", path, err)
-	}
-	if !bytes.HasPrefix(stored, []byte(prefix)) || bytes.Contains(stored, plaintext(number)) {
-		log.Fatalf("%s is stored as %q", path, stored)
-	}
-	storage[path] = stored
-}
-
-// read checks that a Secret decrypts correctly, and reports whether it should be rewritten with the new key.
-func (server apiServer) read(storage map[string][]byte, number int) (isStale bool) {
-	path := name(number)
-	found, isStale, err := server.TransformFromStorage(context.Background(), storage[path], value.DefaultContext(path))
-	if err != nil || !bytes.Equal(found, plaintext(number)) {
-		log.Fatalf("read %s: %q: %v", path, found, err)
-	}
-	return isStale
 }
 
 func main() {
 	if len(os.Args) != 4 {
-		log.Fatal("usage: kubernetes CONFIG ROTATE KILL")
+		log.Fatal("usage: kubernetes CONFIG ADDRESS FOLDER")
 	}
-	config, rotate, kill := os.Args[1], os.Args[2], os.Args[3]
-	ctx := context.Background()
-	storage := map[string][]byte{}
-
-	server := start(ctx, config)
-	for number := range count / 2 {
-		server.write(storage, number)
+	config, address, folder := os.Args[1], os.Args[2], os.Args[3]
+	loaded, err := encryptionconfig.LoadEncryptionConfig(context.Background(), config, false, "")
+	if err != nil {
+		log.Fatal(err)
 	}
-	run(rotate)
-	until("the API server uses the rotated key", func() error {
-		server.write(storage, count/2)
-		if server.read(storage, count/2) || !server.read(storage, 0) {
-			return fmt.Errorf("the first Secret is not stale")
-		}
-		return nil
+	secrets := store{loaded.Transformers[schema.GroupResource{Resource: "secrets"}], folder}
+	handle("PUT /secrets/{name}", secrets.write)
+	handle("GET /secrets/{name}", secrets.read)
+	handle("GET /healthz/kms-providers", func(request *http.Request) ([]byte, error) {
+		return nil, loaded.HealthChecks[0].Check(request)
 	})
-	run(kill)
-	for number := count / 2; number < count; number++ {
-		server.write(storage, number)
-	}
-	another := start(ctx, config)
-	for number := range count {
-		if isStale := another.read(storage, number); isStale != (number < count/2) {
-			log.Fatalf("%s: stale: %v", name(number), isStale)
-		}
-	}
-	fmt.Printf("another API server reads all %d Secrets without the killed node\n", count)
+	log.Fatal(http.ListenAndServe(address, nil))
 }

@@ -1,0 +1,3 @@
+provider "vault" {
+  address = var.endpoint
+}
