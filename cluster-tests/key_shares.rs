@@ -440,9 +440,12 @@ async fn a_share_that_a_full_audit_disk_blocks_is_reported_with_that_cause() {
     let (line, shares) = split(&node.run, &[]);
     node.run.write("root.key", line);
     node.write_current_config();
-    let _server = Server::start_blocked(&node.run, node.port);
+    let server = Server::start_listening(&node.run, node.port);
     until_sealed(&node.dial()).await;
-    let output = unseal(&node.run, &[node.dial()], &shares[0]).expect_err("no audit record");
+    // Ignore the result: the server may notice the lack of space only when it writes the first record.
+    let _ = unseal(&node.run, &[node.dial()], &shares[0]);
+    server.until_logged(&["failed to write the audit log"]);
+    let output = unseal(&node.run, &[node.dial()], &shares[1]).expect_err("no audit record");
     assert!(
         output
             .lines()

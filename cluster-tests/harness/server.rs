@@ -320,13 +320,19 @@ impl Server {
 
     /// Starts a server with the configuration `server.yml` in `run`, and returns when it waits for something unavailable.
     pub(crate) fn start_blocked(run: &Arc<TestDirectory>, port: u16) -> Self {
+        let server = Self::start_listening(run, port);
+        server.until_logged(&["the node waits"]);
+        server
+    }
+
+    /// Starts a server with the configuration `server.yml` in `run`, and returns when its port is open.
+    pub(crate) fn start_listening(run: &Arc<TestDirectory>, port: u16) -> Self {
         let address = format!("127.0.0.1:{port}");
         let server = Self::spawn(
             run,
             port,
             &mut run.command(&["server", "--config", "server.yml", "--addr", &address]),
         );
-        server.until_logged(&["the node waits"]);
         wait_for("an open port", WAIT_TIMEOUT, || {
             TcpStream::connect(server.address()).ok()
         });

@@ -28,7 +28,10 @@ fn candidates_complete_the_last_word() {
         ),
         ("kes identity r", &["rm"]),
         ("kes policy assign --i", &["--insecure"]),
-        ("kes cluster snapshot ", &["save", "restore", "merge"]),
+        (
+            "kes cluster snapshot ",
+            &["save", "show", "restore", "merge"],
+        ),
         ("kes cluster root-key r", &["rotate"]),
         ("kes cluster join --l", &["--learner"]),
         ("kes key create -", &["--insecure"]),

@@ -282,7 +282,7 @@ fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys()
         (with_lost_keys, Some((Critical, "snapshot_has_lost_keys"))),
     ] {
         check(expected.as_slice(), |report| {
-            facts(report).snapshots = Some(snapshots)
+            facts(report).snapshots = Some(snapshots);
         });
     }
 }

@@ -29,6 +29,8 @@ use crate::storage::NodeId;
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const SUFFIX: &str = ".snapshot";
 const LOST_KEYS_SUFFIX: &str = ".lost-keys";
+const LOST_KEYS_REASON: &str =
+    "it has keys that the cluster has lost; see 'kes cluster snapshot merge --dry-run'";
 const UNVERIFIED_SUFFIX: &str = ".unverified";
 
 /// Seconds by which the time of a file may be ahead of this node's clock. A later file was named by a wrong clock, and must
@@ -188,15 +190,16 @@ impl BackupDirectory {
         seals: &RecordSealer,
     ) -> io::Result<()> {
         let opened = OpenedBackup::open(BufReader::new(File::open(path)?), seals);
-        let (suffix, reason) = match opened.and_then(|old| has_lost_keys(old.state(), state, seals)) {
+        let (suffix, reason) = match opened.and_then(|old| has_lost_keys(old.state(), state, seals))
+        {
             Ok(false) if is_expired => return fs::remove_file(path),
             Ok(false) => return Ok(()),
-            Ok(true) => (
-                LOST_KEYS_SUFFIX,
-                "it has keys that the cluster lacks and has not deleted; see 'kes cluster snapshot merge --dry-run'".to_owned(),
-            ),
+            Ok(true) => (LOST_KEYS_SUFFIX, LOST_KEYS_REASON.to_owned()),
             Err(_) if !is_expired => return Ok(()),
-            Err(OpenBackupError::UnknownRootKey { key_id, .. }) => (UNVERIFIED_SUFFIX, format!("it needs the former root key {key_id}")),
+            Err(OpenBackupError::UnknownRootKey { key_id, .. }) => (
+                UNVERIFIED_SUFFIX,
+                format!("it needs the former root key {key_id}"),
+            ),
             Err(error) => (UNVERIFIED_SUFFIX, error.to_string()),
         };
         let mut kept = path.as_os_str().to_owned();
