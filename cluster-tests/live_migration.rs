@@ -142,6 +142,32 @@ impl StandaloneMigration {
         }
     }
 
+    /// Cuts over to `keystore`. If that keystore is so slow that the copy of a new key times out, the server refuses
+    /// until it has repeated the copy, so this function tries again.
+    async fn cut_over(&self, keystore: &str) {
+        self.write(keystore, None);
+        let server = &self.server;
+        let reloads = || server.stdout().matches("SIGHUP signal completed").count();
+        let refusals = || server.stderr().matches("migration incomplete").count();
+        let deadline = Instant::now() + 4 * WAIT_TIMEOUT;
+        loop {
+            let (reloads_before, refusals_before) = (reloads(), refusals());
+            server.signal(Signal::HUP);
+            wait_for("the cut-over or its refusal", WAIT_TIMEOUT, || {
+                (reloads() > reloads_before || refusals() > refusals_before).then_some(())
+            });
+            if reloads() > reloads_before {
+                return;
+            }
+            assert!(
+                server.stderr().contains("will retry"),
+                "the cut-over was refused although no copy failed"
+            );
+            assert!(Instant::now() < deadline, "every cut-over was refused");
+            self.until_complete().await;
+        }
+    }
+
     /// Waits until each client has run a few more rounds.
     pub(crate) async fn until_more_client_rounds(&self) {
         self.load.until_more_client_rounds().await;
@@ -164,7 +190,7 @@ impl StandaloneMigration {
         let killed = self.load.retry_count();
         self.until_complete().await;
         self.load.until_more_client_rounds().await;
-        self.configure(to, None);
+        self.cut_over(to).await;
         self.load.until_more_client_rounds().await;
         // On a busy machine, a real OpenBao can exceed the timeout of a call, and requests must then fail.
         let has_openbao = [from, to]
