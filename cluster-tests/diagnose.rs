@@ -111,7 +111,7 @@ async fn failing_members_are_named_until_the_quorum_is_lost() {
     until_finding(server, "crash_loop", "without a shutdown");
 
     third.server().pause();
-    until_finding(server, "member_unreachable", "node3");
+    until_finding(server, "member_stopped", "node3");
     until_finding(server, "failure_tolerance", "no further failure");
     third.kill();
     second.kill();

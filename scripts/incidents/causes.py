@@ -24,6 +24,8 @@ class Incident:
     alerts: tuple[str, ...] = ()
     # Alerts about true consequences, which may fire. Any other alert fails the incident.
     consequences: tuple[str, ...] = ()
+    # Number of further diagnoses that must all have the finding.
+    repetitions: int = 0
     # Arguments of `Stage.set_up`.
     setup: dict[str, str] = field(default_factory=dict)
 
@@ -81,7 +83,7 @@ def edit_audit_log(stage: Stage) -> None:
 NO_QUORUM = ("KesNoLeader", "KesNoQuorum")
 INCIDENTS = {
     "node-killed": Incident(
-        lambda stage: stage.kill("node1"), ("member_unreachable", "refused"), "no connection", ("KesDown",)),
+        lambda stage: stage.kill("node1"), ("member_stopped", "refused"), "no connection", ("KesDown",)),
     "two-nodes-killed": Incident(
         lambda stage: [stage.kill(node) for node in NODES[:2]], ("node_without_quorum", "stops serving keys in"),
         "stops serving keys in", ("KesDown", *NO_QUORUM)),
@@ -107,11 +109,11 @@ INCIDENTS = {
         lambda stage: use_after(stage, "key disable app-2"), ("disabled_key", "kes key enable app-2"), "is disabled",
         ("KesUnusableKeyRequested",)),
     "downgrade": Incident(
-        lambda stage: restart(stage, stage.old_program), ("member_unreachable", "its log has the reason"), "",
+        lambda stage: restart(stage, stage.old_program), ("member_stopped", "needs release"), "",
         ("KesDown",)),
     "stuck-upgrade": Incident(lambda _: None, ("feature_level", "node3"), setup={"old_node": "node3"}),
     "slow-follower": Incident(
-        slow_follower, ("process_paused", "did not run"), "did not run", ("KesProcessPaused",), NO_QUORUM),
+        slow_follower, ("process_paused", "did not run"), "did not run", ("KesProcessPaused",), NO_QUORUM, 10),
     "server-certificate": Incident(
         lambda stage: stage.install_certificate("node2", "tomorrow"), ("server_certificate", "node2"), "expires at",
         ("KesCertificateExpiring",)),

@@ -48,6 +48,7 @@ def play(stage: Stage, incident: Incident, report: list[str]) -> None:
     found_after = time.monotonic() - began
     alerts = watch_alerts(stage, incident.alerts, began)
     wait_for(f"the finding {code} at the end", is_found)
+    assert all(is_found() for _ in range(incident.repetitions)), "the finding comes and goes"
     lines = sorted(stage.log_lines() - earlier)
     matching = [line for line in lines if incident.log in line]
     report += [f"{name} {details}" for name, details in alerts.items()] + matching[:1]

@@ -60,11 +60,11 @@ impl ClientProblems {
     /// Records a problem, and returns whether the caller should log it. Logs when a client exceeds its limit of lines.
     pub fn record(&self, problem: &ClientProblem<'_>, now: Instant) -> bool {
         let mut tables = self.tables(problem.has_rights);
-        if let Some(total) = self.totals.get(problem.kind as usize) {
+        let count = self.totals.get(problem.kind as usize).map_or(1, |total| {
             total.fetch_add(1, Ordering::Relaxed);
-            tables.recent.record(problem, now);
-        }
-        let decision = tables.log.decide(problem, now);
+            tables.recent.record(problem, now)
+        });
+        let decision = tables.log.decide(problem, count, now);
         drop(tables);
         if let LogDecision::LimitExceeded { client, lines } = &decision {
             tracing::warn!(

@@ -58,9 +58,11 @@ pub(super) async fn survey(api: &Api, scope: ReportScope) -> Reply {
 /// Returns the facts about this server.
 pub(super) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
     let time = Some(Timestamp::now().seconds);
+    let paused_seconds = api.metrics.pauses().recent_total().as_secs();
     if scope == ReportScope::Clock {
         return NodeReport {
             time,
+            paused_seconds,
             ..NodeReport::default()
         };
     }
@@ -81,7 +83,7 @@ pub(super) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
             used: process.open_files,
             limit: getrlimit(Resource::Nofile).current,
         },
-        paused_seconds: api.metrics.pauses().recent_total().as_secs(),
+        paused_seconds,
         keystore: has_external_keystore(api).then(|| keystore_status(&api.gateway.view())),
         cache: cache_status(&api.cache),
         audit: api.audit.audit_log().map(AuditLog::facts),
@@ -101,9 +103,15 @@ fn has_external_keystore(api: &Api) -> bool {
 
 fn not_ready(api: &Api) -> BTreeMap<String, String> {
     let described = phase::all_obstacles(api).into_iter().map(|phase| {
-        let sealed = api.seal_status().filter(|_| phase == Phase::Sealed);
-        let details = sealed.map(|sealed| sealed.to_string()).unwrap_or_default();
-        (phase.as_str().to_owned(), details)
+        let details = match phase {
+            Phase::Sealed => api.seal_status().map(|sealed| sealed.to_string()),
+            Phase::Starting => api
+                .cluster
+                .as_ref()
+                .and_then(ClusterAdmin::bootstrap_wait_reason),
+            _ => None,
+        };
+        (phase.as_str().to_owned(), details.unwrap_or_default())
     });
     described.collect()
 }

@@ -183,8 +183,10 @@ pub(super) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
     }
     let Some(cause) = error.cause() else { return };
     let is_logged = match error {
-        // Rate-limit the logging of overload and timeout errors, so that they don't flood the log.
-        ApiError::Overloaded | ApiError::TimedOut => api.gateway.record_refusal(&cause),
+        // Rate-limit the logging of errors that can affect every request, so that they don't flood the log.
+        ApiError::Overloaded | ApiError::TimedOut | ApiError::NoClientsKey(_) => {
+            api.gateway.record_refusal(&cause)
+        }
         _ => true,
     };
     if is_logged {

@@ -290,6 +290,7 @@ impl ClusterAdmin {
             level,
             // Different settings don't make the cluster degraded, because they also occur during a rolling restart.
             problem: problem
+                .or_else(|| self.raft.bootstrap_wait_reason())
                 .or_else(|| self.raft.read_deadline_warning())
                 .or_else(|| self.raft.settings_difference())
                 .or_else(|| key_limit_warning(state.counts().keys)),

@@ -43,6 +43,11 @@ impl ClusterAdmin {
         self.raft().read_deadline_warning()
     }
 
+    /// Returns why this node is not a member yet. Returns `None` if it is one, or has only just started to wait.
+    pub fn bootstrap_wait_reason(&self) -> Option<String> {
+        self.raft().bootstrap_wait_reason()
+    }
+
     /// Returns whether this node's disk is too full to accept changes.
     pub fn is_disk_full(&self) -> bool {
         self.raft().is_disk_full()

@@ -29,7 +29,7 @@ const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
     restarts,
     server_certificate,
     node_certificate,
-    pauses,
+    |report| pauses(report.paused_seconds),
     disk_space,
     slow_disk,
     memory,
@@ -154,8 +154,8 @@ fn node_certificate(report: &NodeReport) -> Option<Finding> {
         .then(|| Finding::new(Critical, "node_certificate", message, action))
 }
 
-fn pauses(report: &NodeReport) -> Option<Finding> {
-    let paused = report.paused_seconds;
+/// Reports a process that didn't run for `paused` seconds. Returns `None` if that is too short to matter.
+pub(super) fn pauses(paused: u64) -> Option<Finding> {
     let message = format!(
         "its process did not run for {} of the last 15 minutes",
         display_seconds(paused)

@@ -16,6 +16,7 @@ pub(super) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     quorum(observed)
         .into_iter()
         .chain(unreachable_members(observed))
+        .chain(paused_members(observed))
         .chain(servers)
         .collect()
 }
@@ -66,16 +67,52 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
             _ if member.error.contains("clock") => "compare the clocks of both nodes, and synchronize them (NTP)",
             _ if member.error.contains("is sealed") => "enter key shares with 'kes cluster unseal'; see key-shares.md",
             Some(_) => "the node runs: check its load and the network; see 'Size and ports' in cluster.md",
-            None => {
-                "start the node; if it exits, its log has the reason. If it runs, it is paused, cut off or sealed: \
-                 include its address in --server"
-            }
+            None if is_refused(member) => return Some(stopped_member(member, observed)),
+            None => "check the machine and the network; if the node runs, include its address in --server",
         };
         let (callers, address) = (Vec::from_iter(callers).join(", "), &member.address);
         let message = format!("cannot be reached at {address} from {callers}: {}", member.error);
         Some(Finding::new(Warning, "member_unreachable", message, action).on([name]))
     });
     findings.collect()
+}
+
+fn is_refused(member: &SurveyedMember) -> bool {
+    member
+        .error
+        .to_ascii_lowercase()
+        .contains("connection refused")
+}
+
+/// Reports a member whose machine responds, but has no process on the cluster port.
+fn stopped_member(member: &SurveyedMember, observed: &Observations<'_>) -> Finding {
+    let mut message = format!(
+        "is not running: connections to {} are refused",
+        member.address
+    );
+    // An older release exits before it opens a port, so no node can know that it was started.
+    if let Some(release) = observed
+        .members()
+        .find_map(|(_, facts)| facts.required_release.as_ref())
+    {
+        message.push_str(&format!(
+            "; its data needs release {release} or newer, and an older one exits at once"
+        ));
+    }
+    let action = "start the node; if it exits, check 'kes --version' there, and read its log";
+    Finding::new(Warning, "member_stopped", message, action).on([&*member.name])
+}
+
+/// Reports the recent pauses of the members that don't respond now, and so can't report them.
+fn paused_members(observed: &Observations<'_>) -> Vec<Finding> {
+    let members = observed.surveys.iter().flat_map(|survey| &survey.members);
+    let silent =
+        members.filter(|member| !observed.nodes.contains_key(&*member.name) && !is_refused(member));
+    let findings = silent.filter_map(|member| {
+        let finding = super::node::pauses(member.paused_seconds)?;
+        Some((&member.name, finding.on([&*member.name])))
+    });
+    BTreeMap::from_iter(findings).into_values().collect()
 }
 
 /// Reports how many more voters may fail, as seen by the server that reaches the most.

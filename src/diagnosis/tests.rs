@@ -286,3 +286,21 @@ fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys()
         });
     }
 }
+
+#[test]
+fn a_silent_member_is_reported_as_paused_or_as_stopped() {
+    let findings = |error: &str| {
+        let mut seen = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
+        facts(&mut seen.server).required_release = Some("0.2.0".to_owned());
+        (seen.members[0].error, seen.members[0].paused_seconds) = (error.to_owned(), 60);
+        findings_of([seen.clone(), seen]).split_off(1)
+    };
+    let paused = findings("no response within 1s");
+    assert_eq!(
+        codes(&paused),
+        [(Warning, "member_unreachable"), (Warning, "process_paused")]
+    );
+    let stopped = findings("Connection refused (os error 111)");
+    assert_eq!(codes(&stopped), [(Warning, "member_stopped")]);
+    assert!(stopped[0].message.contains("release 0.2.0 or newer"));
+}

@@ -18,7 +18,7 @@ use super::keystore_probe::ProbeHandler;
 use super::levels::FeatureLevelTracker;
 use super::log_divergence::LeaderRejectionTracker;
 use super::log_loss::LogLossTracker;
-use super::member_probes::RoundTrips;
+use super::member_probes::{ReportedPauses, RoundTrips};
 use super::member_settings::LastReports;
 use super::peers::{NodeDescription, PeerClient};
 use super::query_batcher::QueryBatcher;
@@ -89,6 +89,9 @@ pub(super) struct RaftShared {
     /// This node's part in writing scheduled snapshot files.
     pub(super) backup_status: Published<Option<BackupStatus>>,
     pub(super) round_trips: Published<RoundTrips>,
+    pub(super) reported_pauses: Published<ReportedPauses>,
+    /// Why this node is not a member yet, or `None` if it is one.
+    pub(super) bootstrap_wait: Published<Option<String>>,
     pub(super) checkpoints: Checkpoints,
 }
 

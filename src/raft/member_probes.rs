@@ -1,4 +1,4 @@
-//! Periodically measures the round-trip time to each other member, and logs if the member's clock differs.
+//! Periodically measures the round-trip time to each other member, notes its pauses, and logs if its clock differs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,9 +19,36 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of consecutive probes whose shortest time counts as the round-trip time. A busy processor delays single probes.
 const SAMPLES: usize = 4;
 
+/// How long the report about a member's pauses is used after the member has stopped responding.
+const PAUSE_REPORT_LIFETIME: Duration = Duration::from_secs(2 * 60);
+
 /// The durations of the latest consecutive probes of each member, newest first.
 #[derive(Default)]
 pub(super) struct RoundTrips(BTreeMap<String, Vec<Duration>>);
+
+/// For how long each member was paused by its own latest report, in seconds, and when that report arrived. A diagnosis
+/// needs this for a member that is paused again at that moment.
+#[derive(Default)]
+pub(super) struct ReportedPauses(BTreeMap<String, (Instant, u64)>);
+
+impl ReportedPauses {
+    /// Returns the seconds for which the member `name` was paused, or 0 without a recent report.
+    pub(super) fn seconds_of(&self, name: &str) -> u64 {
+        self.0.get(name).map_or(0, |(_, seconds)| *seconds)
+    }
+
+    /// Returns the reports after another round of probes.
+    fn after(&self, probes: &[Probe], now: Instant) -> Self {
+        let mut reports = self.0.clone();
+        reports.retain(|_, (arrived, _)| now - *arrived < PAUSE_REPORT_LIFETIME);
+        reports.extend(
+            probes
+                .iter()
+                .map(|probe| (probe.member.clone(), (now, probe.paused_seconds))),
+        );
+        Self(reports)
+    }
+}
 
 /// Result of a probe to which a member has responded.
 struct Probe {
@@ -29,6 +56,7 @@ struct Probe {
     round_trip: Duration,
     own_time: i64,
     member_time: i64,
+    paused_seconds: u64,
 }
 
 impl RoundTrips {
@@ -90,6 +118,8 @@ impl RaftHandle {
             }
             let round_trips = &self.shared.round_trips;
             round_trips.publish(round_trips.load().after(&probes));
+            let pauses = &self.shared.reported_pauses;
+            pauses.publish(pauses.load().after(&probes, Instant::now()));
         }
     }
 
@@ -106,8 +136,10 @@ impl RaftHandle {
             ReportScope::Clock,
             DESCRIBE_TIMEOUT,
         );
+        let report = report.await?;
         let probe = Probe {
-            member_time: report.await?.time?,
+            member_time: report.time?,
+            paused_seconds: report.paused_seconds,
             own_time: wall_clock().seconds,
             round_trip: began.elapsed(),
             member: member.member.name.clone(),
@@ -128,6 +160,7 @@ mod tests {
             round_trip: Duration::from_millis(millis),
             own_time: 0,
             member_time,
+            paused_seconds: 7,
         }
     }
 
@@ -139,6 +172,15 @@ mod tests {
             trips.shortest_ms().get("node2").copied()
         });
         assert_eq!(shortest, [None, None, None, Some(2), Some(2), Some(300)]);
+    }
+
+    #[test]
+    fn the_pauses_of_a_silent_member_are_kept_for_a_limited_time() {
+        let now = Instant::now();
+        let reported = ReportedPauses::default().after(&[probe(1, 0)], now);
+        let seconds = [PROBE_INTERVAL, PAUSE_REPORT_LIFETIME]
+            .map(|later| reported.after(&[], now + later).seconds_of("node2"));
+        assert_eq!(seconds, [7, 0]);
     }
 
     #[test]

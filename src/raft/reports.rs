@@ -13,7 +13,7 @@ use super::view::MemberView;
 use crate::base::limits::RECENT_PERIOD;
 use crate::base::phase::Phase;
 use crate::machine::State;
-use crate::machine::level::supported;
+use crate::machine::level::{MinimumRelease, supported};
 use crate::wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMember};
 
 /// Callback that returns this node's report, or `None` if the node is stopping.
@@ -43,6 +43,8 @@ impl RaftHandle {
             round_trips_ms: self.shared.round_trips.load().shortest_ms(),
             level: cluster_id.map(|_| self.with_state(State::level)),
             supported_level: supported(),
+            required_release: MinimumRelease::of(self.with_state(State::level))
+                .map(|required| required.release),
             keys: stats.keys,
             directory: self.shared.storage.directory().display().to_string(),
             free_bytes: stats.storage.free_bytes,
@@ -54,6 +56,15 @@ impl RaftHandle {
                 .map(|error| error.to_string()),
             ..MemberFacts::default()
         }
+    }
+
+    /// Returns why this node is not a member yet. Returns `None` if it is one, or has only just started to wait.
+    pub fn bootstrap_wait_reason(&self) -> Option<String> {
+        self.shared
+            .bootstrap_wait
+            .load()
+            .as_deref()
+            .map(str::to_owned)
     }
 
     /// Requests the reports of all other members concurrently, and waits up to `timeout` for them.
@@ -89,6 +100,11 @@ impl RaftHandle {
             name: member.member.name.clone(),
             address: member.member.cluster_address.clone(),
             voter: member.is_voter,
+            paused_seconds: self
+                .shared
+                .reported_pauses
+                .load()
+                .seconds_of(&member.member.name),
             error: report.as_ref().err().cloned().unwrap_or_default(),
             report: report.ok(),
         }

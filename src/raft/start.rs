@@ -21,7 +21,7 @@ use super::leadership_transfer::transfer_leadership;
 use super::levels::{FeatureLevelTracker, manage_feature_level};
 use super::log_divergence::LeaderRejectionTracker;
 use super::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
-use super::member_probes::RoundTrips;
+use super::member_probes::{ReportedPauses, RoundTrips};
 use super::member_settings::LastReports;
 use super::old_records::remove_old_records;
 use super::peers::PeerClient;
@@ -277,6 +277,8 @@ impl ClusterNode {
             last_reports: LastReports::default(),
             backup_status: Published::new(None),
             round_trips: Published::new(RoundTrips::default()),
+            reported_pauses: Published::new(ReportedPauses::default()),
+            bootstrap_wait: Published::new(None),
             checkpoints: Checkpoints::default(),
         };
         let raft_handle = RaftHandle {
@@ -476,11 +478,15 @@ async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn, was_empt
     let shared = &handle.shared;
     let own = shared.settings.member();
     let own: (NodeId, &Member) = (shared.storage.node_id(), &own);
-    let tell = |waiting: &BootstrapWaitReason| tracing::warn!("{waiting}");
+    let tell = |waiting: &BootstrapWaitReason| {
+        tracing::warn!("{waiting}");
+        shared.bootstrap_wait.publish(Some(waiting.to_string()));
+    };
     let (raft, settings) = (&shared.raft, &shared.settings);
     let (root_keys, peers) = (&shared.root_keys, &shared.peers);
-    let member = bootstrap::until_member(raft, own, root_keys, settings, peers, tell);
-    if let Err(error) = member.await {
+    let member = bootstrap::until_member(raft, own, root_keys, settings, peers, tell).await;
+    shared.bootstrap_wait.publish(None);
+    if let Err(error) = member {
         tracing::error!("{error}");
         return;
     }

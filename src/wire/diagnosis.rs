@@ -18,7 +18,7 @@ pub const BUNDLE_PATH: &str = "/v1/diagnose/bundle";
 /// How much of a [`NodeReport`] is filled in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReportScope {
-    /// Only the time on the node's clock.
+    /// Only the time on the node's clock, and the duration of its pauses.
     Clock,
     /// Everything except the files of a support bundle.
     Facts,
@@ -50,6 +50,8 @@ pub struct SurveyedMember {
     pub report: Option<NodeReport>,
     /// Why the member didn't respond.
     pub error: String,
+    /// [`NodeReport::paused_seconds`] of the member's last response to a periodic probe.
+    pub paused_seconds: u64,
 }
 
 /// Facts about one server.
@@ -147,6 +149,8 @@ pub struct MemberFacts {
     pub round_trips_ms: BTreeMap<String, u64>,
     /// Feature level of the cluster, if known.
     pub level: Option<u32>,
+    /// Oldest release that can open the cluster's data, or `None` if all releases can.
+    pub required_release: Option<String>,
     /// Highest feature level that the node supports.
     pub supported_level: u32,
     /// Number of keys that the cluster stores.

@@ -16,8 +16,21 @@ pub(super) const PERIOD: Duration = Duration::from_secs(60 * 60);
 /// Maximum number of lines per period and kind of problem for a client with rights.
 pub(super) const LINES_PER_IDENTITY_MAX: usize = 20;
 
-/// Maximum number of lines per period and kind of problem for all clients without rights at one address.
+/// Maximum number of lines per period and kind of problem for each [`ClientGroup`] at one address.
 pub(super) const LINES_PER_ADDRESS_MAX: usize = 100;
+
+/// Number of problems from which a client counts as returning.
+const RETURNING_FROM: u64 = 3;
+
+/// Clients without rights that share a limit. A limit for each identity would limit nothing, because a client can use a new
+/// identity for each request. Such a client only exhausts the limit for new identities.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum ClientGroup {
+    WithoutIdentity,
+    NewIdentities,
+    /// Identities that repeat a problem which the limit for new identities has kept out of the log.
+    ReturningIdentities,
+}
 
 /// The client to which a limit applies.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -25,16 +38,21 @@ pub(super) enum LimitedClient {
     /// A client with rights.
     Identity(Identity),
     /// The clients without rights at an IPv4 address, or in an IPv6 network of the size that one host usually has.
-    Address(Option<IpAddr>),
+    Address(Option<IpAddr>, ClientGroup),
 }
 
 impl fmt::Display for LimitedClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Identity(identity) => write!(f, "the client {identity}"),
-            Self::Address(Some(IpAddr::V4(ip))) => write!(f, "the address {ip}"),
-            Self::Address(Some(IpAddr::V6(ip))) => write!(f, "the network {ip}/64"),
-            Self::Address(None) => f.write_str("a client without an address"),
+        let (ip, group) = match self {
+            Self::Identity(identity) => return write!(f, "the client {identity}"),
+            Self::Address(ip, ClientGroup::WithoutIdentity) => (ip, "clients without an identity"),
+            Self::Address(ip, ClientGroup::NewIdentities) => (ip, "new identities"),
+            Self::Address(ip, ClientGroup::ReturningIdentities) => (ip, "returning identities"),
+        };
+        match ip {
+            Some(IpAddr::V4(ip)) => write!(f, "the address {ip} ({group})"),
+            Some(IpAddr::V6(ip)) => write!(f, "the network {ip}/64 ({group})"),
+            None => write!(f, "an unknown address ({group})"),
         }
     }
 }
@@ -48,7 +66,10 @@ pub(super) enum LogDecision {
         client: LimitedClient,
         lines: usize,
     },
-    Skip,
+    /// The problem has been logged in this period.
+    Repetition,
+    /// The limit is exceeded, which has been reported.
+    BeyondLimit,
 }
 
 /// Remembers what was logged about each client.
@@ -58,23 +79,46 @@ pub(super) struct LogLimiter(HashMap<(LimitedClient, ClientProblemKind), (Instan
 #[derive(Default)]
 struct LoggedTopics {
     since: Option<Instant>,
-    /// Hash of the identity and topic of each line, including the line that reports the limit.
+    /// Hash of the identity and topic of each line.
     hashes: Vec<u64>,
+    is_limit_reported: bool,
 }
 
 impl LogLimiter {
-    /// Decides whether to log `problem`, and counts the line.
-    pub(super) fn decide(&mut self, problem: &ClientProblem<'_>, now: Instant) -> LogDecision {
-        let (client, lines) = match problem.has_rights {
-            true => (
-                LimitedClient::Identity(problem.identity.clone()),
-                LINES_PER_IDENTITY_MAX,
-            ),
-            false => (
-                LimitedClient::Address(problem.ip.map(host_of)),
-                LINES_PER_ADDRESS_MAX,
-            ),
+    /// Decides whether to log `problem`, and counts the line. The client has had `count` problems of this kind.
+    pub(super) fn decide(
+        &mut self,
+        problem: &ClientProblem<'_>,
+        count: u64,
+        now: Instant,
+    ) -> LogDecision {
+        if problem.has_rights {
+            let client = LimitedClient::Identity(problem.identity.clone());
+            return self.take_line(client, LINES_PER_IDENTITY_MAX, problem, now);
+        }
+        let mut take_line = |group| {
+            let client = LimitedClient::Address(problem.ip.map(host_of), group);
+            self.take_line(client, LINES_PER_ADDRESS_MAX, problem, now)
         };
+        if problem.identity.is_unknown() {
+            return take_line(ClientGroup::WithoutIdentity);
+        }
+        match take_line(ClientGroup::NewIdentities) {
+            LogDecision::BeyondLimit if count >= RETURNING_FROM => {
+                take_line(ClientGroup::ReturningIdentities)
+            }
+            decision => decision,
+        }
+    }
+
+    /// Uses one of the `lines` that `client` has in each period, unless `problem` is a repetition.
+    fn take_line(
+        &mut self,
+        client: LimitedClient,
+        lines: usize,
+        problem: &ClientProblem<'_>,
+        now: Instant,
+    ) -> LogDecision {
         let hash = self.0.hasher().hash_one((problem.identity, problem.topic));
         let (used_at, logged) = entry_of(&mut self.0, (client.clone(), problem.kind), now);
         *used_at = now;
@@ -82,16 +126,21 @@ impl LogLimiter {
             .since
             .is_none_or(|since| now.duration_since(since) >= PERIOD)
         {
-            logged.since = Some(now);
-            logged.hashes.clear();
+            *logged = LoggedTopics {
+                since: Some(now),
+                ..LoggedTopics::default()
+            };
         }
-        if logged.hashes.len() > lines || logged.hashes.contains(&hash) {
-            return LogDecision::Skip;
+        if logged.hashes.contains(&hash) {
+            return LogDecision::Repetition;
         }
-        logged.hashes.push(hash);
-        match logged.hashes.len() > lines {
-            true => LogDecision::LimitExceeded { client, lines },
-            false => LogDecision::Log,
+        if logged.hashes.len() < lines {
+            logged.hashes.push(hash);
+            return LogDecision::Log;
+        }
+        match std::mem::replace(&mut logged.is_limit_reported, true) {
+            true => LogDecision::BeyondLimit,
+            false => LogDecision::LimitExceeded { client, lines },
         }
     }
 }

@@ -28,7 +28,8 @@ pub(super) struct RecentProblems(
 );
 
 impl RecentProblems {
-    pub(super) fn record(&mut self, problem: &ClientProblem<'_>, now: Instant) {
+    /// Counts `problem`, and returns how often its client has recently had a problem of this kind.
+    pub(super) fn record(&mut self, problem: &ClientProblem<'_>, now: Instant) -> u64 {
         let ip = problem.ip.map(|ip| ip.to_string()).unwrap_or_default();
         let client = match problem.identity.is_unknown() {
             true => ip.clone(),
@@ -44,6 +45,7 @@ impl RecentProblems {
         if summary.keys.len() < KEYS_MAX {
             summary.keys.extend(problem.key.map(str::to_owned));
         }
+        summary.count
     }
 
     /// Returns the summaries of the most active clients, and the number of summaries that are left out.

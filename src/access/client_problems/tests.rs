@@ -76,3 +76,22 @@ fn a_host_with_ever_new_identities_hides_no_other_client() {
     assert_eq!(summaries[1].client, identity(9999).as_str());
     assert_eq!(left_out, ENTRIES_MAX - CLIENTS_PER_KIND_MAX);
 }
+
+#[test]
+fn floods_hide_no_client_that_retries_from_the_same_address() {
+    let (problems, now) = (ClientProblems::default(), Instant::now());
+    let record = |client: &Identity, topic: &str| {
+        let problem = ClientProblem {
+            has_rights: false,
+            ..denial(client, topic)
+        };
+        problems.record(&problem, now)
+    };
+    for number in 0..2 * LINES_PER_ADDRESS_MAX {
+        record(&Identity::unknown(), &number.to_string());
+    }
+    let logged = (0..2 * LINES_PER_ADDRESS_MAX).filter(|number| record(&identity(*number), ""));
+    assert_eq!(logged.count(), LINES_PER_ADDRESS_MAX);
+    let logged = [(); 4].map(|()| record(&identity(9999), ""));
+    assert_eq!(logged, [false, false, true, false]);
+}

@@ -3,6 +3,8 @@
 use super::error::status_and_text;
 use super::route::TransitOperation;
 use super::{invalid_request, secret_reply};
+use crate::api::context::Api;
+use crate::api::dispatch::log_failure;
 use crate::api::error::ApiError;
 use crate::api::reply::Reply;
 use crate::api::routed_request::RoutedRequest;
@@ -19,6 +21,7 @@ const ITEM_COST_BYTES: usize = 1024;
 /// An invalid item only fails its own result. Any other error, such as a missing key or an unavailable keystore, fails the
 /// request, so that the client doesn't take it for the final result of an item.
 pub(super) async fn respond(
+    api: &Api,
     request: &RoutedRequest<'_>,
     call: TransitOperation,
     mut body: TransitRequest,
@@ -32,6 +35,7 @@ pub(super) async fn respond(
         let result = match run(item.request).await {
             Err(error) if concerns_only_the_item(&error) => {
                 failures += 1;
+                log_failure(api, &request.common, &error);
                 let text = status_and_text(call, &error).1.into_owned();
                 match call {
                     TransitOperation::Decrypt => BatchResult::DecryptionError(text),

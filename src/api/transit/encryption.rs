@@ -186,7 +186,7 @@ where
         Ok(result(api.keys().use_key(permission, input).await?))
     };
     // Box the future, so that it doesn't enlarge the future of requests for a single item.
-    Box::pin(batch::respond(request, call, body, run)).await
+    Box::pin(batch::respond(api, request, call, body, run)).await
 }
 
 fn ciphertext_result(ciphertext: Vec<u8>) -> BatchResult {

@@ -103,9 +103,13 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
                 None => "unknown: this node runs an older release".to_owned(),
             },
         ));
-        if !status.problem.is_empty() {
-            rows.push(("Problem", status.problem.clone()));
-        }
+    }
+    if !status.problem.is_empty() {
+        rows.push(("Problem", status.problem.replace(char::is_control, " ")));
+    }
+    if !status.root_key.old_records.is_empty() {
+        let note = "older records are left by a purge or a root key rotation; each running node erases its own";
+        rows.push(("Note", note.to_owned()));
     }
     let rejecting = status.members.iter().filter(|member| member.rejects_leader);
     rows.extend(rejecting.map(|member| {

@@ -49,7 +49,6 @@ impl RunningCluster {
         raft.register_key_cache_progress(index);
         let following = follow_changes(raft.clone(), cache.clone(), followed);
         drop(task::spawn(following));
-        drop(task::spawn(announce_read_deadline(raft.clone())));
         drop(task::spawn(follow_staleness(raft, gateway)));
         cache
     }
@@ -104,19 +103,15 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
 }
 
 /// Logs when this node will stop serving keys, once for each loss of the quorum that outlasts an election.
-async fn announce_read_deadline(raft: RaftHandle) {
+fn announce_read_deadline(raft: &RaftHandle, is_logged: &mut bool) {
     const LOGGED_AFTER: Duration = Duration::from_secs(5);
-    let mut is_logged = false;
-    loop {
-        tokio::time::sleep(STALENESS_INTERVAL).await;
-        let warning = raft
-            .read_deadline_warning()
-            .filter(|_| raft.contact_age() > Some(LOGGED_AFTER));
-        if let Some(warning) = warning.as_ref().filter(|_| !is_logged) {
-            tracing::warn!("{warning}; run 'kes cluster diagnose'");
-        }
-        is_logged = warning.is_some();
+    let warning = raft
+        .read_deadline_warning()
+        .filter(|_| raft.contact_age() > Some(LOGGED_AFTER));
+    if let Some(warning) = warning.as_ref().filter(|_| !*is_logged) {
+        tracing::warn!("{warning}; run 'kes cluster diagnose'");
     }
+    *is_logged = warning.is_some();
 }
 
 /// Invalidates the cache while this node can't reach a quorum, because it would miss key deletions.
@@ -126,9 +121,10 @@ async fn announce_read_deadline(raft: RaftHandle) {
 async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
     let kept_at_most = raft.settings().stale_reads_max.max(STALENESS_INTERVAL);
     let (mut was_stale, mut was_refusing) = (raft.is_stale(), false);
-    let mut renewed_at = Instant::now();
+    let (mut renewed_at, mut is_deadline_logged) = (Instant::now(), false);
     loop {
         tokio::time::sleep(STALENESS_INTERVAL).await;
+        announce_read_deadline(&raft, &mut is_deadline_logged);
         let (is_stale, is_refusing) = (raft.is_stale(), raft.refuses_leader());
         if is_stale && !was_stale && !is_refusing {
             tracing::error!(
