@@ -105,6 +105,29 @@ fn remove_oldest(path: &Path, keep_files: usize, keep_bytes: u64) -> io::Result<
     Ok(())
 }
 
+/// Lists the files of the audit log in `directory`, oldest first. The name of the head file identifies the log.
+///
+/// # Errors
+///
+/// [`io::Error`] if the directory can't be read, or doesn't have exactly one head file.
+pub fn log_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
+    let mut heads = entries.collect::<io::Result<Vec<_>>>()?;
+    heads.retain(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == "head")
+    });
+    let [head] = heads.as_slice() else {
+        return Err(io::Error::other(format!(
+            "expected one file '*.head', found {}; name the files of the audit log instead",
+            heads.len()
+        )));
+    };
+    let current = head.with_extension("");
+    let rotated = rotated_files(&current)?.into_iter().map(|file| file.path);
+    Ok(rotated.chain([current]).collect())
+}
+
 /// Lists the rotated files of the audit log at `path`, oldest first.
 fn rotated_files(path: &Path) -> io::Result<Vec<RotatedFile>> {
     let directory = match path.parent() {

@@ -35,6 +35,7 @@ mod tests;
 pub mod verify;
 pub mod writer;
 
+pub use archive::log_files_in;
 pub use audit_log::{AuditLog, PendingWrite};
 pub use check::check;
 pub use error::{AuditLogError, AuditLogUnwritable};

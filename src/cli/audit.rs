@@ -8,10 +8,10 @@ use serde::Serialize;
 use super::args::{AuditCommand, AuditKeyArgs, AuditVerifyArgs};
 use super::failure::Failure;
 use super::output::{Output, print_labeled_error};
-use crate::audit::load_key;
 use crate::audit::verify::{
     Options, Report, VerificationFailure, parse_public_key, public_key_text, verify,
 };
+use crate::audit::{load_key, log_files_in};
 
 /// Runs a command under `kes audit`.
 pub(super) fn run(command: &AuditCommand) -> Result<(), Failure> {
@@ -51,12 +51,15 @@ fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
         })?),
         None => None,
     };
-    let files: Vec<PathBuf> = args
-        .files
-        .iter()
-        .filter(|file| !is_auxiliary_file(file))
-        .cloned()
-        .collect();
+    let files = match args.files.as_slice() {
+        [directory] if directory.is_dir() => log_files_in(directory)
+            .map_err(|error| Failure::Refused(format!("{}: {error}", directory.display())))?,
+        files => files
+            .iter()
+            .filter(|file| !is_auxiliary_file(file))
+            .cloned()
+            .collect(),
+    };
     if files.is_empty() {
         let message = "none of the files is an audit log".to_owned();
         return Err(Failure::Refused(message));

@@ -1,72 +1,16 @@
-//! Tests of the completion candidates, and of installing completion into a temporary home directory.
+//! Tests of installing completion into a temporary home directory.
 
 use super::*;
 
-fn environment<'a>(variables: &'a [(&'a str, &'a str)]) -> impl Fn(&str) -> Option<String> + 'a {
+pub(in crate::cli) fn environment<'a>(
+    variables: &'a [(&'a str, &'a str)],
+) -> impl Fn(&str) -> Option<String> + 'a {
     |name| {
         variables
             .iter()
             .find(|(key, _)| *key == name)
             .map(|(_, value)| (*value).to_owned())
     }
-}
-
-#[test]
-fn candidates_complete_the_last_word() {
-    for (line, expected) in [
-        (
-            "kes key ",
-            &[
-                "create", "import", "info", "ls", "rm", "encrypt", "decrypt", "dek", "rotate",
-                "disable", "enable", "edit", "version", "restore", "purge",
-            ][..],
-        ),
-        ("kes key c", &["create"]),
-        (
-            "kes policy ",
-            &["create", "info", "ls", "rm", "assign", "show"],
-        ),
-        ("kes identity r", &["rm"]),
-        ("kes policy assign --i", &["--insecure"]),
-        (
-            "kes cluster snapshot ",
-            &["save", "show", "restore", "merge"],
-        ),
-        ("kes cluster root-key r", &["rotate"]),
-        ("kes cluster join --l", &["--learner"]),
-        ("kes key create -", &["--insecure"]),
-        ("kes key -k ls --j", &["--json"]),
-        ("kes s", &["server", "status"]),
-        ("kes nothing ", &[]),
-        ("kes key create my-key ", &[]),
-    ] {
-        assert_eq!(candidates(line), expected, "{line}");
-    }
-    let commands = candidates("kes ");
-    assert_eq!(
-        commands[..7],
-        [
-            "server", "key", "policy", "identity", "log", "status", "metric"
-        ]
-    );
-    assert!(!commands.contains(&"update".to_owned()));
-}
-
-#[test]
-fn only_shells_with_the_protocol_get_candidates() {
-    let ask =
-        |shell, line| requested_candidates(&environment(&[("SHELL", shell), ("COMP_LINE", line)]));
-    assert_eq!(ask("/bin/bash", "kes met"), Some(vec!["metric".to_owned()]));
-    assert_eq!(ask("/bin/zsh", "kes met"), Some(vec!["metric".to_owned()]));
-    assert_eq!(ask("/bin/fish", "kes met"), None);
-    assert_eq!(
-        requested_candidates(&environment(&[("SHELL", "/bin/bash")])),
-        None
-    );
-    assert_eq!(
-        requested_candidates(&environment(&[("COMP_LINE", "kes ")])),
-        None
-    );
 }
 
 #[test]
@@ -79,13 +23,7 @@ fn installs_once() {
     let install =
         || install_for(&env, Path::new("/usr/bin/kes"), "kes").map_err(|error| error.to_string());
 
-    assert_eq!(
-        install(),
-        Err(format!(
-            "open {}: no such file or directory",
-            path.display()
-        ))
-    );
+    assert!(install().is_ok() && path.exists());
     fs::write(&path, "alias x=y").expect("written");
     let message = install().expect("installed");
     assert!(message.starts_with(&format!(
@@ -132,16 +70,4 @@ fn other_shells_are_refused() {
         refusal(&[]).as_deref(),
         Some("failed to detect shell. The env variable $SHELL is not defined")
     );
-}
-
-#[test]
-fn every_completion_script_lists_the_commands() {
-    for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
-        let script = script(shell);
-        for word in [
-            "migrate", "decrypt", "insecure", "root-key", "learner", "assign",
-        ] {
-            assert!(script.contains(word), "{shell:?} {word}");
-        }
-    }
 }

@@ -13,6 +13,7 @@ use super::failure::Failure;
 use super::files::{self, FileError};
 use super::output::{print_labeled_error, print_stderr};
 use super::password;
+use super::progress::ERASE_LINE;
 use crate::base::user_input;
 use crate::client::{
     self, Client, ClientConfig, ClientError, Credentials, TrustedServerCertificates,
@@ -34,6 +35,9 @@ const CERT_FILE: [&str; 3] = [
     "KES_CLIENT_CERT",
     "MINIO_KES_CLIENT_CERT",
 ];
+
+/// Variable that names the certificates to trust. Unlike `SSL_CERT_FILE`, it affects no other program.
+const CA_FILE: &str = "KES_CA_FILE";
 
 /// Endpoint that is used if no server is configured.
 const DEFAULT_SERVER: &str = "127.0.0.1:7373";
@@ -128,16 +132,23 @@ pub(super) fn connect(insecure: InsecureFlag) -> Result<Connection, Failure> {
 /// private key is encrypted.
 pub(super) fn connect_for_service(insecure: InsecureFlag) -> Result<Connection, Failure> {
     let settings = Settings::from_environment(&ConnectionFlagOverrides::default());
-    let is_plain =
-        files::read(&settings.key_file).is_ok_and(|key| !pem::is_encrypted(key.expose()));
     let credentials = match settings.credentials()? {
-        Credentials::Certificate { .. } if is_plain => Credentials::Files {
+        Credentials::Certificate { .. } if !settings.needs_password() => Credentials::Files {
             chain: settings.cert_file.clone(),
             key: settings.key_file.clone(),
         },
         credentials => credentials,
     };
     connection(insecure, &settings, credentials)
+}
+
+/// Builds a client like [`connect`]. Returns `None` if that fails, or would prompt for a password.
+pub(super) fn connect_without_prompt(insecure: InsecureFlag) -> Option<Client> {
+    let settings = Settings::from_environment(&ConnectionFlagOverrides::default());
+    match settings.needs_password() {
+        true => None,
+        false => Some(connect(insecure).ok()?.client),
+    }
 }
 
 /// Builds a client from flags and the environment. Uses a random API key if no credentials are configured.
@@ -181,15 +192,22 @@ fn connection(
     };
     let mut client = Client::new(config).map_err(ConnectError::from)?;
     if io::stderr().is_terminal() {
-        client = client.on_slow_response(|server| print_stderr(&format!("waiting for {server}\n")));
+        client = client.on_slow_response(|server| {
+            print_stderr(&format!("{ERASE_LINE}waiting for {server}\n"))
+        });
     }
     Ok(Connection { client, endpoints })
 }
 
-/// Chooses how to verify server certificates. Also trusts the certificate stored by this user's development server.
+/// Chooses how to verify server certificates. Without `KES_CA_FILE`, also trusts this user's development server.
 fn trust(insecure: InsecureFlag, endpoints: &[String]) -> TrustedServerCertificates {
     if insecure.insecure {
         return TrustedServerCertificates::Insecure;
+    }
+    let file = std::env::var(CA_FILE).unwrap_or_default();
+    let file = user_input::trim_input(&file);
+    if !file.is_empty() {
+        return TrustedServerCertificates::File(file.into());
     }
     let certificates = endpoints
         .iter()
@@ -245,6 +263,10 @@ impl Settings {
             true => vec![String::new()],
             false => endpoints,
         }
+    }
+
+    fn needs_password(&self) -> bool {
+        files::read(&self.key_file).is_ok_and(|key| pem::is_encrypted(key.expose()))
     }
 
     fn credentials(&self) -> Result<Credentials, ConnectError> {

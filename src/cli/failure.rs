@@ -1,9 +1,10 @@
 //! Command failures, with their messages on standard error and their exit codes.
 
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
 use super::connect::ConnectError;
+use super::hints::hint_for;
 use super::identity::IdentityError;
 use super::migrate::MigrateError;
 use super::output::{print_labeled_error, print_stderr};
@@ -99,7 +100,12 @@ impl Failure {
             Self::Interrupted { context: None } | Self::NotReady => {}
             // The reader closed the pipe, so no message is needed.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
-            failure => print_labeled_error("Error:", &failure.to_string()),
+            failure => {
+                print_labeled_error("Error:", &failure.to_string());
+                if let Some(hint) = hint_for(&failure).filter(|_| io::stderr().is_terminal()) {
+                    print_stderr(&format!("Hint: {hint}\n"));
+                }
+            }
         }
         ExitCode::FAILURE
     }

@@ -1,6 +1,8 @@
 //! `kes key`: manages the keys of a server and runs cryptographic operations with them.
 
-use super::args::{DescribeArgs, KeyCommand, KeyImportArgs, KeyListArgs, NamesArgs};
+use std::io::{self, IsTerminal as _};
+
+use super::args::{DescribeArgs, KeyCommand, KeyImportArgs, KeyListArgs, KeyUseArgs};
 use super::arguments::Arguments;
 use super::connect;
 use super::failure::{Failure, OrFailure};
@@ -36,12 +38,15 @@ pub(super) async fn run(command: &KeyCommand) -> Result<(), Failure> {
     }
 }
 
-async fn create(args: &NamesArgs) -> Result<(), Failure> {
-    Arguments::new("kes key create", &args.rest).required("key name")?;
-    let client = connect::connect(args.insecure)?.client;
-    for name in &args.rest {
+async fn create(args: &KeyUseArgs) -> Result<(), Failure> {
+    Arguments::new("kes key create", &args.keys.rest).required("key name")?;
+    let client = connect::connect(args.keys.insecure)?.client;
+    for name in &args.keys.rest {
         let context = format!("failed to create key {}: ", quote(name));
         client.create_key(name).await.or_failure(&context)?;
+        if args.json {
+            print_values(args, &[("name", name)])?;
+        }
     }
     Ok(())
 }
@@ -83,9 +88,10 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     if args.json {
         return output.print_json(&key, false);
     }
-    // For compatibility, the output doesn't end with a newline.
+    // For compatibility, scripts get no newline at the end.
+    let end = if io::stdout().is_terminal() { "\n" } else { "" };
     output.print(&format!(
-        "{:<11} {}\n{:<11} {}\n{:<11} {}\n{:<11} {}{}",
+        "{:<11} {}\n{:<11} {}\n{:<11} {}\n{:<11} {}{}{end}",
         "Name",
         escape_for_display(&key.name),
         "Algorithm",
@@ -131,51 +137,66 @@ async fn list(args: &KeyListArgs) -> Result<(), Failure> {
     ls::print("Key", names, &args.list)
 }
 
-async fn encrypt(args: &NamesArgs) -> Result<(), Failure> {
-    let mut arguments = Arguments::new("kes key encrypt", &args.rest);
+async fn encrypt(args: &KeyUseArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes key encrypt", &args.keys.rest);
     let name = arguments.required("key name")?;
     let message = arguments.required("message")?;
     arguments.finish()?;
-    let client = connect::connect(args.insecure)?.client;
+    let client = connect::connect(args.keys.insecure)?.client;
     let ciphertext = client.encrypt(name, message.as_bytes(), &[]).await;
-    let ciphertext = ciphertext.or_failure("failed to encrypt message: ")?;
-    print_values(&[("ciphertext", &base64::encode(&ciphertext))])
+    let ciphertext = ciphertext.or_failure(&use_context("encrypt message", name))?;
+    print_values(args, &[("ciphertext", &base64::encode(&ciphertext))])
 }
 
-async fn decrypt(args: &NamesArgs) -> Result<(), Failure> {
-    let mut arguments = Arguments::new("kes key decrypt", &args.rest);
+async fn decrypt(args: &KeyUseArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes key decrypt", &args.keys.rest);
     let name = arguments.required("key name")?;
     let ciphertext = arguments.required("ciphertext")?;
     let context = arguments.optional().unwrap_or_default();
     arguments.finish()?;
     let ciphertext = arguments.base64("ciphertext", ciphertext)?;
     let context = arguments.base64("context", context)?;
-    let client = connect::connect(args.insecure)?.client;
+    let client = connect::connect(args.keys.insecure)?.client;
     let plaintext = client.decrypt(name, &ciphertext, &context).await;
-    let plaintext = plaintext.or_failure("failed to decrypt ciphertext: ")?;
-    print_values(&[("plaintext", &base64::encode(plaintext.expose()))])
+    let plaintext = plaintext.or_failure(&use_context("decrypt ciphertext", name))?;
+    print_values(args, &[("plaintext", &base64::encode(plaintext.expose()))])
 }
 
-async fn dek(args: &NamesArgs) -> Result<(), Failure> {
-    let mut arguments = Arguments::new("kes key dek", &args.rest);
+async fn dek(args: &KeyUseArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes key dek", &args.keys.rest);
     let name = arguments.required("key name")?;
     let context = arguments.optional().unwrap_or_default();
     arguments.finish()?;
     let context = arguments.base64("context", context)?;
-    let client = connect::connect(args.insecure)?.client;
+    let client = connect::connect(args.keys.insecure)?.client;
     let key = client
         .generate_key(name, &context)
         .await
-        .or_failure("failed to derive key: ")?;
-    print_values(&[
-        ("plaintext", &base64::encode(key.plaintext.expose())),
-        ("ciphertext", &base64::encode(&key.ciphertext)),
-    ])
+        .or_failure(&use_context("derive key", name))?;
+    print_values(
+        args,
+        &[
+            ("plaintext", &base64::encode(key.plaintext.expose())),
+            ("ciphertext", &base64::encode(&key.ciphertext)),
+        ],
+    )
 }
 
-fn print_values(values: &[(&str, &str)]) -> Result<(), Failure> {
+/// Returns the start of the error message for a failed `action`. Only a terminal gets the key's name, because scripts may
+/// match the message.
+fn use_context(action: &str, name: &str) -> String {
+    match io::stderr().is_terminal() {
+        true => format!("failed to {action} with {}: ", quote(name)),
+        false => format!("failed to {action}: "),
+    }
+}
+
+fn print_values(args: &KeyUseArgs, values: &[(&str, &str)]) -> Result<(), Failure> {
     let output = Output::detect_captured();
-    output.print(&values_text(output.terminal, values)?)
+    match args.json {
+        true => output.print(&(values_text(false, values)? + "\n")),
+        false => output.print(&values_text(output.terminal, values)?),
+    }
 }
 
 /// Formats labelled values: aligned lines for a terminal, otherwise one JSON object without a trailing newline.
@@ -340,7 +361,7 @@ mod tests {
         let versions = [version(1, "disabled"), version(2, "")];
         let expected = "\n\n\
             Version     Date                State     Last use\n\
-            2           2026-11-22 01:02:03 enabled   2026-11-22 05:00 (encrypt, decrypt)\n\
+            2           2026-11-22 01:02:03 enabled   2026-11-22 05:00-05:59 (encrypt, decrypt)\n\
             1           2026-11-21 01:02:03 disabled  -";
         assert_eq!(versions_text(&versions), expected);
     }

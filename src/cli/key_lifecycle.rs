@@ -11,6 +11,7 @@ use super::arguments::Arguments;
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::output::{Output, print_stderr, quote};
+use super::progress::with_progress;
 use super::time;
 use crate::base::clock::Timestamp;
 use crate::base::printable::escape_for_display;
@@ -32,7 +33,9 @@ pub(super) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
     for name in names {
         let context = format!("failed to rotate key {}: ", quote(name));
         let Some(every) = args.every else {
-            let version = client.rotate_key(name).await.or_failure(&context)?;
+            let version = with_progress("Rotating the key", &client, client.rotate_key(name))
+                .await
+                .or_failure(&context)?;
             output.print(&format!("Key {} has version {version} now\n", quote(name)))?;
             continue;
         };
@@ -495,7 +498,7 @@ pub(super) fn status_text(key: &KeyDescription) -> String {
     text
 }
 
-/// Formats when a key was last used, to the hour, and for which operations.
+/// Formats the hour in which a key was last used, and for which operations.
 pub(super) fn last_use_text(last: Option<&KeyLastUse>) -> String {
     let Some(last) = last else {
         return "-".to_owned();
@@ -503,7 +506,8 @@ pub(super) fn last_use_text(last: Option<&KeyLastUse>) -> String {
     let at = time::format_in_server_zone(&last.at);
     let at = at.get(..16).unwrap_or(&at);
     let operations = last.operations.join(", ");
-    format!("{at} ({})", escape_for_display(&operations))
+    let hour = at.get(11..13).unwrap_or_default();
+    format!("{at}-{hour}:59 ({})", escape_for_display(&operations))
 }
 
 /// Formats a number of hours for display, in days where appropriate.

@@ -75,7 +75,10 @@ fn page(command: &Command) -> String {
     let (notes, examples) = help.split_once(EXAMPLES).unwrap_or((&help, ""));
     let notes = notes.trim().split("\n\n").filter(|text| !text.is_empty());
     let notes: String = notes
-        .map(|text| format!(".PP\n{}", escape_roff(text)))
+        .map(|text| match text.contains("\n    ") {
+            true => format!(".PP\n{}", preformatted_block(text.lines())),
+            false => format!(".PP\n{}", escape_roff(text)),
+        })
         .collect();
     let summary = escape_roff(&format!("{}.", about(command)));
     section("DESCRIPTION", &format!("{summary}{notes}"));
@@ -132,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_has_a_page_and_hidden_ones_have_none() {
+    fn every_command_has_a_page() {
         let folder = tempfile::tempdir().expect("a directory");
         let args = ManArgs {
             rest: vec![folder.path().to_owned()],
@@ -149,7 +152,7 @@ mod tests {
             assert!(page.contains(text), "{text}: {page}");
         }
         assert!(read("kes.1").is_ok_and(|page| page.contains("kes\\-server(1)")));
-        assert!(read("kes-man.1").is_err());
+        assert!(read("kes.1").is_ok_and(|page| page.contains(".nf\nEnvironment:\n")));
     }
 
     #[test]

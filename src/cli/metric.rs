@@ -24,7 +24,8 @@ pub(super) async fn run(args: &MetricArgs) -> Result<(), Failure> {
     let rate = args
         .rate()
         .ok_or_else(|| Failure::usage("kes metric", "'--rate' must be greater than zero"))?;
-    let output = Output::detect();
+    let mut output = Output::detect();
+    output.terminal &= !args.json;
     let sampling = sample_repeatedly(args, rate, &output);
     let result = tokio::select! {
         result = sampling => result,

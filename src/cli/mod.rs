@@ -12,6 +12,7 @@ mod arguments;
 mod audit;
 mod cluster;
 mod completion;
+mod completion_candidates;
 mod connect;
 pub mod dev_trust;
 mod diagnose;
@@ -20,9 +21,11 @@ mod duration;
 mod failure;
 mod files;
 mod glob;
+mod hints;
 mod identity;
 mod identity_aws;
 mod identity_server;
+mod init;
 mod key;
 mod key_attributes;
 mod key_lifecycle;
@@ -39,6 +42,7 @@ mod output;
 mod password;
 mod policy;
 mod policy_change;
+mod progress;
 mod server;
 mod server_check;
 mod status;
@@ -65,7 +69,11 @@ use crate::node::harden;
 /// help, 3 for a migration that left out keys.
 pub fn run() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    if let Some(candidates) = completion::requested_candidates(&|name| std::env::var(name).ok()) {
+    // Ignore the error: it only occurs if a default provider is already installed.
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    if let Some(candidates) =
+        completion_candidates::requested_candidates(&|name| std::env::var(name).ok())
+    {
         let lines: String = candidates
             .iter()
             .map(|candidate| format!("{candidate}\n"))
@@ -76,8 +84,6 @@ pub fn run() -> ExitCode {
         Ok(cli) => cli,
         Err(failure) => return failure.report(),
     };
-    // Ignore the error: it only occurs if a default provider is already installed.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     match cli.command {
         Some(Command::Server(args)) => match check_server_arguments(&args) {
             Ok(()) => server::run(&args),
@@ -96,6 +102,8 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         _ if cli.auto_completion => {
             completion::install(arguments.first().map_or("kes".as_ref(), |name| name))
         }
+        Some(Command::Version) => version::run(),
+        Some(Command::Init(args)) => init::run(args),
         Some(Command::Ls(args)) => block_on(ls::run(args)),
         Some(Command::Audit { command }) => audit::run(command),
         Some(Command::Cluster { command }) => cluster::run(command),

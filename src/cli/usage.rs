@@ -84,11 +84,20 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
         | ErrorKind::MissingSubcommand => return Failure::Help(path),
         ErrorKind::InvalidSubcommand => {
             let name = context(error, ContextKind::InvalidSubcommand);
+            if name == "help" {
+                let others = arguments
+                    .iter()
+                    .filter(|argument| *argument != "help")
+                    .cloned();
+                return Failure::Help(selected_command(&Vec::from_iter(others)).0);
+            }
+            let suggestion = suggestion(error, ContextKind::SuggestedSubcommand);
             let parent = path.rsplit(' ').next().unwrap_or(&path);
-            format!("{} is not a {parent} command", quote(&name))
+            format!("{} is not a {parent} command{suggestion}", quote(&name))
         }
         ErrorKind::UnknownArgument => {
             unknown_flag(&context(error, ContextKind::InvalidArg), arguments)
+                + &suggestion(error, ContextKind::SuggestedArg)
         }
         ErrorKind::InvalidValue | ErrorKind::ValueValidation => {
             invalid_value(error, &command, arguments)
@@ -140,6 +149,17 @@ fn context(error: &clap::Error, kind: ContextKind) -> String {
         Some(ContextValue::String(text)) => text.clone(),
         _ => String::new(),
     }
+}
+
+/// Formats the command or flag that is most similar to a mistyped one. Returns an empty string if none is similar.
+fn suggestion(error: &clap::Error, kind: ContextKind) -> String {
+    let best = match error.get(kind) {
+        Some(ContextValue::String(name)) => Some(name),
+        Some(ContextValue::Strings(names)) => names.last(),
+        _ => None,
+    };
+    best.map(|name| format!(" (did you mean '{name}'?)"))
+        .unwrap_or_default()
 }
 
 /// Formats the error for an unknown flag. Like pflag, shows a group of short flags starting at the unknown one.

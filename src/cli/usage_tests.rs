@@ -23,8 +23,8 @@ fn error_messages_match_pflag() {
             "\"bogus\" is not a kes command. See 'kes --help'",
         ),
         (
-            "kes help",
-            "\"help\" is not a kes command. See 'kes --help'",
+            "kes stauts",
+            "\"stauts\" is not a kes command (did you mean 'status'?). See 'kes --help'",
         ),
         ("kes --bogus", "unknown flag: --bogus. See 'kes --help'"),
         (
@@ -45,7 +45,7 @@ fn error_messages_match_pflag() {
         ),
         (
             "kes key lst",
-            "\"lst\" is not a key command. See 'kes key --help'",
+            "\"lst\" is not a key command (did you mean 'list'?). See 'kes key --help'",
         ),
         (
             "kes policy add",
@@ -246,4 +246,28 @@ fn an_empty_color_is_auto_and_case_does_not_matter() {
     assert_eq!(color("kes key ls --color="), When::Auto);
     assert_eq!(color("kes key ls --color ALWAYS"), When::Always);
     assert_eq!(color("kes key ls"), When::Auto);
+}
+
+#[test]
+fn help_is_accepted_before_any_command() {
+    for (line, command) in [
+        ("kes help", "kes"),
+        ("kes help cluster", "kes cluster"),
+        ("kes key help create", "kes key create"),
+        ("kes help key list", "kes key ls"),
+    ] {
+        assert!(
+            matches!(read(line), Err(Failure::Help(shown)) if shown == command),
+            "{line}"
+        );
+    }
+    for line in [
+        "kes key create help",
+        "kes version",
+        "kes keys list",
+        "kes key delete a",
+        "kes key show a",
+    ] {
+        assert!(read(line).is_ok(), "{line}");
+    }
 }

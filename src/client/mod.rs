@@ -3,7 +3,9 @@
 //! Requests, retries and server selection follow the official client, with two differences: a request is never resent
 //! without its body, and a name can't change the route of a request.
 
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -113,6 +115,8 @@ pub enum TrustedServerCertificates {
     /// Trust the system's root certificates or, if they are set, `SSL_CERT_FILE` and `SSL_CERT_DIR`. For loopback
     /// addresses, also trust the given development server certificates.
     Pinned(Vec<CertificateDer<'static>>),
+    /// Trust only the certificates in this file or directory.
+    File(PathBuf),
 }
 
 /// Client of one server, or of several interchangeable servers. Must be used within a tokio runtime.
@@ -128,6 +132,7 @@ pub struct Client {
     clock: Arc<dyn Clock>,
     pause: RetrySleep,
     waiting: Option<SlowResponseCallback>,
+    snapshot_bytes: AtomicU64,
 }
 
 /// Callback that receives the address of a server that is slow to respond.
@@ -167,6 +172,7 @@ impl Client {
             clock: Arc::new(SystemClock::start()),
             pause,
             waiting: None,
+            snapshot_bytes: AtomicU64::new(0),
         })
     }
 
@@ -180,6 +186,7 @@ impl Client {
             clock: Arc::clone(&self.clock),
             pause: Arc::clone(&self.pause),
             waiting: None,
+            snapshot_bytes: AtomicU64::new(0),
         });
         servers.collect()
     }
@@ -189,6 +196,15 @@ impl Client {
     pub fn on_slow_response(mut self, tell: impl Fn(&str) + Send + Sync + 'static) -> Self {
         self.waiting = Some(Box::new(tell));
         self
+    }
+
+    /// Returns the number of bytes of snapshot files that this client has sent or received.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes.load(Ordering::Relaxed)
+    }
+
+    fn count_snapshot_bytes(&self, bytes: u64) {
+        self.snapshot_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Returns the servers as `https://host:port`, in the configured order.

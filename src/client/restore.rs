@@ -96,6 +96,7 @@ impl Client {
             let call = Call::new(Method::PUT, path).with_body(chunk);
             self.send_to(endpoint, &call).await?.into_success().await?;
             offset += size;
+            self.count_snapshot_bytes(size);
         }
     }
 }

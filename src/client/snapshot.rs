@@ -68,6 +68,7 @@ struct SnapshotInfo {
 
 /// Passes the body of `answer` to `write`. Returns the size of the snapshot and its first bytes.
 async fn download(
+    client: &Client,
     mut answer: ServerResponse,
     mut write: impl AsyncFnMut(&[u8]) -> Result<(), ClientError>,
 ) -> Result<(u64, Vec<u8>), ClientError> {
@@ -81,6 +82,7 @@ async fn download(
         let missing = BACKUP_HEAD_BYTES.saturating_sub(head.len());
         head.extend_from_slice(&chunk[..chunk.len().min(missing)]);
         write(&chunk).await?;
+        client.count_snapshot_bytes(chunk.len() as u64);
     }
     match bytes {
         0 => Err(ClientError::InvalidResponse("EOF".to_owned())),
@@ -120,7 +122,7 @@ impl Client {
         let path = &link_target(path).await?;
         let (answer, old_data) = self.request_snapshot_with_fallback().await?;
         let mut draft = AtomicFile::create(path).await?;
-        let (bytes, head) = download(answer, async |chunk| draft.write(chunk).await).await?;
+        let (bytes, head) = download(self, answer, async |chunk| draft.write(chunk).await).await?;
         let new = self.inspect(head).await;
         if let Some(new) = new.as_ref().filter(|_| !force)
             && let Some(old) = self.inspect(read_file_head(path).await).await
@@ -163,7 +165,7 @@ impl Client {
             written
                 .map_err(|source| ClientError::file("write", Path::new("standard output"), source))
         };
-        let (bytes, head) = download(answer, write).await?;
+        let (bytes, head) = download(self, answer, write).await?;
         let summary = self.inspect(head).await.and_then(|new| new.summary);
         Ok(SavedSnapshot {
             bytes,

@@ -47,6 +47,14 @@ impl TlsConfigs {
                     let any = Arc::new(AcceptAnyServer(Arc::clone(&provider)));
                     (any.clone(), any)
                 }
+                TrustedServerCertificates::File(path) => {
+                    let roots = TrustedRoots {
+                        system: false,
+                        others: Some(path),
+                    };
+                    let verifier = server_verifier(roots, Vec::new(), &provider)?;
+                    (Arc::clone(&verifier), verifier)
+                }
                 TrustedServerCertificates::Pinned(pinned) => {
                     let roots = TrustedRoots {
                         system: true,

@@ -14,9 +14,9 @@ pub(in crate::cli) enum AuditCommand {
 /// Verify an audit log and report the first modified, missing, reordered or truncated record
 #[derive(Args)]
 #[command(
-    override_usage = "kes audit verify [options] FILE...",
-    after_help = "Expects the files of one server, the oldest first, compressed or not.\n\nExamples:\n    \
-                  $ kes audit verify --key 3c5f... /var/log/kes/audit.jsonl.* /var/log/kes/audit.jsonl"
+    override_usage = "kes audit verify [options] DIRECTORY | FILE...",
+    after_help = "Expects the directory of one server's log, or its files: the oldest first, compressed or not.\n\nExamples:\n    \
+                  $ kes audit verify --key 3c5f... /var/log/kes"
 )]
 pub(in crate::cli) struct AuditVerifyArgs {
     /// Trusted public key; default: the key named in the files

@@ -16,7 +16,7 @@ use super::flags::{ColorFlag, InsecureFlag};
                   $ kes cluster diagnose --server node1:7373,node2:7373,node3:7373 --bundle support.tar"
 )]
 pub(in crate::cli) struct DiagnoseArgs {
-    /// Server or comma-separated servers; overrides MINIO_KES_SERVER
+    /// Server or comma-separated servers; overrides KES_SERVER
     #[arg(short = 's', long, value_name = "HOST[:PORT]")]
     pub(in crate::cli) server: Option<String>,
     /// Also write a tar archive for a support request, without secrets

@@ -11,28 +11,28 @@ use super::flags::{DescribeArgs, EnclaveFlag, InsecureFlag, ListArgs, NamesArgs}
 pub(in crate::cli) enum KeyCommand {
     /// Create keys
     #[command(override_usage = "kes key create [options] <name>...")]
-    Create(NamesArgs),
+    Create(KeyUseArgs),
     /// Import a base64-encoded 32-byte key
     #[command(override_usage = "kes key import [options] <name> [<key>]")]
     Import(KeyImportArgs),
     /// Show a key's creator, creation time and versions
-    #[command(override_usage = "kes key info [options] <name>")]
+    #[command(alias = "show", override_usage = "kes key info [options] <name>")]
     Info(DescribeArgs),
     /// List keys
-    #[command(override_usage = "kes key ls [options] [<pattern>]")]
+    #[command(alias = "list", override_usage = "kes key ls [options] [<pattern>]")]
     Ls(KeyListArgs),
     /// Remove keys, making all data encrypted with them unreadable
-    #[command(override_usage = "kes key rm [options] <name>...")]
+    #[command(aliases = ["delete", "remove"], override_usage = "kes key rm [options] <name>...")]
     Rm(KeyRemoveArgs),
     /// Encrypt a message
     #[command(override_usage = "kes key encrypt [options] <name> <message>")]
-    Encrypt(NamesArgs),
+    Encrypt(KeyUseArgs),
     /// Decrypt a ciphertext
     #[command(override_usage = "kes key decrypt [options] <name> <ciphertext> [<context>]")]
-    Decrypt(NamesArgs),
+    Decrypt(KeyUseArgs),
     /// Generate a data key and print it in plaintext and encrypted form
     #[command(override_usage = "kes key dek <name> [<context>]")]
-    Dek(NamesArgs),
+    Dek(KeyUseArgs),
     /// Rotate keys to a new version; existing data can still be decrypted
     #[command(override_usage = "kes key rotate [options] <name>...")]
     Rotate(KeyRotateArgs),
@@ -81,6 +81,16 @@ pub(in crate::cli) enum KeyVersionCommand {
     /// Permanently delete a removed key version
     #[command(override_usage = "kes key version purge [options] <name> <version>")]
     Purge(KeyVersionPurgeArgs),
+}
+
+/// Arguments of `kes key create`, `encrypt`, `decrypt` and `dek`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyUseArgs {
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+    /// Print JSON
+    #[arg(long)]
+    pub(in crate::cli) json: bool,
 }
 
 /// Arguments of `kes key rotate`.

@@ -9,8 +9,8 @@ use super::flags::InsecureFlag;
 #[command(
     override_usage = "kes kubernetes-kms [options] --key <name> --socket <path>",
     after_help = "Run this on each control-plane node, as the user of the API server. It serves version 2 of the KMS\n\
-                  interface until it is stopped. Servers and API key are those of MINIO_KES_SERVER and\n\
-                  MINIO_KES_API_KEY.\n\n\
+                  interface until it is stopped. Servers and API key are those of KES_SERVER and\n\
+                  KES_API_KEY.\n\n\
                   Examples:\n    $ kes kubernetes-kms --key kubernetes --socket /run/kes-kms/kms.sock"
 )]
 pub(in crate::cli) struct KubernetesKmsArgs {

@@ -29,7 +29,7 @@ pub(in crate::cli) struct LogLevelArgs {
     /// Print JSON
     #[arg(long)]
     pub(in crate::cli) json: bool,
-    /// Server to contact; overrides MINIO_KES_SERVER
+    /// Server to contact; overrides KES_SERVER
     #[arg(short = 's', long, value_name = "HOST[:PORT]")]
     pub(in crate::cli) server: Option<String>,
     #[command(flatten)]
@@ -38,7 +38,7 @@ pub(in crate::cli) struct LogLevelArgs {
     pub(in crate::cli) rest: Vec<String>,
 }
 
-/// Follow the audit log or the error log of a server
+/// Follow the audit events or the error log of all given servers
 #[derive(Args)]
 #[command(
     override_usage = "kes log [options]",
@@ -47,13 +47,16 @@ pub(in crate::cli) struct LogLevelArgs {
 pub(in crate::cli) struct LogArgs {
     #[command(subcommand)]
     pub(in crate::cli) command: Option<LogCommand>,
-    /// Show the audit log; the default
+    /// Show audit events; the default. For the signed audit log, see 'kes audit'
     // This flag has no default value, because the command needs to know whether it was given.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
     pub(in crate::cli) audit: Option<bool>,
     /// Show the error log
     #[arg(long)]
     pub(in crate::cli) error: bool,
+    /// Server or comma-separated servers; overrides KES_SERVER
+    #[arg(short = 's', long, value_name = "HOST[:PORT]")]
+    pub(in crate::cli) server: Option<String>,
     /// Print one JSON object per event
     #[arg(long)]
     pub(in crate::cli) json: bool,

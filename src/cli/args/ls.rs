@@ -11,7 +11,7 @@ use super::flags::InsecureFlag;
     after_help = "Examples:\n    $ kes ls my-key\n    $ kes ls -s 192.0.2.7:7373 --policy"
 )]
 pub(in crate::cli) struct LsArgs {
-    /// API key; overrides MINIO_KES_API_KEY
+    /// API key; overrides KES_API_KEY
     #[arg(short = 'a', long, value_name = "KEY")]
     pub(in crate::cli) api_key: Option<String>,
     #[command(flatten)]
@@ -25,7 +25,7 @@ pub(in crate::cli) struct LsArgs {
     /// List policies
     #[arg(short = 'p', long)]
     pub(in crate::cli) policy: bool,
-    /// Server or comma-separated servers; overrides MINIO_KES_SERVER
+    /// Server or comma-separated servers; overrides KES_SERVER
     #[arg(short = 's', long, value_name = "HOST[:PORT]")]
     pub(in crate::cli) server: Option<String>,
     #[arg(value_name = "PREFIX", hide = true, num_args = 0..)]

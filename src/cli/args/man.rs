@@ -6,7 +6,7 @@ use clap::Args;
 
 /// Write the manual pages to a directory
 #[derive(Args)]
-#[command(hide = true, override_usage = "kes man <directory>")]
+#[command(override_usage = "kes man <directory>")]
 pub(in crate::cli) struct ManArgs {
     #[arg(hide = true, num_args = 0..)]
     pub(in crate::cli) rest: Vec<PathBuf>,

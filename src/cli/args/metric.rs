@@ -15,6 +15,9 @@ pub(in crate::cli) struct MetricArgs {
     /// Interval between samples
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration::parse)]
     pub(in crate::cli) rate: GoDuration,
+    /// Print one JSON object per sample
+    #[arg(long)]
+    pub(in crate::cli) json: bool,
     #[command(flatten)]
     pub(in crate::cli) insecure: InsecureFlag,
     #[arg(hide = true, num_args = 0..)]

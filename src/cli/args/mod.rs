@@ -8,6 +8,7 @@ mod completion;
 mod diagnose;
 mod flags;
 mod identity;
+mod init;
 mod key;
 mod kubernetes_kms;
 mod log;
@@ -31,9 +32,10 @@ pub(super) use flags::{
     parse_bool,
 };
 pub(super) use identity::{IdentityArgs, IdentityAwsArgs, IdentityCommand, IdentityNewArgs};
+pub(super) use init::InitArgs;
 pub(super) use key::{
     KeyCommand, KeyEditArgs, KeyImportArgs, KeyListArgs, KeyPurgeArgs, KeyRemoveArgs,
-    KeyRestoreArgs, KeyRotateArgs, KeyVersionCommand,
+    KeyRestoreArgs, KeyRotateArgs, KeyUseArgs, KeyVersionCommand,
 };
 pub(super) use kubernetes_kms::KubernetesKmsArgs;
 pub(super) use log::{LogArgs, LogCommand, LogLevelArgs};
@@ -46,13 +48,32 @@ pub use server::ServerArgs;
 pub(super) use status::{Check, StatusArgs};
 pub(super) use update::UpdateArgs;
 
+/// End of the program's help text and manual page.
+const OVERVIEW: &str = "\
+Environment:
+    KES_SERVER       Comma-separated servers; 127.0.0.1:7373 by default. Without a port: 443
+    KES_API_KEY      API key of the client; or set KES_CLIENT_KEY and KES_CLIENT_CERT to files
+    KES_CA_FILE      Certificates of the servers or their CA; those of the system by default
+
+MINIO_KES_SERVER and MINIO_KES_API_KEY take precedence if they are set.
+
+Files of the packages:
+    /etc/kes/config.yml       Configuration of the service
+    /usr/share/doc/keswick    Manual; begin with getting-started.md
+
+Examples:
+    $ kes init
+    $ kes key create my-key
+    $ kes diagnose";
+
 /// Run and administer a key management server
 #[derive(Parser)]
 #[command(
     name = "kes",
     disable_help_subcommand = true,
     disable_version_flag = true,
-    override_usage = "kes [options] <command>"
+    override_usage = "kes [options] <command>",
+    after_help = OVERVIEW
 )]
 pub(super) struct Cli {
     /// Print version, platform and license
@@ -68,12 +89,14 @@ pub(super) struct Cli {
 /// The top-level commands of `kes`.
 #[derive(Subcommand)]
 pub(super) enum Command {
+    Init(InitArgs),
     Server(ServerArgs),
     Ls(LsArgs),
     /// Create, inspect, use and remove keys
     #[command(
         subcommand_required = true,
         arg_required_else_help = true,
+        alias = "keys",
         override_usage = "kes key <command>"
     )]
     Key {
@@ -121,4 +144,7 @@ pub(super) enum Command {
     Completion(CompletionArgs),
     Man(ManArgs),
     Update(UpdateArgs),
+    /// Print version, platform and license
+    #[command(override_usage = "kes version")]
+    Version,
 }

@@ -22,11 +22,11 @@ pub(in crate::cli) enum PolicyCommand {
     #[command(override_usage = "kes policy info [options] <name>")]
     Info(DescribeArgs),
     /// List policies
-    #[command(override_usage = "kes policy ls [options] [<pattern>]")]
+    #[command(alias = "list", override_usage = "kes policy ls [options] [<pattern>]")]
     Ls(ListArgs),
     /// Delete policies (cluster only)
     #[command(
-        override_usage = "kes policy rm [options] <name>...",
+        aliases = ["delete", "remove"], override_usage = "kes policy rm [options] <name>...",
         after_help = "On a terminal, policies that are assigned to identities are deleted only with '--force'."
     )]
     Rm(PolicyRmArgs),

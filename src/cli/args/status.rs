@@ -20,7 +20,7 @@ use super::flags::{ColorFlag, InsecureFlag, WatchFlag};
                   $ kes status --server node1:7373,node2:7373,node3:7373 --watch"
 )]
 pub(in crate::cli) struct StatusArgs {
-    /// Server or comma-separated servers; overrides MINIO_KES_SERVER
+    /// Server or comma-separated servers; overrides KES_SERVER
     #[arg(long, value_name = "HOST[:PORT]")]
     pub(in crate::cli) server: Option<String>,
     #[command(flatten)]

@@ -121,7 +121,7 @@ pub(in crate::cli) enum RootKeyCommand {
 /// Flags that select the server and configure the connection to it.
 #[derive(Args)]
 pub(in crate::cli) struct ServerConnectionFlags {
-    /// Server or comma-separated servers; overrides MINIO_KES_SERVER
+    /// Server or comma-separated servers; overrides KES_SERVER
     #[arg(short = 's', long, value_name = "HOST[:PORT]")]
     pub(in crate::cli) server: Option<String>,
     #[command(flatten)]

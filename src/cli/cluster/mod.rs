@@ -20,6 +20,7 @@ use super::arguments::Arguments;
 use super::connect::{self, ConnectionFlagOverrides};
 use super::failure::{Failure, OrFailure};
 use super::output::{Output, print_labeled_error, quote};
+use super::progress::with_progress;
 use super::watch::watch;
 use super::{block_on, diagnose};
 use crate::client::{Client, ClientError};
@@ -265,7 +266,9 @@ impl Request<'_> {
             Self::Status(args) => status::fetch(client, output, args).await,
             Self::Join(request) => {
                 let context = format!("failed to add member {}: ", quote(&request.name));
-                client.join_member(request).await.or_failure(&context)?;
+                with_progress("Adding the member", client, client.join_member(request))
+                    .await
+                    .or_failure(&context)?;
                 Ok(warn_if_two_voters(client).await)
             }
             Self::Promote(name, force) => {
@@ -294,7 +297,11 @@ impl Request<'_> {
             Self::Merge(path, is_trial) => snapshot::merge(client, output, path, *is_trial).await,
             Self::RotateRootKey(args) => root_key::rotate(client, output, args).await,
             Self::Upgrade => upgrade(client, output).await,
-            Self::Migrate(step) => without_output(client.migrate(step).await.or_failure("")),
+            Self::Migrate(step) => without_output(
+                with_progress("Migrating", client, client.migrate(step))
+                    .await
+                    .or_failure(""),
+            ),
         }
     }
 }

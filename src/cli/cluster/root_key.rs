@@ -13,6 +13,7 @@ use crate::cli::failure::{Failure, OrFailure};
 use crate::cli::files;
 use crate::cli::identity::IdentityError;
 use crate::cli::output::{Output, Style, print_labeled_error};
+use crate::cli::progress::with_progress;
 use crate::client::Client;
 use crate::crypto::at_rest::{RootKey, WrappedRootKey};
 use crate::node::{RootKeySelection, wrap_root_keys};
@@ -150,10 +151,13 @@ pub(super) async fn rotate(
     output: &Output,
     args: &RootKeyRotateArgs,
 ) -> Result<String, Failure> {
-    let summary = client
-        .rotate_root_key(args.allow_former_key)
-        .await
-        .or_failure("failed to rotate the root key: ")?;
+    let summary = with_progress(
+        "Rotating the root key",
+        client,
+        client.rotate_root_key(args.allow_former_key),
+    )
+    .await
+    .or_failure("failed to rotate the root key: ")?;
     let saved = match &args.save {
         Some(path) => {
             let saved = snapshot::save(client, output, path, false).await;

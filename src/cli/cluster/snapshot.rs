@@ -6,6 +6,7 @@ use std::path::Path;
 use super::{json_text, rows};
 use crate::cli::failure::{Failure, OrFailure};
 use crate::cli::output::{Output, print_labeled_error};
+use crate::cli::progress::with_progress;
 use crate::cli::units::size;
 use crate::client::{Client, SavedSnapshot};
 use crate::cluster::MergeConflict;
@@ -18,7 +19,12 @@ pub(super) async fn save(
     path: &Path,
     force: bool,
 ) -> Result<String, Failure> {
-    let saved = client.save_snapshot(path, force).await;
+    let saved = with_progress(
+        "Saving the snapshot",
+        client,
+        client.save_snapshot(path, force),
+    )
+    .await;
     let saved = saved.or_failure("failed to save snapshot: ")?;
     print_warnings(&saved);
     let summary = saved.summary.as_ref();
@@ -55,7 +61,7 @@ pub(super) async fn print(client: &Client) -> Result<(), Failure> {
         let problem = "a snapshot is binary data: redirect standard output to a file or a program";
         return Err(Failure::Refused(problem.to_owned()));
     }
-    let saved = client.print_snapshot().await;
+    let saved = with_progress("Saving the snapshot", client, client.print_snapshot()).await;
     print_warnings(&saved.or_failure("failed to save snapshot: ")?);
     Ok(())
 }
@@ -99,10 +105,13 @@ pub(super) async fn restore(
     output: &Output,
     path: &Path,
 ) -> Result<String, Failure> {
-    let summary = client
-        .restore_snapshot(path)
-        .await
-        .or_failure("failed to restore snapshot: ")?;
+    let summary = with_progress(
+        "Restoring the snapshot",
+        client,
+        client.restore_snapshot(path),
+    )
+    .await
+    .or_failure("failed to restore snapshot: ")?;
     if !output.terminal {
         return json_text(output, &summary);
     }
@@ -128,7 +137,12 @@ pub(super) async fn merge(
     path: &Path,
     is_trial: bool,
 ) -> Result<String, Failure> {
-    let merged = client.merge_snapshot(path, is_trial).await;
+    let merged = with_progress(
+        "Comparing the keys",
+        client,
+        client.merge_snapshot(path, is_trial),
+    )
+    .await;
     let merged = merged.or_failure("failed to merge snapshot: ")?;
     let text = match output.terminal {
         true => {

@@ -1,0 +1,44 @@
+//! Advice that follows an error message at a terminal. The messages themselves can't change, because scripts match them.
+
+use super::connect::ConnectError;
+use super::failure::Failure;
+use crate::client::ClientError;
+use crate::wire::error::NOT_ALLOWED;
+
+/// Returns what the user can do about `failure`, or `None` if there is nothing to add to its message.
+pub(super) fn hint_for(failure: &Failure) -> Option<&'static str> {
+    match failure {
+        Failure::Connect(ConnectError::NoCredentials) => Some(
+            "KES_API_KEY works as well. After 'kes init', load the file 'admin.env' into this shell",
+        ),
+        Failure::Server { source, .. } => hint_for_request(source),
+        _ => None,
+    }
+}
+
+fn hint_for_request(error: &ClientError) -> Option<&'static str> {
+    Some(match error {
+        ClientError::Tls { cause, .. } if cause.contains("unknown authority") => {
+            "set KES_CA_FILE to the certificate of the server, or of the CA that issued it"
+        }
+        ClientError::Connection { url, .. } if !has_port(url) => {
+            "an address without a port means port 443; servers listen on port 7373 by default"
+        }
+        ClientError::Connection { .. } => {
+            "check that the server runs, and that KES_SERVER has its address"
+        }
+        ClientError::Api { status: 503, .. } => "'kes diagnose' shows the cause",
+        ClientError::Api { message, .. } if message == NOT_ALLOWED => {
+            "the error log of the server names the missing policy or rule"
+        }
+        ClientError::Api { message, .. } if message.ends_with("contains invalid characters") => {
+            "a name has 1 to 80 letters (A-Z, a-z), digits, '-' and '_', and does not begin or end with '-'"
+        }
+        _ => return None,
+    })
+}
+
+fn has_port(url: &str) -> bool {
+    url.parse::<http::Uri>()
+        .is_ok_and(|url| url.port().is_some())
+}

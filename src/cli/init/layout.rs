@@ -1,0 +1,112 @@
+//! Addresses and paths of the nodes of a new cluster, and the text of their configuration files.
+
+use std::collections::HashSet;
+
+use rustls_pki_types::ServerName;
+
+use crate::base::identity::Identity;
+use crate::base::user_input;
+use crate::cli::args::InitArgs;
+use crate::cli::output::quote;
+
+/// Distance between the ports of two nodes on one machine.
+const PORT_STEP: u16 = 10;
+
+/// A node of the new cluster.
+pub(super) struct PlannedNode {
+    pub(super) name: String,
+    /// Name or IP address at which clients and other nodes reach the node.
+    pub(super) host: String,
+    /// Port for clients. The next port is for other nodes.
+    port: u16,
+    /// Absolute path of all files of a node on this machine, or `None` for a service with the paths of the packages.
+    pub(super) home: Option<String>,
+}
+
+/// Returns the nodes that `args` asks for, or the message of a usage error. `directory` is absolute.
+pub(super) fn plan(args: &InitArgs, directory: &str) -> Result<Vec<PlannedNode>, String> {
+    let nodes = match args.hosts.is_empty() {
+        true => Vec::from_iter((1..=args.nodes).map(|number| PlannedNode {
+            name: format!("node{number}"),
+            host: "127.0.0.1".to_owned(),
+            port: args.port + PORT_STEP * (number - 1),
+            home: Some(format!("{directory}/node{number}")),
+        })),
+        false => services(args)?,
+    };
+    match nodes.len() {
+        0 => Err("no host specified".to_owned()),
+        2 => Err("a cluster of two nodes stops if either fails; use one or three".to_owned()),
+        _ => Ok(nodes),
+    }
+}
+
+fn services(args: &InitArgs) -> Result<Vec<PlannedNode>, String> {
+    let mut seen = HashSet::new();
+    let hosts = args
+        .hosts
+        .iter()
+        .flat_map(|list| user_input::split_list(list));
+    let nodes = hosts.zip(1..).map(|(host, number)| {
+        if ServerName::try_from(host).is_err() {
+            return Err(format!(
+                "{} is not a host name or IP address without a port",
+                quote(host)
+            ));
+        }
+        if !seen.insert(host.to_ascii_lowercase()) {
+            return Err(format!("host {} is specified twice", quote(host)));
+        }
+        Ok(PlannedNode {
+            name: format!("node{number}"),
+            host: host.to_owned(),
+            port: args.port,
+            home: None,
+        })
+    });
+    nodes.collect()
+}
+
+impl PlannedNode {
+    /// Returns the URL at which clients reach the node.
+    pub(super) fn url(&self) -> String {
+        format!("https://{}", self.address(self.port))
+    }
+
+    fn address(&self, port: u16) -> String {
+        match self.host.contains(':') {
+            true => format!("[{}]:{port}", self.host),
+            false => format!("{}:{port}", self.host),
+        }
+    }
+
+    /// Returns the node's configuration file.
+    pub(super) fn config(&self, members: &[Self], admin: &Identity) -> String {
+        let path = |name: &str, of_service: &str| match &self.home {
+            Some(home) => quote(&format!("{home}/{name}")),
+            None => of_service.to_owned(),
+        };
+        let members = members.iter().map(|member| {
+            format!(
+                "    {}: {}",
+                member.name,
+                quote(&member.address(member.port + 1))
+            )
+        });
+        format!(
+            include_str!("config.template"),
+            name = self.name,
+            admin = admin,
+            interface = self.home.as_ref().map_or("", |_| &self.host),
+            port = self.port,
+            cluster_port = self.port + 1,
+            advertise = self.address(self.port + 1),
+            key = path("server.key", "/etc/kes/server.key"),
+            cert = path("server.crt", "/etc/kes/server.crt"),
+            root_key = path("root.key", "/etc/kes/root.key"),
+            data = path("data", "/var/lib/kes/data"),
+            snapshots = path("snapshots", "/var/backups/kes"),
+            members = Vec::from_iter(members).join("\n"),
+        )
+    }
+}
