@@ -42,6 +42,7 @@ mod disk;
 mod docker;
 mod external_stores;
 mod faults;
+mod first_steps;
 mod harness;
 mod health;
 mod hostile;

@@ -63,7 +63,7 @@ async fn a_batch_has_one_result_for_each_item_in_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_invalid_item_fails_only_its_own_result() {
-    let (_server, client) = start().await;
+    let (server, client) = start().await;
     let ciphertext =
         &batch(&client, "encrypt", &[json!({ "plaintext": "aGk=" })]).await[0]["ciphertext"];
     let items =
@@ -76,6 +76,7 @@ async fn an_invalid_item_fails_only_its_own_result() {
         assert_eq!(results[0]["error"], "cipher: message authentication failed");
         assert_eq!(results[1]["plaintext"], "aGk=");
     }
+    server.until_logged(&["key 'k' cannot decrypt a ciphertext"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

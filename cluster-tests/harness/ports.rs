@@ -16,11 +16,16 @@ static NEXT_PORT: LazyLock<AtomicU16> = LazyLock::new(|| {
 
 /// Returns a port that is unused and that no other test has been given.
 pub(crate) fn free_port() -> u16 {
+    free_ports(1)
+}
+
+/// Returns the first of `count` consecutive ports like [`free_port`].
+pub(crate) fn free_ports(count: u16) -> u16 {
     loop {
-        let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
+        let port = NEXT_PORT.fetch_add(count, Ordering::Relaxed);
         if !PORTS.contains(&port) {
             NEXT_PORT.store(PORTS.start, Ordering::Relaxed);
-        } else if probe(port).is_some() {
+        } else if (port..port + count).all(|port| probe(port).is_some()) {
             return port;
         }
     }

@@ -168,7 +168,8 @@ pub async fn ensure_can_replace(
             let compared = compare(current, next, &names).await;
             // Reject `next` only if every sampled key is missing or different. Individual keys may have just been
             // deleted or edited by hand.
-            let is_other = !compared.is_any_same && compared.problems.len() == names.len();
+            let is_other =
+                !compared.is_any_same && compared.problems.len() + compared.absent == names.len();
             match compared.problems.into_iter().next() {
                 Some(problem) if is_other => problem,
                 _ => return Ok(()),
@@ -244,6 +245,8 @@ fn parse_names(names: &[String]) -> Vec<KeyName<'_>> {
 struct SampleComparison {
     is_any_same: bool,
     problems: Vec<Problem>,
+    /// Number of names that neither keystore has as a key, such as listed entries of other programs.
+    absent: usize,
 }
 
 /// Compares the named keys in both keystores. Skips keys that are missing from `current` or can't be read.
@@ -270,6 +273,7 @@ async fn compare(
                 let problem = Problem::Missing(name.as_str().to_owned());
                 compared.problems.push(problem);
             }
+            (LookupResult::Absent, LookupResult::Absent) => compared.absent += 1,
             _ => {}
         }
     }
@@ -375,6 +379,21 @@ mod tests {
         }
         assert!(is_empty(&empty, &[name("a")]).await);
         assert!(!is_empty(&full, &[]).await && !is_empty(&full, &[name("a")]).await);
+    }
+
+    #[tokio::test]
+    async fn a_listed_entry_that_is_no_key_does_not_hide_another_keystore() {
+        let current = FaultStore::new();
+        current
+            .create(name("a"), SecretBytes::new(b"1".to_vec()))
+            .await
+            .expect("created");
+        current.add_to_listings("app.config");
+        assert!(
+            ensure_can_replace(&*current, &store(&[("x", "1")]).await, &[])
+                .await
+                .is_err()
+        );
     }
 
     /// After a migration to AWS or GCP, listings may not show the new keys yet.

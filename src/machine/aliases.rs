@@ -3,6 +3,7 @@
 //! Without a stored alias, `alias/NAME` refers to the key `NAME`. An alias therefore can't take the name of a key. A key
 //! can take the name of an alias, which keeps its meaning.
 
+use std::cmp::Reverse;
 use std::ops::Bound;
 
 use super::apply::Batch;
@@ -16,7 +17,8 @@ use super::state::State;
 pub struct AliasTarget {
     /// Name of the key, which may be removed.
     pub name: String,
-    /// Whether the key is removed and an unrelated key has its name. The alias must not be used for that other key.
+    /// Whether the key is removed and its name selects an unrelated key: a current one, or one that was removed later. The alias
+    /// must not be used for that other key.
     pub is_replaced: bool,
 }
 
@@ -29,6 +31,7 @@ impl State {
                 .is_some_and(|removed| removed.is_added_to(current))
         };
         let current = self.key(name).map(|current| current.request_id);
+        let current = current.or_else(|| self.last_removed_key(name));
         Some(AliasTarget {
             name: name.to_owned(),
             is_replaced: current.is_some_and(|current| current != key && !is_part_of(current)),
@@ -51,6 +54,16 @@ impl State {
         self.aliases.contains_key(alias)
             || self.key(alias).is_some()
             || self.deleted_keys_of(alias).next().is_some()
+    }
+
+    /// Returns the ID of the restorable key `name` that was removed last, if there is one.
+    fn last_removed_key(&self, name: &str) -> Option<RequestId> {
+        let restorable = self
+            .deleted_keys_of(name)
+            .filter(|(_, key)| key.stage.added_to().is_none());
+        restorable
+            .min_by_key(|(_, key)| Reverse(key.deleted_at))
+            .map(|(id, _)| id)
     }
 
     fn alias_owner(&self, alias: &str) -> Option<(&str, RequestId)> {

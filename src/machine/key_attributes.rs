@@ -207,11 +207,8 @@ impl Batch<'_> {
         if self.state.attributes(name, key).is_some() {
             return Ok(Outcome::Done);
         }
-        // A restore reproduces the snapshot, in which a later key may have the name of an alias.
-        let is_taken = |alias: &String| match self.state.restore_in_progress() {
-            Some(_) => self.state.aliases.contains_key(alias),
-            None => self.state.is_alias_taken(alias),
-        };
+        // The name of a key is no obstacle: in the snapshot, a later key may have the name of an alias.
+        let is_taken = |alias: &String| self.state.aliases.contains_key(alias);
         if attributes.aliases.iter().any(is_taken) {
             return Err(Rejection::Exists);
         }

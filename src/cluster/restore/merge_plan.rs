@@ -50,7 +50,7 @@ pub enum MergeConflict {
     /// An alias of the snapshot's key refers to another key in the cluster.
     #[error(
         "an alias of a key was left out, because it refers to another key in the cluster; move it with the AWS KMS \
-         operation UpdateAlias"
+         operation UpdateAlias or, if it is the name of that key, create another alias"
     )]
     AliasTaken,
     /// The attributes would exceed the size limit of the cluster.
@@ -69,6 +69,15 @@ pub(in crate::cluster) struct Plan {
     pub(in crate::cluster) conflicts: BTreeSet<MergeConflict>,
     /// Whether the snapshot's current key has a secret that the cluster neither has nor remembers to have deleted.
     pub(in crate::cluster) has_unknown_secret: bool,
+    /// Whether the snapshot has such a secret for a key that is removed, in the snapshot or in the cluster.
+    pub(in crate::cluster) has_unknown_removed_secret: bool,
+}
+
+impl Plan {
+    fn note_unknown_secret(&mut self, is_current: bool) {
+        self.has_unknown_secret |= is_current;
+        self.has_unknown_removed_secret |= !is_current;
+    }
 }
 
 /// One planned change.
@@ -185,7 +194,9 @@ impl Planner<'_> {
         let mut new = Vec::new();
         match own {
             Some(own) if !self.merge_versions(entry, own, is_current, plan)? => {
-                plan.has_unknown_secret |= entry.is_current() && !self.cluster.has_deleted(id);
+                if !self.cluster.has_deleted(id) {
+                    plan.note_unknown_secret(entry.is_current());
+                }
                 return Ok(());
             }
             Some(_) if is_current || !entry.is_current() => {}
@@ -197,6 +208,7 @@ impl Planner<'_> {
             }
             None if !is_current && *kept >= KEY_DELETED_MAX => {
                 plan.conflicts.insert(MergeConflict::TooMany);
+                plan.note_unknown_secret(is_current);
                 return Ok(());
             }
             None => {
@@ -219,6 +231,7 @@ impl Planner<'_> {
                 None if self.cluster.has_deleted(part.key.id()) => plan.is_deleted |= is_current,
                 None if added >= KEY_PREDECESSORS_MAX => {
                     plan.conflicts.insert(MergeConflict::TooMany);
+                    plan.note_unknown_secret(is_current);
                 }
                 None => {
                     added += 1;
@@ -314,8 +327,9 @@ impl Planner<'_> {
     }
 
     fn push(&self, op: Op, request_id: Option<RequestId>, is_current: bool, plan: &mut Plan) {
-        plan.has_unknown_secret |=
-            is_current && !matches!(op, Op::UseVersion { .. } | Op::MergeAttributes { .. });
+        if !matches!(op, Op::UseVersion { .. } | Op::MergeAttributes { .. }) {
+            plan.note_unknown_secret(is_current);
+        }
         if op.level() > self.cluster.level() {
             plan.conflicts.insert(MergeConflict::LevelTooLow);
             return;
@@ -466,7 +480,7 @@ impl Planner<'_> {
         let wanted = attributes.aliases.len();
         attributes
             .aliases
-            .retain(|alias| !self.cluster.is_alias_taken(alias));
+            .retain(|alias| !self.is_alias_taken(alias));
         if attributes.aliases.len() < wanted {
             plan.conflicts.insert(MergeConflict::AliasTaken);
         }
@@ -489,6 +503,20 @@ impl Planner<'_> {
                 plan,
             );
         }
+    }
+
+    /// Returns whether `alias` has another meaning in the cluster. A key of that name doesn't count if it is in the snapshot
+    /// too: it was then created after the alias, which keeps its meaning.
+    fn is_alias_taken(&self, alias: &str) -> bool {
+        let ids = |state: &State| {
+            BTreeSet::from_iter(
+                Entry::all(state.named_keys(alias))
+                    .iter()
+                    .map(|entry| entry.key.id()),
+            )
+        };
+        self.cluster.alias_target(alias).is_some()
+            || !ids(self.cluster).is_subset(&ids(self.snapshot))
     }
 
     /// Returns whether the snapshot's key and the cluster's key (`own`) match in all the versions they share.

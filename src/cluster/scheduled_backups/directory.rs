@@ -23,7 +23,7 @@ use crate::cluster::opened_backup::{OpenBackupError, OpenedBackup};
 use crate::cluster::restore::merge_plan::plan;
 use crate::cluster::seals::RecordSealer;
 use crate::crypto::at_rest::{ClusterId, Keyring};
-use crate::machine::State;
+use crate::machine::{DeletedKey, DeletedStage, State};
 use crate::storage::NodeId;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
@@ -32,6 +32,8 @@ const LOST_KEYS_SUFFIX: &str = ".lost-keys";
 const LOST_KEYS_REASON: &str =
     "it has keys that the cluster has lost; see 'kes cluster snapshot merge --dry-run'";
 const UNVERIFIED_SUFFIX: &str = ".unverified";
+const FORGOTTEN_DELETIONS_REASON: &str =
+    "it has keys that the cluster lacks, which may be lost or deleted on purpose";
 
 /// Seconds by which the time of a file may be ahead of this node's clock. A later file was named by a wrong clock, and must
 /// not postpone the next one.
@@ -111,7 +113,7 @@ impl BackupDirectory {
         now: i64,
         node: NodeId,
     ) -> Result<(), BackupFileError> {
-        let (older, state) = (self.read(now)?.files, state.for_backup());
+        let (older, saved) = (self.read(now)?.files, state.for_backup());
         let time = jiff::Timestamp::from_second(now).unwrap_or_default();
         let path = self.path.join(format!(
             "kes-{}-{}{SUFFIX}",
@@ -122,19 +124,19 @@ impl BackupDirectory {
             return Ok(());
         }
         let temporary = self.path.join(format!(".kes-{node:016x}.tmp"));
-        let written = self.write_verified(&temporary, &state, seals);
+        let written = self.write_verified(&temporary, &saved, seals);
         let renamed = written.and_then(|()| {
             self.rename(&temporary, &path)
                 .map_err(|error| self.io_error(error))
         });
         // Ignore the error of the removal: the next attempt removes the file.
         renamed.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-        tracing::debug!(file = %path.display(), keys = state.counts().keys, "scheduled snapshot written");
+        tracing::debug!(file = %path.display(), keys = saved.counts().keys, "scheduled snapshot written");
         for (index, file) in older.iter().enumerate() {
             let is_expired = index + 1 >= self.keep;
             // Compare the previous file now, while the cluster still remembers which keys were deleted since.
             if is_expired || index == 0 {
-                self.review(file, is_expired, &state, seals)
+                self.review(file, is_expired, state, seals)
                     .map_err(|error| self.io_error(error))?;
             }
         }
@@ -190,18 +192,18 @@ impl BackupDirectory {
         seals: &RecordSealer,
     ) -> io::Result<()> {
         let opened = OpenedBackup::open(BufReader::new(File::open(path)?), seals);
-        let (suffix, reason) = match opened.and_then(|old| has_lost_keys(old.state(), state, seals))
-        {
-            Ok(false) if is_expired => return fs::remove_file(path),
-            Ok(false) => return Ok(()),
-            Ok(true) => (LOST_KEYS_SUFFIX, LOST_KEYS_REASON.to_owned()),
-            Err(_) if !is_expired => return Ok(()),
-            Err(OpenBackupError::UnknownRootKey { key_id, .. }) => (
-                UNVERIFIED_SUFFIX,
-                format!("it needs the former root key {key_id}"),
-            ),
-            Err(error) => (UNVERIFIED_SUFFIX, error.to_string()),
-        };
+        let (suffix, reason) =
+            match opened.and_then(|old| reason_to_keep(old.state(), state, seals)) {
+                Ok(None) if is_expired => return fs::remove_file(path),
+                Ok(None) => return Ok(()),
+                Ok(Some((suffix, reason))) => (suffix, reason.to_owned()),
+                Err(_) if !is_expired => return Ok(()),
+                Err(OpenBackupError::UnknownRootKey { key_id, .. }) => (
+                    UNVERIFIED_SUFFIX,
+                    format!("it needs the former root key {key_id}"),
+                ),
+                Err(error) => (UNVERIFIED_SUFFIX, error.to_string()),
+            };
         let mut kept = path.as_os_str().to_owned();
         kept.push(suffix);
         self.rename(path, Path::new(&kept))?;
@@ -230,22 +232,35 @@ impl BackupDirectory {
     }
 }
 
-/// Returns whether `old` uses keys or versions that `new` lacks, and that were not deleted in between.
-fn has_lost_keys(old: &State, new: &State, seals: &RecordSealer) -> Result<bool, OpenBackupError> {
-    let mut unknown = 0;
-    for name in old
-        .key_names()
-        .into_iter()
-        .filter(|name| old.named_keys(name) != new.named_keys(name))
-    {
-        unknown += u64::from(plan(old, new, seals, name)?.has_unknown_secret);
+/// Returns the suffix and the reason with which a file of the state `old` must be kept. Returns `None` if a file of the state
+/// `current` lacks only keys that were deleted in between, or whose time for a restore is over.
+fn reason_to_keep(
+    old: &State,
+    current: &State,
+    seals: &RecordSealer,
+) -> Result<Option<(&'static str, &'static str)>, OpenBackupError> {
+    let new = current.for_backup();
+    let is_restorable = |key: &DeletedKey| matches!(key.stage, DeletedStage::Kept { until } if until > current.hours());
+    let (undecided, mut has_unknown_removed_key) =
+        ((UNVERIFIED_SUFFIX, FORGOTTEN_DELETIONS_REASON), false);
+    let names = old.key_names().into_iter();
+    for name in names.filter(|name| old.named_keys(name) != new.named_keys(name)) {
+        let plan = plan(old, &new, seals, name)?;
+        if plan.has_unknown_secret {
+            return Ok(Some(match new.remembers_deletions_since(old) {
+                true => (LOST_KEYS_SUFFIX, LOST_KEYS_REASON),
+                false => undecided,
+            }));
+        }
+        let is_needed = [old, &new].iter().any(|state| {
+            state
+                .deleted_keys_of(name)
+                .any(|(_, key)| is_restorable(key))
+        });
+        has_unknown_removed_key |= is_needed && plan.has_unknown_removed_secret;
     }
-    // After thousands of changes, the cluster knows only how many keys were deleted, and not which ones.
-    let forgotten = match new.remembers_deletions_since(old) {
-        true => 0,
-        false => new.delete_epoch().saturating_sub(old.delete_epoch()),
-    };
-    Ok(unknown > forgotten)
+    // The cluster doesn't remember which keys it has purged, so it can't tell them from removed keys that it has lost.
+    Ok(has_unknown_removed_key.then_some(undecided))
 }
 
 /// A file that rejects writes which would take the space that the node's database needs.

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use tempfile::TempDir;
 
 use super::*;
+use crate::base::limits::CLUSTER_RESPONSES_MAX;
 use crate::cluster::opened_backup::read_backup;
 use crate::cluster::samples;
 use crate::cluster::versions::seal_version;
@@ -266,6 +267,53 @@ async fn a_file_with_a_lost_key_or_version_is_never_removed() {
             complete.content_digest()
         );
     }
+}
+
+#[tokio::test]
+async fn a_file_with_a_restorable_key_is_removed_only_if_the_key_was_purged() {
+    for is_purged in [true, false] {
+        let mut site = Site::new(1);
+        let old_disk = site.world.borrow().state.clone();
+        site.create("removed");
+        let (name, key) = ("removed".to_owned(), site.requests);
+        site.apply(Op::RetireKey {
+            name: name.clone(),
+            deleted_at: Timestamp::ZERO,
+            hours: 720,
+        });
+        site.pass(INTERVAL).await;
+        match is_purged {
+            true => site.apply(Op::PurgeKey {
+                name,
+                key,
+                wipes: false,
+            }),
+            false => site.world.borrow_mut().state = old_disk,
+        }
+        site.pass(INTERVAL).await;
+        assert_eq!(site.files("unverified").is_empty(), is_purged);
+    }
+}
+
+#[tokio::test]
+async fn deletions_that_the_cluster_has_forgotten_do_not_excuse_a_lost_key() {
+    let mut site = Site::new(1);
+    let old_disk = site.world.borrow().state.clone();
+    site.create("lost");
+    site.pass(INTERVAL).await;
+    site.world.borrow_mut().state = old_disk;
+    for _ in 0..CLUSTER_RESPONSES_MAX / 2 {
+        site.create("other");
+        site.apply(Op::DeleteKey {
+            name: "other".to_owned(),
+        });
+    }
+    site.pass(INTERVAL).await;
+    assert!(
+        site.open(&site.files("unverified")[0])
+            .key("lost")
+            .is_some()
+    );
 }
 
 #[tokio::test]

@@ -25,7 +25,11 @@ const REJECTIONS_KEPT: usize = CLUSTER_RESPONSES_MAX / 8;
 impl State {
     /// Returns whether this state remembers every key that was deleted since the state `earlier`.
     pub fn remembers_deletions_since(&self, earlier: &Self) -> bool {
-        self.header.answers.saturating_sub(earlier.header.answers) < SUCCESSES_KEPT as u64
+        let later = self
+            .answers
+            .values()
+            .filter(|answer| answer.sequence > earlier.header.answers);
+        later.filter(|answer| !answer.is_rejection()).count() < SUCCESSES_KEPT
     }
 }
 

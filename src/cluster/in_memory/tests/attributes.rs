@@ -93,7 +93,11 @@ fn attributes_survive_snapshots_merges_and_removal() {
 #[test]
 fn a_later_key_with_the_same_name_gets_the_alias_only_together_with_the_removed_key() {
     let add = Step::Restore("a", 0, model::RestoreMode::AddToKey { gives_hmac: false });
-    for (last, expected) in [(add, Some(("a", false))), (Step::Purge("a", 0), None)] {
+    for (last, expected) in [
+        (add, Some(("a", false))),
+        (Step::Purge("a", 0), None),
+        (Step::Delete("a"), Some(("a", true))),
+    ] {
         let mut harness = ModelHarness::with_attributes();
         harness.run(&Step::Delete("a"));
         harness.run(&Step::Create("a"));
@@ -125,13 +129,15 @@ fn an_alias_refers_to_one_key() {
     harness.run(&Step::Purge("a", 0));
     harness.assert_target(Some(("b", false)));
 
-    // A key may take the name of an alias, and the snapshot of such a cluster can be restored.
+    // A key may take the name of an alias, and the snapshot of such a cluster can be restored and merged.
     harness
         .alias("b", "a", AliasChange::Create)
         .expect("an alias");
     harness.run(&Step::Create("a"));
-    harness.run(&Step::Backup);
-    assert!(harness.attributes("b").aliases.contains("a"));
+    for copy in [Step::Backup, Step::MergeIntoEmpty] {
+        harness.run(&copy);
+        assert!(harness.attributes("b").aliases.contains("a"), "{copy:?}");
+    }
 }
 
 #[test]

@@ -1,0 +1,180 @@
+//! Tests what a new user meets: `kes init`, hints, completion, and progress at a terminal.
+
+use std::process::Command;
+use std::sync::Arc;
+
+use rustix::process::Signal;
+
+use crate::harness::ports::free_ports;
+use crate::harness::pty::Terminal;
+use crate::harness::server::{Server, TestDirectory, output_within};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+
+/// Name of the directory for `kes init`. It needs quoting in YAML and in a shell.
+const DIRECTORY: &str = "Zoë's \"keys\": #1 $HOME";
+
+/// The files that `kes init` has written.
+struct NewCluster {
+    run: Arc<TestDirectory>,
+    port: u16,
+}
+
+impl NewCluster {
+    fn init(nodes: u16) -> Self {
+        let (run, port) = (TestDirectory::new(), free_ports(10 * nodes));
+        let args = [
+            "init",
+            DIRECTORY,
+            "--nodes",
+            &nodes.to_string(),
+            "--port",
+            &port.to_string(),
+        ];
+        let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
+        assert!(output.status.success(), "{output:?}");
+        Self { run, port }
+    }
+
+    fn port_of(&self, node: u16) -> u16 {
+        self.port + 10 * (node - 1)
+    }
+
+    fn start(&self, node: u16) -> Server {
+        let config = format!("{DIRECTORY}/node{node}/config.yml");
+        let args = ["server", "--config", &config].map(str::to_owned);
+        Server::try_start(&self.run, self.port_of(node), &args).expect("a server")
+    }
+
+    /// Returns a shell that runs `script` as the admin.
+    fn shell(&self, script: &str) -> Command {
+        let script = format!(r#"PATH=${{0%/*}}:$PATH; . "$1/admin.env"; {script}"#);
+        self.run.program(
+            "bash",
+            &["-ec", &script, env!("CARGO_BIN_EXE_kes"), DIRECTORY],
+        )
+    }
+
+    /// Repeats `script` until its output contains `text`.
+    #[track_caller]
+    fn until_printed(&self, script: &str, text: &str) {
+        wait_for(text, WAIT_TIMEOUT, || {
+            self.output(script).contains(text).then_some(())
+        });
+    }
+
+    fn output(&self, script: &str) -> String {
+        let output = output_within(&mut self.shell(script), WAIT_TIMEOUT);
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    }
+}
+
+fn finish(mut terminal: Terminal) -> String {
+    wait_for("the end of the command", WAIT_TIMEOUT, || {
+        terminal.child.try_wait().expect("a process")
+    });
+    terminal.finish()
+}
+
+#[test]
+fn a_new_cluster_names_the_missing_nodes_and_the_log_command_follows_all_that_run() {
+    let cluster = NewCluster::init(3);
+    let _first = cluster.start(1);
+    for command in ["kes cluster status", "kes diagnose"] {
+        cluster.until_printed(command, "waiting for node2");
+    }
+    let (_second, mut third) = (cluster.start(2), cluster.start(3));
+    cluster.until_printed("kes cluster status", "healthy");
+    assert!(!cluster.output("kes cluster status").contains("waiting"));
+    third.kill();
+
+    let mut log = Terminal::spawn(&mut cluster.shell("exec kes log"));
+    let server = |node: u16| format!("127.0.0.1:{}", cluster.port_of(node));
+    let expected = [
+        format!("server={}", server(1)),
+        format!("server={}", server(2)),
+        format!("not following {}", server(3)),
+    ];
+    wait_for("events of both nodes", WAIT_TIMEOUT, || {
+        for node in [1, 2] {
+            cluster.output(&format!(
+                "KES_SERVER={} kes key create key-$RANDOM",
+                server(node)
+            ));
+        }
+        expected
+            .iter()
+            .all(|text| log.output_so_far().contains(text))
+            .then_some(())
+    });
+    log.child.kill().expect("killed");
+    assert_eq!(finish(log).matches("Latency").count(), 1);
+}
+
+#[test]
+fn only_a_terminal_gets_hints() {
+    let cluster = NewCluster::init(1);
+    let _server = cluster.start(1);
+    cluster.until_printed("kes cluster status", "healthy");
+    for (script, hint) in [
+        ("KES_CA_FILE= kes key ls", "Hint: set KES_CA_FILE"),
+        ("KES_API_KEY= kes key ls", "admin.env"),
+        ("KES_API_KEY=$(kes identity) kes key ls", "error log"),
+        ("kes key create 'my key'", "1 to 80 letters"),
+        ("kes key dek wrong-name", "with \"wrong-name\""),
+    ] {
+        let shown = finish(Terminal::spawn(&mut cluster.shell(script)));
+        assert!(shown.contains(hint), "{script}: {shown}");
+        assert!(!cluster.output(script).contains(hint), "{script}");
+    }
+    let shown = finish(Terminal::spawn(
+        &mut cluster.shell("kes key create --json a; kes key dek --json a; kes key info a"),
+    ));
+    assert!(
+        shown.contains("{\"name\":\"a\"}\r\n")
+            && shown.contains("{\"plaintext\":")
+            && shown.ends_with('\n'),
+        "{shown}"
+    );
+}
+
+#[test]
+fn bash_completes_the_names_of_keys() {
+    let cluster = NewCluster::init(1);
+    let server = cluster.start(1);
+    cluster.until_printed("kes cluster status", "Level      3");
+    assert_eq!(
+        cluster.output("kes key create my-key my-old other; kes key rm my-old"),
+        ""
+    );
+    let complete = |line: &str| {
+        format!(
+            r#". <(kes completion bash); COMP_LINE='{line}' COMP_POINT=99; _kes kes; echo "[${{COMPREPLY[*]}}]""#
+        )
+    };
+    cluster.until_printed(&complete("kes key info my-"), "[my-key]");
+    cluster.until_printed(&complete("kes key restore "), "[my-old]");
+    server.pause();
+    assert_eq!(cluster.output(&complete("kes key info ")), "[]\n");
+}
+
+#[test]
+fn a_slow_command_shows_its_progress() {
+    let cluster = NewCluster::init(1);
+    let server = cluster.start(1);
+    cluster.until_printed("kes cluster status", "healthy");
+    server.pause();
+    let terminal = Terminal::spawn(&mut cluster.shell("kes cluster snapshot save file"));
+    wait_for("the progress line", WAIT_TIMEOUT, || {
+        terminal
+            .output_so_far()
+            .contains("Saving the snapshot ... ")
+            .then_some(())
+    });
+    server.signal(Signal::CONT);
+    let shown = finish(terminal);
+    let (_, last) = shown.rsplit_once("\x1b[2K").expect("an erased line");
+    assert!(
+        last.contains("Saved") && !last.contains("Saving"),
+        "{shown}"
+    );
+}
