@@ -1,6 +1,7 @@
 //! Runs every command in the manual verbatim, except those listed in `SKIPPED_BLOCKS`.
 
 mod cluster;
+mod getting_started;
 mod reader;
 mod server;
 
@@ -22,11 +23,6 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "installation.md",
         "",
         "installs programs and services: scripts/packages/check.sh",
-    ),
-    (
-        "getting-started.md",
-        "sudo ",
-        "installs a service: scripts/packages/check.sh",
     ),
     (
         "key-migration.md",
@@ -71,7 +67,7 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     (
         "object-storage.md",
         "",
-        "needs Docker: `docker.rs`, scripts/docker-test.sh",
+        "needs MinIO or Docker: scripts/object-store/manual.sh, `docker.rs`, scripts/docker-test.sh",
     ),
     (
         "security.md",
@@ -84,7 +80,10 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
 fn every_command_of_the_manual_works() {
     let manual = Manual::open();
     std::thread::scope(|scope| {
-        scope.spawn(|| server::follow(&manual));
+        scope.spawn(|| {
+            getting_started::follow(&manual);
+            server::follow(&manual);
+        });
         scope.spawn(|| cluster::follow(&manual));
     });
     let overwriting = manual.overwriting_blocks();

@@ -40,16 +40,19 @@ impl Operator<'_> {
         }
         let (api, peers) = self.ports[node - 1];
         for (there, here) in [
-            ("0.0.0.0:7373", format!("127.0.0.1:{api}")),
-            ("0.0.0.0:7374", format!("127.0.0.1:{peers}")),
-            ("node1.example.org", "localhost".to_owned()),
-            ("name: node1", format!("name: node{node}")),
+            ("\":7373", format!("\"127.0.0.1:{api}")),
+            ("\":7374", format!("\"127.0.0.1:{peers}")),
+            ("--dns node4.example.org", "--dns localhost".to_owned()),
+            (".example.org", ".invalid".to_owned()),
+            (" -o kes -g kes", String::new()),
+            ("kes-cluster/node1", format!("kes-cluster/node{node}")),
+            ("/var/lib/kes/data", format!("{own}/data")),
+            ("/var/backups/kes", format!("{own}/backups")),
             ("/etc/kes/", format!("{own}/")),
             ("/var/lib/kes", format!("{own}/data")),
             ("/var/log/kes", format!("{own}/log")),
             ("/mnt/backup", backups),
             ("kes-2026-12-01", "kes-*".to_owned()),
-            ("<the admin's identity>", self.identity.clone()),
             ("IDENTITY", self.identity.clone()),
         ] {
             places.push((there.to_owned(), here));
@@ -65,27 +68,37 @@ impl Operator<'_> {
     /// Writes the configuration of a node with an empty data directory.
     fn configure(&mut self, node: usize) {
         self.switch_to_node(node);
-        let manual = self.reader.manual;
-        let mut config = manual.block(PAGE, "version: v1\naddress: 0.0.0.0:7373");
+        for directory in ["log", "backups"] {
+            self.reader
+                .run
+                .write(&format!("node{node}/{directory}/empty"), "");
+        }
         if node == 4 {
-            config = config.replace(
-                "  members:",
-                "  advertise: node4.example.org:7374\n  members:",
-            );
+            self.reader.assert_works("cp kes-cluster/node1/root.key ../node4/\nsed '/name:\\|advertise:/s/node1/node4/' kes-cluster/node1/config.yml >../node4/config.yml");
+            self.follow(PAGE, "sudo -u kes kes identity new");
+        } else {
+            self.follow(PAGE, "sudo install");
         }
         let others = [
-            manual.block("aws-kms.md", "aws_kms:"),
-            manual.block("audit.md", "audit:\n  file:\n    path: "),
+            self.reader.manual.block("aws-kms.md", "aws_kms:"),
+            self.reader
+                .manual
+                .block("audit.md", "audit:\n  file:\n    path: "),
         ];
-        let config = [config, others.join("\n")].join("\n");
-        let config = self.reader.apply_replacements(&config);
+        self.adapt_file(&format!("node{node}/config.yml"), &others.join("\n"));
+    }
+
+    /// Appends `more` to a file that `kes init` has written, and gives it the paths and addresses of this test.
+    fn adapt_file(&self, name: &str, more: &str) {
+        let text = self
+            .reader
+            .run
+            .read(name)
+            .replace(".invalid", ".example.org")
+            + more;
         self.reader
             .run
-            .write(&format!("node{node}/config.yml"), config);
-        self.reader.run.write(&format!("node{node}/log/empty"), "");
-        self.reader
-            .assert_works(&format!("cp root.key ../node{node}/"));
-        self.follow(PAGE, "kes identity new --key /etc/kes/server.key");
+            .write(name, self.reader.apply_replacements(&text));
     }
 
     /// Replaces `from` with `to` in the configuration of a node.
@@ -108,7 +121,7 @@ impl Operator<'_> {
     fn until_status(&mut self, is_good: impl Fn(&str) -> bool) {
         let mut last = String::new();
         wait_for("a healthy cluster", WAIT_TIMEOUT, || {
-            let output = self.reader.try_run_block(PAGE, "export KES_SERVER");
+            let output = self.reader.try_run_block(PAGE, ". kes-cluster/admin.env");
             last = format!("{output:?}");
             is_good(&String::from_utf8_lossy(&output.stdout)).then_some(())
         });
@@ -135,17 +148,18 @@ pub(super) fn follow(manual: &Manual) {
 }
 
 fn bootstrap(operator: &mut Operator<'_>) {
-    operator
-        .switch_to_node(1)
-        .follow(PAGE, "kes cluster root-key new");
-    let printed = operator.follow(PAGE, "(umask 077; set -C; kes identity >admin.key)");
+    operator.switch_to_node(1).follow(PAGE, "kes init");
+    operator.adapt_file("here/kes-cluster/admin.env", "");
+    let printed = operator
+        .reader
+        .assert_works("kes identity of kes-cluster/admin.apikey");
     operator.identity = printed.trim().to_owned();
     for node in NODES {
         operator.configure(node);
     }
     operator
         .reader
-        .assert_works("cat ../node*/server.crt >nodes.crt");
+        .assert_works("cat ../node4/server.crt >>kes-cluster/servers.crt");
     operator.switch_to_node(2).follow(
         "operations.md",
         "kes server --config /etc/kes/config.yml --check",
@@ -158,7 +172,10 @@ fn everyday_operation(operator: &mut Operator<'_>) {
     for (page, start) in [
         ("operations.md", "kes status --check live"),
         ("kubernetes-secrets.md", "kes key create kubernetes"),
-        (PAGE, "(umask 077; set -C; kes identity >my-app.apikey)"),
+        (
+            "cluster-policies.md",
+            "(umask 077; set -C; kes identity >my-app.apikey)",
+        ),
         ("audit.md", "kes audit key"),
         ("audit.md", "kes audit verify"),
     ] {

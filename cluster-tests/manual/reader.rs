@@ -220,7 +220,8 @@ impl<'a> Reader<'a> {
     fn protected_files(&self) -> Vec<(String, Vec<u8>)> {
         let is_precious = |name: &str| PROTECTED_SUFFIXES.iter().any(|end| name.ends_with(end));
         // Skip the directories that servers write to.
-        let is_open = |name: &str| !["data", "data.old", "log", "backups"].contains(&name);
+        let is_open =
+            |name: &str| !["data", "data.old", "log", "backups", "snapshots"].contains(&name);
         let mut files = named_files_below(self.run.dir(), is_open, is_precious);
         files.sort();
         files

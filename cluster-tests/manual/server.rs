@@ -1,4 +1,4 @@
-//! Follows the manual for a single server: first start, migration from MinIO KES, encrypted key files and root keys.
+//! Follows the manual for a single server: key files, migration from MinIO KES, encrypted key files and root keys.
 
 use crate::harness::server::free_port;
 
@@ -11,18 +11,10 @@ pub(super) fn follow(manual: &Manual) {
         let place = format!("127.0.0.1:{port}");
         reader.places.push((format!("{address}:7373"), place));
     }
-    let page = "getting-started.md";
-    reader.run_block(page, "umask 077");
-    reader.run_block(page, "(set -C; cat >config.yml)");
-    reader.run_block(page, "kes server --config config.yml --check");
+    reader.run_block("key-files.md", "umask 077");
     reader.until_servers_run();
-    let printed = reader.run_block(page, "export KES_SERVER");
-    assert!(printed.ends_with("Key\nmy-app-key\n"), "{printed}");
-    let printed = reader.run_block(page, "export KES_API_KEY=$(cat my-app.apikey)");
-    let plaintexts = printed.lines().filter(|line| line.contains("plaintext"));
-    assert_eq!(plaintexts.count(), 2, "{printed}");
+    reader.run_block("key-files.md", "export KES_SERVER");
     reader.run_block("metrics.md", "kes identity new");
-    reader.assert_works("export KES_API_KEY=$(cat admin.apikey)");
     // Don't require the exit code 0, because a busy machine can cause warnings.
     for start in ["kes cluster diagnose", "kes cluster diagnose --bundle"] {
         let output = reader.try_run_block("diagnosis.md", start);
@@ -35,14 +27,13 @@ pub(super) fn follow(manual: &Manual) {
     reader.run_block("logs.md", "kes log level");
 
     let page = "migrating-from-kes.md";
-    let commands = "kes key create my-key\nkes key create kes-root";
-    reader.assert_works(commands);
+    reader.assert_works("kes key create kes-root; cp server.crt central.crt");
     reader.places.push(("./kes ".to_owned(), "kes ".to_owned()));
     reader.places.push(("/etc/kes/".to_owned(), String::new()));
     reader.run_block(page, "./kes server");
     reader.run_block(page, "kes key ls >keys-before.txt");
     reader.stop_servers();
-    reader.run_block("getting-started.md", "(umask 077; set -C; head -c 32");
+    reader.run_block("key-files.md", "(umask 077; set -C; head -c 32");
     reader.until_servers_run();
     let printed = reader.run_block(page, "kes key ls | diff");
     let plaintext = printed

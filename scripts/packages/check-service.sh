@@ -12,7 +12,7 @@ fail() { echo "$*" >&2; journalctl --no-pager -n 30 -u kes; exit 1; }
 
 ready() {
     for _ in $(seq 100); do
-        kes status --check ready --insecure && return
+        kes status --check ready && return
         sleep 0.1
     done
     fail "the server is not ready"
@@ -28,12 +28,16 @@ check() {
     step "the documented first start"
     # Skip the manual's install command, because the package is already installed.
     commands installation.md Packages | grep -v ' install \./' >first-start.sh
-    sed -i 's/^kes key create/until kes status --check live --insecure; do sleep 0.1; done\n&/' first-start.sh
-    bash -euxo pipefail first-start.sh
-    KES_API_KEY=$(cat admin.apikey)
-    export KES_API_KEY
-    data_key=$(kes key dek my-key --insecure)
+    echo "127.0.1.1 $(hostname)" >>/etc/hosts
+    timeout 120 bash -euxo pipefail first-start.sh
+    # shellcheck source=/dev/null
+    . kes-cluster/admin.env
+    data_key=$(kes key dek my-key)
     echo "$data_key"
+
+    step "a scheduled snapshot"
+    timeout 120 sh -c 'until ls /var/backups/kes/*.snapshot 2>/dev/null; do sleep 1; done' || fail "it writes no snapshot"
+    kes cluster snapshot show /var/backups/kes/*.snapshot
 
     step "user, limits and sandbox"
     pid=$(systemctl show -P MainPID kes)
@@ -59,7 +63,7 @@ check() {
 
 decrypt() {
     value() { sed "s/.*\"$1\":\"\([^\"]*\)\".*/\1/"; }
-    [ "$(kes key decrypt my-key "$(value ciphertext <<<"$data_key")" --insecure | value plaintext)" \
+    [ "$(kes key decrypt my-key "$(value ciphertext <<<"$data_key")" | value plaintext)" \
         = "$(value plaintext <<<"$data_key")" ] || fail "decrypted to something else"
 }
 
@@ -68,8 +72,8 @@ install() { apt-get install -qq --reinstall --no-install-recommends ./*.deb; }
 check
 apt-get purge -qq keswick
 [ ! -e /usr/bin/kes ] || fail "the program is still there"
-ls -l /etc/kes /var/lib/kes/keys
-[ -s /var/lib/kes/keys/my-key ] || fail "the key is gone"
+ls -l /etc/kes /var/lib/kes/data
+[ -d /var/lib/kes/data/db ] || fail "the keys are gone"
 
 step ".rpm, with the keys of before"
 rpm -i --nodeps --dbpath /release/rpm ./*.rpm
@@ -78,23 +82,5 @@ ready
 decrypt
 rpm -e --nodeps --dbpath /release/rpm keswick
 [ ! -e /usr/bin/kes ] || fail "the program is still there"
-[ -s /var/lib/kes/keys/my-key ] || fail "the key is gone"
-step "the documented way from a first server to the service"
-install
-mkdir first
-page=$PWD/getting-started.md
-{
-    commands "$page" "Create the certificate and the API keys"
-    commands "$page" "Write the configuration"
-    echo 'kes server --config config.yml & server=$!'
-    echo 'export KES_API_KEY=$(cat admin.apikey)'
-    echo 'until kes status --check ready --insecure; do sleep 0.1; done'
-    echo 'kes key create my-app-key --insecure'
-    echo 'kill $server; wait $server'
-    commands "$page" "Run as a service"
-} >first/commands.sh
-(cd first && bash -euxo pipefail commands.sh)
-KES_API_KEY=$(cat first/admin.apikey)
-ready
-[ "$(kes key ls my-app-key --insecure | tail -1)" = my-app-key ] || fail "the key is gone"
+[ -d /var/lib/kes/data/db ] || fail "the keys are gone"
 step "all of it works"

@@ -1,4 +1,5 @@
 # Configuration of the Keswick server.
+# For a new installation, replace this file with the one that `kes init` writes: /usr/share/doc/keswick/installation.md
 
 # All settings: /usr/share/doc/keswick/configuration.md
 # Check a change:  sudo -u kes kes server --config /etc/kes/config.yml --check

@@ -193,7 +193,7 @@ fn connection(
     let mut client = Client::new(config).map_err(ConnectError::from)?;
     if io::stderr().is_terminal() {
         client = client.on_slow_response(|server| {
-            print_stderr(&format!("{ERASE_LINE}waiting for {server}\n"))
+            print_stderr(&format!("{ERASE_LINE}waiting for {server}\n"));
         });
     }
     Ok(Connection { client, endpoints })

@@ -100,9 +100,9 @@ pub enum Credentials {
     /// PEM files, which a new connection reads again if they have changed.
     Files {
         /// File with the client certificate, followed by any intermediate certificates.
-        chain: std::path::PathBuf,
+        chain: PathBuf,
         /// File with the unencrypted private key.
-        key: std::path::PathBuf,
+        key: PathBuf,
     },
     /// No client certificate. Most servers reject the connection.
     None,

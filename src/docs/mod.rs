@@ -21,11 +21,26 @@ pub mod aws_kms {}
 #[doc = include_str!("cluster.md")]
 pub mod cluster {}
 
+#[doc = include_str!("cluster-policies.md")]
+pub mod cluster_policies {}
+
+#[doc = include_str!("cluster-secrets.md")]
+pub mod cluster_secrets {}
+
+#[doc = include_str!("cluster-with-keystore.md")]
+pub mod cluster_with_keystore {}
+
+#[doc = include_str!("commands.md")]
+pub mod commands {}
+
 #[doc = include_str!("configuration.md")]
 pub mod configuration {}
 
 #[doc = include_str!("diagnosis.md")]
 pub mod diagnosis {}
+
+#[doc = include_str!("differences-from-kes.md")]
+pub mod differences_from_kes {}
 
 #[doc = include_str!("getting-started.md")]
 pub mod getting_started {}
@@ -35,6 +50,9 @@ pub mod glossary {}
 
 #[doc = include_str!("installation.md")]
 pub mod installation {}
+
+#[doc = include_str!("key-files.md")]
+pub mod key_files {}
 
 #[doc = include_str!("key-migration.md")]
 pub mod key_migration {}

@@ -92,7 +92,7 @@ fn generate(
         files.push((
             PathBuf::from(format!("{directory}/{name}")),
             SecretString::new(parts.concat()),
-        ))
+        ));
     };
     for node in nodes {
         let (name, (key, certificate)) = (&node.name, key_pair(&node.host)?);
