@@ -111,10 +111,11 @@ async fn failing_members_are_named_until_the_quorum_is_lost() {
     until_finding(server, "crash_loop", "without a shutdown");
 
     third.server().pause();
-    until_finding(server, "member_stopped", "node3");
+    until_finding(server, "member_unreachable", "node3");
     until_finding(server, "failure_tolerance", "no further failure");
     third.kill();
     second.kill();
+    until_finding(server, "member_stopped", "needs release");
     assert_eq!(
         until_finding(server, "no_quorum", "1 of 3")["nodes"],
         json!(["node2", "node3"])

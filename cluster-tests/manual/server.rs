@@ -36,15 +36,8 @@ pub(super) fn follow(manual: &Manual) {
     reader.run_block("key-files.md", "(umask 077; set -C; head -c 32");
     reader.until_servers_run();
     let printed = reader.run_block(page, "kes key ls | diff");
-    let plaintext = printed
-        .lines()
-        .last()
-        .and_then(|line| line.rsplit('}').next());
-    let plaintext = plaintext.expect("a plaintext");
-    assert!(
-        plaintext.len() == 44 && printed.matches(plaintext).count() == 2,
-        "{printed}"
-    );
+    let (decrypted, saved) = printed.split_at(44);
+    assert_eq!(decrypted, saved.trim());
     reader.assert_works(
         "cp config.yml old.yml; sed 's/encrypted-keys/copied-keys/' encrypted.yml >new.yml",
     );

@@ -4,6 +4,7 @@
 Commands, probes, volumes and environment come from the rendered manifests. See check.sh.
 """
 
+import glob
 import os
 import re
 import shutil
@@ -273,7 +274,7 @@ def main():
     release.check(3)
     cluster.stop(list(cluster.pods))
 
-    step("a new cluster with certificates of the documented init container")
+    step("a new cluster with certificates of the documented init container, and scheduled snapshots")
     programs = {f"/usr/bin/{name}": shutil.which(name) for name in ("sh", "openssl", "cp")}
     settings = f"{cluster.work}/openssl.cnf"
     with open(settings, "w", encoding="utf-8") as file:
@@ -288,7 +289,9 @@ def main():
     values = f"{cluster.work}/init.yaml"
     with open(values, "w", encoding="utf-8") as file:
         file.write(documented("Certificates", "yaml")[0])
+        file.write("snapshots: { enabled: true }\n")
     release.install(1, "--values", values)
+    wait_for("a snapshot on its own volume", lambda: glob.glob(f"{cluster.work}/claims/snapshots-*/*.snapshot"))
     release.create_key()
     release.upgrade(3, "--values", values)
     release.check(3)

@@ -46,6 +46,7 @@ contents:
     expand: true
   - src: ${FILES}/doc/
     dst: /usr/share/doc/keswick/
+    type: tree
     expand: true
   - src: ${DEBIAN_FILES}/copyright
     dst: /usr/share/doc/keswick/copyright

@@ -91,13 +91,13 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
                     .cloned();
                 return Failure::Help(selected_command(&Vec::from_iter(others)).0);
             }
-            let suggestion = suggestion(error, ContextKind::SuggestedSubcommand);
+            let suggestion = suggestion(error, ContextKind::SuggestedSubcommand, &name);
             let parent = path.rsplit(' ').next().unwrap_or(&path);
             format!("{} is not a {parent} command{suggestion}", quote(&name))
         }
         ErrorKind::UnknownArgument => {
-            unknown_flag(&context(error, ContextKind::InvalidArg), arguments)
-                + &suggestion(error, ContextKind::SuggestedArg)
+            let flag = context(error, ContextKind::InvalidArg);
+            unknown_flag(&flag, arguments) + &suggestion(error, ContextKind::SuggestedArg, &flag)
         }
         ErrorKind::InvalidValue | ErrorKind::ValueValidation => {
             invalid_value(error, &command, arguments)
@@ -151,13 +151,16 @@ fn context(error: &clap::Error, kind: ContextKind) -> String {
     }
 }
 
-/// Formats the command or flag that is most similar to a mistyped one. Returns an empty string if none is similar.
-fn suggestion(error: &clap::Error, kind: ContextKind) -> String {
-    let best = match error.get(kind) {
-        Some(ContextValue::String(name)) => Some(name),
-        Some(ContextValue::Strings(names)) => names.last(),
-        _ => None,
+/// Formats the command or flag that is most similar to the `typed` one. Returns an empty string if none is similar.
+fn suggestion(error: &clap::Error, kind: ContextKind, typed: &str) -> String {
+    let similar = match error.get(kind) {
+        Some(ContextValue::String(name)) => std::slice::from_ref(name),
+        Some(ContextValue::Strings(names)) => names,
+        _ => &[],
     };
+    // Require the same first letter, because clap also finds `migrate` similar to `create`.
+    let initial = |word: &str| word.trim_start_matches('-').chars().next();
+    let best = similar.iter().rfind(|name| initial(name) == initial(typed));
     best.map(|name| format!(" (did you mean '{name}'?)"))
         .unwrap_or_default()
 }

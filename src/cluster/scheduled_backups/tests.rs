@@ -286,7 +286,7 @@ async fn a_file_with_a_restorable_key_is_removed_only_if_the_key_was_purged() {
             true => site.apply(Op::PurgeKey {
                 name,
                 key,
-                wipes: false,
+                wipes: true,
             }),
             false => site.world.borrow_mut().state = old_disk,
         }
