@@ -186,6 +186,12 @@ async fn an_unusable_key_is_named_with_its_client_and_the_command_that_helps() {
             status == 404
         );
     }
+    until_finding(server, "removed_key", "restore --add my-app");
+    assert_eq!(printed(server, "key restore --add my-app"), "");
+    assert_eq!(
+        until_finding(server, "removed_key", "works again")["severity"],
+        "note"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -119,12 +119,24 @@ fn only_a_terminal_gets_hints() {
         ("KES_CA_FILE= kes key ls", "Hint: set KES_CA_FILE"),
         ("KES_API_KEY= kes key ls", "admin.env"),
         ("KES_API_KEY=$(kes identity) kes key ls", "error log"),
+        ("KES_API_KEY=app.apikey kes key ls", "the key itself"),
+        ("kes policy assign app app.apikey", "kes identity of"),
+        (
+            r#"kes policy create app - <<<'{"allow": ["/v1/key/genrate/*"]}'"#,
+            "genrate",
+        ),
         ("kes key create 'my key'", "1 to 80 letters"),
         ("kes key dek wrong-name", "with \"wrong-name\""),
     ] {
         let shown = finish(Terminal::spawn(&mut cluster.shell(script)));
         assert!(shown.contains(hint), "{script}: {shown}");
         assert!(!cluster.output(script).contains(hint), "{script}");
+    }
+    for (script, advice) in [
+        ("kes server", "kes init"),
+        ("kes cluster join b https://127.0.0.1:1", "HOST:PORT"),
+    ] {
+        assert!(cluster.output(script).contains(advice), "{script}");
     }
     let shown = finish(Terminal::spawn(
         &mut cluster.shell("kes key create --json a; kes key dek --json a; kes key info a"),

@@ -100,7 +100,7 @@ class Release:
         assert set(secrets) == {"keswick-root-key", "keswick-admin", "keswick-tls"}, secrets.keys()
         certificate = f"{self.cluster.work}/admin/tls.crt"
         api_key = secrets["keswick-admin"]["api-key"].decode()
-        self.admin_environment = {"KES_API_KEY": api_key, "SSL_CERT_FILE": certificate}
+        self.admin_environment = {"KES_API_KEY": api_key, "KES_CA_FILE": certificate}
 
     def admin(self, *arguments, node=None):
         """Runs a `kes` command as the admin against `node`, or by default against any ready node."""
@@ -284,7 +284,7 @@ def main():
         "openssl req -x509 -newkey ed25519 -nodes -subj /CN=my-ca -keyout ca.key -out ca.crt 2>/dev/null\n"
         "kubectl -n kms create secret tls my-ca --key ca.key --cert ca.crt"
     )
-    release.admin_environment["SSL_CERT_FILE"] = f"{cluster.work}/admin/ca.crt"
+    release.admin_environment["KES_CA_FILE"] = f"{cluster.work}/admin/ca.crt"
     shutil.rmtree(f"{cluster.work}/claims")
     values = f"{cluster.work}/init.yaml"
     with open(values, "w", encoding="utf-8") as file:

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use rustix::process::{Resource, getrlimit};
 
 use super::context::Api;
-use super::phase;
 use super::reply::Reply;
 use super::store_view::{cache_status, keystore_status, metric_values};
+use super::{key_problems, phase};
 use crate::audit::AuditLog;
 use crate::base::clock::Timestamp;
 use crate::base::phase::Phase;
@@ -67,7 +67,10 @@ pub(super) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         };
     }
     let (config, process) = (api.config.load(), ProcessStats::read());
-    let (clients, more_clients) = api.client_problems().summaries(Instant::now());
+    let (mut clients, more_clients) = api.client_problems().summaries(Instant::now());
+    for summary in &mut clients {
+        key_problems::update_summary(api, summary);
+    }
     NodeReport {
         name: config.node.clone(),
         version: VERSION.to_owned(),

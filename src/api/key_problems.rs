@@ -7,7 +7,7 @@ use crate::base::redaction::redact_urls;
 use crate::keys::{KeyError, Operation};
 use crate::keystore::StoreError;
 use crate::machine::VersionStage;
-use crate::wire::diagnosis::ClientProblemKind;
+use crate::wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
 
 /// The operations that use a key. Clients call the other operations to find out whether a key exists.
 const USES: [Operation; 5] = [
@@ -50,6 +50,26 @@ pub(super) fn explain(
         KeyError::NotAuthentic => (ClientProblemKind::BadCiphertext, bad_ciphertext(api, name)),
         _ => return None,
     })
+}
+
+/// Updates a problem with one removed key if the cluster has a key of that name again.
+pub(super) fn update_summary(api: &Api, summary: &mut ClientProblemSummary) {
+    let (Some(cluster), Some(name)) = (&api.cluster, summary.keys.first()) else {
+        return;
+    };
+    if summary.kind != ClientProblemKind::RemovedKey
+        || summary.keys.len() > 1
+        || !cluster.has_key(name)
+    {
+        return;
+    }
+    summary.is_resolved = cluster.latest_removal(name).is_none();
+    summary.message = match summary.is_resolved {
+        true => format!("key '{name}' was requested while it was removed, and exists again"),
+        false => format!(
+            "key '{name}' exists again, and so does a removed key of that name; if old data is unreadable, see 'kes key restore --add {name}'"
+        ),
+    };
 }
 
 /// Returns when the key `name` was removed and for how many more hours it can be restored, or `None` if it can't be.

@@ -148,6 +148,10 @@ fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
         );
         output::print_labeled_error("WARNING:", &message);
     }
+    if !args.dev && args.config.is_none() {
+        let message = "no configuration specified; use '--config' with a file such as 'kes init' writes, or '--dev'";
+        return Err(Failure::usage("kes server", message));
+    }
     Ok(())
 }
 

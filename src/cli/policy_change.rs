@@ -3,6 +3,7 @@
 //!
 //! A standalone server reads policies only from its configuration file, and rejects these requests.
 
+use std::io::IsTerminal as _;
 use std::path::Path;
 
 use serde_json::{Map, Value};
@@ -12,7 +13,9 @@ use super::arguments::Arguments;
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::files::{self, FileError};
-use super::output::quote;
+use super::output::{print_labeled_error, quote};
+use crate::api::ineffective_rules;
+use crate::authz::policy::Policy;
 use crate::base::secret::SecretBytes;
 use crate::base::{text, user_input};
 use crate::client::ClientError;
@@ -67,7 +70,13 @@ pub(super) async fn create(args: &NamesArgs) -> Result<(), Failure> {
     client
         .write_policy(name, &policy)
         .await
-        .or_failure(&context)
+        .or_failure(&context)?;
+    if std::io::stderr().is_terminal() {
+        for rule in ineffective_rules(&Policy::new(policy.allow.0, policy.deny.0)) {
+            print_labeled_error("WARNING:", &rule.to_string());
+        }
+    }
+    Ok(())
 }
 
 /// Runs `kes policy assign`.

@@ -53,6 +53,11 @@ impl ClusterAdmin {
         self.raft().is_disk_full()
     }
 
+    /// Returns whether this node's state has a current key `name`.
+    pub fn has_key(&self, name: &str) -> bool {
+        self.raft().with_state(|state| state.key(name).is_some())
+    }
+
     /// Returns when the key `name` was last removed, and for how many more hours it can be restored. Returns `None` if no
     /// key with this name can be restored.
     pub fn latest_removal(&self, name: &str) -> Option<(Timestamp, u64)> {

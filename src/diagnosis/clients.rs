@@ -75,7 +75,11 @@ fn merge(at_nodes: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
             severity(latest, count),
             latest.kind.as_str(),
             message,
-            action(latest.kind),
+            if latest.is_resolved {
+                "check that the client works again"
+            } else {
+                action(latest.kind)
+            },
         )
     };
     Some(finding.on(at_nodes.iter().map(|(node, _)| *node)))
@@ -83,7 +87,7 @@ fn merge(at_nodes: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
 
 fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
     match latest.kind {
-        _ if latest.age > CURRENT_SECONDS => Note,
+        _ if latest.is_resolved || latest.age > CURRENT_SECONDS => Note,
         Kind::RemovedKey => Critical,
         Kind::DisabledKey | Kind::RejectedCertificate => Warning,
         Kind::MissingKey | Kind::BadCiphertext | Kind::Denied if count >= REPEATED => Warning,

@@ -66,6 +66,9 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
             Some(report) if report.cluster.is_none() => return None,
             _ if member.error.contains("clock") => "compare the clocks of both nodes, and synchronize them (NTP)",
             _ if member.error.contains("is sealed") => "enter key shares with 'kes cluster unseal'; see key-shares.md",
+            _ if member.error.contains("another data directory") => {
+                "mount its volume; if that is lost, see 'Add, replace and remove members' in cluster.md"
+            }
             Some(_) => "the node runs: check its load and the network; see 'Size and ports' in cluster.md",
             None if is_refused(member) => return Some(stopped_member(member, observed)),
             None => "check the machine and the network; if the node runs, include its address in --server",
@@ -99,7 +102,8 @@ fn stopped_member(member: &SurveyedMember, observed: &Observations<'_>) -> Findi
             "; its data needs release {release} or newer, and an older one exits at once"
         ));
     }
-    let action = "start the node; if it exits, check 'kes --version' there, and read its log";
+    let action = "start the node; if it exits, check 'kes --version' there, and read its log. If its disk is lost, \
+                  see 'Add, replace and remove members' in cluster.md";
     Finding::new(Warning, "member_stopped", message, action).on([&*member.name])
 }
 

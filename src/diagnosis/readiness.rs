@@ -62,7 +62,7 @@ fn advice(phase: Phase) -> Option<(&'static str, &'static str, &'static str)> {
         Phase::Starting => (
             "starting",
             "serves nothing: it has had no quorum since its start, or is not a member yet",
-            "restore its contact with the other members, or add it with 'kes cluster join'",
+            "restore its contact with the other members, or see 'Add, replace and remove members' in cluster.md",
         ),
         Phase::Restoring => (
             "restoring",

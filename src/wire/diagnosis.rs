@@ -250,6 +250,8 @@ pub struct ClientProblemSummary {
     pub count: u64,
     /// Seconds since the latest problem.
     pub age: u64,
+    /// Whether the cause is known to be repaired.
+    pub is_resolved: bool,
     /// Description of the latest problem.
     pub message: String,
 }

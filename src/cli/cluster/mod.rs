@@ -244,9 +244,15 @@ impl<'a> Plan<'a> {
 }
 
 fn join_request<'a>(args: &'a JoinArgs, rest: &mut Arguments<'a>) -> Result<Request<'a>, Failure> {
+    let (name, address) = (name(rest)?, rest.required("address")?);
+    if address.contains("://") {
+        return Err(rest.usage(
+            "the address must be HOST:PORT, with the port for other nodes (7374 by default)",
+        ));
+    }
     Ok(Request::Join(JoinRequest {
-        name: name(rest)?.to_owned(),
-        address: rest.required("address")?.to_owned(),
+        name: name.to_owned(),
+        address: address.to_owned(),
         learner: args.learner,
     }))
 }

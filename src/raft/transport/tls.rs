@@ -433,10 +433,10 @@ fn explain_peer_alert(alert: AlertDescription) -> Option<&'static str> {
             "the other node reports that the certificate of this node is not valid now: the clock \
              of one of the two is wrong",
         ),
-        // Older releases send only this generic alert.
+        // Nodes send this alert for an unexpected node ID. Older releases send it for all causes.
         AlertDescription::CertificateUnknown => Some(
-            "the other node does not accept the certificate of this node; compare the root keys \
-             and clocks of both",
+            "the other node does not accept the certificate of this node; that is normal for a node with a new data \
+             directory, until it is added to the cluster. Otherwise compare the root keys and clocks of both",
         ),
         _ => None,
     }
