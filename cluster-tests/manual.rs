@@ -25,11 +25,6 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "installs programs and services: scripts/packages/check.sh",
     ),
     (
-        "key-migration.md",
-        "kes cluster migrate",
-        "needs another keystore: `migrate_command.rs`",
-    ),
-    (
         "key-shares.md",
         "sudo -u kes kes cluster root-key combine",
         "asks people at a terminal: `key_shares.rs`",

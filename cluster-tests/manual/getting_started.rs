@@ -18,9 +18,8 @@ pub(super) fn follow(manual: &Manual) {
     ]);
     reader.run_block(PAGE, "kes init");
     reader.until_servers_run();
-    reader.assert_works(
-        ". kes-cluster/admin.env; until kes cluster status | grep 'Level *3'; do sleep 0.1; done",
-    );
+    reader.assert_works(". kes-cluster/admin.env");
+    reader.until_cluster_status("Level *3");
     let printed = reader.run_block(PAGE, ". kes-cluster/admin.env");
     assert!(printed.ends_with("Key\nmy-app-key\n"), "{printed}");
     reader.run_block(PAGE, "(umask 077");
@@ -33,7 +32,7 @@ pub(super) fn follow(manual: &Manual) {
     reader.run_block(PAGE, "kes server --config kes-cluster/node2");
     reader.until_servers_run();
     reader.run_block(PAGE, "kes cluster join");
-    reader.assert_works(
-        "until [ $(kes cluster status | grep -c ' yes .* ok') = 3 ]; do sleep 0.1; done",
-    );
+    for node in 1..=3 {
+        reader.until_cluster_status(&format!("node{node} .* yes .* ok"));
+    }
 }

@@ -292,6 +292,14 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Waits until a line of `kes cluster status` matches the regular expression `pattern`.
+    pub(super) fn until_cluster_status(&self, pattern: &str) {
+        let command = format!("kes cluster status | grep '{pattern}'");
+        wait_for(pattern, WAIT_TIMEOUT, || {
+            self.shell(&command).status.success().then_some(())
+        });
+    }
+
     /// Stops all servers with SIGTERM, as a service manager would.
     pub(super) fn stop_servers(&mut self) {
         for server in &self.servers {

@@ -49,6 +49,27 @@ pub(super) fn follow(manual: &Manual) {
     );
     reader.until_servers_run();
     root_keys(&mut reader, port);
+    migrate_into_cluster(&mut reader);
+}
+
+/// Makes the server a cluster of one node, and moves its key files into that cluster.
+fn migrate_into_cluster(reader: &mut Reader<'_>) {
+    reader.stop_servers();
+    let address = format!("'127.0.0.1:{}'", free_port());
+    let cluster = format!(
+        "cluster: {{name: a, path: data, address: {address}, members: {{a: {address}}}, root_key: {{file: a.key}}, migrate: true}}"
+    );
+    reader.assert_works(&format!(
+        "kes cluster root-key new --out a.key; echo \"{cluster}\" >>config.yml"
+    ));
+    reader.start_server("config.yml");
+    reader.until_cluster_status("Level *3");
+    reader.assert_works("until kes status --check ready; do sleep 0.1; done");
+    reader.run_block("key-migration.md", "kes cluster migrate into-cluster");
+    reader.until_cluster_status(": complete");
+    reader.run_block("key-migration.md", "kes cluster migrate cut-over");
+    // Only keys in a cluster can be rotated.
+    reader.assert_works("kes key rotate my-key");
 }
 
 /// Uses the running server as the unseal service for another server's root key.
