@@ -150,6 +150,16 @@ pub(super) fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
     Ok(Some(parse_entry(&key, &value)?.log_id))
 }
 
+/// Reads the part of the log that [`finish_purge`] reads. It can be corrupted even if all of its entries are deleted.
+pub(super) fn check_purged_part(tables: &Tables, heads: LogPositions) -> Result<(), DbError> {
+    for stored in tables.log.scan_all() {
+        if parse_index(&stored?.0)? >= next_index(heads.purged) {
+            break;
+        }
+    }
+    Ok(())
+}
+
 /// Completes a purge that a crash has interrupted. `heads` is the result of [`load`].
 pub(super) fn finish_purge(
     tables: &Tables,

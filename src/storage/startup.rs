@@ -118,6 +118,7 @@ fn verify(
         let read = catch_panic(READ_ACTION, || {
             let (stored, history) = (state_table::read(tables)?, LogHistory::default());
             let heads = log_table::load(tables, stored.last_applied(), witness, &history)?;
+            log_table::check_purged_part(tables, heads)?;
             let entries = || log_table::entries_after(tables, heads.purged);
             let former = MirrorContent::read(&dir.database(), boot_id);
             former.check(entries()?)?;

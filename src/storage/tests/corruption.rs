@@ -146,6 +146,20 @@ async fn a_database_that_cannot_be_rebuilt_is_left_unchanged() {
 }
 
 #[tokio::test]
+async fn corruption_in_the_purged_part_of_the_log_leads_to_a_rebuild() {
+    let folder = tempfile::tempdir().expect("folder");
+    let mut storage = filled_storage(folder.path()).await;
+    let before = content(&mut storage).await;
+    // A key that is too short for an index sorts before all entries.
+    let write = |tables: &Tables| put(&tables.log, b"x", b"");
+    let written = storage.handle.disk.write_durably(write).await;
+    written.expect("written");
+    storage.handle.close().await.expect("close");
+    assert_complete(open(folder.path()), &before).await;
+    assert!(folder.path().join("before-recovery").exists());
+}
+
+#[tokio::test]
 async fn a_missing_database_is_rejected() {
     let folder = tempfile::tempdir().expect("folder");
     fill_and_close(folder.path()).await;
