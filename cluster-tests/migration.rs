@@ -19,6 +19,9 @@ use crate::harness::http_access::NodeHttpConnections;
 use crate::harness::server::free_port;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
+/// Advice in the error of a cut-over that can be repeated.
+const CUT_OVER_AGAIN: &str = "cut over again";
+
 /// Returns the number of keys to create before the migration: `KES_MIGRATION_KEYS`, or 100.
 fn initial_key_count() -> usize {
     let asked = std::env::var("KES_MIGRATION_KEYS").ok();
@@ -318,19 +321,34 @@ impl ClusterMigration {
         }
     }
 
-    /// Runs `kes cluster migrate STEP` and asserts that it succeeds.
+    /// Runs `kes cluster migrate STEP` and asserts that it succeeds. Like an operator, repeats a cut-over whose comparison
+    /// has timed out, which happens with a slow keystore.
     pub(crate) fn run_migrate_step(&self, step: &str) {
-        let output = self.cluster.nodes[1].kes(&["cluster", "migrate", step, "-k"]);
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        // With a slow keystore, the command returns before the comparison that precedes the cut-over has ended.
-        if stderr.contains("the cut-over follows") {
-            return wait_for("the cut-over", 4 * WAIT_TIMEOUT, || {
-                let status = self.cluster.nodes[1].kes(&["cluster", "status", "-k"]);
-                let status: Value = serde_json::from_slice(&status.stdout).ok()?;
-                status["migration"].is_null().then_some(())
-            });
+        const ATTEMPTS_MAX: usize = 3;
+        for attempt in 1..=ATTEMPTS_MAX {
+            let Err(error) = self.try_migrate_step(step) else {
+                return;
+            };
+            let has_timed_out = error.contains(CUT_OVER_AGAIN) && error.contains("timed out");
+            assert!(has_timed_out && attempt < ATTEMPTS_MAX, "{step}: {error}");
         }
-        assert!(output.status.success(), "{step}: {stderr}");
+    }
+
+    fn try_migrate_step(&self, step: &str) -> Result<(), String> {
+        let output = self.cluster.nodes[1].kes(&["cluster", "migrate", step, "-k"]);
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        if !stderr.contains("the cut-over follows") {
+            return output.status.success().then_some(()).ok_or(stderr);
+        }
+        // With a slow keystore, the command returns before the comparison that precedes the cut-over has ended.
+        wait_for("the cut-over", 4 * WAIT_TIMEOUT, || {
+            let status = self.cluster.nodes[1].kes(&["cluster", "status", "-k"]);
+            let status: Value = serde_json::from_slice(&status.stdout).ok()?;
+            match status["migration"]["problem"].as_str() {
+                Some(problem) if problem.contains(CUT_OVER_AGAIN) => Some(Err(problem.to_owned())),
+                _ => status["migration"].is_null().then_some(Ok(())),
+            }
+        })
     }
 
     /// Kills the node that is copying keys, removes the file that blocks the migration (`obstacle`), and restarts the
