@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Output;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::audit::config_at;
@@ -195,6 +196,22 @@ async fn an_unusable_key_is_named_with_its_client_and_the_command_that_helps() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn malformed_bodies_are_logged_up_to_a_limit_for_each_client() {
+    let server = Server::with_recorded_config("http.yml");
+    let body = json!({"plaintext": 1});
+    for _ in 0..110 {
+        assert_eq!(put(&server, "allowall", "encrypt/my-app", &body).await, 400);
+    }
+    assert_eq!(put(&server, "admin", "encrypt/other", &body).await, 400);
+    server.until_logged(&["/v1/key/encrypt/other"]);
+    let log = server.stderr();
+    assert_eq!(log.matches("/v1/key/encrypt/my-app").count(), 100);
+    assert_eq!(log.matches("has reached its limit").count(), 1);
+    let finding = until_finding(&server, "invalid_body", "110 times");
+    assert_eq!(finding["client"], identity("allowall"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn floods_of_rejected_requests_hide_no_other_client() {
     let (server, body) = (Server::with_recorded_config("http.yml"), json!({}));
     for number in 0..30 {
@@ -293,6 +310,12 @@ async fn a_bundle_has_the_files_of_all_nodes_and_no_secret() {
     cluster.until_all_ready().await;
     import(&cluster.nodes[0], "canary").await;
     let secrets = use_key_and_collect_secrets(&cluster).await;
+    let reloading = cluster.nodes[1].server();
+    reloading
+        .run
+        .write("server.yml", format!("version: {PLANTED}"));
+    reloading.signal(Signal::HUP);
+    reloading.until_logged(&["Failed to reload"]);
     let server = &*cluster.nodes[0].server();
     // An API key that is sent as a name gets into the reason of a denial.
     let mistake = format!("generate/{}", api_key("app"));
@@ -314,6 +337,7 @@ async fn a_bundle_has_the_files_of_all_nodes_and_no_secret() {
     for (name, text) in [
         ("findings.txt", "generate/kes:v1:…"),
         ("node1/error.log", "generate/kes:v1:…"),
+        ("node2/error.log", "Failed to reload"),
         ("node2/settings.txt", "cluster.root_key.value: (hidden)"),
         ("node3/settings.txt", "tls.password: (hidden)"),
         ("node3/metrics.txt", "kes_raft_term"),

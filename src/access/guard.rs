@@ -438,6 +438,16 @@ impl Guard {
         self.log_problem(request, &problem);
     }
 
+    /// Records a malformed request body, and returns whether the client's limit allows a log line about it.
+    pub fn record_invalid_body(&self, request: &Request<'_>, cause: &str) -> bool {
+        let problem = request.problem(
+            ClientProblemKind::InvalidBody,
+            cause,
+            !request.is_authorized,
+        );
+        self.problems.record(&problem, request.info.received)
+    }
+
     /// Records and logs why a request is denied.
     fn log_rejection(
         &self,

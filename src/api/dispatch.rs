@@ -187,6 +187,9 @@ pub(super) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
         ApiError::Overloaded | ApiError::TimedOut | ApiError::NoClientsKey(_) => {
             api.gateway.record_refusal(&cause)
         }
+        ApiError::InvalidBody | ApiError::InvalidImportBody => {
+            api.guard().record_invalid_body(request, &cause)
+        }
         _ => true,
     };
     if is_logged {

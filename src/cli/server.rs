@@ -113,6 +113,7 @@ fn print_exit_reason(reason: &str) {
 struct OutputStreams {
     stdout: Console,
     stderr: Console,
+    error_log: ErrorLog,
 }
 
 impl OutputStreams {
@@ -123,6 +124,15 @@ impl OutputStreams {
     /// Writes `text` to standard error, redacting API keys that were passed as names.
     fn print_stderr(&self, text: &str) {
         self.stderr.write(redact_keys(text).into_owned());
+    }
+
+    /// Reports a failed reload. A support bundle gets only `summary`, because `error` may quote the configuration.
+    fn print_reload_failure(&self, summary: &str, error: &NodeError) {
+        let now = Timestamp::now().to_rfc3339();
+        self.error_log.keep_for_bundle(&format!(
+            "time={now} level=ERROR msg=\"{summary}; the server's standard error has the reason\""
+        ));
+        self.print_stderr(&format!("{summary}: {error}\n"));
     }
 }
 
@@ -228,13 +238,20 @@ fn start_telemetry() -> Result<(Telemetry, OutputStreams), NodeError> {
     let traces = TracingState::default();
     error_log.install(&traces);
     let telemetry = Telemetry {
-        error_log,
+        error_log: error_log.clone(),
         traces,
         audit_console: stdout.clone(),
         started_at: Timestamp::now(),
         uptime: Uptime::start(),
     };
-    Ok((telemetry, OutputStreams { stdout, stderr }))
+    Ok((
+        telemetry,
+        OutputStreams {
+            stdout,
+            stderr,
+            error_log,
+        },
+    ))
 }
 
 async fn start_development(
@@ -406,7 +423,7 @@ async fn reload(node: &Node, path: &Path, banner: &mut Banner, consoles: &Output
     let prepared = match prepare_off_thread(path, node.applied_settings()).await {
         Ok(prepared) => prepared,
         Err(error) => {
-            return consoles.print_stderr(&format!("Failed to reload server config: {error}\n"));
+            return consoles.print_reload_failure("Failed to reload server config", &error);
         }
     };
     let mut reloaded = banner.clone();
@@ -418,7 +435,7 @@ async fn reload(node: &Node, path: &Path, banner: &mut Banner, consoles: &Output
             consoles.print("=> Reloading configuration after SIGHUP signal completed.\n");
         }
         Err(error) => {
-            consoles.print_stderr(&format!("Failed to update server configuration: {error}\n"));
+            consoles.print_reload_failure("Failed to update server configuration", &error);
         }
     }
 }

@@ -90,7 +90,11 @@ fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
         _ if latest.is_resolved || latest.age > CURRENT_SECONDS => Note,
         Kind::RemovedKey => Critical,
         Kind::DisabledKey | Kind::RejectedCertificate => Warning,
-        Kind::MissingKey | Kind::BadCiphertext | Kind::Denied if count >= REPEATED => Warning,
+        Kind::MissingKey | Kind::BadCiphertext | Kind::Denied | Kind::InvalidBody
+            if count >= REPEATED =>
+        {
+            Warning
+        }
         _ => Note,
     }
 }
@@ -112,6 +116,7 @@ fn action(kind: Kind) -> &'static str {
             "renew the client's certificate with the same private key, which keeps its identity"
         }
         Kind::Handshake => "see 'KesTlsHandshakeFailures' in alerts.md",
+        Kind::InvalidBody => "correct the client; the error log has the paths of its requests",
         Kind::Other => "read the error log; see logs.md",
     }
 }

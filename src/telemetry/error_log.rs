@@ -113,6 +113,13 @@ impl ErrorLog {
         self.0.latest.within(std::time::Duration::MAX).concat()
     }
 
+    /// Adds `line` to [`Self::latest_lines`] without logging it.
+    pub fn keep_for_bundle(&self, line: &str) {
+        self.0
+            .latest
+            .record(format!("{}\n", truncate(line, KEPT_LINE_BYTES_MAX)));
+    }
+
     /// Subscribes to new error log lines. Returns `None` if there are too many subscribers.
     pub fn subscribe(&self) -> Option<broadcast::Receiver<Arc<str>>> {
         (self.0.subscribers.receiver_count() < LOG_SUBSCRIBERS_MAX)
@@ -122,9 +129,7 @@ impl ErrorLog {
     fn write(&self, record: &Record) {
         self.0.events.fetch_add(1, Ordering::Relaxed);
         let text = record.to_text();
-        self.0
-            .latest
-            .record(format!("{}\n", truncate(&text, KEPT_LINE_BYTES_MAX)));
+        self.keep_for_bundle(&text);
         if self.0.subscribers.receiver_count() > 0 {
             // Ignore the error: the last subscriber has just disconnected.
             let _ = self.0.subscribers.send(Arc::from(text.as_str()));

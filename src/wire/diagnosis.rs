@@ -199,6 +199,8 @@ pub enum ClientProblemKind {
     ExpiredCertificate,
     /// The handshake failed for another reason.
     Handshake,
+    /// The client's request body is malformed.
+    InvalidBody,
     /// The cause lies with the server, or is known only to a newer release.
     #[default]
     #[serde(other)]
@@ -207,7 +209,7 @@ pub enum ClientProblemKind {
 
 impl ClientProblemKind {
     /// All kinds that lie with the client, in the order of their declaration.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::RemovedKey,
         Self::DisabledKey,
         Self::MissingKey,
@@ -216,6 +218,7 @@ impl ClientProblemKind {
         Self::RejectedCertificate,
         Self::ExpiredCertificate,
         Self::Handshake,
+        Self::InvalidBody,
     ];
 
     /// Returns the name used in JSON, log records and metrics.
@@ -229,6 +232,7 @@ impl ClientProblemKind {
             Self::RejectedCertificate => "rejected_certificate",
             Self::ExpiredCertificate => "expired_certificate",
             Self::Handshake => "handshake",
+            Self::InvalidBody => "invalid_body",
             Self::Other => "other",
         }
     }

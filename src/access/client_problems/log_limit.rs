@@ -19,6 +19,9 @@ pub(super) const LINES_PER_IDENTITY_MAX: usize = 20;
 /// Maximum number of lines per period and kind of problem for each [`ClientGroup`] at one address.
 pub(super) const LINES_PER_ADDRESS_MAX: usize = 100;
 
+/// Maximum number of lines per period about the malformed request bodies of a client with rights.
+const INVALID_BODY_LINES_MAX: usize = 100;
+
 /// Number of problems from which a client counts as returning.
 const RETURNING_FROM: u64 = 3;
 
@@ -94,7 +97,11 @@ impl LogLimiter {
     ) -> LogDecision {
         if problem.has_rights {
             let client = LimitedClient::Identity(problem.identity.clone());
-            return self.take_line(client, LINES_PER_IDENTITY_MAX, problem, now);
+            let lines = match problem.kind {
+                ClientProblemKind::InvalidBody => INVALID_BODY_LINES_MAX,
+                _ => LINES_PER_IDENTITY_MAX,
+            };
+            return self.take_line(client, lines, problem, now);
         }
         let mut take_line = |group| {
             let client = LimitedClient::Address(problem.ip.map(host_of), group);
@@ -131,7 +138,8 @@ impl LogLimiter {
                 ..LoggedTopics::default()
             };
         }
-        if logged.hashes.contains(&hash) {
+        // Log repeated malformed bodies too, as MinIO KES does: clients send them to test the stream of the error log.
+        if problem.kind != ClientProblemKind::InvalidBody && logged.hashes.contains(&hash) {
             return LogDecision::Repetition;
         }
         if logged.hashes.len() < lines {
