@@ -77,8 +77,13 @@ fn read_bounded(source: impl Read) -> io::Result<SecretBytes> {
 ///
 /// # Errors
 ///
-/// [`FileError`] if the file cannot be written, or if it exists and `replace` is false.
+/// [`FileError`] if the file cannot be written durably, or if it exists and `replace` is false.
 pub(super) fn write_private(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
+    write_all_private(&[(path, content)], replace)
+}
+
+/// Writes a file like [`write_private`], but doesn't sync its directory.
+fn create_or_replace(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
     let failed = |source| FileError {
         operation: "open",
         path: path.to_owned(),
@@ -108,8 +113,9 @@ pub(super) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Resu
     let backup = sibling(path, "old");
     let existed = path.symlink_metadata().is_ok();
     let has_backup = replace && fs::hard_link(path, &backup).is_ok();
-    let written = write_private(path, content, replace).and_then(|()| {
-        write_all_private(rest, replace).inspect_err(|_| {
+    let written = create_or_replace(path, content, replace).and_then(|()| {
+        let completed = sync_parent(path).and_then(|()| write_all_private(rest, replace));
+        completed.inspect_err(|_| {
             // Ignore the errors: the caller reports the one that caused the rollback.
             if has_backup {
                 let _ = fs::rename(&backup, path);
@@ -123,6 +129,29 @@ pub(super) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Resu
         let _ = fs::remove_file(&backup);
     }
     written
+}
+
+/// Syncs the directory that contains `path`. Until then, a power failure can remove a new file or directory.
+///
+/// # Errors
+///
+/// [`FileError`] if the disk reports a failure.
+pub(super) fn sync_parent(path: &Path) -> Result<(), FileError> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+
+    let parent = path.parent().filter(|parent| *parent != Path::new(""));
+    let parent = parent.unwrap_or(Path::new("."));
+    match File::open(parent).and_then(|directory| directory.sync_all()) {
+        // Ignore these errors: a writable directory may be unreadable, and some file systems can't sync a directory.
+        Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
+            Ok(())
+        }
+        synced => synced.map_err(|source| FileError {
+            operation: "sync",
+            path: parent.to_owned(),
+            source,
+        }),
+    }
 }
 
 /// Returns the path of a temporary file next to `path`.

@@ -4,7 +4,7 @@ mod layout;
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -65,16 +65,6 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         );
     }
     write(&directories, &generate(&nodes, directory)?)?;
-    // Make the directory entries durable: without the root key, a cluster is lost after a power failure.
-    for path in directories
-        .iter()
-        .map(PathBuf::as_path)
-        .chain([&*root])
-        .chain(root.parent())
-    {
-        // Ignore the error: a directory may be unreadable, and some file systems can't sync one.
-        let _ = File::open(path).and_then(|directory| directory.sync_all());
-    }
     Ok(instructions(
         &nodes,
         &shell_word(given.trim_end_matches('/')),
@@ -165,10 +155,13 @@ fn write(directories: &[PathBuf], contents: &[(PathBuf, SecretString)]) -> Resul
     };
     let created = DirBuilder::new().mode(0o700).create(directory);
     created.map_err(|error| file_failure("mkdir", directory, &error))?;
-    write(rest, contents).inspect_err(|_| {
-        // Ignore the error: the caller reports the one that caused the rollback.
-        let _ = fs::remove_dir(directory);
-    })
+    let synced = files::sync_parent(directory).map_err(|error| IdentityError::from(error).into());
+    synced
+        .and_then(|()| write(rest, contents))
+        .inspect_err(|_| {
+            // Ignore the error: the caller reports the one that caused the rollback.
+            let _ = fs::remove_dir(directory);
+        })
 }
 
 fn file_failure(operation: &str, path: &Path, error: &io::Error) -> Failure {
