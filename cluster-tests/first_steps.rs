@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rustix::process::Signal;
 
+use crate::harness::files::is_installed;
 use crate::harness::ports::free_ports;
 use crate::harness::pty::Terminal;
 use crate::harness::server::{Server, TestDirectory, output_within};
@@ -114,7 +115,7 @@ fn a_new_cluster_names_the_missing_nodes_and_the_log_command_follows_all_that_ru
 fn only_a_terminal_gets_hints() {
     let cluster = NewCluster::init(1);
     let _server = cluster.start(1);
-    cluster.until_printed("kes cluster status", "healthy");
+    cluster.until_printed("kes cluster status", "Level      3");
     for (script, hint) in [
         ("KES_CA_FILE= kes key ls", "Hint: set KES_CA_FILE"),
         ("KES_API_KEY= kes key ls", "admin.env"),
@@ -125,6 +126,10 @@ fn only_a_terminal_gets_hints() {
             r#"kes policy create app - <<<'{"allow": ["/v1/key/genrate/*"]}'"#,
             "genrate",
         ),
+        (
+            "kes key create $$; kes key rm --force $$; kes key restore $$",
+            "Restored key",
+        ),
         ("kes key create 'my key'", "1 to 80 letters"),
         ("kes key dek wrong-name", "with \"wrong-name\""),
     ] {
@@ -134,6 +139,10 @@ fn only_a_terminal_gets_hints() {
     }
     for (script, advice) in [
         ("kes server", "kes init"),
+        (
+            "kes cluster join b ${KES_SERVER#https://}",
+            "not the port for clients",
+        ),
         ("kes cluster join b https://127.0.0.1:1", "HOST:PORT"),
     ] {
         assert!(cluster.output(script).contains(advice), "{script}");
@@ -189,4 +198,43 @@ fn a_slow_command_shows_its_progress() {
         last.contains("Saved") && !last.contains("Saving"),
         "{shown}"
     );
+}
+
+/// Without a sync of its directory, a new root key can disappear in a power failure after a cluster has used it.
+#[test]
+fn no_secret_is_left_in_a_directory_that_fails_to_sync() {
+    if !is_installed("strace") {
+        return;
+    }
+    let run = TestDirectory::new();
+    for (command, directory) in [
+        ("cluster root-key new --out new", ""),
+        ("identity new --key new --cert new.crt", ""),
+        ("init new", ""),
+        ("init new", "/new"),
+        ("init new", "/new/node1"),
+    ] {
+        let directory = format!("{}{directory}", run.dir().display());
+        let fault = [
+            "-f",
+            "-o/dev/null",
+            "-einject=fsync:error=EIO",
+            "-P",
+            &directory,
+        ];
+        let mut strace = run.program("strace", &fault);
+        strace
+            .arg(env!("CARGO_BIN_EXE_kes"))
+            .args(command.split(' '));
+        let output = output_within(&mut strace, WAIT_TIMEOUT);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            error.contains("Input/output error"),
+            "{command}, {directory}: {error}"
+        );
+        assert!(
+            !output.status.success() && !run.path("new").exists(),
+            "{command}"
+        );
+    }
 }

@@ -1,7 +1,7 @@
 //! The `kes key` subcommands for the lifecycle of a key: rotating, disabling, removing, restoring and purging keys and
 //! their versions.
 
-use std::io::{self, IsTerminal as _};
+use std::io;
 
 use super::args::{
     KeyPurgeArgs, KeyRemoveArgs, KeyRestoreArgs, KeyRotateArgs, KeyVersionCommand, ListArgs,
@@ -10,7 +10,7 @@ use super::args::{
 use super::arguments::Arguments;
 use super::connect;
 use super::failure::{Failure, OrFailure};
-use super::output::{Output, print_stderr, quote};
+use super::output::{Output, is_interactive_session, print_confirmation, print_stderr, quote};
 use super::progress::with_progress;
 use super::time;
 use crate::base::clock::Timestamp;
@@ -179,11 +179,6 @@ async fn confirm_removal(client: &Client, name: &str) -> Result<bool, Failure> {
     }
 }
 
-/// Returns whether the session is interactive: standard input and standard error are terminals.
-fn is_interactive_session() -> bool {
-    io::stdin().is_terminal() && io::stderr().is_terminal()
-}
-
 /// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if the session is not interactive.
 fn confirm_purge(what: &str) -> Result<bool, Failure> {
     match is_interactive_session() {
@@ -284,7 +279,15 @@ pub(super) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
              encrypted, --add --hmac to also get the former HMACs back (AWS KMS clients need them), or --as to restore the removed key under another name"
             )))
         }
-        restored => restored.or_failure(&context),
+        restored => {
+            restored.or_failure(&context)?;
+            let restored = quote(args.to.as_deref().unwrap_or(name));
+            print_confirmation(&match args.add {
+                true => format!("Key {restored} now also decrypts the data of the removed key"),
+                false => format!("Restored key {restored}"),
+            });
+            Ok(())
+        }
     }
 }
 

@@ -260,6 +260,18 @@ pub(super) fn print_stderr(text: &str) {
     let _ = io::stderr().lock().write_all(redact_keys(text).as_bytes());
 }
 
+/// Returns whether the session is interactive: standard input and standard error are terminals.
+pub(super) fn is_interactive_session() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+/// Reports a successful change in an interactive session. For compatibility, scripts get no output.
+pub(super) fn print_confirmation(line: &str) {
+    if is_interactive_session() {
+        print_stderr(&format!("{line}\n"));
+    }
+}
+
 /// Serializes `value` like Go's JSON encoder: with `<`, `>` and `&` escaped, and without a trailing newline. Also
 /// escapes characters that could mislead a reader on a terminal.
 ///

@@ -26,7 +26,7 @@ pub(super) async fn run(command: &PolicyCommand) -> Result<(), Failure> {
         PolicyCommand::Assign(args) => policy_change::assign(args).await,
         PolicyCommand::Rm(args) => {
             // For compatibility, a non-interactive call removes a policy even if it is still assigned.
-            let only_unused = !args.force && is_interactive_session();
+            let only_unused = !args.force && are_all_streams_terminals();
             policy_change::remove(&args.names, only_unused).await
         }
         PolicyCommand::Info(args) => info(args).await,
@@ -36,7 +36,7 @@ pub(super) async fn run(command: &PolicyCommand) -> Result<(), Failure> {
 }
 
 /// Returns whether the session is interactive: all three standard streams are terminals.
-fn is_interactive_session() -> bool {
+fn are_all_streams_terminals() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal()
 }
 

@@ -19,7 +19,7 @@ use super::args::DiagnoseArgs;
 use super::arguments::Arguments;
 use super::connect::{self, ConnectionFlagOverrides};
 use super::failure::{Failure, OrFailure};
-use super::output::{Output, print_labeled_error, quote};
+use super::output::{Output, print_confirmation, print_labeled_error, quote};
 use super::progress::with_progress;
 use super::watch::watch;
 use super::{block_on, diagnose};
@@ -275,6 +275,7 @@ impl Request<'_> {
                 with_progress("Adding the member", client, client.join_member(request))
                     .await
                     .or_failure(&context)?;
+                print_confirmation(&format!("Added member {}", quote(&request.name)));
                 Ok(warn_if_two_voters(client).await)
             }
             Self::Promote(name, force) => {

@@ -50,6 +50,11 @@ pub enum PeerCertificateError {
     /// The certificate doesn't have a node URI as its only subject alternative name.
     #[error("the certificate of the peer does not name a node")]
     NoNode,
+    /// The dialed server has a certificate for clients instead of a node certificate.
+    #[error(
+        "the server at this address has no node certificate; use the port for other nodes (7374 by default), not the port for clients"
+    )]
+    NotClusterPort,
     /// The peer is not the node that was dialed.
     #[error("expected node {expected:016x}, but found node {found:016x}")]
     OtherNode {
@@ -180,10 +185,18 @@ impl TrustedAuthorities {
         shown_by: PresentedBy,
         now: UnixTime,
     ) -> Result<Peer, PeerCertificateError> {
-        if !others.is_empty() {
-            return Err(PeerCertificateError::Chain);
-        }
-        let authority = self.issuer_of(certificate, shown_by, now)?;
+        let authority = match others.is_empty() {
+            true => self
+                .issuer_of(certificate, shown_by, now)
+                .map_err(Into::into),
+            false => Err(PeerCertificateError::Chain),
+        };
+        let authority = authority.map_err(|error| match shown_by {
+            PresentedBy::Server if names_no_node(certificate) => {
+                PeerCertificateError::NotClusterPort
+            }
+            _ => error,
+        })?;
         let (_, parsed) =
             X509Certificate::from_der(certificate).map_err(|_| PeerCertificateError::NoNode)?;
         Ok(Peer {
@@ -232,6 +245,11 @@ fn node_of(certificate: &X509Certificate<'_>) -> Result<NodeId, PeerCertificateE
         [GeneralName::URI(uri)] => NodeUri::parse(uri).ok_or(PeerCertificateError::NoNode),
         _ => Err(PeerCertificateError::NoNode),
     }
+}
+
+/// Returns whether `certificate` is well-formed, but is not a node certificate of any cluster.
+fn names_no_node(certificate: &CertificateDer<'_>) -> bool {
+    X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| node_of(&parsed).is_err())
 }
 
 /// Verifies the certificate of the peer during the TLS handshake.

@@ -49,7 +49,7 @@ fn verify_at(
     let as_server = trust.verify(certificate, others, PresentedBy::Server, now);
     let as_client = trust.verify(certificate, others, PresentedBy::Client, now);
     assert_eq!(as_server.is_ok(), as_client.is_ok());
-    as_server
+    as_client
 }
 
 fn verify(certificate: &CertificateDer<'_>) -> Result<Peer, PeerCertificateError> {
