@@ -2,8 +2,10 @@
 
 mod cluster;
 mod getting_started;
+mod key_shares;
 mod reader;
 mod server;
+mod vault;
 
 use self::reader::Manual;
 
@@ -25,39 +27,9 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "installs programs and services: scripts/packages/check.sh",
     ),
     (
-        "key-shares.md",
-        "sudo -u kes kes cluster root-key combine",
-        "asks people at a terminal: `key_shares.rs`",
-    ),
-    (
-        "key-shares.md",
-        "kes cluster unseal",
-        "asks people at a terminal: `key_shares.rs`",
-    ),
-    (
-        "keys-at-risk.md",
-        "cp -aT /mnt/node3/kes",
-        "needs disks that were put back: `procedures.rs`",
-    ),
-    (
-        "keys-at-risk.md",
-        "value=$(bao",
-        "needs OpenBao: `external_stores/openbao.rs`",
-    ),
-    (
-        "keystores.md",
-        "vault secrets",
-        "needs OpenBao: `external_stores/openbao.rs`",
-    ),
-    (
         "kubernetes.md",
         "",
         "needs Kubernetes: scripts/helm/check.sh",
-    ),
-    (
-        "metrics.md",
-        "curl",
-        "needs curl: `prometheus.rs` reads the same",
     ),
     (
         "object-storage.md",
@@ -80,6 +52,10 @@ fn every_command_of_the_manual_works() {
             server::follow(&manual);
         });
         scope.spawn(|| cluster::follow(&manual));
+        scope.spawn(|| {
+            key_shares::follow(&manual);
+            vault::follow(&manual);
+        });
     });
     let overwriting = manual.overwriting_blocks();
     assert!(

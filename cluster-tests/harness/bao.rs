@@ -157,6 +157,16 @@ cluster_addr = "http://127.0.0.1:{cluster}"
         });
     }
 
+    /// Adds the commands `bao` and `vault` to `directory`. They use this server, with the root token.
+    pub(crate) fn install_command_line(&self, directory: &str) {
+        self.run.set_variable("BAO_ADDR", &self.url());
+        self.run.set_variable("BAO_TOKEN", &self.token);
+        for name in ["bao", "vault"] {
+            let link = self.run.path(directory).join(name);
+            std::os::unix::fs::symlink(&self.program, link).expect("a link");
+        }
+    }
+
     /// Kills the process.
     pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {

@@ -143,6 +143,7 @@ pub(super) fn follow(manual: &Manual) {
     bootstrap(&mut operator);
     everyday_operation(&mut operator);
     change_members(&mut operator);
+    copy_data_directory(&mut operator);
     lose_majority(&mut operator);
     lose_all_disks(&mut operator);
 }
@@ -207,6 +208,24 @@ fn change_members(operator: &mut Operator<'_>) {
     operator
         .until_status(|status| status.contains("healthy") && status.matches(" yes ").count() == 3);
     operator.follow(PAGE, "kes cluster status     #");
+}
+
+/// Gives nodes 1 and 2 the data of node 3, which is the remedy after their disks were replaced with old copies.
+fn copy_data_directory(operator: &mut Operator<'_>) {
+    operator.reader.stop_servers();
+    for node in [1, 2] {
+        let reader = &mut operator.switch_to_node(node).reader;
+        reader
+            .places
+            .push(("/mnt/node3/kes".to_owned(), "../node3/data".to_owned()));
+        reader.run_block("keys-at-risk.md", "cp -aT /mnt/node3/kes");
+        // Later steps use the name `data.old` again.
+        std::fs::remove_dir_all(reader.run.path(&format!("node{node}/data.old")))
+            .expect("the former directory");
+    }
+    operator.switch_to_node(1).start(&[1, 2, 3]);
+    operator.until_status(|status| status.contains("healthy"));
+    operator.reader.assert_works("kes key dek kubernetes");
 }
 
 /// Nodes 2 and 3 have lost their disks. The disk of node 2 is found later.

@@ -101,6 +101,11 @@ impl Manual {
         text
     }
 
+    /// Excludes a block from [`Self::untested_blocks`], because this machine lacks a program that the block needs.
+    pub(super) fn skip(&self, page: &str, start: &str) {
+        self.block(page, start);
+    }
+
     /// Returns the blocks that overwrote a file when they were pasted a second time.
     pub(super) fn overwriting_blocks(&self) -> Vec<String> {
         let overwriting = self.overwriting.lock();
@@ -170,7 +175,15 @@ impl<'a> Reader<'a> {
         }
         let own = self.run.dir().display().to_string();
         let others = here.replace(&own, "");
-        for place in ["/etc", "/var", "/mnt", "example.org", ":7373", "rm -r"] {
+        for place in [
+            "/etc",
+            "/var",
+            "/mnt",
+            "/dev/shm",
+            "example.org",
+            ":7373",
+            "rm -r",
+        ] {
             assert!(
                 !others.contains(place),
                 "'{place}' is not for tests:\n{here}"
@@ -213,6 +226,13 @@ impl<'a> Reader<'a> {
             self.start_server(config);
         }
         output
+    }
+
+    /// Runs the block of `page` that begins with `start` with `input` as its standard input, and asserts success.
+    #[track_caller]
+    pub(super) fn run_block_with_input(&self, page: &str, start: &str, input: &str) {
+        let block = self.apply_replacements(&self.manual.block(page, start));
+        self.assert_works(&format!("{{\n{block}\n}} <<'INPUT'\n{input}\nINPUT"));
     }
 
     /// Returns the `PROTECTED_SUFFIXES` files that the manual's commands have created in the directories of the reader and of

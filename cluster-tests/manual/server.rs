@@ -1,5 +1,6 @@
 //! Follows the manual for a single server: key files, migration from MinIO KES, encrypted key files and root keys.
 
+use crate::harness::files::is_installed;
 use crate::harness::server::free_port;
 
 use super::reader::{Manual, Reader};
@@ -14,7 +15,7 @@ pub(super) fn follow(manual: &Manual) {
     reader.run_block("key-files.md", "umask 077");
     reader.until_servers_run();
     reader.run_block("key-files.md", "export KES_SERVER");
-    reader.run_block("metrics.md", "kes identity new");
+    read_metrics(&mut reader);
     // Don't require the exit code 0, because a busy machine can cause warnings.
     for start in ["kes cluster diagnose", "kes cluster diagnose --bundle"] {
         let output = reader.try_run_block("diagnosis.md", start);
@@ -50,6 +51,28 @@ pub(super) fn follow(manual: &Manual) {
     reader.until_servers_run();
     root_keys(&mut reader, port);
     migrate_into_cluster(&mut reader);
+}
+
+/// Gives Prometheus an identity and a policy, and reads the metrics with that identity.
+fn read_metrics(reader: &mut Reader<'_>) {
+    let page = "metrics.md";
+    reader.run_block(page, "kes identity new");
+    let policy = reader.manual.block(page, "policy:");
+    let (policy, _example_identity) = policy.rsplit_once("- ").expect("an identity");
+    let identity = reader.assert_works("kes identity of prometheus.crt");
+    let config = reader.run.read("here/config.yml");
+    reader
+        .run
+        .write("here/config.yml", format!("{policy}- {identity}\n{config}"));
+    reader.stop_servers();
+    reader.start_server("config.yml");
+    reader.until_servers_run();
+    if is_installed("curl") {
+        let metrics = reader.run_block(page, "curl");
+        assert!(metrics.contains("kes_client_problems_total{"), "{metrics}");
+    } else {
+        reader.manual.skip(page, "curl");
+    }
 }
 
 /// Makes the server a cluster of one node, and moves its key files into that cluster.

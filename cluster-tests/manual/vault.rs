@@ -1,0 +1,53 @@
+//! Follows the manual for a server that stores its keys in OpenBao.
+
+use crate::harness::bao::Bao;
+use crate::harness::server::free_port;
+
+use super::reader::{Manual, Reader};
+
+const PAGE: &str = "keystores.md";
+
+pub(super) fn follow(manual: &Manual) {
+    let mut reader = Reader::new(manual);
+    let Some(bao) = Bao::start(&reader.run) else {
+        manual.skip(PAGE, "vault secrets");
+        return manual.skip("keys-at-risk.md", "value=$(bao");
+    };
+    bao.install_command_line("bin");
+    reader.places.extend([
+        (":7373".to_owned(), format!(":{}", free_port())),
+        ("https://vault.example.org:8200".to_owned(), bao.url()),
+        ("NAME".to_owned(), "my-key".to_owned()),
+    ]);
+    reader
+        .run
+        .write("here/kes.hcl", manual.block(PAGE, "path \"kv/data/kes/*\""));
+    reader.run_block(PAGE, "vault secrets");
+    for name in ["VAULT_ROLE_ID", "VAULT_SECRET_ID"] {
+        let value = reader.assert_works(&format!("printenv {name}"));
+        reader.run.set_variable(name, value.trim());
+    }
+
+    // Take the other settings from the example with key files.
+    reader.run_block("key-files.md", "umask 077");
+    reader.until_servers_run();
+    reader.stop_servers();
+    let others = reader.assert_works("sed '/^keystore:/,$d' config.yml");
+    let keystore = reader.apply_replacements(&manual.block(PAGE, "keystore:\n  vault:"));
+    reader.run.write("here/config.yml", others + &keystore);
+    reader.start_server("config.yml");
+    reader.until_servers_run();
+    reader.run_block("key-files.md", "export KES_SERVER");
+
+    reader.assert_works("kes key dek my-key >dek.json");
+    reader.stop_servers();
+    reader.assert_works(
+        r#"bao kv metadata put -mount=kv -max-versions=1 -cas-required=false kes/my-key
+           bao kv put -mount=kv kes/my-key my-key="$(bao kv get -mount=kv -field=my-key kes/my-key)"
+           if bao kv get -mount=kv -version=1 kes/my-key; then exit 1; fi"#,
+    );
+    reader.run_block("keys-at-risk.md", "value=$(bao");
+    reader.start_server("config.yml");
+    reader.until_servers_run();
+    reader.assert_works(r#"kes key decrypt my-key "$(jq -r .ciphertext dek.json)""#);
+}
