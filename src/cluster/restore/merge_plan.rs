@@ -69,7 +69,7 @@ pub(in crate::cluster) struct Plan {
     pub(in crate::cluster) conflicts: BTreeSet<MergeConflict>,
     /// Whether the snapshot's current key has a secret that the cluster neither has nor remembers to have deleted.
     pub(in crate::cluster) has_unknown_secret: bool,
-    /// Whether the snapshot has such a secret for a key that is removed, in the snapshot or in the cluster.
+    /// Whether a key that is removed, in the snapshot or in the cluster, has a secret that only the snapshot knows.
     pub(in crate::cluster) has_unknown_removed_secret: bool,
 }
 
