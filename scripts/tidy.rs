@@ -70,6 +70,10 @@ const MAY_SLEEP: &[(&str, &str)] = &[
         "time is paused: a sleep only moves the clock",
     ),
     (
+        "src/gateway/pending_keys.rs",
+        "time is paused: a sleep only moves the clock",
+    ),
+    (
         "src/cluster/coordinated_keystore/tests.rs",
         "time is paused: a sleep only moves the clock",
     ),

@@ -191,7 +191,8 @@ impl Node {
         self.run.kes(self.port, &api_key("admin"), args)
     }
 
-    /// Waits until the key `name` exists. Nodes create predefined keys after they have become ready.
+    /// Waits until the key `name` exists. Nodes create predefined keys after they have become ready, and respond with 503
+    /// until then.
     pub(crate) async fn until_key_exists(&self, name: &str) {
         let (path, deadline) = (
             format!("/v1/key/describe/{name}"),

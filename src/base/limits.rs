@@ -414,9 +414,6 @@ pub const SNAPSHOT_BYTES_MAX: u64 = 16 << 30;
 /// Maximum number of members in a cluster, including learners.
 pub const CLUSTER_NODES_MAX: usize = 64;
 
-/// Pause between attempts to create the predefined keys in a cluster.
-pub const PREDEFINED_KEYS_PAUSE: Duration = Duration::from_secs(1);
-
 /// How long a claim (lock on a key name) allows its holder to change the external keystore. The lease starts when the
 /// claim is requested. After it expires, the holder starts no keystore calls and ignores late responses.
 pub const CLAIM_LEASE: Duration = Duration::from_secs(4);

@@ -11,6 +11,7 @@ use tracing::{Instrument as _, Span};
 
 use super::handle::{CurrentStore, KeystoreHandle, SHORT_NAME, StoreStatus, timed_out};
 use super::health::{CallOutcome, Health, StoreCall};
+use super::pending_keys::KeyIsPending;
 use crate::base::limits::STORE_CALL_TIMEOUT;
 use crate::base::name::{KeyName, OwnedKeyName};
 use crate::base::task;
@@ -51,6 +52,8 @@ impl KeystoreHandle {
         name: KeyName<'_>,
         wanted: u32,
     ) -> Result<StoredKey, StoreError> {
+        // Check before the read, because the creation may finish while the read is in flight.
+        let is_pending = self.is_pending(name);
         let (health, key) = (Arc::clone(&current.health), OwnedKeyName::from(name));
         let call = async move { current.store.get_all(key.borrowed(), wanted).await };
         let span = keystore_span("get", Some(name));
@@ -58,7 +61,10 @@ impl KeystoreHandle {
             .spawn(StoreCall::Get, Arc::clone(&health), span, call)
             .await;
         health.record_key_read(name, &result);
-        result
+        match result {
+            Err(StoreError::NotFound) if is_pending => Err(KeyIsPending.into()),
+            result => result,
+        }
     }
 
     /// Lists key names with [`KeyStore::list`](crate::keystore::KeyStore::list).

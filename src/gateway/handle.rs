@@ -1,7 +1,7 @@
 //! Holds the keystore in use, replaces it, and tracks whether it is online.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -55,6 +55,8 @@ pub(super) struct GatewayShared {
     pub(super) errors: AtomicU64,
     /// Counts requests that timed out or hit a load limit, whether or not the keystore is online.
     pub(super) refusals: FailureLog,
+    /// Names of the predefined keys that a task is still creating. The list is dropped when that task ends.
+    pub(super) pending_keys: Published<Weak<Vec<String>>>,
     /// Serializes replacements of `current`.
     writer: Mutex<()>,
     runtime: Handle,
@@ -138,6 +140,7 @@ impl KeystoreHandle {
             failures: FailureLog::default(),
             errors: AtomicU64::new(0),
             refusals: FailureLog::default(),
+            pending_keys: Published::new(Weak::new()),
             writer: Mutex::new(()),
             runtime,
         };

@@ -9,6 +9,7 @@ mod failure_log;
 mod handle;
 mod health;
 pub(crate) mod messages;
+mod pending_keys;
 mod predefined_keys;
 
 pub(crate) use handle::CurrentStore;
@@ -16,6 +17,8 @@ pub use handle::{KeystoreHandle, KeystoreStatusSnapshot, StoreStatus};
 pub use health::StoreCall;
 #[cfg(test)]
 pub use health::{CallOutcome, Failure, HealthView};
+pub use pending_keys::KeyIsPending;
 pub use predefined_keys::{
     EnsureKeyCause, EnsureKeysError, KeyCreationSettings, clients_key_warning, ensure_keys,
+    parse_key_names,
 };

@@ -167,6 +167,12 @@ pub async fn ensure_keys(
     Ok(())
 }
 
+/// Parses the names of the predefined keys, which have already been validated.
+pub fn parse_key_names(names: &[String]) -> Vec<KeyName<'_>> {
+    let names = names.iter().filter_map(|name| KeyName::parse(name));
+    names.collect()
+}
+
 /// Returns a warning if a removed key has the name of a predefined key that was just created.
 async fn removed_key_warning(
     store: &dyn KeyStore,

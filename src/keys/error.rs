@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::access::{Failure, Refusal};
 use crate::audit::{AuditLogUnwritable, Overloaded};
 use crate::cache::LoadError;
-use crate::gateway::StoreCall;
+use crate::gateway::{KeyIsPending, StoreCall};
 use crate::keystore::StoreError;
 use crate::keystore::unavailable::{CLUSTER_STORE, NodeOutdated, NotConnected};
 use crate::raft::ClusterError;
@@ -193,6 +193,9 @@ fn store_error_response(call: StoreCall, error: &StoreError) -> StatusAndMessage
                 503,
                 Cow::Borrowed("server is starting: waiting for the keystore"),
             );
+        }
+        (StoreError::Unavailable { source, .. }, _) if source.is::<KeyIsPending>() => {
+            return (503, source.to_string().into());
         }
         (StoreError::Unavailable { store, source }, _) if *store == CLUSTER_STORE => {
             if let Some(outdated) = source.downcast_ref::<NodeOutdated>() {

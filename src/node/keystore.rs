@@ -14,11 +14,10 @@ use super::migration::{CurrentMigration, StoreFingerprints};
 use super::open_keystore::UnconnectedKeystore;
 use super::waiting::{connect_in_background, retry_while_unavailable};
 use crate::base::exit::ActorExitGuard;
-use crate::base::name::KeyName;
 use crate::base::published::Published;
 use crate::cluster::KeyShareCollector;
 use crate::config::{KeystoreConfig, MigrateConfig};
-use crate::gateway::{KeyCreationSettings, ensure_keys};
+use crate::gateway::{KeyCreationSettings, ensure_keys, parse_key_names};
 use crate::keystore::connecting::ConnectingKeyStore;
 use crate::keystore::replacement::{KeystoreMismatch, ensure_can_replace, ensure_same_or_complete};
 use crate::keystore::{KeyStore, StoreDescription};
@@ -250,9 +249,17 @@ pub(super) async fn ensure_has_keys_of(
     }
 }
 
+/// A keystore that is ready for use.
+pub(super) struct StartedKeystore {
+    pub(super) store: Arc<dyn KeyStore>,
+    pub(super) cluster: Option<RunningCluster>,
+    /// Whether all predefined keys are known to exist.
+    pub(super) has_predefined_keys: bool,
+}
+
 impl PreparedKeystore {
     /// Starts the keystore, and the cluster if there is one. Also creates any predefined keys (`names`) that don't
-    /// exist yet.
+    /// exist yet, unless that needs other nodes.
     ///
     /// `key_holders` receives key shares, if the root keys need them. `watch` creates the guards that stop the node if
     /// a component dies. While the keystore is unavailable, this function waits, and passes each error to `on_wait`.
@@ -268,7 +275,7 @@ impl PreparedKeystore {
         key_holders: KeyShareCollector,
         watch: impl Fn(&'static str) -> ActorExitGuard + Clone + Send + 'static,
         on_wait: impl Fn(&NodeError),
-    ) -> Result<(Arc<dyn KeyStore>, Option<RunningCluster>), NodeError> {
+    ) -> Result<StartedKeystore, NodeError> {
         let allow_missing_keys = self.allow_missing_keys;
         let store: Arc<dyn KeyStore> = match self.store {
             PreparedKeyLocation::Open(keystore) => {
@@ -290,17 +297,21 @@ impl PreparedKeystore {
                         Err(error) if error.is_transient() => false,
                         created => created.map(|()| true)?,
                     };
-                if !are_created {
-                    let (names, creator) = (names.to_vec(), creator.clone());
-                    RunningCluster::create_keys_when_possible(&store, names, creator);
-                }
-                return Ok((store, Some(cluster)));
+                return Ok(StartedKeystore {
+                    store,
+                    cluster: Some(cluster),
+                    has_predefined_keys: are_created,
+                });
             }
             PreparedKeyLocation::Unavailable(error) => return Err(*error),
         };
         let create = async || create_predefined_keys(&*store, names, creator).await;
         retry_while_unavailable(create, &on_wait).await?;
-        Ok((store, None))
+        Ok(StartedKeystore {
+            store,
+            cluster: None,
+            has_predefined_keys: true,
+        })
     }
 
     /// Checks that no keys would be lost by switching from the `current` keystore to this one. `names` lists the
@@ -396,10 +407,4 @@ pub(super) async fn create_predefined_keys(
     creator: &KeyCreationSettings,
 ) -> Result<(), NodeError> {
     Ok(ensure_keys(store, &parse_key_names(names), creator).await?)
-}
-
-/// Parses the names of the predefined keys, which have already been validated.
-fn parse_key_names(names: &[String]) -> Vec<KeyName<'_>> {
-    let names = names.iter().filter_map(|name| KeyName::parse(name));
-    names.collect()
 }

@@ -237,7 +237,7 @@ impl Node {
             (Some(cluster), Some(secrets)) => {
                 cluster.use_secrets(secrets)?;
                 // Create the keys only now, because this node may need the new root keys to reach the other nodes.
-                RunningCluster::create_keys_when_possible(
+                self.gateway.create_keys_when_possible(
                     &next.store,
                     names.to_vec(),
                     creator.clone(),

@@ -1,20 +1,16 @@
-//! Builds the keystore of a node, and creates its predefined keys.
+//! Builds the keystore of a node.
 
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
 use super::{ExternalKeystore, RunningCluster};
-use crate::base::limits::PREDEFINED_KEYS_PAUSE;
-use crate::base::task;
 use crate::cluster::{
     CoordinatedKeyStore, KeyLocationMismatch, MigratableKeyStore, RaftKeyStore, SharedKeyStore,
 };
-use crate::gateway::KeyCreationSettings;
 use crate::keystore::KeyStore;
 use crate::machine::{KeyLocation, State};
 use crate::node::error::NodeError;
-use crate::node::keystore::create_predefined_keys;
 
 impl RunningCluster {
     /// Wraps the external keystore with a check that all nodes use the same one.
@@ -56,34 +52,6 @@ impl RunningCluster {
     pub(super) fn raft_keystore(&self) -> RaftKeyStore {
         let (raft, seals) = (self.node.handle().clone(), Arc::clone(&self.seals));
         RaftKeyStore::new(raft, seals).with_rules(self.rules)
-    }
-
-    /// Spawns a task that creates any of the named keys that don't exist yet. The task retries until it succeeds or
-    /// `store` is dropped.
-    ///
-    /// Startup doesn't wait for the task, because other nodes may be waiting for this one. Clients get 503 in the
-    /// meantime.
-    pub(in crate::node) fn create_keys_when_possible(
-        store: &Arc<dyn KeyStore>,
-        names: Vec<String>,
-        creator: KeyCreationSettings,
-    ) {
-        let store = Arc::downgrade(store);
-        let created = async move {
-            let mut told = String::new();
-            while let Some(store) = store.upgrade()
-                && let Err(error) = create_predefined_keys(&*store, &names, &creator).await
-            {
-                drop(store);
-                let text = error.to_string();
-                if text != told {
-                    tracing::warn!("{text}; will retry");
-                    told = text;
-                }
-                tokio::time::sleep(PREDEFINED_KEYS_PAUSE).await;
-            }
-        };
-        drop(task::spawn(created));
     }
 }
 

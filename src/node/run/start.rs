@@ -29,6 +29,7 @@ use crate::keystore::connecting::ConnectingKeyStore;
 use crate::node::cluster::RunningCluster;
 use crate::node::error::NodeError;
 use crate::node::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
+use crate::node::keystore::StartedKeystore;
 use crate::node::listen::{self, listen_address};
 use crate::node::logs::Telemetry;
 use crate::node::migration::CurrentMigration;
@@ -152,7 +153,11 @@ impl Node {
         };
         creator.recorder.connect(common.audit.audit_log());
         let tls = Published::new(prepared.tls);
-        let (store, cluster) = match started {
+        let StartedKeystore {
+            store,
+            cluster,
+            has_predefined_keys,
+        } = match started {
             Some(started) => started,
             None => {
                 let server = StartupServer::start(
@@ -187,6 +192,9 @@ impl Node {
             }));
         }
         let gateway = KeystoreHandle::new(store, Handle::current());
+        if !has_predefined_keys {
+            gateway.create_keys_when_possible(&gateway.store(), names.clone(), creator.clone());
+        }
         let gateway_actor = GatewayActor::new(gateway.clone(), watch("gateway")).start();
         let cache = create_cache(gateway.clone(), cluster.as_ref(), &common.audit);
         let cache_actor =
