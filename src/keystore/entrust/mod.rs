@@ -111,6 +111,20 @@ impl EntrustStore {
         }
     }
 
+    /// Reads the secret that holds the key `name`.
+    async fn check_out(&self, name: KeyName<'_>) -> Result<Secret, StoreError> {
+        let answer = self
+            .call_or_store_error("CheckoutSecret", &self.secret(name))
+            .await?;
+        match answer.status {
+            200 => answer.json().map_err(|error| error.into_store(STORE)),
+            _ if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
+            _ => Err(answer
+                .refused("read a key", extract_error_message)
+                .into_store(STORE)),
+        }
+    }
+
     /// Deletes a newly created key that KeyControl would expire at `end`, and returns the error for the client. This is
     /// safe because the create has not been acknowledged yet.
     async fn roll_back_create(&self, name: KeyName<'_>, end: &str) -> StoreError {
@@ -214,42 +228,38 @@ impl RemoteStore for EntrustStore {
             expires_at: (),
         };
         let answer = self.call("CreateSecret", &secret).await;
-        let told = answer.as_ref().ok().filter(|answer| answer.status == 200);
-        let told = told.and_then(|answer| answer.json::<wire::CreateSecretResponse>().ok());
-        if let Some(end) = told.and_then(|told| told.expires_at.time()) {
-            return Err(self.roll_back_create(name, &end).await);
-        }
+        let confirmed = answer.as_ref().ok().filter(|answer| answer.status == 200);
+        let confirmed =
+            confirmed.and_then(|answer| answer.json::<wire::CreateSecretResponse>().ok());
+        let mut expiry = confirmed.and_then(|created| created.expires_at.time());
         let exists = |answer: &RemoteResponse| is_error_response(answer, 409, EXISTS);
         let created = CreateOutcome::from_response(answer, 200, exists, extract_error_message);
-        let stored = self.value(name);
+        // If the response was lost, the secret is read back, and has the expiry time too.
+        let stored = async {
+            let secret = self.check_out(name).await?;
+            expiry = secret.expires_at.time();
+            rest::decode_base64_value(STORE, &secret.secret_data)
+        };
         created
             .into_final_result(STORE, value.expose(), stored)
-            .await
+            .await?;
+        match expiry {
+            Some(end) => Err(self.roll_back_create(name, &end).await),
+            None => Ok(()),
+        }
     }
 
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
-        let answer = self
-            .call_or_store_error("CheckoutSecret", &self.secret(name))
-            .await?;
-        match answer.status {
-            200 => {
-                let secret = answer.json::<Secret>();
-                let secret = secret.map_err(|error| error.into_store(STORE))?;
-                if let Some(end) = secret.expires_at.time() {
-                    tracing::warn!(
-                        store = STORE,
-                        key = %name,
-                        "this key expires at {end}, and all data encrypted with it will be lost \
-                         then; remove the expiration of the secret"
-                    );
-                }
-                rest::decode_base64_value(STORE, &secret.secret_data)
-            }
-            _ if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
-            _ => Err(answer
-                .refused("read a key", extract_error_message)
-                .into_store(STORE)),
+        let secret = self.check_out(name).await?;
+        if let Some(end) = secret.expires_at.time() {
+            tracing::warn!(
+                store = STORE,
+                key = %name,
+                "this key expires at {end}, and all data encrypted with it will be lost then; \
+                 remove the expiration of the secret"
+            );
         }
+        rest::decode_base64_value(STORE, &secret.secret_data)
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {

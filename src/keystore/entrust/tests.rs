@@ -109,6 +109,7 @@ async fn a_key_that_would_expire_is_not_created() {
         fault_checks::get(&store, "key").await.expect("a value"),
         "value"
     );
+    assert!(control.state().expiry_times.is_empty());
     control.state().always_expires = true;
     let text = fault_checks::failure(fault_checks::create(&store, "other", "value").await);
     assert!(
@@ -116,6 +117,15 @@ async fn a_key_that_would_expire_is_not_created() {
         "{text}"
     );
     assert!(!control.state().secrets.contains_key("other"));
+
+    control.server.inject_for(
+        |request| request.path.ends_with("/CreateSecret/"),
+        &Fault::ResetAfter,
+        1,
+    );
+    let text = fault_checks::failure(fault_checks::create(&store, "lost", "value").await);
+    assert!(text.contains("would expire at"), "{text}");
+    assert!(!control.state().secrets.contains_key("lost"));
 }
 
 #[tokio::test]

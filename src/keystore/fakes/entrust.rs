@@ -18,6 +18,8 @@ pub(crate) struct State {
     /// Base64 data of each secret by name, as the client sent it.
     pub(crate) secrets: BTreeMap<String, String>,
     pub(crate) expired: Vec<String>,
+    /// Expiry time of each secret that will expire in the future.
+    pub(crate) expiry_times: BTreeMap<String, &'static str>,
     /// Whether the box forces an expiry time on every secret.
     pub(crate) always_expires: bool,
     pub(crate) log_ins: usize,
@@ -37,6 +39,7 @@ impl Default for State {
         Self {
             secrets: BTreeMap::new(),
             expired: Vec::new(),
+            expiry_times: BTreeMap::new(),
             always_expires: false,
             log_ins: 0,
             renewals: 0,
@@ -116,11 +119,11 @@ impl State {
         self.secrets.insert(name.clone(), data.to_owned());
         // The box's default lifetime applies unless `expires_at` is explicitly null.
         if self.always_expires || body.get("expires_at") != Some(&Value::Null) {
-            self.expired.push(name);
-            let end = "2027-01-01T00:00:00Z";
-            return FakeResponse::json(200, &json!({ "secret_id": "x", "expires_at": end }));
+            self.expiry_times
+                .insert(name.clone(), "2027-01-01T00:00:00Z");
         }
-        FakeResponse::json(200, &json!({ "secret_id": "x", "expires_at": null }))
+        let end = self.expiry_times.get(&name);
+        FakeResponse::json(200, &json!({ "secret_id": "x", "expires_at": end }))
     }
 
     fn checkout(&self, name: &str) -> FakeResponse {
@@ -128,12 +131,16 @@ impl State {
             Some(_) if self.expired.iter().any(|expired| expired == name) => {
                 error_response(403, "Secret has expired")
             }
-            Some(data) => FakeResponse::json(200, &json!({ "secret_data": data })),
+            Some(data) => {
+                let end = self.expiry_times.get(name);
+                FakeResponse::json(200, &json!({ "secret_data": data, "expires_at": end }))
+            }
             None => error_response(404, "Secret not found"),
         }
     }
 
     fn delete(&mut self, name: &str) -> FakeResponse {
+        self.expiry_times.remove(name);
         match self.secrets.remove(name) {
             Some(_) => FakeResponse::json(200, &json!({})),
             None => error_response(404, "Secret not found"),

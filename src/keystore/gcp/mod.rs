@@ -233,6 +233,8 @@ impl RemoteStore for GcpStore {
                     Err(StoreError::NotFound) if is_own || self.is_abandoned(name).await => {
                         self.add_first_version(name, &value, false).await
                     }
+                    // The secret may have no version, in which case the key doesn't exist.
+                    Err(error) if is_own || error.is_transient() => Err(error),
                     _ => Err(StoreError::Exists),
                 }
             }

@@ -86,6 +86,17 @@ async fn a_create_without_a_response_is_resolved_by_reading_the_key() {
     assert!(matches!(absent, Err(StoreError::NotFound)));
 }
 
+#[tokio::test]
+async fn a_secret_that_cannot_be_read_is_not_reported_as_an_existing_key() {
+    let gcp = FakeGcp::start();
+    let store = gcp.open().await;
+    gcp.server.inject_for(creates_secret, &Fault::ResetAfter, 1);
+    let reads_version = |request: &FakeRequest| request.path.ends_with(":access");
+    gcp.server.inject_for(reads_version, &Fault::Reset, 3);
+    let unknown = create(&store, "key", "mine").await;
+    assert!(matches!(unknown, Err(StoreError::Unreachable { .. })));
+}
+
 /// If adding the version is refused, the new secret is deleted again.
 #[tokio::test]
 async fn a_refused_version_leaves_no_secret_behind() {
