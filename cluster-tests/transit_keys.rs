@@ -26,6 +26,13 @@ fn server_with(config: &str) -> Server {
     )
 }
 
+/// Starts an edge server in front of `central`.
+pub(crate) fn edge_with_transit(central: &Server) -> Server {
+    let ca = central.run.path("server.crt");
+    let ca = ca.to_str().expect("text");
+    server_with(&edge_config(&[central.port], ca, &api_key(EDGE)))
+}
+
 fn kes(server: &Server, args: &[&str]) {
     let output = server
         .run
@@ -124,13 +131,7 @@ async fn names_with_dots_work_in_a_cluster_in_a_directory_and_through_an_edge_se
     use_name_with_dots(&server_with(recorded_config("http.yml"))).await;
 
     let central = central();
-    let ca = central.run.path("server.crt");
-    use_name_with_dots(&server_with(&edge_config(
-        &[central.port],
-        ca.to_str().expect("text"),
-        &api_key(EDGE),
-    )))
-    .await;
+    use_name_with_dots(&edge_with_transit(&central)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -215,4 +216,41 @@ async fn an_external_keystore_accepts_only_settings_that_are_turned_off() {
             response.text()
         );
     }
+}
+
+/// Terraform replaces a key whose type differs from the requested one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_key_has_the_requested_type_and_other_differences_get_a_warning() {
+    let server = cluster().await;
+    let vault = Client::admin(server.port);
+    let create = async |name: &str, settings: Value| {
+        let path = format!("transit/keys/{name}");
+        vault.send("POST", &path, &settings).await.json()
+    };
+    for kind in ["aes256-gcm96", "chacha20-poly1305"] {
+        let created = create(kind, json!({ "type": kind })).await;
+        assert_eq!(created["data"]["type"], kind);
+        assert_eq!(created["warnings"], Value::Null);
+        let rotate = format!("transit/keys/{kind}/rotate");
+        let rotated = vault.send_ok("POST", &rotate, &Value::Null).await;
+        assert_eq!(rotated["type"], kind);
+    }
+    for (name, settings, warning) in [
+        (
+            "first",
+            json!({ "deletion_allowed": false }),
+            "already existed",
+        ),
+        ("derived", json!({ "derived": true }), "context"),
+        ("extended", json!({ "type": "xchacha20-poly1305" }), "type"),
+    ] {
+        let warnings = create(name, settings).await["warnings"].to_string();
+        assert!(warnings.contains(warning), "{name}: {warnings}");
+    }
+
+    let list = async |limit: &str| {
+        let path = format!("transit/keys?list=true{limit}");
+        vault.send_ok("GET", &path, &Value::Null).await
+    };
+    assert_eq!(list("&limit=0").await, list("").await);
 }

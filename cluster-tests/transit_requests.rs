@@ -2,10 +2,12 @@
 
 use serde_json::{Value, json};
 
+use crate::central::central;
 use crate::harness::certs::encode_base64;
 use crate::harness::http::Request;
 use crate::harness::server::{Server, TestDirectory};
 use crate::transit::{Client, single_node_server};
+use crate::transit_keys::edge_with_transit;
 
 /// Starts a server with the key `k`.
 async fn start() -> (Server, Client) {
@@ -64,8 +66,27 @@ async fn a_batch_has_one_result_for_each_item_in_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_invalid_item_fails_only_its_own_result() {
     let (server, client) = start().await;
+    assert_only_the_invalid_item_fails(&server, &client).await;
+
+    let central = central();
+    let edge = edge_with_transit(&central);
+    let client = Client::admin(edge.port);
+    client.send_ok("POST", "transit/keys/k", &json!({})).await;
+    assert_only_the_invalid_item_fails(&edge, &client).await;
+    let too_large = encode_base64(&vec![0; 1 << 20]);
+    let body = json!({ "batch_input": [{ "plaintext": too_large }, { "plaintext": "aGk=" }] });
+    let response = client.send("POST", "transit/encrypt/k", &body).await;
+    let results = &response.json()["data"]["batch_results"];
+    assert!(
+        results[0]["error"].is_string() && results[1]["ciphertext"].is_string(),
+        "{}",
+        response.text()
+    );
+}
+
+async fn assert_only_the_invalid_item_fails(server: &Server, client: &Client) {
     let ciphertext =
-        &batch(&client, "encrypt", &[json!({ "plaintext": "aGk=" })]).await[0]["ciphertext"];
+        &batch(client, "encrypt", &[json!({ "plaintext": "aGk=" })]).await[0]["ciphertext"];
     let items =
         json!([{ "ciphertext": ciphertext, "context": "YQ==" }, { "ciphertext": ciphertext }]);
     for (code, status) in [(Value::Null, 400), (json!("207"), 207)] {

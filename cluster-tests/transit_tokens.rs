@@ -133,6 +133,7 @@ async fn restrictions_that_a_token_cannot_have_are_rejected() {
     for (name, value) in [
         ("policies", json!(["read-only"])),
         ("policies", json!("read-only")),
+        ("policies", json!(["default"])),
         ("num_uses", json!("1")),
         ("period", json!("1h")),
         ("id", json!("chosen")),

@@ -170,6 +170,8 @@ pub enum Body {
     Complete(Bytes),
     /// The body exceeded the limit. The rest was not read.
     TooLarge,
+    /// The client stopped sending before the end of the body.
+    Aborted,
     /// The body did not arrive in time.
     TimedOut,
     /// The server has no memory available for the body at the moment.
@@ -181,7 +183,9 @@ impl Body {
     pub(super) fn complete(self) -> Result<Bytes, ApiError> {
         match self {
             Self::Complete(body) => Ok(body),
-            Self::TooLarge | Self::TimedOut | Self::Overloaded => Err(ApiError::InvalidBody),
+            Self::TooLarge | Self::Aborted | Self::TimedOut | Self::Overloaded => {
+                Err(ApiError::InvalidBody)
+            }
         }
     }
 }

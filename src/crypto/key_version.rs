@@ -134,7 +134,19 @@ impl KeyVersion {
     ///
     /// [`KeyGenerationError`] if the key can't be generated or encoded.
     pub fn generate_encoded(created_by: &str) -> Result<SecretBytes, KeyGenerationError> {
-        let key = Self::generate(Cipher::preferred(), Timestamp::now(), created_by)?;
+        Self::generate_encoded_for(Cipher::preferred(), created_by)
+    }
+
+    /// Generates a key for `cipher` like [`Self::generate_encoded`].
+    ///
+    /// # Errors
+    ///
+    /// [`KeyGenerationError`] if the key can't be generated or encoded.
+    pub fn generate_encoded_for(
+        cipher: Cipher,
+        created_by: &str,
+    ) -> Result<SecretBytes, KeyGenerationError> {
+        let key = Self::generate(cipher, Timestamp::now(), created_by)?;
         Ok(key.encode()?)
     }
 

@@ -16,6 +16,9 @@ use crate::base::limits::{BODY_MEMORY_BYTES_MAX, INLINE_BODY_BYTES_MAX};
 /// Maximum number of bytes that are read and discarded for a route that takes no body.
 const IGNORED_BODY_BYTES_MAX: usize = 1_000_000;
 
+/// Size of the steps in which a large body reserves memory. One step holds any body of the KES API.
+const RESERVATION_STEP_BYTES: usize = 1 << 20;
+
 /// A body that arrives in chunks.
 pub(super) trait BodySource {
     /// Returns the next chunk, `None` at the end of the body, or an error if the rest won't arrive.
@@ -37,10 +40,21 @@ impl BodyMemoryBudget {
         )))
     }
 
-    /// Reserves memory for a body of up to `bytes`. Returns `None` if the budget is exhausted.
-    fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let units = u32::try_from(bytes.div_ceil(INLINE_BODY_BYTES_MAX)).ok()?;
-        Arc::clone(&self.0).try_acquire_many_owned(units).ok()
+    /// Extends `reserved` to a body of up to `bytes`. Returns `false` if the budget is exhausted.
+    fn reserve(&self, bytes: usize, reserved: &mut Option<OwnedSemaphorePermit>) -> bool {
+        let held = reserved
+            .as_ref()
+            .map_or(0, OwnedSemaphorePermit::num_permits);
+        let missing = bytes.div_ceil(INLINE_BODY_BYTES_MAX).saturating_sub(held);
+        let missing = u32::try_from(missing).unwrap_or(u32::MAX);
+        let Ok(more) = Arc::clone(&self.0).try_acquire_many_owned(missing) else {
+            return false;
+        };
+        match reserved {
+            Some(reserved) => reserved.merge(more),
+            None => *reserved = Some(more),
+        }
+        true
     }
 }
 
@@ -91,7 +105,7 @@ async fn receive_all(
     let mut total = 0_usize;
     while let Some(chunk) = source.next_chunk().await {
         let Ok(chunk) = chunk else {
-            return Body::TooLarge;
+            return Body::Aborted;
         };
         total = total.saturating_add(chunk.len());
         if keep == 0 {
@@ -103,11 +117,10 @@ async fn receive_all(
         if total > keep {
             return Body::TooLarge;
         }
-        if total > INLINE_BODY_BYTES_MAX && permit.is_none() {
-            *permit = memory.reserve(keep);
-            if permit.is_none() {
-                return Body::Overloaded;
-            }
+        // Reserve in steps, because `keep` is far too high for most bodies of unknown length.
+        let needed = total.next_multiple_of(RESERVATION_STEP_BYTES).min(keep);
+        if total > INLINE_BODY_BYTES_MAX && !memory.reserve(needed, permit) {
+            return Body::Overloaded;
         }
         kept.push(chunk);
     }
@@ -226,5 +239,29 @@ mod tests {
             held.len(),
             BODY_MEMORY_BYTES_MAX / (16 * INLINE_BODY_BYTES_MAX)
         );
+    }
+
+    #[tokio::test]
+    async fn a_body_of_unknown_length_reserves_only_what_it_needs() {
+        static STEP: [u8; RESERVATION_STEP_BYTES] = [0; RESERVATION_STEP_BYTES];
+        let memory = BodyMemoryBudget::new();
+        let mut chunks = Chunks(vec![&STEP, b"a", b"b"]);
+        let _held = receive(&mut chunks, BODY_MEMORY_BYTES_MAX, TIMEOUT, &memory).await;
+        assert_eq!(
+            memory.0.available_permits() * INLINE_BODY_BYTES_MAX,
+            BODY_MEMORY_BYTES_MAX - 2 * RESERVATION_STEP_BYTES
+        );
+    }
+
+    #[tokio::test]
+    async fn an_aborted_body_is_not_reported_as_too_large() {
+        struct Aborting;
+        impl BodySource for Aborting {
+            async fn next_chunk(&mut self) -> Option<Result<Bytes, BodyAborted>> {
+                Some(Err(BodyAborted))
+            }
+        }
+        let body = receive_all(&mut Aborting, 5, &BodyMemoryBudget::new(), &mut None).await;
+        assert!(matches!(body, Body::Aborted));
     }
 }

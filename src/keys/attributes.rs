@@ -39,7 +39,8 @@ impl Keys {
 
 impl ChangeRequest for CreateWith {
     fn into_change(self, creator: &str) -> Result<Change, KeyError> {
-        let value = KeyVersion::generate_encoded(creator).map_err(|_| KeyError::CreateFailed)?;
+        let value = KeyVersion::generate_encoded_for(self.1, creator)
+            .map_err(|_| KeyError::CreateFailed)?;
         Ok(match self.0 == KeyEdit::default() {
             true => Change::Create(value, KeyOrigin::Generated),
             false => Change::CreateWith(value, validated(self.0)?),

@@ -182,9 +182,7 @@ impl Keys {
             let done = self
                 .gateway()
                 .read(StoreCall::Use, verb, Some(used.name), call);
-            let done = done
-                .await
-                .map_err(|error| KeyError::store(StoreCall::Use, error))?;
+            let done = done.await.map_err(KeyError::from_central_use)?;
             self.record_use(used, None);
             return Ok(done);
         }

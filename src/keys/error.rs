@@ -99,6 +99,20 @@ impl KeyError {
         Self::Store(call, Arc::new(error))
     }
 
+    /// Creates the error for a key operation that failed at the central KES server. Recognizes the errors that the Vault
+    /// and AWS APIs report in their own way.
+    pub(super) fn from_central_use(error: StoreError) -> Self {
+        match &error {
+            StoreError::RejectedByCentral { message, .. } if message == DECRYPT_FAILED => {
+                Self::NotAuthentic
+            }
+            StoreError::RejectedByCentral { message, .. } if message == KEY_DISABLED => {
+                Self::Disabled
+            }
+            _ => Self::store(StoreCall::Use, error),
+        }
+    }
+
     /// Creates the error for a change that the current state doesn't allow. The client sees `reason`.
     pub fn refused(reason: impl Into<String>) -> Self {
         Self::store(StoreCall::Change, StoreError::Refused(reason.into()))

@@ -3,6 +3,7 @@
 use super::error::KeyError;
 use crate::base::name::{KeyName, ListPattern};
 use crate::base::secret::{Key256, SecretBytes};
+use crate::crypto::cipher::Cipher;
 pub use crate::keystore::command::{
     AliasChange, Deleted, PurgePrecondition, RestoreMode as RestoreHow,
 };
@@ -220,8 +221,9 @@ pub struct Purge {
 /// Lists removed keys that can still be restored.
 pub struct ListDeleted;
 
-/// Creates a key like [`Create`], with a description, tags, a deletion protection or a rotation schedule.
-pub struct CreateWith(pub KeyEdit);
+/// Creates a key like [`Create`], with a description, tags, a deletion protection or a rotation schedule, and with the
+/// cipher of its first version. A central KES server chooses the cipher itself.
+pub struct CreateWith(pub KeyEdit, pub Cipher);
 
 /// Changes the description, the tags or the deletion protection of a key.
 pub struct Edit(pub KeyEdit);

@@ -6,9 +6,12 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, chown};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use tokio::net::UnixListener;
+use tokio::net::{UnixListener, UnixSocket};
 
 use crate::base::os_error;
+
+/// Maximum number of connections that wait to be accepted.
+const BACKLOG: u32 = 1024;
 
 /// Error from creating the socket.
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +64,7 @@ impl Socket {
                 return Err(SocketError::InUse(path.to_owned()));
             }
         }
-        // Bind under a temporary name, and rename the socket only after its permissions are restricted.
+        // Bind under a temporary name, and listen and rename the socket only after its permissions are restricted.
         let mut hidden = path.as_os_str().to_owned();
         hidden.push(format!(".{}", std::process::id()));
         let hidden = PathBuf::from(hidden);
@@ -73,19 +76,19 @@ impl Socket {
                 source,
             }
         };
-        let listener = UnixListener::bind(&hidden).map_err(failed("listen on", path))?;
+        let socket = UnixSocket::new_stream()
+            .and_then(|socket| socket.bind(&hidden).map(|()| socket))
+            .map_err(failed("listen on", path))?;
         let mode = access.mode.unwrap_or(access.group.map_or(0o600, |_| 0o660));
-        let named = chown(&hidden, None, access.group)
+        let listener = chown(&hidden, None, access.group)
             .map_err(failed("change the group of", path))
             .and_then(|()| {
                 std::fs::set_permissions(&hidden, Permissions::from_mode(mode))
-                    .and_then(|()| std::fs::rename(&hidden, path))
+                    .and_then(|()| socket.listen(BACKLOG))
+                    .and_then(|listener| std::fs::rename(&hidden, path).map(|()| listener))
                     .map_err(failed("create", path))
             });
-        if named.is_err() {
-            let _ = std::fs::remove_file(&hidden);
-        }
-        named?;
+        let listener = listener.inspect_err(|_| drop(std::fs::remove_file(&hidden)))?;
         Ok(Self {
             listener,
             path: path.to_owned(),

@@ -165,12 +165,24 @@ fn encode_envelope(
     bytes: usize,
     data: impl FnOnce(&mut String),
 ) -> Vec<u8> {
+    encode_envelope_with_warnings(request, bytes, data, "null")
+}
+
+/// Encodes a response envelope like [`encode_envelope`]. `warnings` is the JSON text of the field of that name.
+fn encode_envelope_with_warnings(
+    request: &impl Display,
+    bytes: usize,
+    data: impl FnOnce(&mut String),
+    warnings: &str,
+) -> Vec<u8> {
     let mut text = String::with_capacity(ENVELOPE_BYTES + bytes);
     // Writing to a String cannot fail.
     let _ = write!(text, r#"{{"request_id":"{request}","lease_id":"","#);
     text.push_str(r#""renewable":false,"lease_duration":0,"data":"#);
     data(&mut text);
-    text.push_str(r#","wrap_info":null,"warnings":null,"auth":null}"#);
+    text.push_str(r#","wrap_info":null,"warnings":"#);
+    text.push_str(warnings);
+    text.push_str(r#","auth":null}"#);
     text.push('\n');
     text.into_bytes()
 }
@@ -210,10 +222,11 @@ pub fn plaintext_response(request: &impl Display, plaintext: &[u8]) -> Vec<u8> {
     })
 }
 
-/// Encodes a response with arbitrary `data`. `request` is the request ID.
-pub fn data_response(request: &impl Display, data: &Value) -> Vec<u8> {
+/// Encodes a response with arbitrary `data` and `warnings`. `request` is the request ID.
+pub fn data_response(request: &impl Display, data: &Value, warnings: &[String]) -> Vec<u8> {
     let data = data.to_string();
-    encode_envelope(request, data.len(), |text| text.push_str(&data))
+    let warnings = Value::from((!warnings.is_empty()).then_some(warnings)).to_string();
+    encode_envelope_with_warnings(request, data.len(), |text| text.push_str(&data), &warnings)
 }
 
 /// Encodes a response whose `data` has the secret `token` as its `id`, followed by the fields of the non-empty object

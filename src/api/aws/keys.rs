@@ -15,6 +15,7 @@ use crate::api::routed_request::RoutedRequest;
 use crate::base::clock::Timestamp;
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
+use crate::crypto::cipher::Cipher;
 use crate::crypto::random;
 use crate::keys::{
     CreateWith, DataKey, Decrypt, Delete, Disable, Edit, Enable, Encrypt, Generate, KeyError,
@@ -121,7 +122,7 @@ async fn create(
             "only keys with KeySpec SYMMETRIC_DEFAULT, KeyUsage ENCRYPT_DECRYPT and Origin AWS_KMS are supported",
         ));
     }
-    let create = CreateWith(edit_of(AwsOperation::CreateKey, body)?);
+    let create = CreateWith(edit_of(AwsOperation::CreateKey, body)?, Cipher::preferred());
     api.keys()
         .change(Permission::of(&request.common)?, create)
         .await?;

@@ -87,7 +87,7 @@ pub(super) async fn respond(
     };
     let mut bytes = match body {
         Body::Complete(bytes) => bytes,
-        Body::TooLarge => return call.error_reply(&ApiError::InvalidBody),
+        Body::TooLarge | Body::Aborted => return call.error_reply(&ApiError::InvalidBody),
         Body::TimedOut => return call.error_reply(&ApiError::BodyTimedOut),
         Body::Overloaded => return call.error_reply(&ApiError::Overloaded),
     };

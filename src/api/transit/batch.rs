@@ -11,6 +11,7 @@ use crate::api::routed_request::RoutedRequest;
 use crate::audit::Detail;
 use crate::base::limits::{INLINE_BODY_BYTES_MAX, TRANSIT_BATCH_ITEMS_MAX};
 use crate::keys::{KeyError, offload_if_large};
+use crate::keystore::StoreError;
 use crate::wire::transit::{BatchItem, BatchResult, TransitRequest, batch_response, weak};
 
 /// Number of bytes that take about as long to encrypt as the fixed work for one item.
@@ -103,9 +104,19 @@ fn partial_failure_status(body: &TransitRequest) -> Result<u16, ApiError> {
 }
 
 fn concerns_only_the_item(error: &ApiError) -> bool {
-    matches!(
-        error,
+    match error {
         ApiError::Unusable(_)
-            | ApiError::Key(KeyError::NotAuthentic | KeyError::VersionDisabled(_))
-    )
+        | ApiError::Key(KeyError::NotAuthentic | KeyError::VersionDisabled(_)) => true,
+        // The central KES server has rejected the item, for example because of its size.
+        ApiError::Key(KeyError::Store(_, error)) => {
+            matches!(
+                **error,
+                StoreError::RejectedByCentral {
+                    status: 400 | 413,
+                    ..
+                }
+            )
+        }
+        _ => false,
+    }
 }

@@ -16,9 +16,12 @@ use crate::keys::{Configure, CreateWith, Delete, Describe, KeyError, List, Permi
 use crate::keystore::StoreError;
 use crate::machine::KeyEdit;
 use crate::wire::key::KeyDescription;
-use crate::wire::transit::TransitKeySettings;
+use crate::wire::transit::{TransitKeySettings, data_response};
 
 const SECONDS_PER_HOUR: u64 = 3600;
+
+const DERIVED_WARNING: &str = "'derived' is not stored: every key binds a ciphertext to its context, but no key \
+                               requires a context";
 
 pub(super) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Describe>::of(&request.common)?;
@@ -34,13 +37,16 @@ pub(super) async fn create(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<CreateWith>::of(&request.common)?;
     let settings: TransitKeySettings = settings(body)?;
-    match settings.kind.as_deref() {
-        None | Some("" | "aes256-gcm96" | "chacha20-poly1305" | "xchacha20-poly1305") => {}
+    let kind = settings.kind.as_deref().filter(|kind| !kind.is_empty());
+    let cipher = match kind {
+        None => Cipher::preferred(),
+        Some("aes256-gcm96") => Cipher::Aes256,
+        Some("chacha20-poly1305" | "xchacha20-poly1305") => Cipher::ChaCha20,
         Some(kind) => {
             let text = format!("key type '{kind}' is not supported; use aes256-gcm96");
             return Err(ApiError::Unusable(text.into()));
         }
-    }
+    };
     if settings.convergent_encryption == Some(true) {
         return Err(invalid_request("convergent encryption is not supported"));
     }
@@ -50,16 +56,34 @@ pub(super) async fn create(
         ..KeyEdit::default()
     };
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
-    match api.keys().change(permission, CreateWith(edit)).await {
+    let (name, mut warnings) = (permission.target, Vec::new());
+    match api
+        .keys()
+        .change(permission, CreateWith(edit, cipher))
+        .await
+    {
         Err(KeyError::Store(_, error)) if matches!(*error, StoreError::Exists) => {
             request
                 .common
                 .add_detail("unchanged", Detail::text("the key exists"));
+            warnings.push(format!("key {name} already existed"));
         }
         created => drop(created?),
     }
-    let data = describe_after_change(api, describe).await;
-    Ok(data_reply(request, &data.unwrap_or_default()))
+    let data = describe_after_change(api, describe)
+        .await
+        .unwrap_or_default();
+    if let (Some(requested), Some(actual)) = (kind, data["type"].as_str())
+        && requested != actual
+    {
+        warnings.push(format!("the key has the type {actual}"));
+    }
+    // Ceph requests `derived` for the key of every bucket, so the setting can't be rejected.
+    if settings.derived == Some(true) {
+        warnings.push(DERIVED_WARNING.to_owned());
+    }
+    let id = &request.common.info.trace.request;
+    Ok(Reply::json(data_response(id, &data, &warnings)))
 }
 
 pub(super) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
@@ -122,7 +146,8 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
         names.remove(0);
     }
     let limit = parameter(request.head.query, "limit").and_then(|limit| limit.parse().ok());
-    match limit {
+    // As in OpenBao, 0 means no limit.
+    match limit.filter(|limit: &usize| *limit > 0) {
         Some(limit) if limit <= names.len() => names.truncate(limit),
         _ if listing.continue_at.is_empty() => {}
         _ => {

@@ -100,10 +100,7 @@ pub(super) async fn create_token(
 fn token_lifetime(settings: &TokenSettings) -> Result<u64, ApiError> {
     let is_set = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
     let unsupported = [
-        (
-            "policies",
-            settings.policies.iter().any(|name| name != "default"),
-        ),
+        ("policies", !settings.policies.is_empty()),
         ("num_uses", settings.num_uses > Some(0)),
         ("period", settings.period > Some(0)),
         ("id", is_set(&settings.id)),

@@ -131,13 +131,9 @@ impl FrontEndOperation for TransitOperation {
         request: &RoutedRequest<'_>,
         body: Body,
     ) -> Result<Reply, ApiError> {
-        if matches!(body, Body::TooLarge) {
-            // An aborted upload is reported as `TooLarge` too, and a route with the limit 0 ignores its body.
-            let limit = self.body_bytes_max(request.route);
-            let declared = request.head.body_bytes;
-            if limit > 0 && declared.is_none_or(|bytes| bytes > limit as u64) {
-                return Err(ApiError::BodyTooLarge(limit));
-            }
+        // A route with the limit 0 ignores its body.
+        if let (Body::TooLarge, limit @ 1..) = (&body, self.body_bytes_max(request.route)) {
+            return Err(ApiError::BodyTooLarge(limit));
         }
         // Public routes return no secrets, and clients that are configured to wrap responses call them too.
         if wants_wrapped_response(request.head) && self.access() != Some(Access::Public) {
@@ -204,5 +200,5 @@ fn invalid_request(text: &'static str) -> ApiError {
 
 /// Wraps `data` in a Vault response. `data` must not be secret, because the buffer is not wiped.
 fn data_reply(request: &RoutedRequest<'_>, data: &serde_json::Value) -> Reply {
-    Reply::json(data_response(&request.common.info.trace.request, data))
+    Reply::json(data_response(&request.common.info.trace.request, data, &[]))
 }

@@ -40,6 +40,9 @@ pub struct TransitKeySettings {
     /// Whether the key may be backed up in plaintext.
     #[serde(deserialize_with = "boolean_field")]
     pub allow_plaintext_backup: Option<bool>,
+    /// Whether each use of the key needs a context.
+    #[serde(deserialize_with = "boolean_field")]
+    pub derived: Option<bool>,
     /// Whether equal plaintexts have equal ciphertexts.
     #[serde(deserialize_with = "boolean_field")]
     pub convergent_encryption: Option<bool>,
