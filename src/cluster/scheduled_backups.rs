@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use self::directory::{BackupDirectory, BackupFileError};
+use self::directory::{BackupDirectory, BackupFileError, CLOCK_TOLERANCE_SECONDS};
 use super::seals::RecordSealer;
 use crate::base::clock::Timestamp;
 use crate::base::published::Published;
@@ -106,6 +106,11 @@ pub struct BackupScheduler<N = RaftHandle> {
     is_cut_off: bool,
     /// Unix time and message of the last failure, if the directory has no newer file.
     failure: Option<(i64, String)>,
+    /// Whether the last attempt to list the directory failed.
+    is_unreadable: bool,
+    /// Seconds to add to this node's clock to get the time of most members. Files are named and listed with that time,
+    /// because in a shared directory one wrong clock would otherwise make old files look new.
+    clock_correction: i64,
 }
 
 impl<N: BackupNode> BackupScheduler<N> {
@@ -124,6 +129,8 @@ impl<N: BackupNode> BackupScheduler<N> {
             status: BackupStatus::default(),
             is_cut_off: false,
             failure: None,
+            is_unreadable: false,
+            clock_correction: 0,
         }
     }
 
@@ -157,7 +164,10 @@ impl<N: BackupNode> BackupScheduler<N> {
             data: self.data.clone(),
         };
         let others = self.refresh(schedule, &directory).await;
-        if !(self.is_due(&others) || self.is_cut_off) || self.is_pausing(schedule) {
+        if self.update_clock_correction(&others)
+            || !(self.is_due(&others) || self.is_cut_off)
+            || self.is_pausing(schedule)
+        {
             return;
         }
         let state = self.node.confirmed_state().await;
@@ -174,7 +184,7 @@ impl<N: BackupNode> BackupScheduler<N> {
             let (target, seals, now, node) = (
                 directory.clone(),
                 Arc::clone(&self.seals),
-                self.node.now(),
+                self.node.now() + self.clock_correction,
                 self.node.id(),
             );
             self.run_file_operation(move || target.add(&state, &seals, now, node))
@@ -189,22 +199,26 @@ impl<N: BackupNode> BackupScheduler<N> {
         schedule: &BackupSchedule,
         directory: &BackupDirectory,
     ) -> Vec<(NodeId, BackupStatus)> {
-        let (directory, now) = (directory.clone(), self.node.now());
+        let (directory, now, correction) =
+            (directory.clone(), self.node.now(), self.clock_correction);
         let content = self
-            .run_file_operation(move || directory.read(now))
-            .await
-            .unwrap_or_default();
+            .run_file_operation(move || directory.read(now + correction))
+            .await;
+        let is_readable_again =
+            std::mem::replace(&mut self.is_unreadable, content.is_none()) && content.is_some();
+        let content = content.unwrap_or_default();
+        let latest = content.latest.map(|time| time - correction);
         // Any newer file ends a failure, because this node may never get another turn in a shared directory.
         if self
             .failure
-            .take_if(|(at, _)| content.latest > Some(*at))
+            .take_if(|(at, _)| is_readable_again || latest > Some(*at))
             .is_some()
         {
             tracing::info!("scheduled snapshots are written again");
         }
         self.status = BackupStatus {
             interval_seconds: schedule.interval.as_secs(),
-            latest: content.latest,
+            latest,
             checked_at: now,
             ..self.status
         };
@@ -223,6 +237,27 @@ impl<N: BackupNode> BackupScheduler<N> {
             files_with_lost_keys: content.with_lost_keys,
         }));
         others
+    }
+
+    /// Sets the clock correction from the median of the members' clocks. Returns whether the correction has changed.
+    fn update_clock_correction(&mut self, others: &[(NodeId, BackupStatus)]) -> bool {
+        let now = self.node.now();
+        // A member that is writing may have announced its time minutes ago.
+        let idle = others.iter().filter(|(_, status)| !status.is_writing);
+        let offsets = idle.map(|(_, status)| status.checked_at.saturating_sub(now));
+        let mut offsets = Vec::from_iter(offsets.chain([0]));
+        if offsets.len().is_multiple_of(2) {
+            // The current correction breaks a tie.
+            offsets.push(self.clock_correction);
+        }
+        offsets.sort_unstable();
+        let is_small = |seconds: i64| seconds.abs() <= CLOCK_TOLERANCE_SECONDS / 2;
+        let median = offsets[offsets.len() / 2];
+        let has_changed = !is_small(median - self.clock_correction);
+        if has_changed {
+            self.clock_correction = if is_small(median) { 0 } else { median };
+        }
+        has_changed
     }
 
     fn announce(&mut self, is_candidate: bool, is_writing: bool) {

@@ -3,7 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::base::limits::{DISK_FREE_BYTES_MIN, SLOW_FSYNC};
+use tokio::time::Instant;
+
+use crate::base::limits::{DISK_FREE_BYTES_MIN, RECENT_PERIOD, SLOW_FSYNC};
+use crate::base::published::Published;
 use crate::telemetry::metrics::histogram::{Histogram, LATENCY};
 
 /// Metrics for fsyncs and for writing Raft snapshots.
@@ -16,6 +19,8 @@ pub(super) struct DiskMetrics {
     sync_us_max: AtomicU64,
     /// One bit for each of the last 64 fsyncs, which is set if the fsync was slow.
     slow_syncs: AtomicU64,
+    /// When the last slow fsync ended.
+    last_slow_sync: Published<Option<Instant>>,
 }
 
 /// Storage statistics at one point in time.
@@ -56,6 +61,7 @@ impl DiskMetrics {
             sync_us_last: AtomicU64::new(0),
             sync_us_max: AtomicU64::new(0),
             slow_syncs: AtomicU64::new(0),
+            last_slow_sync: Published::new(None),
         }
     }
 
@@ -69,17 +75,28 @@ impl DiskMetrics {
         &self.snapshot_times
     }
 
-    /// Returns the number of slow fsyncs among the last 64.
+    /// Returns the number of slow fsyncs among the last 64, or 0 if none was slow within [`RECENT_PERIOD`]. A node that
+    /// only serves reads makes few fsyncs, so slow ones would otherwise count for days.
     pub(super) fn slow_syncs(&self) -> u32 {
-        self.slow_syncs.load(Ordering::Relaxed).count_ones()
+        self.recent_slow_syncs().count_ones()
+    }
+
+    fn recent_slow_syncs(&self) -> u64 {
+        match **self.last_slow_sync.load() {
+            Some(at) if at.elapsed() < RECENT_PERIOD => self.slow_syncs.load(Ordering::Relaxed),
+            _ => 0,
+        }
     }
 
     /// Counts an fsync. Called by one thread only.
     pub(super) fn record_sync(&self, took: Duration) {
         self.sync_times.observe_time(took);
-        let earlier = self.slow_syncs.load(Ordering::Relaxed) << 1;
+        let (earlier, is_slow) = (self.recent_slow_syncs() << 1, took > SLOW_FSYNC);
         self.slow_syncs
-            .store(earlier | u64::from(took > SLOW_FSYNC), Ordering::Relaxed);
+            .store(earlier | u64::from(is_slow), Ordering::Relaxed);
+        if is_slow {
+            self.last_slow_sync.publish(Some(Instant::now()));
+        }
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.sync_us_total.fetch_add(took, Ordering::Relaxed);
@@ -110,5 +127,15 @@ mod tests {
         (0..3).for_each(|_| metrics.record_sync(2 * SLOW_FSYNC));
         (0..62).for_each(|_| metrics.record_sync(SLOW_FSYNC));
         assert_eq!(metrics.slow_syncs(), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_fsyncs_stop_counting_on_an_idle_node() {
+        let metrics = DiskMetrics::new();
+        (0..8).for_each(|_| metrics.record_sync(2 * SLOW_FSYNC));
+        tokio::time::advance(RECENT_PERIOD).await;
+        assert_eq!(metrics.slow_syncs(), 0);
+        metrics.record_sync(2 * SLOW_FSYNC);
+        assert_eq!(metrics.slow_syncs(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! Limits the log lines about each client. There is no common limit that one client could use up for the others.
+//! Limits the log lines about each client. Only clients without rights that have the same address share a limit.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -22,8 +22,9 @@ pub(super) const LINES_PER_ADDRESS_MAX: usize = 100;
 /// Maximum number of lines per period about the malformed request bodies of a client with rights.
 const INVALID_BODY_LINES_MAX: usize = 100;
 
-/// Number of problems from which a client counts as returning.
-const RETURNING_FROM: u64 = 3;
+/// Numbers of problems from which a client counts as returning. Each number has its own limit, so a client that keeps
+/// retrying reaches a limit that a flood of short-lived identities has not used up.
+const RETURNING_FROM: [u64; 4] = [3, 10, 30, 100];
 
 /// Clients without rights that share a limit. A limit for each identity would limit nothing, because a client can use a new
 /// identity for each request. Such a client only exhausts the limit for new identities.
@@ -31,8 +32,8 @@ const RETURNING_FROM: u64 = 3;
 pub(super) enum ClientGroup {
     WithoutIdentity,
     NewIdentities,
-    /// Identities that repeat a problem which the limit for new identities has kept out of the log.
-    ReturningIdentities,
+    /// Identities that repeat a problem which the limit for new identities has kept out of the log, at least this often.
+    ReturningIdentities(u64),
 }
 
 /// The client to which a limit applies.
@@ -50,7 +51,7 @@ impl fmt::Display for LimitedClient {
             Self::Identity(identity) => return write!(f, "the client {identity}"),
             Self::Address(ip, ClientGroup::WithoutIdentity) => (ip, "clients without an identity"),
             Self::Address(ip, ClientGroup::NewIdentities) => (ip, "new identities"),
-            Self::Address(ip, ClientGroup::ReturningIdentities) => (ip, "returning identities"),
+            Self::Address(ip, ClientGroup::ReturningIdentities(_)) => (ip, "returning identities"),
         };
         match ip {
             Some(IpAddr::V4(ip)) => write!(f, "the address {ip} ({group})"),
@@ -110,12 +111,12 @@ impl LogLimiter {
         if problem.identity.is_unknown() {
             return take_line(ClientGroup::WithoutIdentity);
         }
-        match take_line(ClientGroup::NewIdentities) {
-            LogDecision::BeyondLimit if count >= RETURNING_FROM => {
-                take_line(ClientGroup::ReturningIdentities)
-            }
-            decision => decision,
-        }
+        let reached = RETURNING_FROM.into_iter().filter(|from| count >= *from);
+        std::iter::once(ClientGroup::NewIdentities)
+            .chain(reached.map(ClientGroup::ReturningIdentities))
+            .map(take_line)
+            .find(|decision| *decision != LogDecision::BeyondLimit)
+            .unwrap_or(LogDecision::BeyondLimit)
     }
 
     /// Uses one of the `lines` that `client` has in each period, unless `problem` is a repetition.

@@ -94,4 +94,12 @@ fn floods_hide_no_client_that_retries_from_the_same_address() {
     assert_eq!(logged.count(), LINES_PER_ADDRESS_MAX);
     let logged = [(); 4].map(|()| record(&identity(9999), ""));
     assert_eq!(logged, [false, false, true, false]);
+
+    for number in 1000..1000 + 2 * LINES_PER_ADDRESS_MAX {
+        for _ in 0..3 {
+            record(&identity(number), "");
+        }
+    }
+    let logged = (1..=40).filter(|_| record(&identity(8888), ""));
+    assert_eq!(Vec::from_iter(logged), [10]);
 }

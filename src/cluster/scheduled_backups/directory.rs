@@ -37,7 +37,7 @@ const FORGOTTEN_DELETIONS_REASON: &str =
 
 /// Seconds by which the time of a file may be ahead of this node's clock. A later file was named by a wrong clock, and must
 /// not postpone the next one.
-const CLOCK_TOLERANCE_SECONDS: i64 = 60;
+pub(super) const CLOCK_TOLERANCE_SECONDS: i64 = 60;
 
 /// Why a scheduled snapshot file can't be written.
 #[derive(Debug, thiserror::Error)]
@@ -135,8 +135,9 @@ impl BackupDirectory {
         for (index, file) in older.iter().enumerate() {
             let is_expired = index + 1 >= self.keep;
             // Compare the previous file now, while the cluster still remembers which keys were deleted since.
-            if is_expired || index == 0 {
-                self.review(file, is_expired, state, seals)
+            let is_previous = index == 0;
+            if is_expired || is_previous {
+                self.review(file, is_previous, is_expired, state, seals)
                     .map_err(|error| self.io_error(error))?;
             }
         }
@@ -184,9 +185,11 @@ impl BackupDirectory {
     }
 
     /// Compares an older file with `state`. Removes the file if it has expired and nothing would be lost with it.
+    /// `is_previous` says whether the file was the newest one until now.
     fn review(
         &self,
         path: &Path,
+        is_previous: bool,
         is_expired: bool,
         state: &State,
         seals: &RecordSealer,
@@ -196,6 +199,10 @@ impl BackupDirectory {
             match opened.and_then(|old| reason_to_keep(old.state(), state, seals)) {
                 Ok(None) if is_expired => return fs::remove_file(path),
                 Ok(None) => return Ok(()),
+                // A restore makes the cluster forget the deletions before the restored snapshot.
+                Ok(Some(_)) if !is_previous => {
+                    (UNVERIFIED_SUFFIX, FORGOTTEN_DELETIONS_REASON.to_owned())
+                }
                 Ok(Some((suffix, reason))) => (suffix, reason.to_owned()),
                 Err(_) if !is_expired => return Ok(()),
                 Err(OpenBackupError::UnknownRootKey { key_id, .. }) => (

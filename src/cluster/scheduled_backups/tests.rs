@@ -24,6 +24,8 @@ const KEEP: usize = 2;
 #[derive(Default)]
 struct World {
     now: i64,
+    /// Seconds by which the clock of each node is ahead.
+    clock_errors: [i64; 3],
     state: State,
     announced: [Option<BackupStatus>; 3],
     /// Node that responds to the members, but can't get the latest state.
@@ -38,7 +40,8 @@ impl BackupNode for TestNode {
     }
 
     fn now(&self) -> i64 {
-        self.1.borrow().now
+        let world = self.1.borrow();
+        world.now + world.clock_errors[self.0]
     }
 
     fn cluster_id(&self) -> Option<ClusterId> {
@@ -165,7 +168,7 @@ impl Site {
             interval,
             keep: KEEP,
         });
-        for _ in 0..4 {
+        for _ in 0..6 {
             let nodes = self.nodes.iter_mut().zip(&schedules);
             join_all(
                 nodes.filter_map(|(node, schedule)| Some(node.as_mut()?.check(schedule, cluster))),
@@ -361,4 +364,52 @@ async fn all_nodes_stop_reporting_an_error_when_their_shared_directory_works_aga
             failing.len()
         );
     }
+}
+
+#[tokio::test]
+async fn one_wrong_clock_neither_delays_nor_misnames_the_files() {
+    for (directories, error) in [(1, -3 * INTERVAL), (1, 3 * INTERVAL), (3, -3 * INTERVAL)] {
+        let mut site = Site::new(directories);
+        site.pass(INTERVAL).await;
+        site.world.borrow_mut().clock_errors[1] = error;
+        for step in 0..8 {
+            site.create(&format!("key-{step}"));
+            site.pass(INTERVAL).await;
+            let last = site.files("snapshot").pop().expect("a file");
+            assert_eq!(
+                site.open(&last).content_digest(),
+                site.world.borrow().state.content_digest(),
+                "{directories} directories, error {error}, step {step}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_was_deleted_before_a_restored_snapshot_is_not_reported_as_lost() {
+    let mut site = Site::new(1);
+    site.create("deleted");
+    site.pass(INTERVAL).await;
+    site.apply(Op::DeleteKey {
+        name: "deleted".to_owned(),
+    });
+    site.pass(INTERVAL).await;
+    let mut restored = samples::founded(&site.seals);
+    samples::apply(&mut restored, 99, Op::RaiseLevel { level: supported() });
+    site.world.borrow_mut().state = restored;
+    site.pass(INTERVAL).await;
+    assert_eq!(site.files("lost-keys"), [""; 0].map(PathBuf::from));
+    assert_eq!(site.files("unverified").len(), 1);
+}
+
+#[tokio::test]
+async fn the_error_about_a_missing_directory_ends_when_the_directory_is_created() {
+    let mut site = Site::new(3);
+    let error = |site: &Site| Option::clone(&site.nodes[2].as_ref()?.overview.load())?.error;
+    fs::remove_dir(site.directory(2)).expect("removed");
+    site.pass(INTERVAL).await;
+    assert!(error(&site).is_some());
+    fs::create_dir(site.directory(2)).expect("created");
+    site.pass(1).await;
+    assert_eq!(error(&site), None);
 }

@@ -3,10 +3,10 @@
 //! Unauthenticated clients can open any number of connections. They can't use up the connection slots for nodes, block
 //! their handshakes, or flood the log.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,8 +33,11 @@ const TRUST_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a connection stays open after its authority has lost trust, so that calls in progress can finish.
 const DISTRUST_GRACE: Duration = Duration::from_secs(3);
 
-/// Minimum interval between log messages about rejected connections, so that an attacker can't flood the log.
+/// Minimum interval between log messages about rejected connections from one address, so that an attacker can't flood the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Maximum number of addresses whose rejected connections are logged within [`LOG_INTERVAL`].
+const LOGGED_ADDRESSES_MAX: usize = 16;
 
 /// Reason why a connection was rejected.
 #[derive(Debug, thiserror::Error)]
@@ -58,8 +61,29 @@ pub(super) struct Acceptor {
     handshakes: JoinSet<(SocketAddr, Result<NodeStream, AcceptError>)>,
     /// Handshakes in the order in which they started. Some may have finished.
     order: VecDeque<AbortHandle>,
-    logged_at: Option<Instant>,
-    untold: usize,
+    rejections: RejectionLogLimit,
+}
+
+/// Limits the log messages about rejected connections for each address, so that one peer can't hide the others.
+#[derive(Default)]
+struct RejectionLogLimit {
+    /// When each address was logged, if that was less than [`LOG_INTERVAL`] ago.
+    logged_at: BTreeMap<IpAddr, Instant>,
+    /// Number of rejections that were left out since the last message.
+    left_out: usize,
+}
+
+impl RejectionLogLimit {
+    /// Records a rejection. Returns the number of rejections that were left out before it, or `None` to leave it out too.
+    fn record(&mut self, address: IpAddr, now: Instant) -> Option<usize> {
+        self.logged_at.retain(|_, at| now - *at < LOG_INTERVAL);
+        if self.logged_at.len() >= LOGGED_ADDRESSES_MAX || self.logged_at.contains_key(&address) {
+            self.left_out += 1;
+            return None;
+        }
+        self.logged_at.insert(address, now);
+        Some(std::mem::take(&mut self.left_out))
+    }
 }
 
 /// State shared by all handshakes.
@@ -86,8 +110,7 @@ impl Acceptor {
             },
             handshakes: JoinSet::new(),
             order: VecDeque::new(),
-            logged_at: None,
-            untold: 0,
+            rejections: RejectionLogLimit::default(),
         }
     }
 
@@ -146,17 +169,9 @@ impl Acceptor {
         {
             return tracing::debug!(%address, "a connection on the cluster port ended during the handshake");
         }
-        let now = Instant::now();
-        let is_due = self
-            .logged_at
-            .is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL);
-        if !is_due {
-            self.untold += 1;
-            return;
+        if let Some(untold) = self.rejections.record(address.ip(), Instant::now()) {
+            tracing::warn!(%address, untold, "rejected a connection on the cluster port: {refused}");
         }
-        let untold = std::mem::take(&mut self.untold);
-        self.logged_at = Some(now);
-        tracing::warn!(%address, untold, "rejected a connection on the cluster port: {refused}");
     }
 }
 
@@ -193,5 +208,21 @@ impl HandshakeContext {
             () = distrusted => {}
             _ = self.is_cut.wait_for(|is_cut| *is_cut) => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejections_of_one_address_do_not_hide_those_of_another() {
+        let (mut limit, now) = (RejectionLogLimit::default(), Instant::now());
+        let address = |host: u8| IpAddr::from([192, 0, 2, host]);
+        let logged = [1, 1, 1, 2].map(|host| limit.record(address(host), now));
+        assert_eq!(logged, [Some(0), None, None, Some(2)]);
+        let later = now + LOG_INTERVAL;
+        let logged = (1..=u8::MAX).filter_map(|host| limit.record(address(host), later));
+        assert_eq!(logged.count(), LOGGED_ADDRESSES_MAX);
     }
 }
