@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::sync::Arc;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::files::is_installed;
 use crate::harness::ports::free_ports;
@@ -139,6 +139,11 @@ fn only_a_terminal_gets_hints() {
     }
     for (script, advice) in [
         ("kes server", "kes init"),
+        ("kes init 3", "--nodes 3"),
+        (
+            r#"export KES_CLIENT_KEY=old.key; . "$1/admin.env"; kes cluster status"#,
+            "healthy",
+        ),
         (
             "kes cluster join b ${KES_SERVER#https://}",
             "not the port for clients",
@@ -156,6 +161,42 @@ fn only_a_terminal_gets_hints() {
             && shown.ends_with('\n'),
         "{shown}"
     );
+}
+
+#[test]
+fn a_final_removal_needs_a_confirmation_which_ctrl_c_ends() {
+    let cluster = NewCluster::init(1);
+    let config = format!("{DIRECTORY}/node1/config.yml");
+    let text = cluster.run.read(&config);
+    cluster.run.write(
+        &config,
+        text.replace("\ncluster:\n", "\ncluster:\n  keep_deleted: 0s\n"),
+    );
+    let mut server = cluster.start(1);
+    cluster.until_printed("kes cluster status", "Level      3");
+    cluster.output("kes key create k; kes key rotate k; kes key version disable k 1");
+    let prompt = |command: &str| {
+        let terminal = Terminal::spawn(&mut cluster.shell(&format!("exec kes key {command}")));
+        wait_for(command, WAIT_TIMEOUT, || {
+            terminal.output_so_far().contains("[y/N]").then_some(())
+        });
+        terminal
+    };
+    for command in ["rm k", "version rm k 1", "version purge k 1"] {
+        let mut terminal = prompt(command);
+        terminal.type_in("n\n");
+        assert!(finish(terminal).contains("Kept "), "{command}");
+        let terminal = prompt(command);
+        kill_process(Pid::from_child(&terminal.child), Signal::INT).expect("a signal");
+        finish(terminal);
+    }
+    assert!(cluster.output("kes key info k").contains("disabled"));
+
+    // The server could be back in time for the removal.
+    server.kill();
+    let mut terminal = prompt("rm k");
+    terminal.type_in("n\n");
+    assert!(finish(terminal).contains("Kept "));
 }
 
 #[test]

@@ -32,7 +32,7 @@ check() {
     timeout 120 bash -euxo pipefail first-start.sh
     # shellcheck source=/dev/null
     . kes-cluster/admin.env
-    data_key=$(kes key dek my-key)
+    data_key=$(kes key dek my-app-key)
     echo "$data_key"
 
     step "a scheduled snapshot"
@@ -63,7 +63,7 @@ check() {
 
 decrypt() {
     value() { sed "s/.*\"$1\":\"\([^\"]*\)\".*/\1/"; }
-    [ "$(kes key decrypt my-key "$(value ciphertext <<<"$data_key")" | value plaintext)" \
+    [ "$(kes key decrypt my-app-key "$(value ciphertext <<<"$data_key")" | value plaintext)" \
         = "$(value plaintext <<<"$data_key")" ] || fail "decrypted to something else"
 }
 

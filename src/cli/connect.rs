@@ -25,12 +25,14 @@ use crate::crypto::random::RandomError;
 
 const SERVER: [&str; 3] = ["MINIO_KES_SERVER", "KES_SERVER", "MINIO_KMS_KES_ENDPOINT"];
 const API_KEY: [&str; 3] = ["MINIO_KES_API_KEY", "KES_API_KEY", "MINIO_KMS_KES_API_KEY"];
-const KEY_FILE: [&str; 3] = [
+/// Variables that name the private key of a client certificate.
+pub(super) const KEY_FILE: [&str; 3] = [
     "MINIO_KES_KEY_FILE",
     "KES_CLIENT_KEY",
     "MINIO_KES_CLIENT_KEY",
 ];
-const CERT_FILE: [&str; 3] = [
+/// Variables that name a client certificate.
+pub(super) const CERT_FILE: [&str; 3] = [
     "MINIO_KES_CERT_FILE",
     "KES_CLIENT_CERT",
     "MINIO_KES_CLIENT_CERT",

@@ -3,6 +3,8 @@
 
 use std::io;
 
+use tokio::sync::oneshot;
+
 use super::args::{
     KeyPurgeArgs, KeyRemoveArgs, KeyRestoreArgs, KeyRotateArgs, KeyVersionCommand, ListArgs,
     NamesArgs,
@@ -70,7 +72,7 @@ pub(super) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
     let (verb, args, id) = match command {
         KeyVersionCommand::Disable(args) => ("disable", args, None),
         KeyVersionCommand::Enable(args) => ("enable", args, None),
-        KeyVersionCommand::Rm(args) => ("rm", args, None),
+        KeyVersionCommand::Rm(args) => ("rm", &args.keys, None),
         KeyVersionCommand::Restore(args) => ("restore", &args.keys, args.id.as_deref()),
         KeyVersionCommand::Purge(args) => ("purge", &args.keys, args.id.as_deref()),
     };
@@ -98,13 +100,19 @@ pub(super) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         id,
         ..RestoreOrPurgeRequest::default()
     };
+    let what = format!("version {number} of key {}", quote(name));
     let changed = match command {
         KeyVersionCommand::Disable(_) => client.disable_key(name, Some(number)).await,
         KeyVersionCommand::Enable(_) => client.enable_key(name, Some(number)).await,
-        KeyVersionCommand::Rm(_) => client.remove_version(name, number).await,
+        KeyVersionCommand::Rm(args) => {
+            if !args.force && !confirm_version_removal(&client, name, &what).await? {
+                return Ok(());
+            }
+            client.remove_version(name, number).await
+        }
         KeyVersionCommand::Restore(_) => client.restore_key(name, &version).await,
         KeyVersionCommand::Purge(args) => {
-            if !confirm_purge(&format!("version {number} of key {}", quote(name)))? {
+            if !args.force && !confirm_purge(&what).await? {
                 return Ok(());
             }
             let purge = RestoreOrPurgeRequest {
@@ -156,7 +164,8 @@ async fn confirm_removal(client: &Client, name: &str) -> Result<bool, Failure> {
         // The user may lack only the permission to describe the key.
         Err(error) if error.status() == Some(403) => None,
         // The removal will report the same error.
-        Err(error) if matches!(error.status(), None | Some(400 | 404)) => return Ok(true),
+        Err(error) if matches!(error.status(), Some(400 | 404)) => return Ok(true),
+        // Don't skip the prompt after a connection error, because the removal may still succeed.
         Err(_) => None,
     };
     let used = last_use.map(|last| format!("was last used {}", last_use_text(Some(&last))));
@@ -171,33 +180,45 @@ async fn confirm_removal(client: &Client, name: &str) -> Result<bool, Failure> {
     let reasons = Vec::from_iter(used.as_deref().into_iter().chain(is_final));
     match reasons.is_empty() {
         true => Ok(true),
-        false => prompt_yes_no(&format!(
-            "Key {} {}. Remove it?",
-            quote(name),
-            reasons.join(", and ")
-        )),
+        false => {
+            prompt_yes_no(&format!(
+                "Key {} {}. Remove it?",
+                quote(name),
+                reasons.join(", and ")
+            ))
+            .await
+        }
     }
 }
 
 /// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if the session is not interactive.
-fn confirm_purge(what: &str) -> Result<bool, Failure> {
-    match is_interactive_session() {
-        true => prompt_yes_no(&format!(
-            "Remove {what} for good? It cannot be restored afterwards."
-        )),
-        false => Ok(true),
+async fn confirm_purge(what: &str) -> Result<bool, Failure> {
+    let question = format!("Remove {what} for good? It cannot be restored afterwards.");
+    let is_confirmed = !is_interactive_session() || prompt_yes_no(&question).await?;
+    if !is_confirmed {
+        print_stderr(&format!("Kept {what}\n"));
     }
+    Ok(is_confirmed)
 }
 
-fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
+/// Returns whether a version of the key `name` may be removed. Prompts the user if the server doesn't keep removed versions.
+async fn confirm_version_removal(client: &Client, name: &str, what: &str) -> Result<bool, Failure> {
+    let is_final = is_interactive_session()
+        && (client.deleted_keys_page(name).await).is_ok_and(|page| page.keep_hours == Some(0));
+    Ok(!is_final || confirm_purge(what).await?)
+}
+
+async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
     print_stderr(&format!("{question} [y/N] "));
-    let mut answer = String::new();
-    let read = io::stdin().read_line(&mut answer);
-    read.map_err(|error| Failure::Refused(error.to_string()))?;
-    Ok(matches!(
-        answer.trim().to_ascii_lowercase().as_str(),
-        "y" | "yes"
-    ))
+    // Read on a separate thread, so that the runtime can still handle Ctrl-C. The runtime would wait for a thread of its
+    // blocking pool.
+    let (sender, line) = oneshot::channel();
+    let read = move || drop(sender.send(io::stdin().lines().next().transpose()));
+    let failed = |error: io::Error| Failure::Refused(error.to_string());
+    std::thread::Builder::new().spawn(read).map_err(failed)?;
+    let answer = line.await.unwrap_or(Ok(None)).map_err(failed)?;
+    let answer = answer.unwrap_or_default().trim().to_ascii_lowercase();
+    Ok(answer == "y" || answer == "yes")
 }
 
 fn is_recent(at: &str) -> bool {
@@ -298,7 +319,7 @@ pub(super) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     let client = connect::connect(args.keys.insecure)?.client;
     let context = format!("failed to purge key {}: ", quote(name));
     let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), false, &context).await?;
-    if !args.force && !confirm_purge(&format!("the removed key {}", quote(name)))? {
+    if !args.force && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
         return Ok(());
     }
     let request = RestoreOrPurgeRequest {

@@ -28,6 +28,13 @@ const MISPLACED_HINTS: [(&str, &str); 2] = [
 ///
 /// [`Failure::Help`] if help is requested, or [`Failure::Usage`] if the arguments are invalid.
 pub(super) fn parse(arguments: &[OsString]) -> Result<Cli, Failure> {
+    // These commands would take `help` for an argument: `kes init` would create a cluster in a directory of that name.
+    if let [_, command, word] = arguments
+        && let Some(command @ ("identity" | "init" | "log")) = command.to_str()
+        && word == "help"
+    {
+        return Err(Failure::Help(format!("kes {command}")));
+    }
     let matches = apply_pflag_rules(Cli::command())
         .try_get_matches_from(arguments)
         .and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches));

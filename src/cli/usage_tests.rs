@@ -255,6 +255,9 @@ fn help_is_accepted_before_any_command() {
         ("kes help cluster", "kes cluster"),
         ("kes key help create", "kes key create"),
         ("kes help key list", "kes key ls"),
+        ("kes help identity list", "kes identity ls"),
+        ("kes identity help", "kes identity"),
+        ("kes init help", "kes init"),
     ] {
         assert!(
             matches!(read(line), Err(Failure::Help(shown)) if shown == command),

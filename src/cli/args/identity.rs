@@ -35,10 +35,16 @@ pub(in crate::cli) enum IdentityCommand {
     #[command(override_usage = "kes identity of <api-key> | <certificate>")]
     Of(IdentityOfArgs),
     /// Show the policy and creator of an identity, by default your own
-    #[command(override_usage = "kes identity info [options] [<identity>]")]
+    #[command(
+        alias = "show",
+        override_usage = "kes identity info [options] [<identity>]"
+    )]
     Info(DescribeArgs),
     /// List identities
-    #[command(override_usage = "kes identity ls [options] [<pattern>]")]
+    #[command(
+        alias = "list",
+        override_usage = "kes identity ls [options] [<pattern>]"
+    )]
     Ls(ListArgs),
     /// Print an identity's credentials for the AWS KMS API, or replace all secrets
     #[command(
@@ -48,7 +54,7 @@ pub(in crate::cli) enum IdentityCommand {
     )]
     Aws(IdentityAwsArgs),
     /// Remove identities from their policies (cluster only)
-    #[command(override_usage = "kes identity rm [options] <identity>...")]
+    #[command(aliases = ["delete", "remove"], override_usage = "kes identity rm [options] <identity>...")]
     Rm(NamesArgs),
 }
 

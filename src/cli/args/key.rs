@@ -74,7 +74,7 @@ pub(in crate::cli) enum KeyVersionCommand {
     Enable(NamesArgs),
     /// Remove a disabled key version, making all data encrypted with it unreadable
     #[command(override_usage = "kes key version rm [options] <name> <version>")]
-    Rm(NamesArgs),
+    Rm(KeyVersionRemoveArgs),
     /// Restore a removed key version in the disabled state
     #[command(override_usage = "kes key version restore [options] <name> <version>")]
     Restore(KeyVersionRestoreArgs),
@@ -161,6 +161,16 @@ pub(in crate::cli) struct KeyPurgeArgs {
     pub(in crate::cli) keys: NamesArgs,
 }
 
+/// Arguments of `kes key version rm`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyVersionRemoveArgs {
+    /// Skip the confirmation prompt for a version that cannot be restored
+    #[arg(short, long)]
+    pub(in crate::cli) force: bool,
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+}
+
 /// Arguments of `kes key version restore`.
 #[derive(Args)]
 pub(in crate::cli) struct KeyVersionRestoreArgs {
@@ -174,6 +184,9 @@ pub(in crate::cli) struct KeyVersionRestoreArgs {
 /// Arguments of `kes key version purge`.
 #[derive(Args)]
 pub(in crate::cli) struct KeyVersionPurgeArgs {
+    /// Skip the confirmation prompt
+    #[arg(short, long)]
+    pub(in crate::cli) force: bool,
     /// Select the version of a removed key that is part of this key; see 'kes key ls --deleted'
     #[arg(long, value_name = "ID")]
     pub(in crate::cli) id: Option<String>,

@@ -14,6 +14,7 @@ use std::time::Duration;
 use self::layout::PlannedNode;
 use super::args::InitArgs;
 use super::arguments::Arguments;
+use super::connect::{CERT_FILE, KEY_FILE};
 use super::failure::Failure;
 use super::files;
 use super::identity::IdentityError;
@@ -40,6 +41,11 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
     let mut arguments = Arguments::new("kes init", &args.rest);
     let given = arguments.optional().unwrap_or(DEFAULT_DIRECTORY);
     arguments.finish()?;
+    if given.parse::<u8>().is_ok() {
+        let message =
+            format!("use '--nodes {given}' for a number of nodes, or './{given}' for a directory");
+        return Err(arguments.usage(message));
+    }
     let root = std::path::absolute(given)
         .map_err(|error| file_failure("open", Path::new(given), &error))?;
     let directory = root
@@ -135,9 +141,10 @@ fn key_pair(host: &str) -> Result<(SecretString, String), IdentityError> {
 fn admin_environment(nodes: &[PlannedNode], directory: &str) -> String {
     let servers = shell_word(&Vec::from_iter(nodes.iter().map(PlannedNode::url)).join(","));
     let directory = shell_word(directory);
+    let certificate_variables = [KEY_FILE, CERT_FILE].concat().join(" ");
     format!(
         "# Lets 'kes' act as the admin of this cluster. Load it with: . ./admin.env\n\
-         unset MINIO_KES_SERVER MINIO_KES_API_KEY\n\
+         unset MINIO_KES_SERVER MINIO_KES_API_KEY {certificate_variables}\n\
          export KES_SERVER={servers}\n\
          export KES_CA_FILE={directory}/servers.crt\n\
          export KES_API_KEY=\"$(cat {directory}/admin.apikey)\"\n"
