@@ -388,14 +388,14 @@ async fn one_wrong_clock_neither_delays_nor_misnames_the_files() {
 #[tokio::test]
 async fn a_key_that_was_deleted_before_a_restored_snapshot_is_not_reported_as_lost() {
     let mut site = Site::new(1);
+    // Like a restored state, this one has neither the key nor a record of its deletion.
+    let restored = site.world.borrow().state.clone();
     site.create("deleted");
     site.pass(INTERVAL).await;
     site.apply(Op::DeleteKey {
         name: "deleted".to_owned(),
     });
     site.pass(INTERVAL).await;
-    let mut restored = samples::founded(&site.seals);
-    samples::apply(&mut restored, 99, Op::RaiseLevel { level: supported() });
     site.world.borrow_mut().state = restored;
     site.pass(INTERVAL).await;
     assert_eq!(site.files("lost-keys"), [""; 0].map(PathBuf::from));
