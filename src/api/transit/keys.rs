@@ -56,7 +56,7 @@ pub(super) async fn create(
         ..KeyEdit::default()
     };
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
-    let (name, mut warnings) = (permission.target, Vec::new());
+    let mut warnings = Vec::new();
     match api
         .keys()
         .change(permission, CreateWith(edit, cipher))
@@ -66,7 +66,7 @@ pub(super) async fn create(
             request
                 .common
                 .add_detail("unchanged", Detail::text("the key exists"));
-            warnings.push(format!("key {name} already existed"));
+            warnings.push("the key already existed, and its settings are unchanged".to_owned());
         }
         created => drop(created?),
     }
