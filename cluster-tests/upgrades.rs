@@ -294,6 +294,35 @@ async fn a_held_feature_level_is_raised_only_by_the_upgrade_command() {
     until_level(&cluster, OWN).await;
 }
 
+/// The setting `never` keeps the level at 0 until the restart, as a founder does that fails right after the founding.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_an_upgrade_waits_after_all_founders_have_restarted() {
+    let mut cluster = Cluster::prepare(2);
+    cluster.add_cluster_setting("raise_level_after: never");
+    cluster.start_all();
+    for node in &cluster.nodes {
+        node.until_key_exists("predefined-key").await;
+    }
+    for node in &mut cluster.nodes {
+        node.stop();
+        node.replace_in_config("raise_level_after: never", "raise_level_after: 24h");
+    }
+    cluster.start_all();
+    until_level(&cluster, OWN).await;
+
+    for node in &mut cluster.nodes {
+        set_level(node, NEWER_LEVEL);
+        node.stop();
+    }
+    // The second start reads what the first start of the newer release has stored.
+    cluster.start_all();
+    cluster.nodes.iter_mut().for_each(Node::stop);
+    cluster.start_all();
+    let waits = |status: &Value| status["next_level"]["seconds"].as_u64() > Some(23 * 3600);
+    let status = until_status(&cluster.nodes[0], "waits for a day", waits).await;
+    assert_eq!(status["level"], OWN);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_can_be_reverted_after_a_recovery() {
     let mut cluster = start(2, OWN - 1).await;

@@ -64,7 +64,7 @@ async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
     let opened = task::spawn_blocking(move || {
         let storage = Storage::open(&path, Arc::new(NoopDiskHooks))?;
         super::former_directory::warn_if_present(&path);
-        let level_age = level_age::read(&path, storage.handle.was_used_by_older_release());
+        let level_age = level_age::read(&storage.handle);
         Ok::<_, OpenError>((storage, level_age))
     });
     let opened = opened

@@ -1,37 +1,67 @@
 //! Tracks how long this node has supported its feature level, across restarts. The cluster raises its level only after
 //! a minimum time, see `raft::levels`.
 
-use std::io;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use crate::machine::level::supported;
+use crate::storage::{DirError, StorageHandle, replace_file};
 
 /// File that stores the supported feature level. Its modification time shows when this node first ran a release that
 /// supports the level.
 const FILE: &str = "supports";
 
-/// Returns how long this node has supported its feature level. Returns zero if the file that tracks this is missing or
-/// can't be written, or if the node was downgraded since its last start. Performs blocking I/O.
-pub(super) fn read(data: &Path, was_downgraded: bool) -> Duration {
-    let path = data.join(FILE);
-    read_at(&path, SystemTime::now(), was_downgraded).unwrap_or_else(|error| {
+/// Second line of [`FILE`] while no release with another feature level has used the data directory.
+const SINCE_CREATION: &str = "since this directory was created\n";
+
+/// Facts about the data directory at the start of the node.
+#[derive(Clone, Copy, Default)]
+struct DirectoryState {
+    /// Whether the node has not applied any log entry yet.
+    is_empty: bool,
+    /// Whether an older release has used the directory since the last start of this release.
+    was_downgraded: bool,
+    /// Whether the node took part in founding the cluster, and the members have not changed since.
+    is_initial_member: bool,
+}
+
+/// Returns how long this node has supported its feature level. Performs blocking I/O.
+///
+/// Returns zero if the file that tracks this is missing or can't be written, or if the node was downgraded since its
+/// last start. Returns [`Duration::MAX`] if the node founded the cluster with this feature level, because it then has
+/// no upgrade that could be rolled back.
+pub(super) fn read(storage: &StorageHandle) -> Duration {
+    let path = storage.directory().join(FILE);
+    let directory = DirectoryState {
+        is_empty: storage.applied().load().last_applied.is_none(),
+        was_downgraded: storage.was_used_by_older_release(),
+        is_initial_member: storage.is_initial_member(),
+    };
+    read_at(&path, SystemTime::now(), directory).unwrap_or_else(|error| {
         tracing::warn!(%error, "failed to record when this node first supported its feature level: {}", path.display());
         Duration::ZERO
     })
 }
 
-fn read_at(path: &Path, now: SystemTime, was_downgraded: bool) -> io::Result<Duration> {
-    let own = format!("level {}\n", supported());
-    if let Ok(known) = std::fs::read_to_string(path)
-        && known == own
-        && !was_downgraded
-    {
-        let since = path.metadata()?.modified()?;
-        // A modification time in the future only delays raising the level.
-        return Ok(now.duration_since(since).unwrap_or_default());
+fn read_at(path: &Path, now: SystemTime, directory: DirectoryState) -> Result<Duration, DirError> {
+    let level = format!("level {}\n", supported());
+    let level_since_creation = format!("{level}{SINCE_CREATION}");
+    let stored = std::fs::read_to_string(path).ok();
+    let is_since_creation = stored.as_ref() == Some(&level_since_creation);
+    if (is_since_creation || stored.as_ref() == Some(&level)) && !directory.was_downgraded {
+        if is_since_creation && directory.is_initial_member {
+            return Ok(Duration::MAX);
+        }
+        // An unknown modification time, or one in the future, only delays raising the level.
+        let since = path.metadata().and_then(|file| file.modified());
+        let age = since.ok().and_then(|since| now.duration_since(since).ok());
+        return Ok(age.unwrap_or_default());
     }
-    std::fs::write(path, own)?;
+    let text = match directory.is_empty && (stored.is_none() || is_since_creation) {
+        true => level_since_creation,
+        false => level,
+    };
+    replace_file(path, text.as_bytes())?;
     Ok(Duration::ZERO)
 }
 
@@ -39,20 +69,73 @@ fn read_at(path: &Path, now: SystemTime, was_downgraded: bool) -> io::Result<Dur
 mod tests {
     use super::*;
 
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// The storage can't tell a new database from one that an older release has used.
+    const NEW: DirectoryState = DirectoryState {
+        is_empty: true,
+        was_downgraded: true,
+        is_initial_member: false,
+    };
+    const FOUNDER: DirectoryState = DirectoryState {
+        is_empty: false,
+        was_downgraded: false,
+        is_initial_member: true,
+    };
+    const DOWNGRADED_FOUNDER: DirectoryState = DirectoryState {
+        was_downgraded: true,
+        ..FOUNDER
+    };
+
+    /// Starts a node in each of the states in turn, and returns the age in hours that the last start reports a little
+    /// more than an hour later. `None` stands for [`Duration::MAX`].
+    fn hours_after(path: &Path, starts: &[DirectoryState]) -> Option<u64> {
+        let later = SystemTime::now() + HOUR * 3 / 2;
+        let ages = starts.iter().map(|state| read_at(path, later, *state));
+        let ages: Vec<_> = ages.map(|age| age.expect("an age")).collect();
+        let age = ages.last().filter(|age| **age != Duration::MAX)?;
+        Some(age.as_secs() / HOUR.as_secs())
+    }
+
     #[test]
     fn the_age_grows_until_the_supported_level_changes() {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join(FILE);
-        let later = SystemTime::now() + Duration::from_secs(3600);
-        let age = |path: &Path| read_at(path, later, false).expect("an age").as_secs();
-        assert_eq!(age(&path), 0);
-        assert!(age(&path) >= 3599);
-        assert!(age(&path) >= 3599);
+        let restart = || hours_after(&path, &[FOUNDER]);
+        assert_eq!([restart(), restart(), restart()], [0, 1, 1].map(Some));
         std::fs::write(&path, "level 0\n").expect("written");
-        assert_eq!(age(&path), 0);
-        assert!(age(&path) >= 3599);
-        assert_eq!(read(folder.path(), false).as_secs(), 0);
-        assert_eq!(read_at(&path, later, true).expect("an age"), Duration::ZERO);
-        assert!(read_at(&folder.path().join("none/file"), later, false).is_err());
+        assert_eq!([restart(), restart()], [0, 1].map(Some));
+        assert_eq!(hours_after(&path, &[DOWNGRADED_FOUNDER]), Some(0));
+        let unwritable = folder.path().join("none/file");
+        assert!(read_at(&unwritable, SystemTime::now(), FOUNDER).is_err());
+    }
+
+    #[test]
+    fn only_a_founder_that_never_ran_another_level_has_nothing_to_wait_for() {
+        let joined = DirectoryState::default();
+        for (stored, starts, expected) in [
+            (None, &[NEW, FOUNDER][..], None),
+            (None, &[NEW, NEW, FOUNDER, FOUNDER], None),
+            (None, &[NEW, joined], Some(1)),
+            (None, &[NEW, DOWNGRADED_FOUNDER, FOUNDER], Some(1)),
+            // A database that was rebuilt after an upgrade is empty until the log is applied again.
+            (
+                Some(format!("level {}\n", supported())),
+                &[NEW, FOUNDER],
+                Some(1),
+            ),
+            (
+                Some(format!("level 0\n{SINCE_CREATION}")),
+                &[FOUNDER, FOUNDER],
+                Some(1),
+            ),
+        ] {
+            let folder = tempfile::tempdir().expect("a directory");
+            let path = folder.path().join(FILE);
+            if let Some(stored) = &stored {
+                std::fs::write(&path, stored).expect("written");
+            }
+            assert_eq!(hours_after(&path, starts), expected, "{stored:?}");
+        }
     }
 }

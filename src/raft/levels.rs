@@ -30,7 +30,7 @@ const NEVER: Duration = Duration::from_secs(u64::MAX);
 pub(super) struct LevelSupport {
     /// Highest supported level.
     pub(super) level: Level,
-    /// How long the node has supported this level.
+    /// How long the node has supported this level. Longer than any delay if the node founded the cluster with it.
     pub(super) age: Duration,
     /// The node's `cluster.raise_level_after`, or [`NEVER`]. Zero if the node doesn't report it.
     pub(super) delay: Duration,
@@ -82,9 +82,13 @@ impl FeatureLevelTracker {
 
     /// Returns this node's highest supported feature level, and how long the node has supported it.
     pub(super) fn support(&self) -> LevelSupport {
+        let age = match self.is_new.load(Ordering::Relaxed) {
+            true => Duration::MAX,
+            false => self.age_at_start.saturating_add(self.since.elapsed()),
+        };
         LevelSupport {
             level: supported(),
-            age: self.age_at_start + self.since.elapsed(),
+            age,
             delay: self.after.unwrap_or(NEVER),
         }
     }
@@ -343,6 +347,17 @@ mod tests {
         own.record_founding();
         let immediately = Some(Duration::ZERO);
         assert_eq!(settings.map(with_other), [immediately, immediately, None]);
+    }
+
+    #[test]
+    fn a_restarted_founder_does_not_wait_for_a_founder_that_still_runs() {
+        let restarted = FeatureLevelTracker::new(Duration::MAX, Some(HOUR));
+        let running = FeatureLevelTracker::new(Duration::ZERO, Some(HOUR));
+        running.record_founding();
+        let others = others(&[Some(running.support())]);
+        let delay = restarted.raise_delay(&others);
+        let next = next_level(0, restarted.support(), &others, delay);
+        assert_eq!(next, Some((supported(), None)));
     }
 
     #[test]

@@ -496,7 +496,7 @@ async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn, was_empt
     }
     loop {
         if let Some(id) = handle.with_state(|state| state.cluster_id()) {
-            if was_empty && is_initial_member(&shared.storage) {
+            if was_empty && shared.storage.is_initial_member() {
                 shared.levels.record_founding();
                 tracing::info!(
                     "the id of the new cluster is {id}; set `cluster.id` to it on all nodes, so that they never found \
@@ -518,15 +518,6 @@ async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn, was_empt
         }
         until_view_changes(&shared.view, VIEW_INTERVAL).await;
     }
-}
-
-/// Returns whether this node belongs to the membership of the first log entry, and no later entry has changed the
-/// members.
-fn is_initial_member(storage: &StorageHandle) -> bool {
-    let applied = storage.applied().load();
-    let members = &applied.membership;
-    members.log_id().is_some_and(|log_id| log_id.index == 0)
-        && members.membership().get_node(&storage.node_id()).is_some()
 }
 
 async fn propose_founding(handle: &RaftHandle, found: &FoundingOpFn) {

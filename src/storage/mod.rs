@@ -261,6 +261,15 @@ impl StorageHandle {
         self.was_used_by_older_release
     }
 
+    /// Returns whether this node belongs to the membership of the first log entry, and no later entry that it has
+    /// applied has changed the members.
+    pub fn is_initial_member(&self) -> bool {
+        let applied = self.applied().load();
+        let members = &applied.membership;
+        members.log_id().is_some_and(|log_id| log_id.index == 0)
+            && members.membership().get_node(&self.node_id()).is_some()
+    }
+
     /// Waits until the state that [`Self::applied`] has now would survive a power cut.
     ///
     /// # Errors
