@@ -1,6 +1,6 @@
-//! Injects network and node faults into a three-node cluster under load, with a proxy for each directed pair of nodes.
-//! The clients' history is checked after each round (`harness::history`). The nodes are real processes. Disk faults
-//! and larger clusters are left to the simulation.
+//! Injects network, disk and node faults into a three-node cluster under load, with a proxy for each directed pair of
+//! nodes. The clients' history is checked after each round (`harness::history`). The nodes are real processes. Power
+//! cuts and larger clusters are left to the simulation.
 //!
 //! `KES_FAULT_SEED=n KES_FAULT_ROUNDS=k cargo test --test cluster faults::` replays the rounds of a seed: the same
 //! faults at about the same times. The behavior of the processes is not deterministic.
@@ -60,4 +60,14 @@ async fn the_cluster_survives_a_partial_partition() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_deleted_key_is_not_served_for_longer_than_allowed() {
     scenarios::a_deleted_key_is_not_served_for_longer_than_allowed::<ProcessCluster>().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_with_slow_disks_replaces_its_leader() {
+    scenarios::a_cluster_with_slow_disks_replaces_its_leader::<ProcessCluster>().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_disk_fails_exits_and_catches_up_later() {
+    scenarios::a_leader_whose_disk_fails_exits_and_catches_up_later::<ProcessCluster>().await;
 }

@@ -1,8 +1,9 @@
-//! Faults of nodes and of the network between them.
+//! Faults of nodes, of their disks, and of the network between them.
 
 use std::time::Duration;
 
 use super::test_cluster::TestCluster;
+use crate::harness::faulty_disk::DiskFault;
 use crate::harness::proxy::LinkMode;
 use crate::harness::rng::Rng;
 
@@ -35,15 +36,14 @@ pub(super) enum Fault {
     CutAllLinks(LinkMode),
     /// Makes all links slow or lossy.
     Everywhere(LinkMode),
+    /// Makes the disks of the nodes slow or failing.
+    Disks(Vec<usize>, DiskFault),
 }
 
 impl Fault {
-    /// Picks a random fault. At least half of the time, the victim is the leader.
+    /// Picks a random fault of nodes or of the network.
     pub(super) fn pick_random(rng: &mut Rng, leader: usize, size: usize) -> Self {
-        let victim = match rng.chance(50) {
-            true => leader,
-            false => rng.below(size),
-        };
+        let victim = pick_victim(rng, leader, size);
         let other = (victim + 1 + rng.below(size - 1)) % size;
         let way = *rng.pick(&[
             LinkMode::Drop,
@@ -73,6 +73,15 @@ impl Fault {
                 jitter: JITTER,
             }),
         }
+    }
+
+    /// Picks a random fault of one disk or of all disks.
+    pub(super) fn pick_disk_fault(rng: &mut Rng, leader: usize, size: usize) -> Self {
+        let nodes = match rng.chance(40) {
+            true => (0..size).collect(),
+            false => vec![pick_victim(rng, leader, size)],
+        };
+        Self::Disks(nodes, *rng.pick(&DiskFault::ALL))
     }
 
     /// Injects the fault. Nodes that are down stay down, unless the fault is `Crash`.
@@ -112,6 +121,19 @@ impl Fault {
             }
             Self::OneWay(from, to, way) => network.set(*from, *to, *way),
             Self::CutAllLinks(way) | Self::Everywhere(way) => network.set_all(*way),
+            Self::Disks(nodes, fault) => {
+                for node in nodes {
+                    stage.begin_disk_fault(*node, *fault);
+                }
+            }
         }
+    }
+}
+
+/// Picks a random node. At least half of the time, it is the leader.
+pub(super) fn pick_victim(rng: &mut Rng, leader: usize, size: usize) -> usize {
+    match rng.chance(50) {
+        true => leader,
+        false => rng.below(size),
     }
 }

@@ -10,11 +10,13 @@ use tokio::time::timeout;
 use super::test_cluster::{MembershipCommand, TestCluster};
 use crate::access::OTHER_APIS;
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::faulty_disk::{self, DiskFault};
 use crate::harness::http::ClientSettings;
 use crate::harness::proxy::Network;
 use crate::harness::rng::Rng;
 use crate::harness::server::free_port;
 use crate::harness::volume::DiskCopy;
+use crate::harness::wait::WAIT_TIMEOUT;
 
 /// Timeout for querying the state of a node, which may have to query other nodes first.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,6 +31,16 @@ pub(super) struct ProcessCluster<const FRONTED: bool = false> {
 impl<const FRONTED: bool> ProcessCluster<FRONTED> {
     fn running(&mut self, node: usize) -> Option<&mut Node> {
         Some(&mut self.cluster.nodes[node]).filter(|node| node.is_running())
+    }
+
+    /// Repairs the disks that fail, and kills their nodes, which may have exited already or may be about to.
+    fn repair_failing_disks(&mut self) {
+        for node in &mut self.cluster.nodes {
+            let faults = [DiskFault::FailingFsyncs, DiskFault::FailingWrites];
+            if faults.map(|fault| fault.end(&node.run)).contains(&true) && node.is_running() {
+                node.kill();
+            }
+        }
     }
 
     /// Returns the node's `kes cluster status`, or `Null` if the node doesn't respond.
@@ -51,6 +63,8 @@ impl<const FRONTED: bool> TestCluster for ProcessCluster<FRONTED> {
             true => cluster.mount_directory(),
             false => cluster.append_config_section(OTHER_APIS),
         }
+        let runs: Vec<_> = cluster.nodes.iter().map(|node| &*node.run).collect();
+        faulty_disk::preload_library(&runs);
         cluster.start_all();
         cluster.until_all_ready().await;
         Self {
@@ -87,6 +101,7 @@ impl<const FRONTED: bool> TestCluster for ProcessCluster<FRONTED> {
     }
 
     fn stop(&mut self, node: usize) {
+        self.repair_failing_disks();
         if let Some(node) = self.running(node) {
             // A paused process can't shut down.
             node.server().signal(Signal::CONT);
@@ -100,13 +115,29 @@ impl<const FRONTED: bool> TestCluster for ProcessCluster<FRONTED> {
         }
     }
 
+    fn begin_disk_fault(&mut self, node: usize, fault: DiskFault) {
+        fault.begin(&self.cluster.nodes[node].run);
+    }
+
+    fn wait_for_exit(&mut self, node: usize) -> Option<i32> {
+        let node = &mut self.cluster.nodes[node];
+        let status = node.server().wait_for_exit(WAIT_TIMEOUT);
+        // Mark the node as down, so that no signal is sent to its former process ID.
+        node.kill();
+        status.code()
+    }
+
     fn start_all(&mut self) {
+        self.repair_failing_disks();
         self.cluster.start_all();
     }
 
     fn heal(&mut self) {
+        for node in &self.cluster.nodes {
+            DiskFault::SlowFsyncs.end(&node.run);
+        }
         self.cluster.resume_all();
-        self.cluster.start_all();
+        self.start_all();
     }
 
     async fn until_all_ready(&self) {

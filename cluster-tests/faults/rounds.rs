@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::fault::Fault;
+use super::fault::{Fault, pick_victim};
 use super::mishap::DiskOrMembershipFault;
 use super::operator::RoundStatistics;
 use super::test_cluster::{NODES, TestCluster};
@@ -159,6 +159,14 @@ async fn run_round<S: TestCluster>(
         make_node_need_snapshot(stage, &load, rng, story).await;
     }
     let size = stage.size();
+    if rng.chance(35) {
+        // The disk fault continues during the next fault.
+        let fault = Fault::pick_disk_fault(rng, stage.likely_leader().await, size);
+        let hold = rng.millis(FAULT_DURATION_MILLIS);
+        story.push(format!("{fault:?} from {hold:?} earlier"));
+        fault.inject(stage, rng);
+        pace(hold).await;
+    }
     for _ in 0..1 + rng.below(3) {
         let leader = stage.likely_leader().await;
         let fault = Fault::pick_random(rng, leader, size);
@@ -189,10 +197,7 @@ async fn make_node_need_snapshot(
     story: &mut Vec<String>,
 ) {
     let (leader, size) = (stage.likely_leader().await, stage.size());
-    let victim = match rng.chance(50) {
-        true => leader,
-        false => rng.below(size),
-    };
+    let victim = pick_victim(rng, leader, size);
     let fault = match rng.below(3) {
         0 => Fault::Isolate(victim, LinkMode::Drop),
         1 => Fault::Kill(vec![victim]),

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::test_cluster::{NODES, TestCluster};
 use crate::harness::access::{Access, CallOutcome, Endpoints};
+use crate::harness::faulty_disk::DiskFault;
 use crate::harness::history::{Call, CallResponse};
 use crate::harness::proxy::LinkMode;
 use crate::harness::rng::Rng;
@@ -46,6 +47,19 @@ async fn retry_until_available(
     }
 }
 
+/// Creates the key `name` at `node`, and retries while the node responds with `Unavailable`.
+async fn create_with_retries(stage: &impl TestCluster, node: usize, name: &str) {
+    let created = retry_until_available(stage, node, Call::Create, name).await;
+    // An attempt that timed out may have created the key.
+    assert!(
+        matches!(
+            created,
+            CallOutcome::Answer(CallResponse::Done | CallResponse::Exists)
+        ),
+        "{created:?}"
+    );
+}
+
 fn others(node: usize) -> [usize; 2] {
     [(node + 1) % 3, (node + 2) % 3]
 }
@@ -58,14 +72,7 @@ pub(crate) async fn a_partitioned_leader_does_not_respond_as_leader<S: TestClust
     stage.network().set_both(old, one, LinkMode::Drop);
     stage.network().set_both(old, other, LinkMode::Drop);
     // The other nodes wait for the old leader to time out, and then continue.
-    let created = retry_until_available(&stage, one, Call::Create, "k").await;
-    assert!(
-        matches!(
-            created,
-            CallOutcome::Answer(CallResponse::Done | CallResponse::Exists)
-        ),
-        "{created:?}"
-    );
+    create_with_retries(&stage, one, "k").await;
     let (absent, create) = tokio::join!(
         send_call(&stage, old, Call::Read, "k"),
         send_call(&stage, old, Call::Create, "x")
@@ -142,5 +149,43 @@ pub(crate) async fn a_deleted_key_is_not_served_for_longer_than_allowed<S: TestC
         stage.until_all_ready().await;
         let told = send_call(&stage, victim, Call::Read, &name).await;
         assert_eq!(told, CallOutcome::Answer(CallResponse::Absent));
+    }
+}
+
+/// With the default settings and fsyncs of one second on all disks, the cluster creates keys and elects a new leader.
+pub(crate) async fn a_cluster_with_slow_disks_replaces_its_leader<S: TestCluster>() {
+    let mut stage = S::build(&mut Rng::new(1), NODES, None).await;
+    for node in 0..NODES {
+        stage.begin_disk_fault(node, DiskFault::SlowFsyncs);
+    }
+    let began = Instant::now();
+    create_with_retries(&stage, 0, "before").await;
+    let first_create = began.elapsed();
+    assert!(first_create >= Duration::from_secs(1), "{first_create:?}");
+    let leader = stage.likely_leader().await;
+    stage.kill(leader);
+    let killed = Instant::now();
+    create_with_retries(&stage, others(leader)[0], "after").await;
+    eprintln!(
+        "the first create took {first_create:?}, and the first one after the kill {:?}",
+        killed.elapsed()
+    );
+}
+
+/// A leader whose disk fails exits with code 75. The other nodes continue, and it gets their keys after a restart.
+pub(crate) async fn a_leader_whose_disk_fails_exits_and_catches_up_later<S: TestCluster>() {
+    let mut stage = S::build(&mut Rng::new(1), NODES, None).await;
+    for fault in [DiskFault::FailingFsyncs, DiskFault::FailingWrites] {
+        let (leader, name) = (stage.likely_leader().await, format!("{fault:?}"));
+        let other = others(leader)[0];
+        stage.begin_disk_fault(leader, fault);
+        create_with_retries(&stage, other, &name).await;
+        assert_eq!(stage.wait_for_exit(leader), Some(75), "{fault:?}");
+        stage.heal();
+        stage.until_all_ready().await;
+        assert_eq!(
+            retry_until_available(&stage, leader, Call::Read, &name).await,
+            retry_until_available(&stage, other, Call::Read, &name).await
+        );
     }
 }

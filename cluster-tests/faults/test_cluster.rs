@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::harness::faulty_disk::DiskFault;
 use crate::harness::http::ClientSettings;
 use crate::harness::proxy::Network;
 use crate::harness::rng::Rng;
@@ -54,6 +55,13 @@ pub(crate) trait TestCluster: Sized {
 
     /// Suspends a node until `heal` is called.
     fn pause(&mut self, node: usize);
+
+    /// Gives a node's disk a fault. Slow fsyncs last until `heal` is called. A disk that fails is repaired, and its node
+    /// killed, before any node is stopped or started.
+    fn begin_disk_fault(&mut self, node: usize, fault: DiskFault);
+
+    /// Waits until a node exits by itself, and returns its exit code. `None` means that a signal ended it.
+    fn wait_for_exit(&mut self, node: usize) -> Option<i32>;
 
     /// Starts all nodes that are down.
     fn start_all(&mut self);

@@ -158,7 +158,11 @@ impl Node {
     #[track_caller]
     pub(crate) fn assert_no_panic(&mut self) {
         let stderr = self.server().stderr();
-        assert!(!stderr.contains("panicked at"), "{}: {stderr}", self.name);
+        // sled panics if the fsync fails while it closes the database. The server catches that panic.
+        let has_failed = stderr.contains("storage failure; shutting down this node");
+        let is_expected = |line: &str| has_failed && line.contains("/src/pagecache/logger.rs:");
+        let mut panics = stderr.lines().filter(|line| line.contains("panicked at"));
+        assert!(panics.all(is_expected), "{}: {stderr}", self.name);
     }
 
     pub(crate) fn is_running(&self) -> bool {

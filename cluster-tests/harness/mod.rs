@@ -10,6 +10,7 @@ pub(crate) mod documented;
 #[expect(dead_code, reason = "the unit tests use more of it")]
 #[path = "../../src/keystore/fakes/mod.rs"]
 pub(crate) mod fakes;
+pub(crate) mod faulty_disk;
 pub(crate) mod files;
 pub(crate) mod frames;
 pub(crate) mod history;
