@@ -108,14 +108,23 @@ fn idle(cluster: &mut Cluster, rng: &mut Rng) {
     }
 }
 
-/// Cuts random links in both directions, but leaves a majority whose nodes all reach each other. The cluster must keep
+/// Cuts links in both directions, but leaves a majority whose nodes all reach each other. The cluster must keep
 /// accepting changes without waiting for the partition to end.
-fn connected_majority(cluster: &mut Cluster, first: usize, rng: &mut Rng) {
+///
+/// Half of the time, random links are cut. Otherwise the leader is outside of the majority and reaches only one of its
+/// nodes, which votes for no other candidate until the leader steps down.
+fn connected_majority(cluster: &mut Cluster, random_node: usize, rng: &mut Rng) {
     let nodes = cluster.nodes.len();
-    let is_in_majority = |node: usize| (node + first) % nodes <= nodes / 2;
+    let excluded_leader = cluster.leader().filter(|_| rng.chance(50));
+    let first = excluded_leader.map_or(random_node, |leader| (leader + 1) % nodes);
+    let is_in_majority = |node: usize| (node + nodes - first) % nodes <= nodes / 2;
     let pairs = (0..nodes).flat_map(|one| (0..one).map(move |other| (one, other)));
     let pairs = pairs.filter(|(one, other)| !(is_in_majority(*one) && is_in_majority(*other)));
-    let cut: Vec<(usize, usize)> = pairs.filter(|_| rng.chance(60)).collect();
+    let is_cut = |pair: &(usize, usize)| match excluded_leader {
+        Some(leader) => *pair != (leader.max(first), leader.min(first)),
+        None => rng.chance(60),
+    };
+    let cut: Vec<(usize, usize)> = pairs.filter(is_cut).collect();
     trace::event(format_args!("cut links: {cut:?}"));
     network::partition(|from, to| cut.contains(&(from.max(to), from.min(to))));
     cluster.run_for(rng.within(0..5 * SECOND));
