@@ -9,12 +9,12 @@ use crate::shrink::explain;
 /// Seeds that have found faults of the product.
 const PAST_FAILURES: &[(&str, u64)] = &[
     ("no_task_spins_after_a_stop_or_during_a_snapshot", 0),
-    ("a_restarted_follower_serves_no_deleted_key", 1),
-    ("a_restarted_leader_serves_no_deleted_key", 5),
+    ("a_restarted_follower_serves_no_deleted_key", 4),
+    ("a_restarted_leader_serves_no_deleted_key", 796),
     ("a_removed_leader_rejects_membership_changes", 27),
     ("a_higher_vote_does_not_stop_a_leader", 103),
     ("a_snapshot_does_not_shorten_a_pending_purge", 137),
-    ("a_half_removed_leader_rejects_membership_changes", 23),
+    ("a_half_removed_leader_rejects_membership_changes", 55),
     ("a_late_copy_of_a_rejected_request_has_no_effect", 285),
     (
         "a_node_that_is_paused_at_its_start_serves_no_deleted_key",
