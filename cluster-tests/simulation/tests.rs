@@ -6,7 +6,7 @@ use crate::harness::rng::Rng;
 use crate::launch::Run;
 use crate::shrink::explain;
 
-/// Seeds that have found faults of the product.
+/// Seeds that have found faults of the product or of the simulation.
 const PAST_FAILURES: &[(&str, u64)] = &[
     ("no_task_spins_after_a_stop_or_during_a_snapshot", 0),
     ("a_restarted_follower_serves_no_deleted_key", 4),
@@ -22,6 +22,7 @@ const PAST_FAILURES: &[(&str, u64)] = &[
     ),
     ("a_node_does_not_trust_its_first_message", 9583),
     ("a_new_leader_does_not_resend_committed_entries", 10747),
+    ("the_operator_notices_a_late_removal", 20317),
 ];
 
 pub(crate) fn all() -> Vec<Trial> {

@@ -92,6 +92,9 @@ impl Operator {
     /// former root keys from the configurations.
     pub(super) fn finish_root_key_rotation(&self, cluster: &mut Cluster) {
         repeat(cluster, PROCEDURE_LIMIT, |cluster| {
+            // The leader may still complete a removal whose client has lost its connection. The removed node then
+            // receives no more entries, and never cleans its disk.
+            self.restore_members(cluster);
             if !self.is_rotation_finished(cluster) {
                 let at = cluster.leader().ok_or("there is no leader")?;
                 let rotated = cluster.call(at, PROCEDURE_LIMIT, async |server| {
