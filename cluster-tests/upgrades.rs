@@ -294,7 +294,8 @@ async fn a_held_feature_level_is_raised_only_by_the_upgrade_command() {
     until_level(&cluster, OWN).await;
 }
 
-/// The setting `never` keeps the level at 0 until the restart, as a founder does that fails right after the founding.
+/// A new cluster raises its feature level immediately, even if all founders have restarted. An upgraded cluster waits.
+/// The test uses `raise_level_after: never` to keep the level at 0 until the restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_an_upgrade_waits_after_all_founders_have_restarted() {
     let mut cluster = Cluster::prepare(2);

@@ -160,7 +160,7 @@ async fn run_round<S: TestCluster>(
     }
     let size = stage.size();
     if rng.chance(35) {
-        // The disk fault continues during the next fault.
+        // Leave the disk fault active, so that it overlaps with the first node or network fault.
         let fault = Fault::pick_disk_fault(rng, stage.likely_leader().await, size);
         let hold = rng.millis(FAULT_DURATION_MILLIS);
         story.push(format!("{fault:?} from {hold:?} earlier"));

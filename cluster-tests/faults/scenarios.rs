@@ -172,7 +172,8 @@ pub(crate) async fn a_cluster_with_slow_disks_replaces_its_leader<S: TestCluster
     );
 }
 
-/// A leader whose disk fails exits with code 75. The other nodes continue, and it gets their keys after a restart.
+/// A leader whose disk fails exits with code 75. The other nodes continue, and the former leader receives their
+/// new keys after its restart.
 pub(crate) async fn a_leader_whose_disk_fails_exits_and_catches_up_later<S: TestCluster>() {
     let mut stage = S::build(&mut Rng::new(1), NODES, None).await;
     for fault in [DiskFault::FailingFsyncs, DiskFault::FailingWrites] {
