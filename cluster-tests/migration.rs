@@ -114,8 +114,8 @@ impl Load {
     /// node to see the latest change.
     pub(crate) async fn until_more_client_rounds(&self) {
         let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
-        for rounds in &self.rounds {
-            let until = rounds.load(Ordering::Relaxed) + 7;
+        let target = |rounds: &AtomicUsize| rounds.load(Ordering::Relaxed) + 7;
+        for (rounds, until) in self.rounds.iter().zip(self.rounds.each_ref().map(target)) {
             while rounds.load(Ordering::Relaxed) < until {
                 assert!(Instant::now() < deadline, "a client is not served");
                 pace(Duration::from_millis(20)).await;

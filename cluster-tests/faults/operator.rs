@@ -150,7 +150,7 @@ impl<S: TestCluster> OperatedCluster<S> {
             // Replacing a node while a node with newer data refuses to serve would lose the quorum.
             let newest = complaints.iter().find(|(node, _)| !suspects.contains(node));
             if let Some((node, complaint)) = newest
-                && began.elapsed() > WAIT_TIMEOUT
+                && (self.stage.rejects_leader(*node) || began.elapsed() > WAIT_TIMEOUT)
                 && let Some(explanation) = self.stage.logged_explanation(*node)
             {
                 eprintln!("node {node} refuses: {complaint}; {explanation}");

@@ -221,6 +221,15 @@ impl<const FRONTED: bool> TestCluster for ProcessCluster<FRONTED> {
         said.next_back()
     }
 
+    fn rejects_leader(&mut self, node: usize) -> bool {
+        let node = &mut self.cluster.nodes[node];
+        if !node.is_running() {
+            return false;
+        }
+        let log = node.server().stderr();
+        log.rfind("this node rejects the leader") > log.rfind("this node follows a leader again")
+    }
+
     async fn send_membership_command(
         &self,
         node: usize,

@@ -96,6 +96,9 @@ pub(crate) trait TestCluster: Sized {
     /// reported.
     fn logged_explanation(&mut self, node: usize) -> Option<String>;
 
+    /// Returns whether a running node rejects its leader because their logs diverge. Such a node needs an operator.
+    fn rejects_leader(&mut self, node: usize) -> bool;
+
     /// Sends a membership command to `node`.
     async fn send_membership_command(
         &self,
