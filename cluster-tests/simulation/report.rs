@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::Write as _;
 
 use serde::{Deserialize, Serialize};
 
@@ -55,7 +56,9 @@ pub(crate) fn finish(violation: Option<(Invariant, String)>) -> ! {
             last_events,
         }),
     };
-    println!("{}", serde_json::to_string(&report).expect("JSON"));
+    let report = serde_json::to_string(&report).expect("JSON");
+    // Ignore the error: the search that started this run was interrupted.
+    let _ = writeln!(std::io::stdout(), "{report}");
     // Skip the destructors, because the run may end in the middle of a step.
     c_library::exit_at_once()
 }

@@ -14,18 +14,14 @@ use bincode::config::standard;
 use keswick::internals::{
     Database, DbError, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange,
 };
-use serde::{Deserialize, Serialize};
 
 use super::disk;
 use super::timeline::{self, ProcessId};
 
-/// One atomic change in the data file.
-#[derive(Serialize, Deserialize)]
-enum Record {
-    /// Changes the named tree, and creates it if necessary.
-    Change(String, Vec<TreeChange>),
-    DropTree(String),
-}
+/// One atomic change in the data file: the name of a tree, and its changes or `None` to drop the tree.
+///
+/// bincode encodes this tuple without serde, which would copy keys and values byte by byte.
+type Record = (String, Option<Vec<TreeChange>>);
 
 /// The engine of one process.
 pub(super) struct JournalEngine(pub(super) ProcessId);
@@ -64,9 +60,7 @@ impl Engine for JournalEngine {
             trees: BTreeMap::new(),
         };
         let mut offset = 0;
-        while let Ok((record, bytes)) =
-            bincode::serde::decode_from_slice(&content[offset..], standard())
-        {
+        while let Ok((record, bytes)) = bincode::decode_from_slice(&content[offset..], standard()) {
             journal.apply(record);
             offset += bytes;
         }
@@ -84,8 +78,7 @@ impl Engine for JournalEngine {
 
 impl Journal {
     fn write(&mut self, record: Record) {
-        bincode::serde::encode_into_std_write(&record, &mut self.buffer, standard())
-            .expect("a record");
+        bincode::encode_into_std_write(&record, &mut self.buffer, standard()).expect("a record");
         self.apply(record);
         // Flush at random moments, as sled's background thread does.
         if disk::with(self.process.node, |disk| disk.rng.chance(20)) {
@@ -95,7 +88,7 @@ impl Journal {
 
     fn apply(&mut self, record: Record) {
         match record {
-            Record::Change(name, changes) => {
+            (name, Some(changes)) => {
                 let tree = self.trees.entry(name).or_default();
                 for (key, value) in changes {
                     match value {
@@ -104,7 +97,7 @@ impl Journal {
                     };
                 }
             }
-            Record::DropTree(name) => drop(self.trees.remove(&name)),
+            (name, None) => drop(self.trees.remove(&name)),
         }
     }
 
@@ -132,7 +125,7 @@ impl Database for JournalDatabase {
     fn open_tree(&self, name: &str) -> Result<Arc<dyn Tree>, DbError> {
         let (mut journal, name) = (self.journal(), name.to_owned());
         if !journal.trees.contains_key(&name) {
-            journal.write(Record::Change(name.clone(), Vec::new()));
+            journal.write((name.clone(), Some(Vec::new())));
         }
         Ok(Arc::new(JournalTree {
             database: self.clone(),
@@ -141,7 +134,7 @@ impl Database for JournalDatabase {
     }
 
     fn drop_tree(&self, name: &str) -> Result<(), DbError> {
-        self.journal().write(Record::DropTree(name.to_owned()));
+        self.journal().write((name.to_owned(), None));
         Ok(())
     }
 
@@ -193,7 +186,7 @@ impl Tree for JournalTree {
         self.read(|_| ())?;
         self.database
             .journal()
-            .write(Record::Change(self.name.clone(), changes));
+            .write((self.name.clone(), Some(changes)));
         Ok(())
     }
 }
