@@ -63,6 +63,7 @@ pub mod internals {
     pub use crate::base::clock::{Clock, Timestamp};
     pub use crate::base::exit::ActorExitGuard;
     pub use crate::base::identity::Identity;
+    pub use crate::base::limits::SNAPSHOT_LOG_KEPT;
     pub use crate::base::name::KeyName;
     pub use crate::base::phase::Phase;
     pub use crate::base::published::Published;

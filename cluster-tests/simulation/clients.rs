@@ -24,7 +24,7 @@ const CHANGES_PER_NAME: usize = 6;
 
 /// Time by which a stale read may exceed `cluster.stale_reads`. A leader without a majority keeps its followers up to
 /// date until it steps down.
-const STALE_READS_MARGIN: Millis = 4 * SECOND;
+pub(crate) const STALE_READS_MARGIN: Millis = 4 * SECOND;
 
 /// Number of history timestamps per millisecond. Within a millisecond, all requests come before all responses.
 const TICKS_PER_MILLI: u128 = 1_000_000;
@@ -140,15 +140,20 @@ impl Clients {
         self.send(node, call, name);
     }
 
-    /// Deletes an older key at `node`. The other nodes have known that key for a while, and it is not created again.
-    pub(crate) fn delete_old_key(&mut self, node: &Node) {
-        let Some(server) = node.server() else { return };
+    /// Returns the oldest key at `node` that random requests no longer change, or `None` if there is no such key.
+    pub(crate) fn old_key(&self, node: &Node) -> Option<usize> {
+        let server = node.server()?;
         let exists = |name: &usize| {
             server
                 .raft
                 .with_state(|state| state.key(&key_name(*name)).is_some())
         };
-        if let Some(name) = (0..self.names() - 2).find(exists) {
+        (0..self.names() - 2).find(exists)
+    }
+
+    /// Deletes an older key at `node`. The other nodes have known that key for a while, and it is not created again.
+    pub(crate) fn delete_old_key(&mut self, node: &Node) {
+        if let Some(name) = self.old_key(node) {
             self.old_deleted = name;
             self.send(node, Call::Delete, name);
         }

@@ -191,7 +191,8 @@ fn degrade_links(cluster: &mut Cluster, node: usize, duration: Millis, rng: &mut
     cluster.later(duration, move |_| network::set_quality(&usual, is_affected));
 }
 
-fn break_disk(
+/// Applies `change` to the faults of the disk of `node`, and repairs the disk after `duration`.
+pub(crate) fn break_disk(
     cluster: &mut Cluster,
     node: usize,
     duration: Millis,

@@ -30,6 +30,7 @@ mod search;
 mod shrink;
 mod slow_cluster;
 mod tests;
+mod timed_faults;
 mod trace;
 mod world;
 

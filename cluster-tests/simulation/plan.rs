@@ -73,6 +73,11 @@ pub(crate) enum Scenario {
     InterruptedJoin,
     InterruptedRemoval,
     SlowCluster,
+    PowerCutAfterDeletion,
+    PauseBeforeFirstMessage,
+    LateCopiesOfRejectedRequests,
+    SnapshotsDuringPendingPurge,
+    LaggingMemberWithHigherVote,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -137,6 +142,11 @@ const SCENARIOS: &[Scenario] = &[
     Scenario::InterruptedRemoval,
     Scenario::SlowCluster,
     Scenario::SlowCluster,
+    Scenario::PowerCutAfterDeletion,
+    Scenario::PauseBeforeFirstMessage,
+    Scenario::LateCopiesOfRejectedRequests,
+    Scenario::SnapshotsDuringPendingPurge,
+    Scenario::LaggingMemberWithHigherVote,
 ];
 
 impl Plan {
@@ -159,7 +169,7 @@ impl Plan {
             }
         }
         let steps = (0..rng.within(30..70)).map(|_| {
-            let kind = match rng.chance(7) {
+            let kind = match rng.chance(10) {
                 true => StepKind::Scenario(*rng.pick(SCENARIOS)),
                 false => StepKind::Fault(*rng.pick(&faults)),
             };

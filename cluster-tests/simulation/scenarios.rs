@@ -21,7 +21,7 @@ use crate::report::fail;
 use crate::world::files::DiskImage;
 use crate::world::timeline::{Millis, SECOND, now};
 use crate::world::{disk, grpc, network};
-use crate::{slow_cluster, trace};
+use crate::{slow_cluster, timed_faults, trace};
 
 /// Time within which one step of a scenario must complete.
 pub(crate) const STEP_LIMIT: Millis = 30 * SECOND;
@@ -44,6 +44,17 @@ pub(crate) fn play(cluster: &mut Cluster, operator: &Operator, scenario: Scenari
         Scenario::InterruptedJoin => interrupted_join(cluster, operator, node, rng),
         Scenario::InterruptedRemoval => interrupted_removal(cluster, operator, node, rng),
         Scenario::SlowCluster => slow_cluster::play(cluster, rng),
+        Scenario::PowerCutAfterDeletion => timed_faults::power_cut_after_deletion(cluster, rng),
+        Scenario::PauseBeforeFirstMessage => timed_faults::pause_before_first_message(cluster, rng),
+        Scenario::LateCopiesOfRejectedRequests => {
+            timed_faults::late_copies_of_rejected_requests(cluster, rng);
+        }
+        Scenario::SnapshotsDuringPendingPurge => {
+            timed_faults::snapshots_during_pending_purge(cluster, rng);
+        }
+        Scenario::LaggingMemberWithHigherVote => {
+            timed_faults::lagging_member_with_higher_vote(cluster, rng);
+        }
     }
     cluster.clients.interval = Some(cluster.setup.request_interval);
 }

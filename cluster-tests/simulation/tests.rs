@@ -6,23 +6,25 @@ use crate::harness::rng::Rng;
 use crate::launch::Run;
 use crate::shrink::explain;
 
-/// Seeds that have found faults of the product or of the simulation.
+/// Seeds that fail if a fault returns that the simulation has found. The comments name the faults in
+/// `scripts/simulation/planted.toml`, and `plant.py` prints their current seeds.
 const PAST_FAILURES: &[(&str, u64)] = &[
-    ("no_task_spins_after_a_stop_or_during_a_snapshot", 0),
-    ("a_restarted_follower_serves_no_deleted_key", 4),
-    ("a_restarted_leader_serves_no_deleted_key", 796),
-    ("a_removed_leader_rejects_membership_changes", 27),
-    ("a_higher_vote_does_not_stop_a_leader", 103),
-    ("a_snapshot_does_not_shorten_a_pending_purge", 137),
-    ("a_half_removed_leader_rejects_membership_changes", 55),
-    ("a_late_copy_of_a_rejected_request_has_no_effect", 285),
-    (
-        "a_node_that_is_paused_at_its_start_serves_no_deleted_key",
-        789,
-    ),
-    ("a_node_does_not_trust_its_first_message", 9583),
-    ("a_new_leader_does_not_resend_committed_entries", 10747),
-    ("the_operator_notices_a_late_removal", 20317),
+    // cleanup-spins-during-snapshot, follower-of-new-leader-is-up-to-date
+    ("no_cleanup_spins_and_no_follower_trusts_a_new_leader", 0),
+    // retries-spin-after-stop
+    ("no_retry_spins_after_a_stop", 1),
+    // new-leader-is-up-to-date, first-message-is-trusted
+    ("a_restarted_node_serves_no_deleted_key", 3),
+    // purge-ignores-members
+    ("a_member_that_is_cut_off_serves_no_purged_key", 5),
+    // snapshot-shortens-pending-purge
+    ("a_snapshot_does_not_shorten_a_pending_purge", 6),
+    // rejected-request-takes-effect
+    ("a_late_copy_of_a_rejected_request_has_no_effect", 7),
+    // half-removed-leader-changes-members
+    ("a_half_removed_leader_rejects_membership_changes", 46),
+    // higher-vote-before-snapshot
+    ("a_higher_vote_does_not_stop_a_leader", 47),
 ];
 
 pub(crate) fn all() -> Vec<Trial> {

@@ -38,6 +38,9 @@ def edited_files(faults: list[Fault], openraft: Path) -> dict[str, str]:
         return (ROOT / name if inside == name else openraft / inside).read_text()
 
     files = {name: read(name) + SWITCH for name in ("src/lib.rs", "openraft/src/lib.rs")}
+    # Leave out the program, so that the compiler only optimizes the code that the simulation calls.
+    files["src/lib.rs"] = "#![allow(unused)]\n" + files["src/lib.rs"].replace("pub use cli::run;", "")
+    files["src/main.rs"] = "fn main() {}\n"
     for fault in faults:
         for edit in fault["edits"]:
             text = files.get(edit["file"]) or read(edit["file"])
@@ -83,12 +86,12 @@ def simulate(copy: Path, fault: str, *arguments: str) -> subprocess.CompletedPro
     return subprocess.run(command, env=environment, check=False, capture_output=True, text=True)
 
 
-def search(copy: Path, fault: str, seeds: int) -> tuple[bool, str]:
+def search(copy: Path, fault: str) -> tuple[bool, str]:
     """Returns whether a seed fails with `fault` but passes without it, and a description of the result."""
-    searched = simulate(copy, fault, "search", f"--count={seeds}", "--on-failure=stop")
+    searched = simulate(copy, fault, "search", f"--count={SEEDS}", "--on-failure=stop")
     failures = re.findall(r"^seed (\d+) violates (\w+)", searched.stderr, re.MULTILINE)
     if not failures:
-        return False, f"not found within {seeds} seeds" if searched.returncode == 0 else searched.stderr
+        return False, f"not found within {SEEDS} seeds" if searched.returncode == 0 else searched.stderr
     seed, invariant = min(failures, key=lambda failure: int(failure[0]))
     if simulate(copy, "", "search", f"--from={seed}", "--count=1", "--on-failure=stop").returncode != 0:
         return False, f"seed {seed} fails even without the fault"
@@ -116,7 +119,7 @@ def main() -> int:
         sys.exit(built.stderr)
     are_all_found = True
     for name in arguments.names or names:
-        is_found, result = search(copy, name, faults[names.index(name)].get("seeds", SEEDS))
+        is_found, result = search(copy, name)
         are_all_found &= is_found
         print(f"{name}: {result}", flush=True)
     return 0 if are_all_found else 1

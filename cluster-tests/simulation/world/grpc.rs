@@ -86,6 +86,14 @@ pub(crate) fn set_silent(node: usize, is_silent: bool) {
     with_host(node, |host| host.is_silent = is_silent);
 }
 
+/// Returns whether the node `server` has accepted a connection from the node `client`.
+pub(crate) fn is_connected(client: usize, server: usize) -> bool {
+    with_host(server, |host| {
+        let mut sessions = host.accepted.iter().filter_map(Weak::upgrade);
+        sessions.any(|session| session.client.node == client)
+    })
+}
+
 /// Closes the cluster port of `node`. Its clients learn of that at once, unless the machine is silent.
 pub(crate) fn close_port(node: usize) {
     let (port, accepted, is_silent) = with_host(node, |host| {
