@@ -25,6 +25,10 @@ const PAST_FAILURES: &[(&str, u64)] = &[
     ("a_half_removed_leader_rejects_membership_changes", 46),
     // higher-vote-before-snapshot
     ("a_higher_vote_does_not_stop_a_leader", 47),
+    // These seeds have found faults of the simulated operator, which are not planted.
+    ("the_operator_waits_for_a_forwarded_removal", 2052),
+    ("the_operator_waits_for_a_purge", 4744),
+    ("the_operator_upgrades_a_node_before_adding_it", 6903),
 ];
 
 pub(crate) fn all() -> Vec<Trial> {

@@ -76,6 +76,8 @@ impl Operator {
         node: usize,
         as_voter: bool,
     ) -> Result<(), String> {
+        // The cluster may have raised its feature level since the last node with the old release was removed.
+        releases::upgrade_outdated_nodes(cluster);
         let at = cluster.leader().ok_or("there is no leader")?;
         let view = cluster.nodes[at].server().expect("a leader").raft.view();
         let server = cluster.nodes[node]

@@ -14,8 +14,8 @@ use crate::cluster::Cluster;
 use crate::invariants::Invariant;
 use crate::report::fail;
 use crate::trace;
-use crate::world::network;
 use crate::world::timeline::{Millis, SECOND, now};
+use crate::world::{grpc, network};
 
 /// Time after the end of all faults within which every member must serve. A stalled fsync takes up to half of it.
 const RECOVERY_LIMIT: Millis = 30 * SECOND;
@@ -31,7 +31,7 @@ pub(crate) struct Operator {
     root_key: u8,
     /// Ciphertexts that no clean disk may have: those of purged keys, and those that a former root key decrypts.
     old_records: Rc<RefCell<Vec<Vec<u8>>>>,
-    /// Each membership command that is in progress holds a clone of this token.
+    /// Each membership command or purge that is in progress holds a clone of this token.
     command_token: Rc<()>,
 }
 
@@ -49,20 +49,22 @@ impl Operator {
     pub(crate) fn restore_health(&self, cluster: &mut Cluster) {
         cluster.end_faults();
         expect_service(cluster);
-        self.wait_for_membership_commands(cluster);
+        self.wait_for_commands(cluster);
         self.restore_members(cluster);
         self.finish_root_key_rotation(cluster);
         expect_service(cluster);
     }
 
-    /// Waits until no earlier command, and no late copy of one, can change the members.
-    fn wait_for_membership_commands(&self, cluster: &mut Cluster) {
+    /// Waits until no earlier command, and no late copy of one, can change the members or purge a key. A purge makes
+    /// all nodes clean their disks, for which the leader transfers leadership.
+    fn wait_for_commands(&self, cluster: &mut Cluster) {
         repeat(cluster, PROCEDURE_LIMIT, |_| {
-            let is_quiet =
-                Rc::strong_count(&self.command_token) == 1 && !network::has_late_messages(SECOND);
+            let is_quiet = Rc::strong_count(&self.command_token) == 1
+                && !grpc::has_membership_calls()
+                && !network::has_late_messages(SECOND);
             is_quiet
                 .then_some(())
-                .ok_or_else(|| "a membership command is still in progress".to_owned())
+                .ok_or_else(|| "a command of the operator is still in progress".to_owned())
         });
     }
 }

@@ -79,12 +79,14 @@ impl Operator {
             ciphertexts(&deleted.key).collect::<Vec<_>>(),
             Rc::clone(&self.old_records),
         );
+        let token = Rc::clone(&self.command_token);
         cluster.request(at, async move |server| {
             let purged = server.store.change(&command).await;
             log_result("purge a key", &purged);
             if purged.is_ok() {
                 old_records.borrow_mut().extend(records);
             }
+            drop(token);
         });
     }
 

@@ -33,6 +33,9 @@ const KEEP_ALIVE_TIMEOUT: Millis = 3 * SECOND;
 /// Assumed size of a response or a handshake message.
 const SMALL_MESSAGE_BYTES: usize = 100;
 
+/// The gRPC methods by which a node asks the leader to change the members.
+const MEMBERSHIP_METHODS: [&str; 3] = ["Admit", "Promote", "Remove"];
+
 /// The cluster port of a process.
 #[derive(Clone)]
 struct Port {
@@ -63,6 +66,8 @@ struct Session {
 
 thread_local! {
     static HOSTS: RefCell<BTreeMap<usize, Host>> = RefCell::default();
+    /// Each call of [`MEMBERSHIP_METHODS`] holds a clone of this token while a node handles it.
+    static MEMBERSHIP_CALL_TOKEN: Rc<()> = Rc::default();
 }
 
 fn with_host<T>(node: usize, work: impl FnOnce(&mut Host) -> T) -> T {
@@ -92,6 +97,11 @@ pub(crate) fn is_connected(client: usize, server: usize) -> bool {
         let mut sessions = host.accepted.iter().filter_map(Weak::upgrade);
         sessions.any(|session| session.client.node == client)
     })
+}
+
+/// Returns whether any node is handling a call that changes the members. The caller may have exited in the meantime.
+pub(crate) fn has_membership_calls() -> bool {
+    MEMBERSHIP_CALL_TOKEN.with(Rc::strong_count) > 1
 }
 
 /// Closes the cluster port of `node`. Its clients learn of that at once, unless the machine is silent.
@@ -270,6 +280,10 @@ impl Session {
         request: Request<Bytes>,
         reply: oneshot::Sender<Response<Body>>,
     ) {
+        let method = request.uri().path().rsplit('/').next();
+        let _token = method
+            .filter(|method| MEMBERSHIP_METHODS.contains(method))
+            .map(|_| MEMBERSHIP_CALL_TOKEN.with(Rc::clone));
         let timeout = grpc_timeout(request.headers());
         let mut request = request.map(|body| Body::new(Full::new(body)));
         request.extensions_mut().insert(self.caller);
