@@ -7,6 +7,7 @@ mod elections;
 mod faults;
 pub(in crate::raft) mod harness;
 mod key_shares;
+mod new_leader;
 mod nodes;
 mod restart;
 mod root_key_proofs;
