@@ -11,15 +11,16 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::migration_load::MigrationLoad;
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
-use crate::migration::{Load, MigrationBlocker, stored_key_names};
+use crate::migration::{MigrationBlocker, stored_key_names};
 
 /// A server that migrates its keys, and clients that use the keys continuously.
 pub(crate) struct StandaloneMigration {
     run: Arc<TestDirectory>,
     pub(crate) server: Server,
-    load: Arc<Load>,
+    load: Arc<MigrationLoad>,
     clients: JoinSet<()>,
 }
 
@@ -41,7 +42,7 @@ impl StandaloneMigration {
     /// Starts a server with `keystore`, creates some keys and starts the clients.
     pub(crate) async fn start(run: &Arc<TestDirectory>, keystore: &str) -> Self {
         let server = Server::with_config(run, "server.yml", &configuration(keystore, None));
-        let load = Arc::new(Load::default());
+        let load = Arc::new(MigrationLoad::default());
         let dials = [ClientSettings::named(server.port, "admin")];
         load.prepare(&dials).await;
         let clients = load.start(&dials);

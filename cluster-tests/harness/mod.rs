@@ -22,6 +22,7 @@ pub(crate) mod key_group;
 #[path = "../../src/cluster/in_memory/tests/model.rs"]
 pub(crate) mod key_model;
 pub(crate) mod load;
+pub(crate) mod migration_load;
 pub(crate) mod moto;
 pub(crate) mod mount;
 pub(crate) mod otlp;
