@@ -6,7 +6,7 @@ use crate::harness::rng::Rng;
 use crate::launch::Run;
 use crate::shrink::explain;
 
-/// Seeds that fail if a fault returns that the simulation has found. The comments name the faults in
+/// Regression tests: each seed fails if a past fault is reintroduced. The comments name the faults in
 /// `scripts/simulation/planted.toml`, and `plant.py` prints their current seeds.
 const PAST_FAILURES: &[(&str, u64)] = &[
     // cleanup-spins-during-snapshot, follower-of-new-leader-is-up-to-date
