@@ -207,15 +207,10 @@ async fn a_leader_brings_a_majority_of_old_disks_up_to_date() {
     create(&cluster.nodes[others[1]], &names("after", 3)).await;
 }
 
-fn refuses_its_leader(node: &mut Node) -> bool {
-    let told = node.server().stderr();
-    told.contains("this node rejects the leader")
-}
-
 /// Waits until the node logs that it rejects its leader, and checks that it serves nothing.
 async fn assert_refuses(node: &mut Node, names: &[String]) {
     wait_for("a refusal", WAIT_TIMEOUT, || {
-        refuses_its_leader(node).then_some(())
+        node.rejects_leader().then_some(())
     });
     for name in names {
         let (status, _) = hmac(node, name).await;
@@ -328,7 +323,7 @@ async fn a_node_that_refuses_its_leader_serves_nothing_of_a_shared_keystore_eith
     node.start();
     // Until the node hears from the leader, it may read and cache keys from the keystore.
     let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !refuses_its_leader(node) {
+    while !node.rejects_leader() {
         assert!(Instant::now() < deadline, "no refusal");
         hmac(node, &keys[0]).await;
     }

@@ -223,11 +223,7 @@ impl<const FRONTED: bool> TestCluster for ProcessCluster<FRONTED> {
 
     fn rejects_leader(&mut self, node: usize) -> bool {
         let node = &mut self.cluster.nodes[node];
-        if !node.is_running() {
-            return false;
-        }
-        let log = node.server().stderr();
-        log.rfind("this node rejects the leader") > log.rfind("this node follows a leader again")
+        node.is_running() && node.rejects_leader()
     }
 
     async fn send_membership_command(

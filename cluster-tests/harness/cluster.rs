@@ -169,6 +169,12 @@ impl Node {
         self.server.is_some()
     }
 
+    /// Returns whether the node has logged that it rejects its leader, and has not followed a leader since.
+    pub(crate) fn rejects_leader(&mut self) -> bool {
+        let log = self.server().stderr();
+        log.rfind("this node rejects the leader") > log.rfind("this node follows a leader again")
+    }
+
     /// Returns the settings for connecting as the admin over HTTP/1.1.
     pub(crate) fn dial(&self) -> ClientSettings {
         ClientSettings::named(self.port, "admin")
