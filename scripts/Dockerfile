@@ -27,8 +27,8 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 RUN ldd /image/usr/bin/kes | grep -o '/[^ ]*' | xargs cp --dereference --parents -t /image \
     && cp /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/
 
-# The step that makes the secrets of docker-compose.yml; it needs a shell. A volume takes owner and mode
-# of the folder that it is mounted on first.
+# The service that generates the secrets of docker-compose.yml; it needs a shell. Whenever Docker creates a
+# container, it gives each empty volume the owner and mode of its mount point, unless the mount has `nocopy`.
 FROM debian:trixie-slim AS init
 COPY --from=build /image/usr/bin/kes /usr/bin/kes
 COPY scripts/docker-init.sh /usr/bin/docker-init.sh

@@ -30,6 +30,9 @@ if [ ! -f minio/config.env ]; then
     printf 'MINIO_ROOT_USER=admin\nMINIO_ROOT_PASSWORD=%s\n' "$password" >minio/config.env.new
     mv minio/config.env.new minio/config.env
 fi
+# shellcheck source=/dev/null
+. minio/config.env
+echo "MC_HOST_store=http://$MINIO_ROOT_USER:$MINIO_ROOT_PASSWORD@localhost:9000" >minio/mc.env
 
 # All nodes share one configuration file. Compose passes each node its name in KES_NODE.
 admin=$(kes identity of admin/admin.crt)
