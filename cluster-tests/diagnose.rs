@@ -97,14 +97,17 @@ async fn failing_members_are_named_until_the_quorum_is_lost() {
     second.reload();
     until_finding(server, "settings_differ", "on node1, node3");
 
-    third.stop();
-    third.start();
+    // A rotation of the root key takes three restarts.
+    for _ in 0..3 {
+        third.stop();
+        third.start();
+    }
     assert!(
         !until_finding(server, "restarted", "node3")
             .to_string()
             .contains("without a shutdown")
     );
-    for _ in 0..2 {
+    for _ in 0..3 {
         third.kill();
         third.start();
     }

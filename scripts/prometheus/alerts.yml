@@ -15,6 +15,7 @@ groups:
       - alert: KesCrashLooping
         expr: >-
           resets(kes_system_up_time{job="kes"}[15m]) > 2
+          unless max_over_time(kes_cluster_recent_crashes{job="kes"}[15m]) <= 2
         for: 0m
         labels:
           severity: critical

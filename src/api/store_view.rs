@@ -84,6 +84,7 @@ pub(super) fn metric_values(api: &Api) -> NodeStats {
             .audit_log()
             .map(|trail| trail.buffered_bytes() as u64),
         cluster: api.cluster.as_ref().map(ClusterAdmin::metrics),
+        recent_crashes: api.restarts.recent_crashes(Timestamp::now().seconds),
     }
 }
 

@@ -5,12 +5,12 @@ use super::finding::{Finding, Severity};
 use super::observations::Observations;
 use crate::base::clock::Timestamp;
 use crate::base::duration::display_seconds;
-use crate::base::limits::{PAUSES_REPORTED_FROM, RECENT_PERIOD, SLOW_FSYNC};
+use crate::base::limits::{PAUSES_REPORTED_FROM, SLOW_FSYNC};
 use crate::wire::diagnosis::{MemberFacts, NodeReport, Usage};
 
 const DAY: i64 = 24 * 60 * 60;
 
-/// Number of restarts within [`RECENT_PERIOD`] that make a crash loop, as in the alert `KesCrashLooping`.
+/// Number of crashes within 15 minutes that make a crash loop, as in the alert `KesCrashLooping`.
 const CRASH_LOOP_RESTARTS: usize = 3;
 
 /// Number of slow fsyncs among the last 64 from which a disk is reported as slow.
@@ -109,16 +109,17 @@ fn audit_changes(report: &NodeReport) -> Option<Finding> {
 
 fn restarts(report: &NodeReport) -> Option<Finding> {
     let (now, history) = (report.time?, &report.restarts);
-    let is_recent = |at: &&i64| now.abs_diff(**at) <= RECENT_PERIOD.as_secs();
-    let count = history.times.iter().filter(is_recent).count();
+    let crashes = history.recent_crashes(now);
     let uptime = display_seconds(report.uptime);
-    let (severity, code, mut message) = if count >= CRASH_LOOP_RESTARTS {
+    let (severity, code, mut message) = if crashes >= CRASH_LOOP_RESTARTS {
         (
             Critical,
             "crash_loop",
-            format!("was restarted {count} times in 15 minutes, last {uptime} ago"),
+            format!("was restarted {crashes} times in 15 minutes, last {uptime} ago"),
         )
-    } else if count > 0 || history.crashed && report.uptime < DAY.unsigned_abs() {
+    } else if history.recent_restarts(now) > 0
+        || history.crashed && report.uptime < DAY.unsigned_abs()
+    {
         (Note, "restarted", format!("was restarted {uptime} ago"))
     } else {
         return None;

@@ -140,6 +140,10 @@ fn each_fact_about_a_node_yields_its_finding_and_no_other() {
     check(&[(Note, "restarted")], |node| {
         node.restarts.times = vec![NOW - DAY, NOW, NOW];
     });
+    check(&[(Note, "restarted")], |node| {
+        node.restarts.times = vec![NOW; 5];
+        node.restarts.after_shutdown = vec![NOW; 3];
+    });
     check(&[(Critical, "crash_loop")], |node| {
         node.restarts.times = vec![NOW; 3];
     });

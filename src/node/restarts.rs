@@ -27,10 +27,17 @@ impl RestartRecord {
         let path = data.join(FILE);
         let stored = tokio::fs::read(&path).await.unwrap_or_default();
         let history = serde_json::from_slice(&stored).map(|mut history: RestartHistory| {
-            history.times.push(Timestamp::now().seconds);
+            let now = Timestamp::now().seconds;
+            history.times.push(now);
+            if !history.crashed {
+                history.after_shutdown.push(now);
+            }
             history
                 .times
                 .drain(..history.times.len().saturating_sub(RESTARTS_MAX));
+            history
+                .after_shutdown
+                .retain(|at| history.times.contains(at));
             history
         });
         let record = Self {
@@ -52,13 +59,13 @@ impl RestartRecord {
     }
 
     async fn write(&self, crashed: bool) {
-        let (path, times) = (self.path.clone(), self.history.times.clone());
-        let write = task::spawn_blocking(move || {
-            std::fs::write(
-                path,
-                serde_json::to_vec(&RestartHistory { times, crashed })?,
-            )
-        });
+        let path = self.path.clone();
+        let history = RestartHistory {
+            crashed,
+            ..self.history.clone()
+        };
+        let write =
+            task::spawn_blocking(move || std::fs::write(path, serde_json::to_vec(&history)?));
         // Ignore errors: the storage reports a full or failing disk.
         let _ = tokio::time::timeout(SHUTDOWN_GRACE, write).await;
     }

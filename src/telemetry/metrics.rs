@@ -85,6 +85,8 @@ pub struct NodeStats {
     pub audit_file_queue: Option<u64>,
     /// Cluster statistics, or `None` if this node is not part of a cluster.
     pub cluster: Option<ClusterStats>,
+    /// Number of restarts in the last 15 minutes that followed a crash. Only cluster nodes record their restarts.
+    pub recent_crashes: usize,
 }
 
 /// Gauges that are read from the system at every scrape.
@@ -272,6 +274,11 @@ impl Metrics {
         figures.keystore.add_to(&mut families);
         if let Some(cluster) = cluster {
             cluster.add_to(&mut families);
+            families.gauge(
+                "kes_cluster_recent_crashes",
+                "Number of restarts of this node in the last 15 minutes that followed a run without a shutdown.",
+                figures.recent_crashes as f64,
+            );
         }
         families.gauge(
             "kes_audit_queue_records",

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::scheduled_snapshots::ScheduledSnapshots;
 use super::status::{CacheStatus, KeystoreStatus, reader};
+use crate::base::limits::RECENT_PERIOD;
 
 /// Path of the route that returns a [`Survey`].
 pub const DIAGNOSE_PATH: &str = "/v1/diagnose";
@@ -125,6 +126,28 @@ pub struct RestartHistory {
     pub times: Vec<i64>,
     /// Whether the previous run ended without a shutdown.
     pub crashed: bool,
+    /// Those of `times` that followed a shutdown. Older releases don't report them, so all their restarts count as
+    /// crashes.
+    pub after_shutdown: Vec<i64>,
+}
+
+impl RestartHistory {
+    /// Returns the number of restarts within [`RECENT_PERIOD`] of the Unix time `now`.
+    pub fn recent_restarts(&self, now: i64) -> usize {
+        count_recent(&self.times, now)
+    }
+
+    /// Returns the number of restarts within [`RECENT_PERIOD`] of the Unix time `now` that followed a run without a
+    /// shutdown.
+    pub fn recent_crashes(&self, now: i64) -> usize {
+        let shutdowns = count_recent(&self.after_shutdown, now);
+        self.recent_restarts(now).saturating_sub(shutdowns)
+    }
+}
+
+fn count_recent(times: &[i64], now: i64) -> usize {
+    let is_recent = |at: &&i64| now.abs_diff(**at) <= RECENT_PERIOD.as_secs();
+    times.iter().filter(is_recent).count()
 }
 
 /// Facts that only a cluster node has.

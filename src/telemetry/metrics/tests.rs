@@ -80,6 +80,7 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
     };
     let figures = NodeStats {
         phase: Phase::Sealed,
+        recent_crashes: 1,
         error_events: 3,
         client_problems: vec![("removed_key", 1)],
         keystore: KeystoreStats {
