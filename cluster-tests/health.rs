@@ -38,6 +38,11 @@ async fn until_not_ready(node: &Node, text: &str, phases: &[&str]) {
     assert!(status.get("keystore_unreachable").is_none(), "{status}");
 }
 
+/// Returns whether the node passes the readiness check that needs no quorum.
+async fn can_decrypt(node: &Node) -> bool {
+    get(&node.dial(), "/v1/ready?decrypt").await.status == 200
+}
+
 /// Waits until the node reports no leader.
 async fn until_leaderless(node: &Node) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -56,8 +61,10 @@ async fn a_cluster_reports_its_phase_through_startup_quorum_loss_and_recovery() 
     let mut cluster = Cluster::prepare(3);
     cluster.nodes[0].start();
     until_not_ready(&cluster.nodes[0], "server is starting", &["starting"]).await;
+    assert!(!can_decrypt(&cluster.nodes[0]).await);
     cluster.start_all();
     cluster.until_all_ready().await;
+    assert!(can_decrypt(&cluster.nodes[0]).await);
 
     let ports: Vec<String> = cluster
         .nodes
@@ -91,6 +98,7 @@ async fn a_cluster_reports_its_phase_through_startup_quorum_loss_and_recovery() 
     let phases = ["no quorum", "stale"];
     until_not_ready(&cluster.nodes[0], "quorum", &phases).await;
     until_leaderless(&cluster.nodes[0]).await;
+    assert!(can_decrypt(&cluster.nodes[0]).await);
     let began = Instant::now();
     let bad = cluster.nodes[0].kes(&["status", "-k", "--server", &servers]);
     let text = String::from_utf8_lossy(&bad.stdout).into_owned();
@@ -182,6 +190,7 @@ async fn a_node_without_a_quorum_for_too_long_is_stale() {
     let ready = request_readiness(&mut connection).await.expect("an answer");
     assert_eq!(ready.status, 503);
     assert!(ready.text().contains("for too long"), "{}", ready.text());
+    assert!(!can_decrypt(node).await);
     assert_eq!(get(&node.dial(), "/v1/live").await.status, 200);
     cluster.start_all();
     cluster.until_all_ready().await;

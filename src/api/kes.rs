@@ -183,7 +183,7 @@ impl FrontEndOperation for Operation {
             Self::Version => Ok(status::version()),
             Self::Live => Ok(status::live(api)),
             Self::Ready => {
-                let reply = Box::pin(status::ready(api)).await?;
+                let reply = Box::pin(status::ready(api, request)).await?;
                 Ok(cluster_id::report(api, request.head, reply))
             }
             Self::Status => Box::pin(status::status(api, request)).await,

@@ -26,6 +26,9 @@ use crate::wire::status::{ApiRoute, NodeStatus, StatusResponse, VersionResponse}
 /// A thread counts as hung if its last heartbeat is older than this.
 const PULSE_AGE_MAX: Duration = Duration::from_secs(15);
 
+/// Query of `/v1/ready` that asks only whether the node can decrypt with the keys that it has.
+const DECRYPT_ONLY: &str = "decrypt";
+
 pub(super) fn version() -> Reply {
     Reply::json(to_go_json(&VersionResponse {
         version: VERSION.to_owned(),
@@ -43,12 +46,21 @@ pub(super) fn live(api: &Api) -> Reply {
     }
 }
 
-pub(super) async fn ready(api: &Api) -> Result<Reply, ApiError> {
+/// Readiness check. With the query [`DECRYPT_ONLY`], it also passes on a node that can use its keys but not change them.
+pub(super) async fn ready(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     if let Some(sealed) = api.seal_status() {
         return Err(ApiError::Sealed(sealed));
     }
+    let is_enough = |phase| {
+        request.head.query == Some(DECRYPT_ONLY)
+            && matches!(phase, Phase::NoQuorum | Phase::DiskFull)
+    };
+    // Don't wait for a quorum that is known to be lost: the probe could time out.
+    if is_enough(phase::last_known(api)) {
+        return Ok(Reply::empty());
+    }
     match phase::current(api).await {
-        (Phase::Ready, _) => Ok(Reply::empty()),
+        (phase, _) if phase == Phase::Ready || is_enough(phase) => Ok(Reply::empty()),
         (_, Some(Err(error))) => Err(not_ready(api, error)),
         (phase, _) => Err(ApiError::NotReady(phase)),
     }
