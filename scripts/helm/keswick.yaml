@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 2094063382 27095
+# Chart: 1763644514 30653
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -41,11 +41,16 @@ metadata:
     app.kubernetes.io/version: "0.4.0"
 spec:
   maxUnavailable: 1
+  # While any node has no quorum, the pod of quorum.yaml is not ready and uses up the budget. It must not block a drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       app.kubernetes.io/name: keswick
       app.kubernetes.io/instance: keswick
-      app.kubernetes.io/component: node
+    matchExpressions:
+      - key: app.kubernetes.io/component
+        operator: In
+        values: [node, quorum]
 ---
 # Source: keswick/templates/config.yaml
 apiVersion: v1
@@ -84,7 +89,7 @@ data:
     version: v1
 ---
 # Source: keswick/templates/services.yaml
-# For clients that know one address: leads to the nodes that are ready.
+# For clients that know one address: leads to the nodes that can decrypt.
 apiVersion: v1
 kind: Service
 metadata:
@@ -129,6 +134,120 @@ spec:
       port: 7374
       targetPort: nodes
 ---
+# Source: keswick/templates/quorum.yaml
+# A node's pod stays ready without a quorum, so that clients can still decrypt. Kubernetes then needs another source for
+# whether a node may be stopped. This pod has one container for each node, which is ready while that node has a quorum
+# and accepts changes. The disruption budget and the check of `helm upgrade` use it.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: keswick-quorum
+  labels:
+    app.kubernetes.io/name: keswick
+    app.kubernetes.io/instance: keswick
+    app.kubernetes.io/version: "0.4.0"
+spec:
+  replicas: 1
+  # A second ready pod would let the disruption budget allow two evictions.
+  strategy:
+    type: Recreate
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: keswick
+      app.kubernetes.io/instance: keswick
+      app.kubernetes.io/component: quorum
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: keswick
+        app.kubernetes.io/instance: keswick
+        app.kubernetes.io/version: "0.4.0"
+        app.kubernetes.io/component: quorum
+    spec:
+      automountServiceAccountToken: false
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      terminationGracePeriodSeconds: 1
+      containers:
+        - name: keswick-0
+          image: "keswick:0.4.0"
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          resources:
+            requests:
+              cpu: 10m
+              memory: 32Mi
+            limits:
+              memory: 128Mi
+          # Only the probe matters. The image has no `sleep`, so wait for input that never arrives.
+          args: [identity, of, /dev/stdin]
+          stdin: true
+          readinessProbe:
+            exec:
+              command: [/kes, status, --check, ready, --insecure, --server, "keswick-0.keswick-nodes:7373"]
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 2
+        - name: keswick-1
+          image: "keswick:0.4.0"
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          resources:
+            requests:
+              cpu: 10m
+              memory: 32Mi
+            limits:
+              memory: 128Mi
+          # Only the probe matters. The image has no `sleep`, so wait for input that never arrives.
+          args: [identity, of, /dev/stdin]
+          stdin: true
+          readinessProbe:
+            exec:
+              command: [/kes, status, --check, ready, --insecure, --server, "keswick-1.keswick-nodes:7373"]
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 2
+        - name: keswick-2
+          image: "keswick:0.4.0"
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          resources:
+            requests:
+              cpu: 10m
+              memory: 32Mi
+            limits:
+              memory: 128Mi
+          # Only the probe matters. The image has no `sleep`, so wait for input that never arrives.
+          args: [identity, of, /dev/stdin]
+          stdin: true
+          readinessProbe:
+            exec:
+              command: [/kes, status, --check, ready, --insecure, --server, "keswick-2.keswick-nodes:7373"]
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 2
+---
 # Source: keswick/templates/statefulset.yaml
 apiVersion: apps/v1
 kind: StatefulSet
@@ -139,7 +258,7 @@ metadata:
     app.kubernetes.io/instance: keswick
     app.kubernetes.io/version: "0.4.0"
   annotations:
-    checksum/template: 388e8cf6f3b3029891fb9e8679ff7074ce36c9d9658d5ebb9e3e8242378fd7cb
+    checksum/template: 220f55c6e18fa1d68ca3fa8180bda5ef6f296419828dd389f51e629f295f41aa
 spec:
   replicas: 3
   serviceName: keswick-nodes
@@ -285,7 +404,7 @@ spec:
             failureThreshold: 3
           readinessProbe:
             httpGet:
-              path: /v1/ready
+              path: /v1/ready?decrypt
               port: api
               scheme: HTTPS
             periodSeconds: 5

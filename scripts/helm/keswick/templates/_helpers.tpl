@@ -52,6 +52,15 @@ cluster:
 {{- end }}
 {{- end }}
 
+{{/*
+Not empty if the release has the Deployment of quorum.yaml. With `tls.auth`, the nodes would reject its probes, which
+have no trusted certificate.
+*/}}
+{{- define "keswick.watchesQuorum" -}}
+{{- $auth := (.Values.config.tls).auth | default "off" | toString | lower }}
+{{- if eq $auth "off" }}yes{{ end }}
+{{- end }}
+
 {{/* What StatefulSet and Jobs have in common: the beginning of the specification of a pod. */}}
 {{- define "keswick.pod" -}}
 automountServiceAccountToken: false

@@ -95,7 +95,7 @@ spec:
         failureThreshold: 3
       readinessProbe:
         httpGet:
-          path: /v1/ready
+          path: /v1/ready{{ if include "keswick.watchesQuorum" . }}?decrypt{{ end }}
           port: api
           scheme: HTTPS
         periodSeconds: 5
@@ -143,15 +143,27 @@ spec:
 
 {{/*
 Fails if an upgrade would stop a node that the majority needs. With `Parallel`, Kubernetes replaces the last pod without
-regard to unavailable ones. `checksum` is that of the new pod template.
+regard to unavailable ones. `checksum` is that of the new pod template. If the upgrade also changes the number of nodes,
+the majority of the smaller cluster counts: members are removed before the restart, and added only later.
 */}}
 {{- define "keswick.checkMajority" -}}
 {{- $name := include "keswick.name" .root }}
 {{- $namespace := .root.Release.Namespace }}
 {{- $current := lookup "apps/v1" "StatefulSet" $namespace $name }}
-{{- $count := dig "spec" "replicas" 0 $current | int }}
+{{- $count := dig "spec" "replicas" 0 $current | min .root.Values.replicas | int }}
 {{- $restarts := ne (dig "metadata" "annotations" "checksum/template" "" $current) .checksum }}
 {{- if and $restarts (gt $count 1) (not .root.Values.allowLossOfMajority) }}
+{{- /* A ready pod may be cut off from the other nodes. The pod of quorum.yaml reports that. */}}
+{{- $withoutQuorum := list }}
+{{- $isUnknown := not (empty (lookup "apps/v1" "Deployment" $namespace (printf "%s-quorum" $name))) }}
+{{- range (lookup "v1" "Pod" $namespace "").items }}
+{{- $labels := .metadata.labels | default dict }}
+{{- if and (eq (get $labels "app.kubernetes.io/instance") $.root.Release.Name) (eq (get $labels "app.kubernetes.io/component") "quorum") }}
+{{- range .status.containerStatuses }}
+{{- if .ready }}{{ $isUnknown = false }}{{ else }}{{ $withoutQuorum = append $withoutQuorum .name }}{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- $missing := list }}
 {{- range $i := until $count }}
 {{- $pod := printf "%s-%d" $name $i }}
@@ -159,12 +171,17 @@ regard to unavailable ones. `checksum` is that of the new pod template.
 {{- range dig "status" "conditions" list (lookup "v1" "Pod" $namespace $pod) }}
 {{- if and (eq .type "Ready") (eq .status "True") }}{{ $isReady = true }}{{ end }}
 {{- end }}
-{{- if not $isReady }}{{ $missing = append $missing $pod }}{{ end }}
+{{- if or (not $isReady) (and (not $isUnknown) (has $pod $withoutQuorum)) }}{{ $missing = append $missing $pod }}{{ end }}
 {{- end }}
 {{- $last := printf "%s-%d" $name (sub $count 1) }}
+{{- $tolerated := div $count 2 | int }}
 {{- /* With more missing nodes there is no majority to lose, and the upgrade may be the repair. */}}
-{{- if and (eq (len $missing) (div $count 2 | int)) (not (has $last $missing)) }}
+{{- if and (le (len $missing) $tolerated) (not (has $last $missing)) }}
+{{- if eq (len $missing) $tolerated }}
 {{- fail (printf "not ready: %s. The upgrade would also restart %s, and the cluster would lose its majority. Repair the missing nodes first, or add '--set allowLossOfMajority=true'" (join ", " $missing) $last) }}
+{{- else if $isUnknown }}
+{{- fail (printf "the pod of the Deployment %s-quorum reports no node with a quorum, so it is unknown whether restarting %s would lose the majority. Wait for that pod, or add '--set allowLossOfMajority=true'" $name $last) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

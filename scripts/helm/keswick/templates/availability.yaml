@@ -7,10 +7,17 @@ metadata:
     {{- include "keswick.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
+  {{- if include "keswick.watchesQuorum" . }}
+  # While any node has no quorum, the pod of quorum.yaml is not ready and uses up the budget. It must not block a drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  {{- end }}
   selector:
     matchLabels:
       {{- include "keswick.selector" . | nindent 6 }}
-      app.kubernetes.io/component: node
+    matchExpressions:
+      - key: app.kubernetes.io/component
+        operator: In
+        values: [node, quorum]
 {{- if .Values.networkPolicy }}
 ---
 apiVersion: networking.k8s.io/v1

@@ -1,5 +1,5 @@
 {{- $name := include "keswick.name" . }}
-# For clients that know one address: leads to the nodes that are ready.
+# For clients that know one address: leads to the nodes that can decrypt.
 apiVersion: v1
 kind: Service
 metadata:
