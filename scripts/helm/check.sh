@@ -1,15 +1,11 @@
 #!/usr/bin/env bash
-# Checks the Helm chart: scripts/helm/check.sh [KES]
+# Renders the Helm chart, and validates the result against the Kubernetes schemas: scripts/helm/check.sh
 #
-# Renders the chart with Helm, and validates the result against the Kubernetes schemas. If the binary KES is given, also
-# runs a cluster whose nodes are processes in network namespaces, with the chart's commands, probes, volumes and Jobs.
-# Needs Go and Python. Running the cluster also needs root.
+# Needs Go and Python. scripts/containers/kubernetes.sh runs the chart.
 set -euo pipefail
-kes=${1:+$(realpath "$1")}
 cd "$(dirname "$0")"
 
 step() { printf '\n== %s\n' "$*"; }
-need() { command -v "$1" >/dev/null 2>&1; }
 work=$(mktemp -d)
 isolate=$(realpath ../isolate.sh)
 trap '"$isolate" rm -rf "$work"' EXIT
@@ -63,6 +59,7 @@ done <<OPTIONS
 --set storage.className=fast,networkPolicy=false,pod.priorityClassName=high,pod.volumes[0].name=x,pod.volumes[0].emptyDir.medium=Memory
 --set snapshots.enabled=true,snapshots.className=slow
 --set snapshots.enabled=true,snapshots.claim=backups
+--set config.tls.auth=on,admin.manageMembers=false
 --values $work/init.yaml
 OPTIONS
 for version in "$kubernetes" "$oldest"; do
@@ -82,8 +79,3 @@ step "keswick.yaml is what the chart says"
 cp keswick.yaml "$work/"
 ./render.sh
 diff "$work/keswick.yaml" keswick.yaml || { echo "keswick.yaml was outdated, and is written now" >&2; exit 1; }
-
-[ -n "$kes" ] || exit 0
-step "a cluster of processes"
-need ip || { apt-get update && apt-get install -y --no-install-recommends iproute2; }
-"$isolate" unshare --mount --net --pid --fork --kill-child --mount-proc python3 -B cluster.py "$HELM" "$kes" "$work"
