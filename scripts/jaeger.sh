@@ -56,7 +56,7 @@ KES_API_KEY=$(cat "$work/cluster/admin-apikey.txt")
 trace=$(head -c 16 /dev/urandom | od -An -tx1 | tr -d ' \n')
 for node in 0 1 2; do
     curl -sf --cacert "$SSL_CERT_FILE" --key "$work/admin.key" --cert "$work/admin.crt" \
-        -H "traceparent: 00-${trace%?}$node-00f067aa0ba902b7-01" -X PUT \
+        -H "traceparent: 00-${trace%?}$node-00f067aa0ba902b7-01" -X POST \
         "https://127.0.0.1:$((first + 10 * node))/v1/key/create/traced-$node"
 done
 
@@ -83,7 +83,7 @@ def judge(answer):
     ids = {span["spanID"] for span in found["spans"]}
     orphans = [span["operationName"] for span in found["spans"]
                if not any(ref["spanID"] in ids for ref in span["references"])]
-    if len(orphans) != 1 or not orphans[0].startswith("PUT /v1/key/create"):
+    if len(orphans) != 1 or not orphans[0].startswith("POST /v1/key/create"):
         return f"not one tree: {orphans}"
     steps = {}
     for span in found["spans"]:

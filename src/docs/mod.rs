@@ -1,4 +1,6 @@
 //! The project's documents, as part of its API documentation.
+//!
+#![doc = include_str!("README.md")]
 
 #[doc = include_str!("alerts.md")]
 pub mod alerts {}
