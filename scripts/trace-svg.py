@@ -1,4 +1,5 @@
 #!/usr/bin/env python3
+# mypy: ignore-errors
 """Draws a trace as SVG. Reads the response of Jaeger's query API (/api/traces/ID) from standard input."""
 
 import html

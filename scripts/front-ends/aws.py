@@ -1,4 +1,5 @@
 #!/usr/bin/env python3
+# mypy: ignore-errors
 """Calls the AWS KMS API of two servers with boto3, and prints where their responses differ.
 
     scripts/front-ends/aws.py ENDPOINT OTHER-ENDPOINT

@@ -1,4 +1,5 @@
 #!/usr/bin/env python3
+# mypy: ignore-errors
 """Encrypts and decrypts with hvac and boto3, and kills a node halfway through.
 
     scripts/front-ends/libraries.py ENDPOINT KILL

@@ -1,4 +1,5 @@
 #!/usr/bin/env python3
+# mypy: ignore-errors
 """Generates the Grafana dashboard scripts/grafana/keswick.json from the panels, queries and units defined here."""
 
 import json

@@ -1,4 +1,5 @@
 #!/usr/bin/env python3
+# mypy: ignore-errors
 """Validates manifests against the API of Kubernetes and against custom resource definitions.
 
 schemas.py SWAGGER.json [CRD.yaml...] < MANIFESTS

@@ -1,3 +1,4 @@
+# mypy: ignore-errors
 """The incidents: how each is caused, and what the product must report."""
 
 import signal

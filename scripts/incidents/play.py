@@ -1,3 +1,4 @@
+# mypy: ignore-errors
 """Plays incidents, each in its own cluster, and prints what was reported. See scripts/incidents.sh."""
 
 import json

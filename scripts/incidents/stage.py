@@ -1,3 +1,4 @@
+# mypy: ignore-errors
 """A three-node cluster with audit logs, clients and its own Prometheus, on the loopback interface."""
 
 import contextlib

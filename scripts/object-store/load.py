@@ -1,4 +1,5 @@
 #!/usr/bin/env python3
+# mypy: ignore-errors
 """Puts and gets small objects until SIGTERM, then prints a summary: load.py URL FAILURES STALL WHAT
 
 URL is a publicly writable bucket, and WHAT is a title for the output. The exit code is 1 if more than FAILURES

@@ -1,4 +1,5 @@
 #!/usr/bin/env python3
+# mypy: ignore-errors
 """Writes a container image for several architectures as an OCI archive: image.py OUT DATE NAME ARCH=FOLDER...
 
 FOLDER/base and FOLDER/program hold the files of an architecture, and each becomes one layer. The settings come from

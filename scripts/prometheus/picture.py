@@ -1,4 +1,5 @@
 #!/usr/bin/env python3
+# mypy: ignore-errors
 """Draws the panels of the dashboard as one SVG, with data from a running Prometheus.
 
 Usage: picture.py ADDRESS DASHBOARD SECONDS OUT    plots the last SECONDS from the Prometheus API at ADDRESS

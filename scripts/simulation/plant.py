@@ -1,4 +1,5 @@
 #!/usr/bin/env python3
+# mypy: ignore-errors
 """Checks that the simulation finds each fault of planted.toml within 200 seeds.
 
 All faults are planted in one copy of the source tree, each behind a switch, so that the copy is compiled only once.

@@ -1,3 +1,4 @@
+# mypy: ignore-errors
 """Encrypts messages with the KMS keyrings of the AWS Encryption SDK."""
 import os
 

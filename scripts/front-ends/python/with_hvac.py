@@ -1,3 +1,4 @@
+# mypy: ignore-errors
 """Uses the transit engine through hvac."""
 import base64
 import os

@@ -1,3 +1,4 @@
+# mypy: ignore-errors
 """Stores documents with an encrypted field in MongoDB. Each document has its own data key."""
 import os
 

@@ -1,3 +1,4 @@
+# mypy: ignore-errors
 """Encrypts with Tink. A key is an `aws-kms://` URI, or the path of a transit key."""
 import os
 

@@ -1,0 +1,34 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  ci:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    env:
+      # The sandbox for Docker needs cgroup v1, which these runners lack. Their own engine also tests the public images.
+      KES_TEST_OWN_DOCKER: "1"
+      # The version of scripts/Dockerfile. Warnings are errors, and a newer compiler can add warnings.
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      # As root, because the script installs packages and some tests mount file systems.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
