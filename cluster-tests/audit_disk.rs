@@ -130,6 +130,7 @@ fn assert_all_recorded(dir: &Path, seen: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a mount namespace"]
 async fn a_full_disk_loses_no_record_and_recovers_when_space_is_freed() {
     let name = "audit_disk::a_full_disk_loses_no_record_and_recovers_when_space_is_freed";
     if rerun_in_namespace(name) {
@@ -158,6 +159,7 @@ async fn a_full_disk_loses_no_record_and_recovers_when_space_is_freed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a mount namespace"]
 async fn a_moved_file_or_a_read_only_disk_loses_no_record() {
     let name = "audit_disk::a_moved_file_or_a_read_only_disk_loses_no_record";
     if rerun_in_namespace(name) {
@@ -188,6 +190,7 @@ async fn a_moved_file_or_a_read_only_disk_loses_no_record() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a mount namespace"]
 async fn a_node_with_a_read_only_disk_restarts_and_votes() {
     if rerun_in_namespace("audit_disk::a_node_with_a_read_only_disk_restarts_and_votes") {
         return;

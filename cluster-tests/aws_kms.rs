@@ -24,11 +24,10 @@ fn credentials(run: &TestDirectory, server: &Server) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs moto (KES_TEST_MOTO)"]
 async fn responses_match_those_of_moto() {
     let run = TestDirectory::new();
-    let Some(moto) = Moto::start() else {
-        return;
-    };
+    let moto = Moto::start();
     let config = format!("{}{ENABLED}", single_node_config(&run));
     let server = Server::with_config(&run, "server.yml", &config);
     // Wait for the feature level that rotations need, which a new cluster reaches shortly after it starts.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::files::is_installed;
 use crate::harness::ports::free_ports;
 use crate::harness::pty::Terminal;
 use crate::harness::server::{Server, TestDirectory, output_within};
@@ -243,10 +242,8 @@ fn a_slow_command_shows_its_progress() {
 
 /// Without a sync of its directory, a new root key can disappear in a power failure after a cluster has used it.
 #[test]
+#[ignore = "needs strace"]
 fn no_secret_is_left_in_a_directory_that_fails_to_sync() {
-    if !is_installed("strace") {
-        return;
-    }
     let run = TestDirectory::new();
     for (command, directory) in [
         ("cluster root-key new --out new", ""),

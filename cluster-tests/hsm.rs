@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::auto_unseal::{PLAIN_ROOT_KEY, has_root_key};
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::prerequisite::required_path;
 use crate::harness::server::{TestDirectory, output_within};
 use crate::harness::wait::WAIT_TIMEOUT;
 use crate::rotation::{assert_decrypts, encrypt, send_ok};
@@ -19,12 +20,8 @@ pub(crate) struct SoftHsm {
 }
 
 impl SoftHsm {
-    pub(crate) fn start() -> Option<Self> {
-        let module = std::env::var("KES_TEST_SOFTHSM").ok();
-        let Some(module) = module.filter(|module| !module.is_empty()) else {
-            eprintln!("left out: KES_TEST_SOFTHSM is not set");
-            return None;
-        };
+    pub(crate) fn start() -> Self {
+        let module = required_path("KES_TEST_SOFTHSM");
         let run = TestDirectory::new();
         std::fs::create_dir(run.path("tokens")).expect("a directory");
         let tokens = run.path("tokens").display().to_string();
@@ -46,7 +43,7 @@ impl SoftHsm {
             "--import", "aes.key", "--aes", "--token", "kes", "--label", "root", "--id", "A1",
         ];
         hsm.run_tool(&import);
-        Some(hsm)
+        hsm
     }
 
     fn config(&self) -> String {
@@ -93,10 +90,9 @@ impl SoftHsm {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs SoftHSM (KES_TEST_SOFTHSM)"]
 async fn an_hsm_unwraps_the_root_key() {
-    let Some(hsm) = SoftHsm::start() else {
-        return;
-    };
+    let hsm = SoftHsm::start();
     let mut cluster = Cluster::prepare(1);
     let node = &mut cluster.nodes[0];
     hsm.configure_unseal(node, "123456");
@@ -116,10 +112,9 @@ async fn an_hsm_unwraps_the_root_key() {
 
 /// Many tokens lock permanently after three wrong PINs.
 #[test]
+#[ignore = "needs SoftHSM (KES_TEST_SOFTHSM)"]
 fn a_wrong_pin_is_sent_once() {
-    let Some(hsm) = SoftHsm::start() else {
-        return;
-    };
+    let hsm = SoftHsm::start();
     let mut cluster = Cluster::prepare(1);
     let node = &mut cluster.nodes[0];
     hsm.configure_unseal(node, "654321");
@@ -129,10 +124,9 @@ fn a_wrong_pin_is_sent_once() {
 }
 
 #[test]
+#[ignore = "needs SoftHSM (KES_TEST_SOFTHSM)"]
 fn a_module_that_cannot_read_its_tokens_names_the_likely_cause() {
-    let Some(hsm) = SoftHsm::start() else {
-        return;
-    };
+    let hsm = SoftHsm::start();
     let mut cluster = Cluster::prepare(1);
     let node = &mut cluster.nodes[0];
     hsm.configure_unseal(node, "123456");

@@ -1,26 +1,21 @@
 //! Checks that `scripts/isolate.sh` protects the machine, and that tests do not disturb each other. Cargo runs every test
 //! program through that script.
 
+use std::fs::Permissions;
 use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Output;
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::harness::ports::{free_port, probe};
+use crate::harness::prerequisite::assert_isolated;
 use crate::harness::server::{TestDirectory, output_within};
 use crate::harness::wait::WAIT_TIMEOUT;
 
-/// Fails the test if this program was started without `scripts/isolate.sh`.
-#[track_caller]
-pub(crate) fn assert_isolated() {
-    assert!(
-        std::env::var_os("KES_ISOLATED").is_some(),
-        "this test removes or mounts files: start it with `cargo test`, or with scripts/isolate.sh"
-    );
-}
-
 #[test]
+#[ignore = "needs a mount namespace"]
 fn tests_cannot_change_the_system_or_the_checkout() {
     for path in ["/", "/etc", "/usr", "/var", env!("CARGO_MANIFEST_DIR")] {
         let flags = statvfs(path).expect("a file system").f_flag;
@@ -38,7 +33,9 @@ fn isolate(run: &TestDirectory, arguments: &[&str]) -> Output {
 }
 
 #[test]
+#[ignore = "needs a mount namespace"]
 fn a_command_removes_files_only_where_it_may_write() {
+    assert_isolated();
     let run = TestDirectory::new();
     let cases: [(&[&str], &str, bool); 5] = [
         (&[], "checkout/src/file", false),
@@ -57,6 +54,29 @@ fn a_command_removes_files_only_where_it_may_write() {
 }
 
 #[test]
+fn without_namespaces_only_test_programs_run_and_they_do_not_count_as_isolated() {
+    let run = TestDirectory::new();
+    for (name, script) in [
+        ("bin/unshare", "exit 1"),
+        ("target/deps/test", "echo \"isolated: ${KES_ISOLATED:-no}\""),
+    ] {
+        run.write(name, format!("#!/bin/sh\n{script}\n"));
+        std::fs::set_permissions(run.path(name), Permissions::from_mode(0o755)).expect("a mode");
+    }
+    let path = std::env::var("PATH").expect("PATH");
+    run.set_variable("PATH", &format!("{}:{path}", run.path("bin").display()));
+
+    let test = isolate(&run, &["--tests-only", "target/deps/test"]);
+    assert_eq!(test.stdout, b"isolated: no\n", "{test:?}");
+    assert!(test.status.success(), "{test:?}");
+    let script = isolate(&run, &["target/deps/test"]);
+    assert!(
+        !script.status.success() && script.stdout.is_empty(),
+        "{script:?}"
+    );
+}
+
+#[test]
 fn a_search_for_a_free_port_does_not_keep_a_server_from_listening() {
     let port = free_port();
     let _inherited = probe(port).expect("a free port");
@@ -65,6 +85,7 @@ fn a_search_for_a_free_port_does_not_keep_a_server_from_listening() {
 }
 
 #[test]
+#[ignore = "needs a mount namespace"]
 fn a_command_has_its_own_mounts_and_keeps_its_user() {
     let run = TestDirectory::new();
     let output = isolate(&run, &["sh", "-c", "id -u; readlink /proc/self/ns/mnt"]);

@@ -421,6 +421,7 @@ fn a_share_of_an_earlier_split_is_named_and_left_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a mount namespace"]
 async fn a_share_that_a_full_audit_disk_blocks_is_reported_with_that_cause() {
     if rerun_in_namespace(
         "key_shares::a_share_that_a_full_audit_disk_blocks_is_reported_with_that_cause",

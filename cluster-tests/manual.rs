@@ -29,12 +29,12 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     (
         "kubernetes.md",
         "",
-        "needs Kubernetes: scripts/helm/check.sh",
+        "needs Kubernetes: scripts/containers/kubernetes.sh",
     ),
     (
         "object-storage.md",
         "",
-        "needs MinIO or Docker: scripts/object-store/manual.sh, `docker.rs`, scripts/docker-test.sh",
+        "needs MinIO or Docker: scripts/object-store/manual.sh, scripts/containers/compose.sh",
     ),
     (
         "security.md",
@@ -44,6 +44,7 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
+#[ignore = "needs a mount namespace, curl and OpenBao (KES_TEST_OPENBAO)"]
 fn every_command_of_the_manual_works() {
     let manual = Manual::open();
     std::thread::scope(|scope| {

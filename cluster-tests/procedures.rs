@@ -4,7 +4,7 @@
 //! usable on every member, also after all nodes were killed. Until then, each failure must have a message for which
 //! `data/procedures/advice.toml` knows what to do.
 //!
-//! `cargo test` plays one random case. `KES_PROCEDURES=TEXT` plays all cases whose names contain one of the
+//! By default, the test plays one random case. `KES_PROCEDURES=TEXT` plays all cases whose names contain one of the
 //! comma-separated texts, so `/` selects every case.
 
 mod definition;
@@ -16,6 +16,7 @@ use std::sync::Mutex;
 use self::definition::Procedure;
 use self::operator::{Mistake, Operator};
 use crate::faults::number_from_env;
+use crate::harness::prerequisite::assert_isolated;
 use crate::harness::rng::Rng;
 
 /// Number of cases that are played at the same time.
@@ -60,7 +61,9 @@ fn all_cases(procedures: &[Procedure]) -> Vec<Case<'_>> {
 }
 
 #[test]
+#[ignore = "needs a mount namespace"]
 fn a_mistake_in_a_procedure_loses_no_key() {
+    assert_isolated();
     let seed = number_from_env("KES_FAULT_SEED").unwrap_or_else(Rng::random_seed);
     let procedures = Procedure::load_all();
     let mut cases = all_cases(&procedures);

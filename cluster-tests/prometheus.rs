@@ -22,6 +22,7 @@ use crate::diagnose::until_finding;
 use crate::harness::certs::{api_key, client_pem, server_pem_with_lifetime};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::prerequisite::required_path;
 use crate::harness::prometheus::Prometheus;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::pace;
@@ -127,7 +128,7 @@ const SCRAPER: &str = "    - /v1/metrics\n";
 impl MonitoredSetup {
     async fn set_up() -> Self {
         let mut cluster = Cluster::prepare(3);
-        let disk = std::env::var("KES_TEST_SMALL_DISK").expect("KES_TEST_SMALL_DISK");
+        let disk = required_path("KES_TEST_SMALL_DISK");
         for node in &mut cluster.nodes {
             node.replace_in_config(OPS, SCRAPER);
         }
@@ -422,7 +423,7 @@ async fn trigger_disk_alerts(stage: &mut MonitoredSetup) {
     let slow = slow_fsyncs(stage.cluster.nodes[follower].server().pid());
     stage.until_firing(&["KesFsyncSlow"]).await;
     drop(slow);
-    let disk = std::env::var("KES_TEST_SMALL_DISK").expect("KES_TEST_SMALL_DISK");
+    let disk = required_path("KES_TEST_SMALL_DISK");
     let ballast = format!("{disk}/ballast");
     for (mib, alert) in [(230, "KesDiskFillingUp"), (340, "KesDiskNearlyFull")] {
         let filled = Command::new("fallocate")
@@ -467,7 +468,7 @@ async fn start_sealed_node(stage: &mut MonitoredSetup) {
     stage.audited.kill();
     let former = &stage.audited;
     let mut cluster = cluster_with_sealed_member(|node| {
-        let library = std::env::var("KES_TEST_FAKETIME").expect("KES_TEST_FAKETIME");
+        let library = required_path("KES_TEST_FAKETIME");
         node.run.set_variable("LD_PRELOAD", &library);
         node.run.set_variable("FAKETIME", "+3h");
         node.run.set_variable("FAKETIME_DONT_FAKE_MONOTONIC", "1");
@@ -638,11 +639,8 @@ async fn overload(stage: &mut MonitoredSetup) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs Prometheus and a small disk (scripts/prometheus.sh)"]
 async fn every_query_has_data_and_every_alert_fires() {
-    if !Prometheus::is_installed() {
-        eprintln!("left out: KES_TEST_PROMETHEUS is not set");
-        return;
-    }
     let began = Instant::now();
     let mut stage = MonitoredSetup::set_up().await;
     stage.start_load();

@@ -44,6 +44,7 @@ fn latest_with(node: &Node, name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a mount namespace"]
 async fn another_node_writes_the_snapshot_and_a_new_cluster_restores_it() {
     if rerun_in_namespace(
         "scheduled_snapshots::another_node_writes_the_snapshot_and_a_new_cluster_restores_it",

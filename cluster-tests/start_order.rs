@@ -89,6 +89,7 @@ async fn a_waiting_node_is_live_and_uses_a_corrected_unseal_service() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a mount namespace"]
 async fn a_node_waits_for_disk_space() {
     if rerun_in_namespace("start_order::a_node_waits_for_disk_space") {
         return;

@@ -17,6 +17,13 @@ use crate::rotation::{rotate, send_ok};
 
 pub(crate) const ENABLED: &str = "transit:\n  enabled: true\n";
 
+/// Timeouts of routes that let an unoptimized server on a busy machine finish the largest requests.
+const LONG_TIMEOUTS: &str = "api:
+  /v1/key/encrypt/: { timeout: 2m }
+  /v1/key/decrypt/: { timeout: 2m }
+  /v1/key/rewrap/: { timeout: 2m }
+";
+
 /// A transit client that authenticates with a token, by default without a certificate.
 pub(crate) struct Client {
     pub(crate) dial: ClientSettings,
@@ -33,6 +40,8 @@ impl Client {
 
     pub(crate) async fn send(&self, method: &str, path: &str, body: &Value) -> Response {
         let mut request = Request::new(method, &format!("/v1/{path}"));
+        // Large bodies and batches keep an unoptimized server busy for a long time.
+        request.timeout = WAIT_TIMEOUT;
         if !body.is_null() {
             request = request.body(body.to_string());
         }
@@ -51,7 +60,7 @@ impl Client {
 }
 
 pub(crate) fn single_node_server(run: &Arc<TestDirectory>) -> Server {
-    let config = format!("{}{ENABLED}", single_node_config(run));
+    let config = format!("{}{ENABLED}{LONG_TIMEOUTS}", single_node_config(run));
     // Remove the predefined key, because a test compares the list of keys.
     let config = config.replace("keys:\n  - name: predefined-key\n", "");
     Server::with_config(run, "server.yml", &config)
@@ -175,11 +184,10 @@ fn relevant_response_parts(status: u16, body: &str) -> (u16, Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn responses_match_those_of_openbao() {
     let run = TestDirectory::new();
-    let Some(bao) = Bao::start(&run) else {
-        return;
-    };
+    let bao = Bao::start(&run);
     bao.put("sys/mounts/transit", &json!({ "type": "transit" }));
     // Disable upserts, because Keswick never creates a key on encryption.
     bao.put("transit/config/keys", &json!({ "disable_upsert": true }));
@@ -348,6 +356,7 @@ async fn rotate_once_possible(client: &Client) {
 
 /// An OpenBao that uses the cluster as its transit seal can unseal through any node, even after the key was rotated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn openbao_unseals_itself() {
     let run = TestDirectory::new();
     let mut cluster = Cluster::prepare(3);
@@ -371,9 +380,7 @@ async fn openbao_unseals_itself() {
         )
     };
     let seals = [seal(0), seal(1), seal(2)];
-    let Some(mut bao) = Bao::start_with_auto_unseal(&run, &seals[0]) else {
-        return;
-    };
+    let mut bao = Bao::start_with_auto_unseal(&run, &seals[0]);
     bao.mount("kv", "2");
     let secret = json!({ "data": { "a": "b" } });
     bao.put("kv/data/x", &secret);

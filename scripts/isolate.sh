@@ -5,6 +5,7 @@
 #     scripts/isolate.sh [--tests-only] [--loopback] [--caches] [--write DIRECTORY]... COMMAND [ARGUMENT]...
 #
 #     --tests-only  Isolates COMMAND only if it is a test program. For cargo, which has one runner for `run` and `test`.
+#                   If no namespace can be created, the test program runs without one, and without KES_ISOLATED.
 #     --loopback    Gives the command its own network, with a loopback interface only. Ignored if `ip` is not installed.
 #     --caches      Also lets cargo, Go and pip write to their caches.
 #     --write       Also lets the command write to DIRECTORY, which is created if it is missing.
@@ -53,7 +54,7 @@ while true; do
         fi
         ;;
     --write) writable+=("${2:?--write needs a directory}") && shift ;;
-    '' | -*) sed -n '2,13s/^# \{0,1\}//p' "$self" >&2 && exit 2 ;;
+    '' | -*) sed -n '2,14s/^# \{0,1\}//p' "$self" >&2 && exit 2 ;;
     *) break ;;
     esac
     shift
@@ -62,22 +63,27 @@ if [ -n "${KES_ISOLATED:-}" ] || [[ -n $tests_only && $1 != */deps/* ]]; then
     exec "$@"
 fi
 
-unshare=(unshare --mount ${ip:+--net})
+unshare=(unshare --mount ${ip:+--net}) as_user=()
 if [ "$EUID" != 0 ]; then
     # Only root may mount, so map the user to root. A nested user namespace restores the user for the command.
     unshare+=(--map-root-user)
-    set -- unshare --map-user="$EUID" --map-group="$(id -g)" "$@"
+    as_user=(unshare --map-user="$EUID" --map-group="$(id -g)")
 fi
-if ! "${unshare[@]}" true; then
-    cat >&2 <<'END'
-Tests and scripts protect this machine with a mount namespace, and none can be created. Do one of these:
+# Some containers allow a namespace but no mounts in it, so try a mount too.
+if ! problem=$("${unshare[@]}" mount --rbind "$checkout" "$checkout" 2>&1); then
+    if [ -n "$tests_only" ]; then
+        echo "note: these tests run without a mount namespace ($problem)" >&2
+        exec "$@"
+    fi
+    cat >&2 <<END
+$problem
+This script protects the machine with a mount namespace, and none can be created. Do one of these:
   - allow user namespaces (sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone,
     kernel.apparmor_restrict_unprivileged_userns), or run as root
   - in a container, add the capability SYS_ADMIN
-  - in a container that you will discard, set KES_ISOLATED=1; tests that mount file systems still fail
 END
     exit 1
 fi
 mkdir -p "${writable[@]}"
 mapfile -t writable < <(realpath "${writable[@]}" | sort -u)
-exec "${unshare[@]}" bash "$self" --inside "$ip" "${writable[@]}" -- "$@"
+exec "${unshare[@]}" bash "$self" --inside "$ip" "${writable[@]}" -- "${as_user[@]}" "$@"

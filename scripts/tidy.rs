@@ -443,6 +443,25 @@ fn is_test_attribute(attribute: &syn::Attribute) -> bool {
     }
 }
 
+/// Returns whether the value of `attribute` is a text that begins with "needs".
+fn names_prerequisite(attribute: &syn::Attribute) -> bool {
+    let value = attribute.meta.require_name_value().map(|meta| &meta.value);
+    matches!(value, Ok(syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(text), .. })) if text.value().starts_with("needs "))
+}
+
+/// Returns whether `statement` is `let … else { …; return }`, with which a test would pass without running.
+fn returns_if_absent(statement: &syn::Stmt) -> bool {
+    let syn::Stmt::Local(local) = statement else {
+        return false;
+    };
+    let otherwise = local.init.as_ref().and_then(|init| init.diverge.as_ref());
+    let Some(syn::Expr::Block(otherwise)) = otherwise.map(|(_, block)| &**block) else {
+        return false;
+    };
+    let last = otherwise.block.stmts.last();
+    matches!(last, Some(syn::Stmt::Expr(syn::Expr::Return(_), _)))
+}
+
 impl<'ast> Visit<'ast> for Source {
     fn visit_item_use(&mut self, item: &'ast syn::ItemUse) {
         self.in_item(&item.attrs, |source| {
@@ -466,8 +485,9 @@ impl<'ast> Visit<'ast> for Source {
     }
 
     fn visit_attribute(&mut self, attribute: &'ast syn::Attribute) {
-        if attribute.path().is_ident("ignore") {
-            self.violation(attribute.span(), "a test must not be ignored");
+        if attribute.path().is_ident("ignore") && !names_prerequisite(attribute) {
+            let what = "an ignored test names its prerequisite: `#[ignore = \"needs …\"]`";
+            self.violation(attribute.span(), what);
         }
         if !UNSAFE.contains(&self.path.as_str())
             && let syn::Meta::List(list) = &attribute.meta
@@ -509,6 +529,12 @@ impl<'ast> Visit<'ast> for Source {
     }
 
     fn visit_item_fn(&mut self, item: &'ast syn::ItemFn) {
+        if item.attrs.iter().any(is_test_attribute)
+            && let Some(statement) = item.block.stmts.iter().find(|line| returns_if_absent(line))
+        {
+            let what = "a test must not pass without running: fail, and mark it as ignored";
+            self.violation(statement.span(), what);
+        }
         self.in_item(&item.attrs, |source| {
             syn::visit::visit_item_fn(source, item);
         });
@@ -725,6 +751,21 @@ fn violations_are_found() {
             1,
         ),
         ("src/base/a.rs", "//! x\n#[test]\n#[ignore]\nfn f() {}", 1),
+        (
+            "src/base/a.rs",
+            "//! x\n#[test]\n#[ignore = \"slow\"]\nfn f() {}",
+            1,
+        ),
+        (
+            "src/base/a.rs",
+            "//! x\n#[test]\n#[ignore = \"needs curl\"]\nfn f() {}",
+            0,
+        ),
+        (
+            "src/base/a.rs",
+            "//! x\n#[test]\nfn f() { let Some(a) = b else { return }; }",
+            1,
+        ),
         (
             "src/base/a.rs",
             "//! x\n#[cfg(test)]\nmod t { fn f() { std::thread::sleep(d); } }",

@@ -83,9 +83,9 @@ pub mod internals {
         Change, Deleted, KeyCommand, KeyOrigin, PurgePrecondition, RestoreMode,
     };
     pub use crate::keystore::{KeyStore, StoreError};
-    pub use crate::machine::level::{FINAL_REJECTIONS_LEVEL, supported};
     #[cfg(debug_assertions)]
-    pub use crate::machine::level::{TEST_ONLY_LEVEL, override_supported};
+    pub use crate::machine::level::override_supported;
+    pub use crate::machine::level::{FINAL_REJECTIONS_LEVEL, TEST_ONLY_LEVEL, supported};
     pub use crate::machine::{
         Command, KeyRecord, LoggedCommand, Op, Outcome, PolicyRecord, Proposal, RootKeyInfo,
         Sealed, SealedVersion, State, VersionRecord, VersionStage, version_id,

@@ -154,11 +154,10 @@ async fn play_migration(site: &mut Site<'_>, rng: &mut Rng) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn no_name_has_two_values_and_no_key_is_lost() {
     let first = number_from_env("KES_FAULT_SEED").unwrap_or_else(|| Rng::random_seed() >> 32);
-    let Some(mut keystore) = Keystore::start(&mut Rng::new(first)) else {
-        return;
-    };
+    let mut keystore = Keystore::start(&mut Rng::new(first));
     for seed in first..first + number_from_env("KES_MISHAP_ROUNDS").unwrap_or(1) {
         eprintln!("KES_FAULT_SEED={seed}");
         let mut rng = Rng::new(seed);

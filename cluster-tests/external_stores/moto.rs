@@ -43,10 +43,9 @@ fn without_credentials(moto: &Moto) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs moto (KES_TEST_MOTO)"]
 async fn stored_keys_are_compatible_with_minio_kes() {
-    let Some(moto) = Moto::start() else {
-        return;
-    };
+    let moto = Moto::start();
     let server = Server::with_config(
         &TestDirectory::new(),
         "server.yml",
@@ -102,10 +101,9 @@ async fn stored_keys_are_compatible_with_minio_kes() {
 
 /// A stopped moto still accepts connections but never responds, like a half-open connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs moto (KES_TEST_MOTO)"]
 async fn the_server_recovers_after_moto_is_paused() {
-    let Some(moto) = Moto::start() else {
-        return;
-    };
+    let moto = Moto::start();
     let server = Server::with_config(
         &TestDirectory::new(),
         "server.yml",
@@ -127,10 +125,9 @@ async fn the_server_recovers_after_moto_is_paused() {
 
 /// The profile's `credential_process` returns credentials that expire after 6 seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs moto (KES_TEST_MOTO)"]
 async fn credentials_of_the_environment_are_found_and_replaced_in_time() {
-    let Some(moto) = Moto::start() else {
-        return;
-    };
+    let moto = Moto::start();
     let run = TestDirectory::new();
     let (script, calls) = (run.path("credentials.sh"), run.path("calls"));
     run.write(
@@ -161,10 +158,9 @@ async fn credentials_of_the_environment_are_found_and_replaced_in_time() {
 
 /// Covers the three sources of credentials that the AWS SDK queries over HTTP.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs moto (KES_TEST_MOTO)"]
 async fn credentials_of_a_pod_a_container_and_an_instance_are_found() {
-    let Some(moto) = Moto::start() else {
-        return;
-    };
+    let moto = Moto::start();
     let url = moto.url();
     let text = |text: &str| FakeResponse {
         body: text.as_bytes().to_vec(),
@@ -204,10 +200,9 @@ async fn credentials_of_a_pod_a_container_and_an_instance_are_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs moto (KES_TEST_MOTO)"]
 async fn wrong_settings_are_reported_at_startup() {
-    let Some(moto) = Moto::start() else {
-        return;
-    };
+    let moto = Moto::start();
     let run: Arc<TestDirectory> = TestDirectory::new();
     let right = documented_config(&moto);
     let cases = [

@@ -41,14 +41,14 @@ pub(super) fn config(store: &str) -> String {
     format!("{before}{store}")
 }
 
-/// Sets up OpenBao as documented, with the settings `role`. Returns `None` if OpenBao is not available.
-pub(super) fn set_up(role: &Value) -> Option<(Arc<TestDirectory>, Bao, String)> {
+/// Sets up OpenBao as documented, with the settings `role`.
+pub(super) fn set_up(role: &Value) -> (Arc<TestDirectory>, Bao, String) {
     let run = TestDirectory::new();
-    let bao = Bao::start(&run)?;
+    let bao = Bao::start(&run);
     bao.mount("kv", "2");
     let role = bao.app_role(documented_block("hcl"), role);
     let config = config(&documented_store(&bao, &role));
-    Some((run, bao, config))
+    (run, bao, config)
 }
 
 pub(super) fn usual_role() -> Value {
@@ -151,10 +151,9 @@ fn seconds(variable: &str, usual: u64) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn the_server_recovers_after_openbao_is_sealed() {
-    let Some((run, bao, config)) = set_up(&short_lived_token_role()) else {
-        return;
-    };
+    let (run, bao, config) = set_up(&short_lived_token_role());
     let server = Server::with_config(&run, "server.yml", &config);
     let cold = create_uncached_keys(&server, 40).await;
     create_cached_key(&server).await;
@@ -169,10 +168,9 @@ async fn the_server_recovers_after_openbao_is_sealed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn the_server_recovers_after_openbao_is_killed() {
-    let Some((run, mut bao, config)) = set_up(&usual_role()) else {
-        return;
-    };
+    let (run, mut bao, config) = set_up(&usual_role());
     let server = Server::with_config(&run, "server.yml", &config);
     let cold = create_uncached_keys(&server, 40).await;
     create_cached_key(&server).await;
@@ -188,10 +186,9 @@ async fn the_server_recovers_after_openbao_is_killed() {
 
 /// A stopped OpenBao still accepts connections but never responds, like a half-open connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn the_server_recovers_after_openbao_is_paused() {
-    let Some((run, bao, config)) = set_up(&usual_role()) else {
-        return;
-    };
+    let (run, bao, config) = set_up(&usual_role());
     let server = Server::with_config(&run, "server.yml", &config);
     let cold = create_uncached_keys(&server, 40).await;
     create_cached_key(&server).await;
@@ -207,10 +204,9 @@ async fn the_server_recovers_after_openbao_is_paused() {
 
 /// Clients continuously create, use and delete keys, so that requests keep reaching OpenBao.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn tokens_that_live_3_seconds_fail_no_request() {
-    let Some((run, bao, config)) = set_up(&short_lived_token_role()) else {
-        return;
-    };
+    let (run, bao, config) = set_up(&short_lived_token_role());
     let server = Server::with_config(&run, "server.yml", &config);
     let (stop, served) = (
         Arc::new(AtomicBool::new(false)),
@@ -264,10 +260,9 @@ async fn tokens_that_live_3_seconds_fail_no_request() {
 
 /// The server revokes its token on a reload and on shutdown.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn tokens_are_revoked_on_reload_and_shutdown() {
-    let Some((run, bao, config)) = set_up(&usual_role()) else {
-        return;
-    };
+    let (run, bao, config) = set_up(&usual_role());
     let tokens = || {
         let listed = bao.root_request("GET", "auth/token/accessors?list=true", &json!(null));
         let listed = listed["data"]["keys"].as_array().expect("accessors");
@@ -290,10 +285,9 @@ async fn tokens_are_revoked_on_reload_and_shutdown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn stored_keys_are_compatible_with_minio_kes() {
-    let Some((run, bao, config)) = set_up(&usual_role()) else {
-        return;
-    };
+    let (run, bao, config) = set_up(&usual_role());
     let vectors = include_str!("../../src/crypto/testdata/stored_keys.json");
     let vectors: Vec<Value> = serde_json::from_str(vectors).expect("vectors");
     let server = Server::with_config(&run, "server.yml", &config);
@@ -367,11 +361,10 @@ fn vectors_stored(bao: &Bao) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn kv_version_1_with_transit_works_after_a_rotation() {
     let run = TestDirectory::new();
-    let Some(bao) = Bao::start(&run) else {
-        return;
-    };
+    let bao = Bao::start(&run);
     bao.mount("kv", "1");
     bao.put("sys/mounts/transit", &json!({ "type": "transit" }));
     bao.put("transit/keys/kes", &json!({}));
@@ -405,10 +398,9 @@ async fn kv_version_1_with_transit_works_after_a_rotation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn keys_migrate_to_openbao_and_back_unchanged() {
-    let Some((run, _bao, in_vault)) = set_up(&usual_role()) else {
-        return;
-    };
+    let (run, _bao, in_vault) = set_up(&usual_role());
     let in_files = recorded_config("http.yml");
     let server = Server::with_config(&run, "files.yml", in_files);
     create(&server, "moved").await;
@@ -443,10 +435,9 @@ async fn keys_migrate_to_openbao_and_back_unchanged() {
 
 /// A typo in the prefix selects an empty keystore, in which predefined keys would get new values.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_changed_prefix_is_reported_and_replaces_no_keys() {
-    let Some((run, _bao, right)) = set_up(&usual_role()) else {
-        return;
-    };
+    let (run, _bao, right) = set_up(&usual_role());
     let wrong = right.replace("prefix: kes ", "prefix: kes/typo ");
     let server = Server::with_config(&run, "server.yml", &right);
     let expected = "does not have the key 'predefined-key' of the keystore in use";
@@ -476,10 +467,9 @@ pub(super) fn startup_error(run: &Arc<TestDirectory>, config: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn wrong_settings_are_reported_at_startup_or_reload() {
-    let Some((run, bao, config)) = set_up(&usual_role()) else {
-        return;
-    };
+    let (run, bao, config) = set_up(&usual_role());
     bao.mount("kv1", "1");
     let cases = [
         (
@@ -535,11 +525,10 @@ async fn wrong_settings_are_reported_at_startup_or_reload() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn the_config_check_reports_missing_permissions() {
     let run = TestDirectory::new();
-    let Some(bao) = Bao::start(&run) else {
-        return;
-    };
+    let bao = Bao::start(&run);
     bao.mount("kv", "2");
     let policy = documented_block("hcl");
     for (policy, missing) in [

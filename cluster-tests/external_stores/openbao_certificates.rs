@@ -23,10 +23,9 @@ fn restart(bao: &mut Bao) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_renewed_client_certificate_and_ca_are_used() {
-    let Some((run, mut bao, config)) = set_up(&usual_role()) else {
-        return;
-    };
+    let (run, mut bao, config) = set_up(&usual_role());
     let config = config.replace(&bao.url(), &bao.add_tls_listener());
     let config =
         format!("{config}    tls: {{ key: bao-client.key, cert: bao-client.crt, ca: bao.crt }}\n");

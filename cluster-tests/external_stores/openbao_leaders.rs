@@ -229,11 +229,10 @@ fn start_servers(
 
 /// Tokens are so short-lived that the servers keep logging in, even while there is no active node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn killing_active_nodes_loses_no_key_and_locks_out_no_role() {
     let run = TestDirectory::new();
-    let Some(first) = Bao::start(&run) else {
-        return;
-    };
+    let first = Bao::start(&run);
     let _turn = ClusterPermit::acquire();
     let (second, third) = (first.add_standby("second"), first.add_standby("third"));
     first.wait_for_voters(3);

@@ -8,9 +8,10 @@ use crate::harness::server::TestDirectory;
 use crate::migration::ClusterMigration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn keys_move_into_the_cluster_and_back_while_they_are_used() {
     let run = TestDirectory::new();
-    let Some(bao) = Bao::start(&run) else { return };
+    let bao = Bao::start(&run);
     bao.mount("kv", "2");
     let settings = json!({ "token_policies": "kes", "token_ttl": "20m" });
     // Also allow a second prefix, for the migration back.

@@ -37,11 +37,10 @@ async fn create(server: &Server, path: &str) {
 
 /// A key created through one server is immediately visible through another server that uses a different standby.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_lagging_standby_never_hides_or_overwrites_a_key() {
     let run = TestDirectory::new();
-    let Some(bao) = Bao::start(&run) else {
-        return;
-    };
+    let bao = Bao::start(&run);
     let standbys = [bao.add_standby("second"), bao.add_standby("third")];
     let policy = r#"path "+/kes/*" { capabilities = ["create", "update", "read", "list", "delete"] }
         path "+/kes" { capabilities = ["list"] }"#;
@@ -97,11 +96,10 @@ async fn a_lagging_standby_never_hides_or_overwrites_a_key() {
 /// Three nodes each use a different server of one OpenBao cluster. No node uses a deleted key, and its name can be
 /// reused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_deleted_key_does_not_come_back_from_a_standby() {
     let run = TestDirectory::new();
-    let Some(bao) = Bao::start(&run) else {
-        return;
-    };
+    let bao = Bao::start(&run);
     let standbys = [bao.add_standby("second"), bao.add_standby("third")];
     bao.mount("kv", "2");
     let role = json!({ "token_policies": "kes", "token_ttl": "20m" });

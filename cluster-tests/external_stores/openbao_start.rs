@@ -16,10 +16,9 @@ fn keystore_section(config: &str) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_server_and_a_cluster_serve_as_soon_as_openbao_is_unsealed() {
-    let Some((run, bao, config)) = set_up(&usual_role()) else {
-        return;
-    };
+    let (run, bao, config) = set_up(&usual_role());
     bao.seal();
     let port = free_port();
     run.write("server.yml", run.fill_placeholders(&config, port));
@@ -39,10 +38,9 @@ async fn a_server_and_a_cluster_serve_as_soon_as_openbao_is_unsealed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn servers_start_while_only_the_new_keystore_of_a_migration_is_down() {
-    let Some((run, bao, config)) = set_up(&usual_role()) else {
-        return;
-    };
+    let (run, bao, config) = set_up(&usual_role());
     create(
         &Server::with_config(&run, "server.yml", recorded_config("http.yml")),
         "old",
@@ -89,10 +87,9 @@ async fn servers_start_while_only_the_new_keystore_of_a_migration_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn an_old_keystore_that_turns_out_to_be_outdated_is_no_longer_served() {
-    let Some((run, bao, config)) = set_up(&usual_role()) else {
-        return;
-    };
+    let (run, bao, config) = set_up(&usual_role());
     create(
         &Server::with_config(&run, "server.yml", recorded_config("http.yml")),
         "old",
@@ -127,10 +124,9 @@ async fn an_old_keystore_that_turns_out_to_be_outdated_is_no_longer_served() {
 
 /// OpenBao locks a role after five rejected logins.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn restarts_with_a_rejected_secret_do_not_lock_the_role() {
-    let Some((run, _bao, config)) = set_up(&usual_role()) else {
-        return;
-    };
+    let (run, _bao, config) = set_up(&usual_role());
     let wrong = config.replace("      secret: ", "      secret: x");
     for start in 0..7 {
         let error = startup_error(&run, &wrong);

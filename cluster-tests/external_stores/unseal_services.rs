@@ -53,45 +53,45 @@ fn pause_or_resume_signal(is_away: bool) -> Signal {
     }
 }
 
-fn openbao(run: &Arc<TestDirectory>) -> Option<Service> {
-    let bao = Bao::start(run)?;
+fn openbao(run: &Arc<TestDirectory>) -> Service {
+    let bao = Bao::start(run);
     bao.put("sys/mounts/transit", &json!({ "type": "transit" }));
     bao.put("transit/keys/root", &json!({}));
     let policy = r#"path "transit/encrypt/root" { capabilities = ["update"] }
 path "transit/decrypt/root" { capabilities = ["update"] }"#;
     let (id, secret) = bao.app_role(policy, &json!({ "token_policies": "kes" }));
     let url = bao.url();
-    Some(Service {
+    Service {
         name: "office",
         settings: format!(
             "vault: {{ endpoint: '{url}', approle: {{ id: {id}, secret: {secret} }}, transit: {{ key: root }} }}"
         ),
         variables: Vec::new(),
         be_away: Box::new(move |is_away| bao.signal(pause_or_resume_signal(is_away))),
-    })
+    }
 }
 
-fn aws() -> Option<Service> {
-    let moto = Moto::start()?;
+fn aws() -> Service {
+    let moto = Moto::start();
     let (url, key) = (moto.url(), moto.create_kms_key());
-    Some(Service {
+    Service {
         name: "cloud",
         settings: format!(
             "aws: {{ region: eu-central-1, endpoint: '{url}', key: {key}, credentials: {{ accesskey: AKID, secretkey: x }} }}"
         ),
         variables: Vec::new(),
         be_away: Box::new(move |is_away| moto.signal(pause_or_resume_signal(is_away))),
-    })
+    }
 }
 
-fn hsm() -> Option<Service> {
-    let hsm = SoftHsm::start()?;
-    Some(Service {
+fn hsm() -> Service {
+    let hsm = SoftHsm::start();
+    Service {
         name: "safe",
         settings: hsm.settings("123456"),
         variables: vec![hsm.variable()],
         be_away: Box::new(move |is_away| hsm.set_unplugged(is_away)),
-    })
+    }
 }
 
 /// Returns a switch that makes `service` respond to every request with `refusal`, or work again.
@@ -142,13 +142,10 @@ fn azure() -> Service {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao, moto and SoftHSM (KES_TEST_OPENBAO, KES_TEST_MOTO, KES_TEST_SOFTHSM)"]
 async fn the_root_key_moves_between_real_services() {
     let run = TestDirectory::new();
-    let services = [openbao(&run), aws(), hsm()];
-    let Some(services) = services.into_iter().collect::<Option<Vec<_>>>() else {
-        return;
-    };
-    move_root_key(&services).await;
+    move_root_key(&[openbao(&run), aws(), hsm()]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use super::prerequisite::required_path;
 use super::server::{TestDirectory, free_port, output_within};
 use super::wait::{WAIT_TIMEOUT, wait_for};
 
@@ -24,9 +25,9 @@ pub(crate) struct Bao {
 }
 
 impl Bao {
-    /// Starts and unseals a new server with its files in `run`. Returns `None` if `KES_TEST_OPENBAO` is not set.
-    pub(crate) fn start(run: &Arc<TestDirectory>) -> Option<Self> {
-        let mut bao = Self::prepare(Self::program()?, run, "bao");
+    /// Starts and unseals a new server with its files in `run`.
+    pub(crate) fn start(run: &Arc<TestDirectory>) -> Self {
+        let mut bao = Self::prepare(run, "bao");
         bao.launch();
         let init = bao.put(
             "sys/init",
@@ -35,13 +36,12 @@ impl Bao {
         bao.unseal_key = init["keys_base64"][0].as_str().expect("a key").to_owned();
         bao.token = init["root_token"].as_str().expect("a token").to_owned();
         bao.unseal();
-        Some(bao)
+        bao
     }
 
-    /// Starts a new server that unseals itself with the `seal` configuration block. Returns `None` if
-    /// `KES_TEST_OPENBAO` is not set.
-    pub(crate) fn start_with_auto_unseal(run: &Arc<TestDirectory>, seal: &str) -> Option<Self> {
-        let mut bao = Self::prepare(Self::program()?, run, "bao");
+    /// Starts a new server that unseals itself with the `seal` configuration block.
+    pub(crate) fn start_with_auto_unseal(run: &Arc<TestDirectory>, seal: &str) -> Self {
+        let mut bao = Self::prepare(run, "bao");
         bao.set_seal_config(seal);
         bao.launch();
         let shares = json!({ "recovery_shares": 1, "recovery_threshold": 1 });
@@ -50,7 +50,7 @@ impl Bao {
         wait_for("OpenBao to be active", WAIT_TIMEOUT, || {
             bao.is_active().then_some(())
         });
-        Some(bao)
+        bao
     }
 
     /// Sets the server's `seal` (auto-unseal) configuration block, effective from the next start.
@@ -83,18 +83,9 @@ impl Bao {
         format!("https://127.0.0.1:{port}")
     }
 
-    fn program() -> Option<String> {
-        let program = std::env::var("KES_TEST_OPENBAO").ok();
-        let program = program.filter(|program| !program.is_empty());
-        if program.is_none() {
-            eprintln!("left out: KES_TEST_OPENBAO is not set");
-        }
-        program
-    }
-
     /// Adds a standby server to the cluster. A standby serves reads itself.
     pub(crate) fn add_standby(&self, node: &str) -> Self {
-        let mut bao = Self::prepare(self.program.clone(), &self.run, node);
+        let mut bao = Self::prepare(&self.run, node);
         bao.unseal_key.clone_from(&self.unseal_key);
         bao.token.clone_from(&self.token);
         bao.launch();
@@ -104,7 +95,7 @@ impl Bao {
         bao
     }
 
-    fn prepare(program: String, run: &Arc<TestDirectory>, node: &str) -> Self {
+    fn prepare(run: &Arc<TestDirectory>, node: &str) -> Self {
         let (port, cluster) = (free_port(), free_port());
         std::fs::create_dir(run.path(node)).expect("directory");
         let path = run.path(node).display().to_string();
@@ -127,7 +118,7 @@ cluster_addr = "http://127.0.0.1:{cluster}"
             ),
         );
         Self {
-            program,
+            program: required_path("KES_TEST_OPENBAO"),
             run: Arc::clone(run),
             node: node.to_owned(),
             child: None,

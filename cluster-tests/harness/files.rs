@@ -57,16 +57,6 @@ pub(crate) fn contains_bytes(content: &[u8], part: &[u8]) -> bool {
         .any(|rest| rest.starts_with(part))
 }
 
-/// Returns whether `program` is in `PATH`. If not, reports that the caller's check is left out. `.ci/run` installs it.
-pub(crate) fn is_installed(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_found = std::env::split_paths(&path).any(|directory| directory.join(program).is_file());
-    if !is_found {
-        eprintln!("left out: {program} is not installed");
-    }
-    is_found
-}
-
 /// Reads a directory while another thread creates and removes files as fast as it can.
 #[test]
 fn concurrently_removed_files_are_skipped() {

@@ -28,6 +28,7 @@ pub(crate) mod mount;
 pub(crate) mod otlp;
 pub(crate) mod policy_register;
 pub(crate) mod ports;
+pub(crate) mod prerequisite;
 pub(crate) mod prometheus;
 pub(crate) mod proxy;
 pub(crate) mod pty;

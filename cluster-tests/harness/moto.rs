@@ -8,6 +8,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use super::prerequisite::required_path;
 use super::server::free_port;
 use super::wait::{WAIT_TIMEOUT, wait_for};
 
@@ -18,13 +19,9 @@ pub(crate) struct Moto {
 }
 
 impl Moto {
-    /// Starts a new server. Returns `None` if `KES_TEST_MOTO` is not set.
-    pub(crate) fn start() -> Option<Self> {
-        let program = std::env::var("KES_TEST_MOTO").ok();
-        let Some(program) = program.filter(|program| !program.is_empty()) else {
-            eprintln!("left out: KES_TEST_MOTO is not set");
-            return None;
-        };
+    /// Starts a new server.
+    pub(crate) fn start() -> Self {
+        let program = required_path("KES_TEST_MOTO");
         let port = free_port();
         let child = Command::new(&program)
             .args(["-H", "127.0.0.1", "-p", &port.to_string()])
@@ -40,7 +37,7 @@ impl Moto {
         // the keystore's health check, as a request to S3.
         moto.exchange("GET", "/", "", "").expect("a response");
         moto.call_secrets_manager("ListSecrets", &json!({}));
-        Some(moto)
+        moto
     }
 
     /// Returns the server's base URL.

@@ -5,13 +5,14 @@ use std::process::Command;
 
 use rustix::process::geteuid;
 
+use super::prerequisite::assert_isolated;
 use super::server::output_within;
 use super::wait::WAIT_TIMEOUT;
-use crate::isolation::assert_isolated;
 
 /// Reruns the test `name` in its own user and mount namespace, and asserts that it passes. Returns `false` without
 /// doing so if the process is already root.
 pub(crate) fn rerun_in_namespace(name: &str) -> bool {
+    assert_isolated();
     if geteuid().is_root() {
         return false;
     }
@@ -19,16 +20,10 @@ pub(crate) fn rerun_in_namespace(name: &str) -> bool {
     command
         .args(["--user", "--map-root-user", "--mount"])
         .arg(std::env::current_exe().expect("this program"))
-        .args(["--exact", name, "--nocapture"]);
+        .args(["--exact", name, "--include-ignored", "--nocapture"]);
     let output = output_within(&mut command, 15 * WAIT_TIMEOUT);
     let told = [output.stdout, output.stderr].concat();
     let told = String::from_utf8_lossy(&told);
-    assert!(
-        told.contains("running "),
-        "this test mounts file systems, and this host does not let an ordinary user create the namespaces for that: \
-         run the test as root, or allow them (sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone, \
-         kernel.apparmor_restrict_unprivileged_userns): {told}"
-    );
     // Check the number of passed tests, because the run also succeeds if the name matches no test.
     let has_passed = output.status.success() && told.contains("1 passed");
     assert!(has_passed, "{name}, in a namespace of its own: {told}");

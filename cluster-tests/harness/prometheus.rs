@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use super::prerequisite::required_path;
 use super::server::{TestDirectory, free_port};
 use super::wait::{WAIT_TIMEOUT, wait_for};
 
@@ -20,15 +21,10 @@ pub(crate) struct Prometheus {
 }
 
 impl Prometheus {
-    /// Returns whether `KES_TEST_PROMETHEUS` is set.
-    pub(crate) fn is_installed() -> bool {
-        program().is_some()
-    }
-
     /// Starts a server with the `prometheus.yml` of `run`.
     pub(crate) fn start(run: &Arc<TestDirectory>) -> Self {
         let port = free_port();
-        let child = Command::new(program().expect("KES_TEST_PROMETHEUS"))
+        let child = Command::new(required_path("KES_TEST_PROMETHEUS"))
             .current_dir(run.dir())
             .arg("--config.file=prometheus.yml")
             .arg("--storage.tsdb.path=prometheus")
@@ -119,11 +115,6 @@ impl Drop for Prometheus {
             eprintln!("--- prometheus: {}", self.run.read("prometheus.err"));
         }
     }
-}
-
-fn program() -> Option<String> {
-    let program = std::env::var("KES_TEST_PROMETHEUS").ok();
-    program.filter(|program| !program.is_empty())
 }
 
 fn percent_encode(text: &str) -> String {

@@ -456,15 +456,20 @@ impl Server {
 
     /// Returns the resident memory in bytes.
     pub(crate) fn resident_bytes(&self) -> u64 {
-        let path = format!("/proc/{}/statm", self.child.id());
-        let statm = std::fs::read_to_string(path).expect("statm");
-        let pages: u64 = statm
-            .split(' ')
-            .nth(1)
-            .expect("field")
-            .parse()
-            .expect("number");
-        pages * u64::try_from(rustix::param::page_size()).expect("page size")
+        self.memory_bytes("VmRSS:")
+    }
+
+    /// Returns the resident memory in bytes, without the program and other mapped files.
+    pub(crate) fn anonymous_bytes(&self) -> u64 {
+        self.memory_bytes("RssAnon:")
+    }
+
+    fn memory_bytes(&self, field: &str) -> u64 {
+        let path = format!("/proc/{}/status", self.child.id());
+        let status = std::fs::read_to_string(path).expect("a status");
+        let value = status.lines().find_map(|line| line.strip_prefix(field));
+        let kib = value.and_then(|value| value.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+        kib.expect(field) * 1024
     }
 }
 

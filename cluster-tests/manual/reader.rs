@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::files::named_files_below;
+use crate::harness::prerequisite::assert_isolated;
 use crate::harness::server::{TestDirectory, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::isolation::assert_isolated;
 
 /// Pages for developers, which these tests skip.
 const DEVELOPER_PAGES: &[&str] = &[
@@ -99,11 +99,6 @@ impl Manual {
             .filter(|block| block.page == page && block.text == text);
         same.for_each(|block| block.is_followed = true);
         text
-    }
-
-    /// Excludes a block from [`Self::untested_blocks`], because this machine lacks a program that the block needs.
-    pub(super) fn skip(&self, page: &str, start: &str) {
-        self.block(page, start);
     }
 
     /// Returns the blocks that overwrote a file when they were pasted a second time.

@@ -1,6 +1,5 @@
 //! Follows the manual for a single server: key files, migration from MinIO KES, encrypted key files and root keys.
 
-use crate::harness::files::is_installed;
 use crate::harness::server::free_port;
 
 use super::reader::{Manual, Reader};
@@ -67,12 +66,8 @@ fn read_metrics(reader: &mut Reader<'_>) {
     reader.stop_servers();
     reader.start_server("config.yml");
     reader.until_servers_run();
-    if is_installed("curl") {
-        let metrics = reader.run_block(page, "curl");
-        assert!(metrics.contains("kes_client_problems_total{"), "{metrics}");
-    } else {
-        reader.manual.skip(page, "curl");
-    }
+    let metrics = reader.run_block(page, "curl");
+    assert!(metrics.contains("kes_client_problems_total{"), "{metrics}");
 }
 
 /// Makes the server a cluster of one node, and moves its key files into that cluster.

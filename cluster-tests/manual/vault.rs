@@ -9,10 +9,7 @@ const PAGE: &str = "keystores.md";
 
 pub(super) fn follow(manual: &Manual) {
     let mut reader = Reader::new(manual);
-    let Some(bao) = Bao::start(&reader.run) else {
-        manual.skip(PAGE, "vault secrets");
-        return manual.skip("keys-at-risk.md", "value=$(bao");
-    };
+    let bao = Bao::start(&reader.run);
     bao.install_command_line("bin");
     reader.places.extend([
         (":7373".to_owned(), format!(":{}", free_port())),

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +14,7 @@ use super::http::{prepare, recorded_server_settings, remove};
 use super::{Report, parse_recorded_cases, strings};
 use crate::harness::certs::{IDS, api_key};
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::ports::probe;
 use crate::harness::pty::Terminal;
 use crate::harness::server::{Server, TestDirectory, free_port, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, poll};
@@ -247,10 +247,7 @@ impl Replay {
         let name = case["name"].as_str().expect("name");
         if let Some(port) = case["nothing_at"].as_u64() {
             let port = u16::try_from(port).expect("port");
-            if TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok() {
-                eprintln!("{name}: left out, something listens on port {port}");
-                return;
-            }
+            assert!(probe(port).is_some(), "{name}: port {port} is in use");
         }
         if case["before"][0] == "rm" {
             remove(&self.run, case["before"][1].as_str().expect("path"));
@@ -295,7 +292,17 @@ fn wait_for_exit_code(child: &mut Child) -> Option<i32> {
     child.wait().expect("wait").code()
 }
 
+/// Replays the cases of `groups`, except those that connect to a fixed port.
 fn replay(groups: &[&str], servers: &[&'static str]) {
+    replay_selected(servers, |case| {
+        let group = case["name"]
+            .as_str()
+            .and_then(|name| name.split('/').nth(1));
+        groups.contains(&group.expect("a group")) && case["nothing_at"].is_null()
+    });
+}
+
+fn replay_selected(servers: &[&'static str], is_selected: impl Fn(&Value) -> bool) {
     let run = TestDirectory::new();
     let mut started = HashMap::new();
     for name in servers {
@@ -314,10 +321,7 @@ fn replay(groups: &[&str], servers: &[&'static str]) {
     let mut report = Report::default();
     for case in parse_recorded_cases(CASES) {
         let name = case["name"].as_str().expect("name").to_owned();
-        if groups
-            .iter()
-            .any(|group| name.starts_with(&format!("cli/{group}/")))
-        {
+        if is_selected(&case) {
             replay.steps_before(&name);
             replay.compare(&case, &mut report);
         }
@@ -328,6 +332,12 @@ fn replay(groups: &[&str], servers: &[&'static str]) {
 #[test]
 fn cli_usage_and_environment() {
     replay(&["usage", "env"], &[]);
+}
+
+#[test]
+#[ignore = "needs the default port 7373 to be unused"]
+fn cli_without_a_server_address() {
+    replay_selected(&[], |case| !case["nothing_at"].is_null());
 }
 
 #[test]

@@ -711,6 +711,7 @@ fn no_new_key_is_created_for_an_existing_log() {
 
 /// After a failed write, the page cache has records that the disk lacks.
 #[test]
+#[ignore = "needs a target directory on a disk whose reads the kernel counts"]
 fn startup_compares_the_page_cache_with_the_disk() {
     let dir = folder_on_disk();
     let settings = FileSettings {

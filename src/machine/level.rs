@@ -55,8 +55,7 @@ const DOTTED_NAMES_LEVEL: Level = 3;
 /// Feature level that introduced descriptions, tags, aliases and the protection against deletion.
 pub const KEY_ATTRIBUTES_LEVEL: Level = 3;
 
-/// Test-only feature level of [`super::Op::Note`].
-#[cfg(debug_assertions)]
+/// Test-only feature level of `Op::Note`. Only builds with debug assertions can support it.
 pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;
 
 /// Supported feature level, which tests can override.

@@ -29,10 +29,10 @@ pub(super) struct Keystore {
 }
 
 impl Keystore {
-    /// Starts the servers. Returns `None` if OpenBao is not available.
-    pub(super) fn start(rng: &mut Rng) -> Option<Self> {
+    /// Starts the servers.
+    pub(super) fn start(rng: &mut Rng) -> Self {
         let run = TestDirectory::new();
-        let first = Bao::start(&run)?;
+        let first = Bao::start(&run);
         let standby = first.add_standby("second");
         first.wait_for_voters(2);
         first.mount("kv", "2");
@@ -40,13 +40,13 @@ impl Keystore {
         standby.wait_for_role(&role);
         let servers = [first, standby];
         let network = Network::start(&servers.each_ref().map(Bao::port), rng);
-        Some(Self {
+        Self {
             run,
             servers,
             network,
             role,
             prefixes: 0,
-        })
+        }
     }
 
     pub(super) fn new_prefix(&mut self) -> String {

@@ -35,7 +35,7 @@ impl Connection {
 
     /// Sends a request and reads its response.
     pub(crate) async fn exchange(&mut self, request: &Request) -> Result<Response, ConnectionEnd> {
-        let deadline = Instant::now() + RESPONSE_TIMEOUT;
+        let deadline = Instant::now() + request.timeout;
         let head_only = request.method == "HEAD";
         if request.expect_continue {
             self.send(&request.head()).await;

@@ -10,6 +10,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::ServerName;
@@ -205,6 +206,8 @@ pub(crate) struct Request {
     pub(crate) chunked: bool,
     /// Whether to send `Expect: 100-continue` and wait before sending the body.
     pub(crate) expect_continue: bool,
+    /// Time to wait for the response over HTTP/1.1.
+    pub(crate) timeout: Duration,
 }
 
 impl Request {
@@ -216,6 +219,7 @@ impl Request {
             body: None,
             chunked: false,
             expect_continue: false,
+            timeout: RESPONSE_TIMEOUT,
         }
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use keswick::internals::{Clock, override_supported};
+use keswick::internals::Clock;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
 use tokio::time::{Instant, advance, sleep_until};
@@ -162,7 +162,7 @@ impl Process {
         set_time_of_day(Duration::from_millis(
             (START_OF_RUN + now).saturating_add_signed(clock.offset),
         ));
-        override_supported(self.level);
+        act_as_release(self.level);
         timeline::set_current(Some(self.id));
         let (runtime, actors) = self.executor.as_ref().expect("a runtime");
         actors.block_on(runtime, step);
@@ -182,4 +182,12 @@ impl Drop for Process {
         }
         timeline::set_current(None);
     }
+}
+
+/// Makes the program act as a release that supports the feature level `level`.
+fn act_as_release(level: u32) {
+    #[cfg(debug_assertions)]
+    keswick::internals::override_supported(level);
+    #[cfg(not(debug_assertions))]
+    panic!("only a build with debug assertions can simulate feature level {level}");
 }

@@ -32,10 +32,9 @@ struct Moto {
 }
 
 impl Moto {
-    /// Starts a moto server, or returns `None` if `KES_TEST_MOTO` is not set.
-    async fn start() -> Option<Self> {
-        let program = std::env::var("KES_TEST_MOTO").ok();
-        let program = program.filter(|program| !program.is_empty())?;
+    /// Starts a moto server.
+    async fn start() -> Self {
+        let program = std::env::var("KES_TEST_MOTO").expect("the path of moto in KES_TEST_MOTO");
         let port = free_port();
         let server = Command::new(&program)
             .args(["-H", "127.0.0.1", "-p", &port.to_string()])
@@ -58,7 +57,7 @@ impl Moto {
         moto.wait_until_ready().await;
         // moto loads a service at its first request. On a busy machine, that takes longer than the keystore waits.
         moto.call_secrets_manager("ListSecrets", &json!({})).await;
-        Some(moto)
+        moto
     }
 
     async fn wait_until_ready(&mut self) {
@@ -150,10 +149,9 @@ fn value(text: &str) -> SecretBytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs moto (KES_TEST_MOTO)"]
 async fn passes_the_contract_tests() {
-    let Some(moto) = Moto::start().await else {
-        return;
-    };
+    let moto = Moto::start().await;
     let values = AcceptedValues {
         large: contract::LARGE,
         text_only: false,
@@ -166,10 +164,9 @@ async fn passes_the_contract_tests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs moto (KES_TEST_MOTO)"]
 async fn stored_keys_are_compatible_with_minio_kes() {
-    let Some(moto) = Moto::start().await else {
-        return;
-    };
+    let moto = Moto::start().await;
     let store = moto.open().await;
     let vectors = include_str!("../../crypto/testdata/stored_keys.json");
     let vectors: Vec<Value> = serde_json::from_str(vectors).expect("vectors");
@@ -218,10 +215,9 @@ async fn stored_keys_are_compatible_with_minio_kes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs moto (KES_TEST_MOTO)"]
 async fn a_kms_key_wraps_and_unwraps_secrets() {
-    let Some(moto) = Moto::start().await else {
-        return;
-    };
+    let moto = Moto::start().await;
     let created = moto
         .call_service("kms", "TrentService.CreateKey", &json!({}))
         .await;
@@ -240,10 +236,9 @@ async fn a_kms_key_wraps_and_unwraps_secrets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs moto (KES_TEST_MOTO)"]
 async fn pages_of_keys_are_listed() {
-    let Some(moto) = Moto::start().await else {
-        return;
-    };
+    let moto = Moto::start().await;
     let store = moto.open().await;
     let names: Vec<String> = (0..350).map(|number| format!("key-{number:03}")).collect();
     let began = Instant::now();
@@ -263,10 +258,9 @@ async fn pages_of_keys_are_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs moto (KES_TEST_MOTO)"]
 async fn a_secret_scheduled_for_deletion_is_not_reported_as_missing() {
-    let Some(moto) = Moto::start().await else {
-        return;
-    };
+    let moto = Moto::start().await;
     let store = moto.open().await;
     store
         .create(name("key"), value("value"))
@@ -289,10 +283,9 @@ async fn a_secret_scheduled_for_deletion_is_not_reported_as_missing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs moto (KES_TEST_MOTO)"]
 async fn a_stopped_server_is_unreachable() {
-    let Some(mut moto) = Moto::start().await else {
-        return;
-    };
+    let mut moto = Moto::start().await;
     let store = moto.open().await;
     let latency = store.status().await.expect("it is up");
     println!("status took {latency:?}");

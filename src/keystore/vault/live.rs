@@ -1,4 +1,4 @@
-//! Tests of the keystore against a real OpenBao. They only run if `KES_TEST_OPENBAO` holds the path of its executable.
+//! Tests of the keystore against a real OpenBao. `KES_TEST_OPENBAO` is the path of its executable.
 //! `scripts/stores.sh` fetches OpenBao and runs them.
 
 mod bao;
@@ -24,10 +24,9 @@ use crate::keystore::remote::fake::{FakeResponse, FakeServer};
 use crate::keystore::remote::pki::TempCertificateDirectory;
 use crate::keystore::remote::{Roots, TlsOptions};
 
-/// Returns the path of the OpenBao executable, or `None` if these tests are disabled.
-fn program() -> Option<String> {
-    let program = std::env::var("KES_TEST_OPENBAO").ok();
-    program.filter(|program| !program.is_empty())
+/// Returns the path of the OpenBao executable.
+fn program() -> String {
+    std::env::var("KES_TEST_OPENBAO").expect("the path of OpenBao in KES_TEST_OPENBAO")
 }
 
 fn transit() -> Option<VaultTransit> {
@@ -51,10 +50,9 @@ async fn get(store: &VaultStore, key: &str) -> Result<String, StoreError> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn keeps_the_contract() {
-    let Some(bao) = Bao::start().await else {
-        return;
-    };
+    let bao = Bao::start().await;
     let values = AcceptedValues {
         large: contract::LARGE,
         text_only: true,
@@ -75,10 +73,9 @@ async fn keeps_the_contract() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn only_one_of_two_processes_creates_a_key() {
-    let Some(bao) = Bao::start().await else {
-        return;
-    };
+    let bao = Bao::start().await;
     let stores = [
         Arc::new(bao.open("v2").await),
         Arc::new(bao.open("v2").await),
@@ -115,10 +112,9 @@ async fn only_one_of_two_processes_creates_a_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn stored_keys_are_interchangeable_with_minio_kes() {
-    let Some(bao) = Bao::start().await else {
-        return;
-    };
+    let bao = Bao::start().await;
     let vectors = include_str!("../../crypto/testdata/stored_keys.json");
     let vectors: Vec<Value> = serde_json::from_str(vectors).expect("vectors");
     let mut read = 0;
@@ -166,10 +162,9 @@ async fn stored_keys_are_interchangeable_with_minio_kes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn wrapped_keys_outlive_a_rotation() {
-    let Some(bao) = Bao::start().await else {
-        return;
-    };
+    let bao = Bao::start().await;
     let mut config = bao.config("v2", bao.app_role("kes").await);
     config.transit = transit();
     let store = VaultStore::open(config).await.expect("open");
@@ -192,10 +187,9 @@ async fn wrapped_keys_outlive_a_rotation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_soft_deleted_entry_is_unreadable_and_blocks_its_name() {
-    let Some(bao) = Bao::start().await else {
-        return;
-    };
+    let bao = Bao::start().await;
     let store = bao.open("v2").await;
     store
         .create(name("key"), value("value"))
@@ -217,10 +211,9 @@ async fn a_soft_deleted_entry_is_unreadable_and_blocks_its_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn startup_errors_name_the_wrong_setting() {
-    let Some(bao) = Bao::start().await else {
-        return;
-    };
+    let bao = Bao::start().await;
     let wrong_secret = match bao.app_role("kes").await {
         VaultAuthMethod::AppRole {
             engine,
@@ -294,10 +287,9 @@ async fn startup_errors_name_the_wrong_setting() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn tokens_of_every_kind_are_replaced_in_time() {
-    let Some(bao) = Bao::start().await else {
-        return;
-    };
+    let bao = Bao::start().await;
     let roles = [
         (
             "short",
@@ -328,10 +320,9 @@ async fn tokens_of_every_kind_are_replaced_in_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn namespaces_are_isolated() {
-    let Some(bao) = Bao::start().await else {
-        return;
-    };
+    let bao = Bao::start().await;
     bao.put("sys/namespaces/team", json!({})).await;
     let mount = json!({ "type": "kv", "options": { "version": "2" } });
     bao.put("team/sys/mounts/kv2", mount).await;
@@ -385,10 +376,9 @@ async fn namespaces_are_isolated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_service_account_of_kubernetes_logs_in() {
-    let Some(bao) = Bao::start().await else {
-        return;
-    };
+    let bao = Bao::start().await;
     let kubernetes = FakeServer::start(|_| {
         let user =
             json!({ "username": "system:serviceaccount:default:kes", "uid": "u-1", "groups": [] });
@@ -461,10 +451,9 @@ fn jwt(name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn tls_with_a_client_certificate() {
-    let Some(program) = program() else {
-        return;
-    };
+    let program = program();
     let pki = TempCertificateDirectory::new();
     let port = free_port();
     let path = |name: &str| pki.path(name).display().to_string();

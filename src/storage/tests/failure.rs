@@ -235,6 +235,7 @@ async fn the_same_directory_is_not_opened_twice() {
 
 /// After a failed write, the page cache may have data that the disk lacks, so a start must read from the disk itself.
 #[tokio::test]
+#[ignore = "needs a target directory on a disk whose reads the kernel counts"]
 async fn a_start_compares_the_database_with_the_disk() {
     let folder = folder_on_disk();
     fill_storage(folder.path()).await;

@@ -35,9 +35,9 @@ pub(super) struct Bao {
 }
 
 impl Bao {
-    /// Starts and configures a development server. Returns `None` if `KES_TEST_OPENBAO` is not set.
-    pub(super) async fn start() -> Option<Self> {
-        let program = program()?;
+    /// Starts and configures a development server.
+    pub(super) async fn start() -> Self {
+        let program = program();
         let port = free_port();
         let address = format!("-dev-listen-address=127.0.0.1:{port}");
         let root = format!("-dev-root-token-id={ROOT}");
@@ -45,7 +45,7 @@ impl Bao {
         let url = format!("http://127.0.0.1:{port}");
         let bao = Self::launch(&program, &args, url, TlsOptions::default()).await;
         bao.set_up().await;
-        Some(bao)
+        bao
     }
 
     pub(super) async fn launch(program: &str, args: &[&str], url: String, tls: TlsOptions) -> Self {

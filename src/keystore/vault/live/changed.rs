@@ -15,10 +15,9 @@ fn failure<T>(result: Result<T, StoreError>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
-    let Some(bao) = Bao::start().await else {
-        return;
-    };
+    let bao = Bao::start().await;
     let store = bao.open("v2").await;
     let created = store.create(name("key"), value("value")).await;
     created.expect("created");
@@ -45,10 +44,9 @@ async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_key_whose_first_version_was_pruned_can_be_repaired() {
-    let Some(bao) = Bao::start().await else {
-        return;
-    };
+    let bao = Bao::start().await;
     let store = bao.open("v2").await;
     let created = store.create(name("key"), value("value")).await;
     created.expect("created");
@@ -75,10 +73,9 @@ async fn a_key_whose_first_version_was_pruned_can_be_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_key_that_vault_would_delete_is_not_created() {
-    let Some(bao) = Bao::start().await else {
-        return;
-    };
+    let bao = Bao::start().await;
     let store = bao.open("v2").await;
     let after = |time: &str| json!({ "delete_version_after": time });
     bao.put("kv2/config", after("1h")).await;

@@ -1,0 +1,23 @@
+//! Checks the prerequisites of the tests that `cargo test` ignores by default. A missing prerequisite fails the test.
+
+use rustix::fs::{StatVfsMountFlags, statvfs};
+
+/// Returns the path of a program or library, which the environment variable `variable` must contain.
+#[track_caller]
+pub(crate) fn required_path(variable: &str) -> String {
+    match std::env::var(variable) {
+        Ok(path) if !path.is_empty() => path,
+        _ => panic!("{variable} is not set: see 'Ignored tests' in src/docs/testing.md"),
+    }
+}
+
+/// Fails the test unless this program runs in the mount namespace of `scripts/isolate.sh`.
+#[track_caller]
+pub(crate) fn assert_isolated() {
+    let root = statvfs("/").expect("a file system");
+    assert!(
+        std::env::var_os("KES_ISOLATED").is_some()
+            && root.f_flag.contains(StatVfsMountFlags::RDONLY),
+        "this test runs only in the mount namespace of scripts/isolate.sh, which needs root or user namespaces"
+    );
+}
