@@ -223,7 +223,7 @@ scenario_recovery() {
     members=$(voters)
     follow 'Replace a lost volume' 2 >/dev/null
     retry 180 sh -c 'kubectl -n kms logs keswick-1 | grep "already belongs to a cluster"'
-    fails_with 'timed out' is_ready keswick-1
+    fails_with 'condition not met' is_ready keswick-1
     follow 'Replace a lost volume' 1 >/dev/null
     check_cluster 3
     [ "$(comm -13 <(voters) - <<<"$members" | cut -d ' ' -f 1)" = keswick-1 ]
@@ -242,9 +242,9 @@ scenario_recovery() {
     follow "$title" 1 >/dev/null
     k delete pvc data-keswick-{0,1} >/dev/null
     commands "$manual" "$title" yaml >recover.yaml
-    follow "$title" 2 | tee /logs/recover.log | grep -i 'last entry'
+    follow "$title" 2 | tee /logs/recover.log | grep '"last_entry"' >/dev/null
     sed -i '/args:/s/]$/, --alone]/' recover.yaml
-    follow "$title" 2 | tee -a /logs/recover.log | grep -i 'only member'
+    follow "$title" 2 | tee -a /logs/recover.log | grep 'do not start keswick-0, keswick-1' >/dev/null
     follow "$title" 3 >/dev/null
     follow "$title" 4 >/dev/null
     check_cluster 3
