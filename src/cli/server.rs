@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::mpsc;
-use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -146,7 +145,9 @@ fn apply_test_overrides() {
     }
     let millis = std::env::var("KES_TEST_HOUR_MS").ok();
     if let Some(millis) = millis.and_then(|millis| millis.parse().ok()) {
-        crate::cluster::ClusterHourDuration::override_for_tests(Duration::from_millis(millis));
+        crate::cluster::ClusterHourDuration::override_for_tests(std::time::Duration::from_millis(
+            millis,
+        ));
     }
 }
 

@@ -1,10 +1,9 @@
 //! Checks that data from a newer version of this program is rejected by its version number, and left unchanged.
 
 use super::*;
-use crate::base::task;
+use crate::machine::MinimumRelease;
 use crate::machine::codec::VERSION;
-use crate::machine::level::{TEST_ONLY_LEVEL, supported};
-use crate::machine::{LoggedCommand, MinimumRelease};
+use crate::machine::level::supported;
 use crate::storage::db::{DurableDb, SledEngine, Tables};
 use crate::storage::error::DbError;
 use crate::storage::log_table::{PURGED, VOTE};
@@ -162,7 +161,12 @@ async fn the_version_file_is_updated_before_newer_data_is_written() {
 
 /// The node keeps the entry in its log, and applies neither it nor any later entry.
 #[tokio::test]
+#[cfg(debug_assertions)]
 async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
+    use crate::base::task;
+    use crate::machine::LoggedCommand;
+    use crate::machine::level::TEST_ONLY_LEVEL;
+
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
     let text = "new".to_owned();
