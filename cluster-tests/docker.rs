@@ -207,7 +207,7 @@ fn the_files_of_docker_compose_agree() {
             .split_whitespace()
             .skip_while(|word| !["run", "exec", "stop", "start", "kill", "logs"].contains(word))
             .skip(1)
-            .find(|word| !word.starts_with('-') && *word != "cat");
+            .find(|word| !word.starts_with('-') && !["cat", "sh"].contains(word));
         if let Some(service) = named {
             assert!(services.contains(&service), "{service} in: {line}");
         }

@@ -197,14 +197,11 @@ impl StandaloneMigration {
         let has_openbao = [from, to]
             .iter()
             .any(|keystore| keystore.contains("vault:"));
-        if has_openbao && self.server.stderr().contains("timed out") {
-            return eprintln!("not checked for repeated requests: OpenBao timed out");
-        }
-        let last = self.load.last_failure();
-        assert_eq!(
-            self.load.retry_count(),
-            killed,
-            "repeated a request: {last}"
+        let has_timed_out = has_openbao && self.server.stderr().contains("timed out");
+        assert!(
+            self.load.retry_count() == killed || has_timed_out,
+            "repeated a request without a timeout of the keystore: {}",
+            self.load.last_failure()
         );
     }
 

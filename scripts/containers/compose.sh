@@ -52,6 +52,10 @@ HOME=$(mktemp -d)
 export COMPOSE_PROJECT_NAME=keswick-test-$SRANDOM
 unset COMPOSE_FILE COMPOSE_PROFILES
 clean_up() {
+    local code=$?
+    # `timeout` passes the signal on to all processes of the checks.
+    [ -z "$(jobs -pr)" ] || { kill "$!" && wait; }
+    [ "$code" = 0 ] || docker compose --profile minio logs --tail 30 || true
     docker compose --profile minio down -v --remove-orphans || true
     docker image rm "$COMPOSE_PROJECT_NAME"{,-init} || true
     rm -rf "$HOME"
@@ -59,6 +63,7 @@ clean_up() {
 copy_checkout "$HOME/project"
 cd "$HOME/project"
 trap clean_up EXIT
+trap 'exit 1' INT TERM
 sed -i "s/^\( *image: \)keswick/\1$COMPOSE_PROJECT_NAME/" docker-compose.yml
 free=$((20000 + RANDOM % 10000))
 mapfile -t ports < <(grep -oP '"127\.0\.0\.1:\K\d+' docker-compose.yml)
@@ -68,4 +73,5 @@ for port in "${ports[@]}"; do
 done
 mkdir "$HOME/bin"
 cp "${programs[0]}" "$HOME/bin/kes"
-PATH=$HOME/bin:$PATH TMPDIR=$HOME timeout 2h bash scripts/containers/compose-checks.sh "$scope" </dev/null
+PATH=$HOME/bin:$PATH TMPDIR=$HOME timeout 2h bash scripts/containers/compose-checks.sh "$scope" </dev/null &
+wait "$!"

@@ -1,5 +1,5 @@
-# Runs a script in a sandbox in which a real container engine can start. Source it below scripts/isolate.sh, in the root
-# of the project. Needs root, cgroup v1, apt and debootstrap.
+# Runs a script in a sandbox in which a real container engine can start. Source it in the root of the project, from a
+# script that runs under scripts/isolate.sh. Needs root, cgroup v1, apt and debootstrap.
 #
 # The sandbox is a minimal Debian 13 with its own mount, network, PID, IPC, UTS and cgroup namespaces. It has no route to
 # other networks, sees only a child of the caller's cgroups, and can change no kernel setting but those of its network.
@@ -7,7 +7,7 @@
 #     /data/project   a copy of the checkout, and the working directory
 #     /data/bin       programs under test, first in PATH
 #     /cache          $cache, read-only
-#     /logs           $cache/logs/SCRIPT, which is kept
+#     /logs           $cache/logs/NAME, with the name given to create_sandbox; it is kept
 : "${KES_ISOLATED:?}"
 
 cache=$(realpath -m "${CARGO_TARGET_DIR:-target}")/containers

@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 1763644514 30653
+# Chart: 2759357832 30746
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -41,7 +41,8 @@ metadata:
     app.kubernetes.io/version: "0.4.0"
 spec:
   maxUnavailable: 1
-  # While any node has no quorum, the pod of quorum.yaml is not ready and uses up the budget. It must not block a drain.
+  # While any node has no quorum, the pod of quorum.yaml is not ready and uses up the budget. A drain must still be able
+  # to evict that pod.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:

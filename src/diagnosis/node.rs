@@ -115,7 +115,7 @@ fn restarts(report: &NodeReport) -> Option<Finding> {
         (
             Critical,
             "crash_loop",
-            format!("was restarted {crashes} times in 15 minutes, last {uptime} ago"),
+            format!("was restarted after {crashes} crashes in 15 minutes, last {uptime} ago"),
         )
     } else if history.recent_restarts(now) > 0
         || history.crashed && report.uptime < DAY.unsigned_abs()

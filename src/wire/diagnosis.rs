@@ -126,8 +126,8 @@ pub struct RestartHistory {
     pub times: Vec<i64>,
     /// Whether the previous run ended without a shutdown.
     pub crashed: bool,
-    /// Those of `times` that followed a shutdown. Older releases don't report them, so all their restarts count as
-    /// crashes.
+    /// Unix times of the restarts that followed a shutdown. Older releases don't report these times, so all their restarts
+    /// count as crashes.
     pub after_shutdown: Vec<i64>,
 }
 

@@ -178,7 +178,7 @@ the majority of the smaller cluster counts: members are removed before the resta
 {{- /* With more missing nodes there is no majority to lose, and the upgrade may be the repair. */}}
 {{- if and (le (len $missing) $tolerated) (not (has $last $missing)) }}
 {{- if eq (len $missing) $tolerated }}
-{{- fail (printf "not ready: %s. The upgrade would also restart %s, and the cluster would lose its majority. Repair the missing nodes first, or add '--set allowLossOfMajority=true'" (join ", " $missing) $last) }}
+{{- fail (printf "not ready: %s. The upgrade would also restart %s, and the cluster would lose its majority. A node also counts as not ready if it has no quorum or no disk space. Repair the missing nodes first, or add '--set allowLossOfMajority=true'" (join ", " $missing) $last) }}
 {{- else if $isUnknown }}
 {{- fail (printf "the pod of the Deployment %s-quorum reports no node with a quorum, so it is unknown whether restarting %s would lose the majority. Wait for that pod, or add '--set allowLossOfMajority=true'" $name $last) }}
 {{- end }}

@@ -8,7 +8,8 @@ metadata:
 spec:
   maxUnavailable: 1
   {{- if include "keswick.watchesQuorum" . }}
-  # While any node has no quorum, the pod of quorum.yaml is not ready and uses up the budget. It must not block a drain.
+  # While any node has no quorum, the pod of quorum.yaml is not ready and uses up the budget. A drain must still be able
+  # to evict that pod.
   unhealthyPodEvictionPolicy: AlwaysAllow
   {{- end }}
   selector:
